@@ -339,7 +339,14 @@ VALUES: tuple[Value, ...] = (
         [],
         "Pods and addresses that may connect to the HTTP port, as in the `from` of a "
         "NetworkPolicy: your programs, and Prometheus and the Ingress controller if you use them. "
-        "Default: all. Only nodes may connect to the port for peers.",
+        "Default: all.",
+        {"items": {"type": "object"}},
+    ),
+    Value(
+        "networkPolicy.peers",
+        [],
+        "Who else may connect to the port for peers, in the same format: a standby, or its "
+        "voters. Default: only the nodes of this release.",
         {"items": {"type": "object"}},
     ),
     Value(
@@ -435,6 +442,24 @@ VALUES: tuple[Value, ...] = (
         help="Let the first node of a new cluster wait for a backup, and start from it.",
     ),
     Value("restoreFrom", "", "Start a new cluster from the backup with this `s3://` URL."),
+    Value(
+        "standby.voters",
+        [],
+        "Make this release a standby of the cluster with these voters, each as `ID=HOST:PORT`.",
+        {"items": {"type": "string", "pattern": "^[A-Za-z0-9._-]+=[^ ,=]+:[0-9]+$"}},
+    ),
+    Value(
+        "standby.address",
+        "",
+        "The `HOST:PORT` at which the voters reach the standby. Default: the name of its pod.",
+        {"pattern": "^([^ ,=]+:[0-9]+)?$"},
+    ),
+    Value(
+        "recover",
+        default=False,
+        help="Make a new cluster from the volume of a standby, with the new id of "
+        "`settings.node.cluster_id`.",
+    ),
     Value(
         "resources",
         {"requests": {"cpu": "250m", "memory": "1Gi"}, "limits": {"memory": "1Gi"}},

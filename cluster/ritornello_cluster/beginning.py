@@ -2,7 +2,8 @@
 
 A new cluster begins when all nodes of `node.peers` are connected and empty. The first node by name
 appends the list to its log and starts an election. If some nodes were restored from a backup, the
-first restored node appends the list instead, and the empty nodes become learners.
+first restored node appends the list instead, and the empty nodes become learners. A standby
+never appends it.
 
 A cluster of an earlier release has no list, and its voters are the nodes in `node.peers`. The
 cluster gets a list when all nodes run this release, have the same `node.peers`, and do not have
@@ -17,7 +18,7 @@ from random import Random
 from ritornello_cluster.consensus.host import Host
 from ritornello_cluster.consensus.member import Member
 from ritornello_cluster.introduction import Introduction
-from ritornello_state.members import SPREAD_BITS, Listed, Members, encode_members
+from ritornello_state.members import SPREAD_BITS, STANDBY_LEVEL, Listed, Members, encode_members
 
 _log = logging.getLogger(__name__)
 
@@ -89,7 +90,18 @@ class Beginning:
         full = [one for one in others if not there[one].is_waiting]
         if full:
             return f"the node is empty and waits to join the cluster of {', '.join(full)}"
-        return "a new cluster is about to begin"
+        return self._standby_problem or "a new cluster is about to begin"
+
+    @property
+    def _standby_problem(self) -> str:
+        """Why the nodes, which are all connected, cannot begin with their standbys."""
+        first = self._first_list()
+        names = ", ".join(one.node_id for one in first.listed if one.is_standby)
+        if names and first.level < STANDBY_LEVEL:
+            return f"`node.standby` of {names} needs level {STANDBY_LEVEL}: upgrade all nodes"
+        if not any(first.voters()):
+            return f"a standby cannot begin a cluster: start {names} without `node.standby`"
+        return ""
 
     @property
     def _disagreement(self) -> str:
@@ -115,8 +127,10 @@ class Beginning:
         everyone = self._everyone()
         if not all(one is not None and one.is_waiting for one in everyone.values()):
             return  # a node is missing, or is already in a cluster, which will add this node
+        if any(one.cluster for one in self.introductions().values()):
+            return  # a standby may have outlived its voters, and must keep its data
         listed = self._first_list()
-        if next(listed.voters()) != member.node_id:
+        if self._standby_problem or next(listed.voters()) != member.node_id:
             return
         _log.info("%s begins a new cluster of %s", member.node_id, ", ".join(self.named))
         member.bootstrap(encode_members(listed))
@@ -142,12 +156,18 @@ class Beginning:
         """The first list: all nodes in `node.peers`, each with its current disk."""
         there = {name: one for name, one in self._everyone().items() if one is not None}
         last_index = max(one.log_index for one in there.values())
+        with_data = {
+            name
+            for name, one in there.items()
+            if (one.log_index == last_index if self.is_new else not one.is_new)
+        }
         listed = tuple(
             Listed(
                 name,
                 one.address,
                 one.disk,
-                is_voter=one.log_index == last_index if self.is_new else not one.is_new,
+                is_voter=name in with_data and not one.is_standby,
+                is_standby=one.is_standby,
             )
             for name, one in there.items()
         )

@@ -29,6 +29,8 @@ _log = logging.getLogger(__name__)
 
 Done = Callable[[StorageError | None], None]
 
+# How long erased entries are kept for a standby. A slower standby gets a snapshot.
+_STANDBY_WAIT_S = 5.0
 _FULL_RETRY_S = 5.0  # after a checkpoint failed because the disk was full
 
 
@@ -183,6 +185,7 @@ class Checkpoints:
         self._attempt = 0  # rises when a checkpoint is abandoned: its callbacks are then ignored
         self.index = owner.machine.applied_index  # last entry in the checkpoint on disk
         self.unwanted_index = 0  # entries up to here are not kept for members that are down
+        self._clean_s = host.time()  # when the log last had none of those entries
         self.written = 0  # checkpoints since the node started
         self.on_written: Callable[[], None] = lambda: None
         self.sync_history: Callable[[Callable[[], None]], None] = lambda then: then()
@@ -358,6 +361,8 @@ class Checkpoints:
         member = self._owner.member
         log = member.log
         index = self.index
+        if log.base_index >= self.unwanted_index:
+            self._clean_s = self._host.time()
         if log.size_bytes < self._settings.log_bytes_max and member.is_leader:
             index = min([index, *self._needed(member)])
         term = log.term_at(index)
@@ -375,7 +380,11 @@ class Checkpoints:
         base_index = member.log.base_index
         waits_for_absent = member.log.size_bytes < self._settings.log_bytes
         waits_for_absent = waits_for_absent and base_index >= self.unwanted_index
+        is_late = self._host.time() > self._clean_s + _STANDBY_WAIT_S
+        ignored = member.standbys if is_late else ()
         for peer, progress in member.replication.progress.items():
+            if peer in ignored:
+                continue
             snapshot_index = self._snapshot_index(peer)
             if snapshot_index is not None:
                 yield snapshot_index

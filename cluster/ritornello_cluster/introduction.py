@@ -31,6 +31,8 @@ class Introduction(NamedTuple):
     places: Mapping[str, str] = {}  # addresses of all members, if the node has a list
     level: int = FIRST_LEVEL  # the highest level that the node supports
     holds_level: bool = False  # the cluster must keep its level; earlier releases ignore this
+    is_standby: bool = False  # the node has `node.standby`
+    cluster_level: int = 0  # the level of the node's cluster; 0: unknown
     # See `condition`; a node that sends this also understands `Report` messages.
     condition: bytes = b""
 
@@ -68,6 +70,8 @@ def unpack(values: object, wall_ms: object) -> Introduction:
         places={_text(name): _text(address) for name, address in places.items()},
         level=_number(known.get("level"), _NUMBER_MAX) or FIRST_LEVEL,
         holds_level=known.get("holds_level") is True,
+        is_standby=known.get("is_standby") is True,
+        cluster_level=_number(known.get("cluster_level"), _NUMBER_MAX),
         condition=condition if isinstance(condition, bytes) else b"",
     )
 

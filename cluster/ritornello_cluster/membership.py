@@ -2,7 +2,7 @@
 
 A member is identified by its disk, not by its name. A node that has lost its data has also lost its
 votes, so it returns as a learner, which gets all entries but does not vote. The node gets its vote
-back when it has caught up. New nodes join in the same way.
+back when it has caught up. New nodes join in the same way. Only `standbys` never get a vote.
 
 `beginning` creates the first list.
 """
@@ -12,13 +12,14 @@ from collections.abc import Callable, Collection, Sequence
 from random import Random
 from typing import NamedTuple
 
+from ritornello_cluster import standbys
 from ritornello_cluster.beginning import Beginning
 from ritornello_cluster.consensus.guards import Guards
 from ritornello_cluster.consensus.host import Host
 from ritornello_cluster.consensus.member import Member
 from ritornello_cluster.consensus.messages import MemberChange, MemberChangeAnswered
 from ritornello_cluster.introduction import Introduction
-from ritornello_state.members import Listed, Members, encode_members
+from ritornello_state.members import STANDBY_LEVEL, Listed, Members, encode_members
 
 _log = logging.getLogger(__name__)
 
@@ -54,6 +55,7 @@ class Membership:
         agreement_s: float,
         level: int,
         holds_level: bool,
+        is_standby: bool,
         least_level: int,
         skips_ids: bool,
     ) -> None:
@@ -76,6 +78,7 @@ class Membership:
             named=tuple(sorted(named)),
             level=level,
             holds_level=holds_level,
+            is_standby=is_standby,
         )
         self._guards = guards
         self._peers: dict[str, Introduction] = {}
@@ -97,6 +100,7 @@ class Membership:
         self._wanted: dict[str, Change] = {}
         self._questions: dict[int, Callable[[str], object]] = {}  # not answered by a leader yet
         self._asked = 0
+        self._level_problem = ""  # why this standby has refused the last peer
         self.hand_over: Callable[[], object] = lambda: None  # called before a leader is removed
         self.why_unreached: Callable[[str], str] = lambda _: ""  # set by `Node`
         self._seen_index = 0  # the committed index at the previous `check`
@@ -105,9 +109,11 @@ class Membership:
 
     def introduce(self) -> Introduction:
         members = self._member.log.members
+        level_without_list = 0 if self._own.is_new else 1
         return self._own._replace(
             is_waiting=self._beginning.is_waiting,
             cluster="" if members is None else members.cluster,
+            cluster_level=level_without_list if members is None else members.level,
             log_index=self._member.log.last_index,
             places=self.places,
         )
@@ -115,8 +121,9 @@ class Membership:
     def objection(self, peer: str, introduction: Introduction) -> str:
         """Why a node is refused as a peer; empty if it is accepted."""
         members = self._member.log.members
-        if members is None:
-            return ""
+        problem = self._standby_problem(peer, introduction)
+        if problem or members is None:
+            return problem
         if introduction.cluster and introduction.cluster != members.cluster:
             return (
                 f"{peer} belongs to cluster {introduction.cluster}, this is {members.cluster}: "
@@ -129,6 +136,15 @@ class Membership:
         if not (introduction.cluster or introduction.is_new or is_listed):
             return f"{peer} has data from elsewhere: start it with an empty data directory"
         return ""
+
+    def _standby_problem(self, peer: str, introduction: Introduction) -> str:
+        member = self._member
+        if introduction.is_standby:
+            problem = standbys.vote_problem(peer, member.voters)
+            return problem or standbys.level_problem(peer, self.introduce())
+        if self._own.is_standby:
+            self._level_problem = standbys.level_problem(member.node_id, introduction)
+        return self._level_problem
 
     def is_member(self, node_id: str) -> bool:
         """Whether the list has this node, or there is no list. A removed disk does not count."""
@@ -182,10 +198,10 @@ class Membership:
 
     @property
     def reason(self) -> str:
-        """Why this node is not a voter yet; empty if it is a voter."""
+        """Why this node is not a voter yet; empty if it is a voter or a standby."""
         members = self._member.log.members
         if members is None:
-            return self._beginning.reason
+            return self._level_problem or self._beginning.reason
         if self.was_removed:
             return ""  # `Replica` reports it
         listed = members.get(self._member.node_id)
@@ -193,7 +209,8 @@ class Membership:
             others = [one for one in self.places if one != self._member.node_id]
             away = "" if self._peers else f", but {self.unreached(others)}"
             return f"the node waits for the cluster to add it{away}"
-        return "" if listed.is_voter else "the node is a learner, which is still catching up"
+        is_done = listed.is_voter or listed.is_standby
+        return "" if is_done else "the node is a learner, which is still catching up"
 
     # Changes
 
@@ -277,12 +294,16 @@ class Membership:
             member.propose(encode_members(changed))
 
     def _later_level(self, members: Members) -> int:
-        """The level that all members have supported for `agreement_s`, or the current level."""
+        """The level that all members have supported for `agreement_s`, or the current level.
+
+        A standby counts only while it is connected.
+        """
         there = {**self._peers, self._member.node_id: self._own}
         found = [there[one.node_id] for one in members.listed if one.node_id in there]
+        missing = [one for one in members.listed if one.node_id not in there and not one.is_standby]
         levels = [members.level if one.holds_level else one.level for one in found]
         now_s = self._host.time()
-        if len(levels) < len(members.listed) or min(levels) <= members.level:
+        if missing or min(levels) <= members.level:
             self._unable_s = now_s
         return min(levels) if now_s - self._unable_s >= self._agreement_s else members.level
 
@@ -308,18 +329,25 @@ class Membership:
             # This node began as a single node without an address, and has one now.
             return members.put(own._replace(address=self._own.address))
         for node_id, peer in sorted(self._peers.items()):
-            known = members.get(node_id)
-            if not peer.disk or _is_removed(members, node_id, peer):
-                continue
-            if known is None:
-                return members.put(Listed(node_id, peer.address, peer.disk, is_voter=False))
-            if known.disk != peer.disk:
-                return members.put(known._replace(disk=peer.disk, is_voter=False))
-            if not known.is_voter:
-                progress = self._member.replication.progress_of(node_id)
-                if progress.match_index >= max(seen_index, 1):
-                    return members.put(known._replace(is_voter=True))
+            if peer.disk and not _is_removed(members, node_id, peer):
+                listed = self._listed(members, node_id, peer, seen_index)
+                if listed != members.get(node_id):
+                    return members.put(listed)
         return None
+
+    def _listed(
+        self, members: Members, node_id: str, peer: Introduction, seen_index: int
+    ) -> Listed:
+        """How a connected node should be listed next."""
+        known = members.get(node_id) or Listed(node_id, peer.address, 0, is_voter=False)
+        if peer.is_standby and (known.is_voter or members.level < STANDBY_LEVEL):
+            return known  # `objection` refuses it, but this node had another list when it connected
+        is_standby = known.is_standby or peer.is_standby
+        if known.disk != peer.disk or is_standby:
+            return known._replace(disk=peer.disk, is_voter=False, is_standby=is_standby)
+        progress = self._member.replication.progress_of(node_id)
+        has_caught_up = progress.match_index >= max(seen_index, 1)
+        return known._replace(is_voter=known.is_voter or has_caught_up)
 
 
 def _is_removed(members: Members, node_id: str, introduction: Introduction) -> bool:

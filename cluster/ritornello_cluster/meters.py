@@ -78,6 +78,7 @@ class NodeMeters:
     log_bytes: int
     level: int  # the cluster's level, see `ritornello_state.members`
     members: Mapping[str, int]  # count by role
+    standby_lag_s: Mapping[str, float]  # by standby; only on the leader
 
     # The double queue
     intake_operations: int

@@ -30,6 +30,7 @@ from ritornello_cluster.failures import (
     MembersError,
     OperationError,
     RemovedError,
+    SettingsError,
     Stopping,
 )
 from ritornello_cluster.history.keeper import Keeper
@@ -55,6 +56,7 @@ from ritornello_cluster.replica import Replica
 from ritornello_cluster.reports import MemberStatus, Status
 from ritornello_cluster.scrubbing import Scrubber
 from ritornello_cluster.settings import NodeSettings
+from ritornello_cluster.standbys import vote_problem
 from ritornello_cluster.storage.checkpoint import CheckpointThread
 from ritornello_cluster.storage.disk import OsDirectory, make_directory, sync_directory
 from ritornello_cluster.storage.disk_id import Disk, identify
@@ -219,6 +221,9 @@ class Node(Greeter):
             address=str(settings.peers.get(settings.node_id, "")),
             history=history,
         )
+        problem = vote_problem(settings.node_id, replica.member.voters)
+        if problem and settings.replica.is_standby:
+            raise SettingsError(problem)
         history.free_goals = partial(
             reports.free_goals, replica, found.space, found.state_file, journal
         )
@@ -228,7 +233,7 @@ class Node(Greeter):
         replica.describe = lambda: describe()._replace(notes=self.notes)
         if self._listener is not None:
             replica.on_applied = self._listener.on_applied
-        replica.member.on_members = self._follow_members
+        replica.member.on_members = self._members_changed
         if self._transport is not None:
             replica.membership.why_unreached = self._transport.problem
         replica.checkpoints.on_written = self._checkpoint_written
@@ -714,6 +719,13 @@ class Node(Greeter):
             self.replica.connected(peer, incarnation, self._transport.introduction(peer))
             if self.replica.member.log.members is None:
                 self._follow_members()  # this peer may know other members
+
+    def _members_changed(self) -> None:
+        members, level = self.replica.member.log.members, self.settings.replica.level
+        if members is not None and members.level > level:
+            # The level can rise without a standby, which would then misread the next entries.
+            raise LaterLevelError(os.fspath(self.settings.data_directory), members.level, level)
+        self._follow_members()
 
     def _follow_members(self) -> None:
         """Connect to the addresses in the list of members, and to those in the settings."""

@@ -41,6 +41,7 @@ from ritornello_cluster.reaper import Reaper
 from ritornello_cluster.reasons import reason_of
 from ritornello_cluster.room import refusal_for
 from ritornello_cluster.snapshots import Snapshots
+from ritornello_cluster.standbys import Lags
 from ritornello_cluster.startup import Startup
 from ritornello_state import Applied, StateMachine, encode
 from ritornello_state.codec import decode_header
@@ -106,6 +107,7 @@ class ReplicaSettings:
     agreement_ms: int = 60_000
     level: int = LEVEL  # the highest supported level; lower in tests of upgrades
     holds_level: bool = False  # keep the cluster at its level, so that it can be rolled back
+    is_standby: bool = False  # see `standbys`
     skips_ids: bool = True  # False in tests that name the sessions of a new cluster 1, 2, 3
 
 
@@ -192,6 +194,7 @@ class Replica:
             agreement_s=settings.agreement_ms / 1000,
             level=settings.level,
             holds_level=settings.holds_level,
+            is_standby=settings.is_standby,
             least_level=machine.least_level,
             skips_ids=settings.skips_ids,
         )
@@ -257,6 +260,7 @@ class Replica:
         self._had_clients = False  # at the last pulse
         self.conditions: dict[str, Condition] = {}  # by peer, if the peer sends its condition
         self.startup = Startup(self.member, self.conditions, host)
+        self.standby_lags = Lags(self.member)
         self._was_removed = False
         self._forgotten_for: Members | None = None  # the list for which `_forget_removed` is done
         self._seen_leader: tuple[int, str | None] = (0, None)
@@ -356,7 +360,8 @@ class Replica:
         if peer == self.member.leader:
             self.queue.restart()
         if self._copying is not None:
-            self._copying.connected(peer, introduction.level)
+            is_standby = introduction.is_standby or peer in self.member.standbys
+            self._copying.connected(peer, introduction.level, is_standby=is_standby)
 
     def disconnected(self, peer: str) -> None:
         self._streams.pop(peer, None)
@@ -797,6 +802,7 @@ class Replica:
         if self._must_release and self.is_ready:
             self._must_release = self.reaper.release(self._earlier_consumers, self._count_held)
         self.membership.check(leads=self.is_leader)
+        self.standby_lags.check(self._host.time())
         self.snapshots.check()
         self.checkpoints.check()
         if self._history is not None and self._copying is not None:

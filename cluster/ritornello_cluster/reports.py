@@ -41,12 +41,13 @@ class MemberStatus:
 
     node_id: str
     address: str  # empty if unknown
-    is_voter: bool  # False: a learner, which is still catching up
+    is_voter: bool  # False: a learner, which is still catching up, or a standby
     is_connected: bool
     is_leader: bool
     log_index: int | None  # last index of the member's log; None if unknown
     clock_off_ms: int | None = None  # how far the member's wall clock is ahead of the median
     condition: Condition = UNKNOWN  # as reported by the member
+    is_standby: bool = False
 
     @property
     def role(self) -> Literal["voter", "learner"]:
@@ -87,6 +88,7 @@ def members(replica: Replica, settings: NodeSettings) -> list[MemberStatus]:
                 log_index=index,
                 clock_off_ms=clocks.get(one.node_id),
                 condition=conditions.get(one.node_id, UNKNOWN),
+                is_standby=one.is_standby,
             )
         )
     return found
@@ -188,7 +190,8 @@ def meters(
         leader_commit_index=max(member.leader_commit_index, member.committed_index),
         log_bytes=member.log.size_bytes,
         level=_level(replica),
-        members=Counter(one.role for one in listed),
+        members=Counter("standby" if one.is_standby else one.role for one in listed),
+        standby_lag_s=replica.standby_lags.seconds,
         **replica.queue.meters(),
         apply_s=replica.apply_s.values(),
         journal_bytes=journal.size_bytes,

@@ -84,9 +84,11 @@ ingress:
 
 networkPolicy:
   # Pods and addresses that may connect to the HTTP port, as in the `from` of a NetworkPolicy: your
-  # programs, and Prometheus and the Ingress controller if you use them. Default: all. Only nodes
-  # may connect to the port for peers.
+  # programs, and Prometheus and the Ingress controller if you use them. Default: all.
   clients: []
+  # Who else may connect to the port for peers, in the same format: a standby, or its voters.
+  # Default: only the nodes of this release.
+  peers: []
 
 persistence:
   # The size of each node's volume. It cannot change after the installation: to enlarge volumes,
@@ -139,6 +141,15 @@ restore: false
 
 # Start a new cluster from the backup with this `s3://` URL.
 restoreFrom: ""
+
+standby:
+  # Make this release a standby of the cluster with these voters, each as `ID=HOST:PORT`.
+  voters: []
+  # The `HOST:PORT` at which the voters reach the standby. Default: the name of its pod.
+  address: ""
+
+# Make a new cluster from the volume of a standby, with the new id of `settings.node.cluster_id`.
+recover: false
 
 # CPU and memory of each node. The whole state is in memory.
 resources:

@@ -253,6 +253,7 @@ class MemberView(Struct, frozen=True, kw_only=True):
     disk_free_bytes: int | None = None
     disk_bytes: int | None = None
     state_bytes: int | None = None
+    standby: bool = False  # a learner that never gets a vote
 
 
 class MemberList(Struct, frozen=True, kw_only=True):

@@ -764,7 +764,7 @@ class StateMachine:
             tables.key_epoch,
             tables.turn,
             limits,
-            *(() if members is None else (members,)),
+            *(() if members is None else (members.stored(),)),
         )
         return layout.Item(META, 0, fields)
 

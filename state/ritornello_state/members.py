@@ -2,6 +2,9 @@
 
 `["members", cluster, level, [[id, address, disk, is_voter], ...], removed]`, as msgpack. The first
 bytes distinguish a list from a batch, so consensus can find lists without decoding all entries.
+
+A standby is stored with `~disk`, which is negative. With one more field, earlier releases would
+call the list damaged, instead of saying that its level is too high for them.
 """
 
 import re
@@ -40,7 +43,8 @@ class Listed(NamedTuple):
     node_id: str
     address: str
     disk: int  # random id of the data directory; a new one means that the node lost its data
-    is_voter: bool  # False: a learner, which still copies the data
+    is_voter: bool  # False: a learner, which still copies the data, or a standby
+    is_standby: bool = False  # it never gets a vote, even with another disk
 
 
 class Members(NamedTuple):
@@ -60,6 +64,14 @@ class Members(NamedTuple):
 
     def voters(self) -> Iterator[str]:
         return (one.node_id for one in self.listed if one.is_voter)
+
+    def stored(self) -> tuple[object, ...]:
+        """The plain values that `members_of` reads."""
+        listed = tuple(
+            (one.node_id, one.address, ~one.disk if one.is_standby else one.disk, one.is_voter)
+            for one in self.listed
+        )
+        return self.cluster, self.level, listed, self.removed
 
     def put(self, member: Listed) -> "Members":
         """Return a copy with this member added, or replaced if its id is already listed."""
@@ -97,7 +109,7 @@ def is_members(entry: bytes) -> bool:
 
 
 def encode_members(members: Members) -> bytes:
-    return codec.encode_value((_NAME, *members))
+    return codec.encode_value((_NAME, *members.stored()))
 
 
 def decode_members(data: bytes) -> Members:
@@ -114,7 +126,10 @@ def members_of(values: Any) -> Members:  # noqa: ANN401 - any decoded value
             and all(map(_is_listed, listed))
             and all(type(disk) is int for disk in removed)
         ):
-            found = tuple(Listed(*one) for one in listed)
+            found = tuple(
+                Listed(node_id, address, max(disk, ~disk), is_voter, is_standby=disk < 0)
+                for node_id, address, disk, is_voter in listed
+            )
             if found and list(found) == sorted({one.node_id: one for one in found}.values()):
                 return Members(cluster, level, found, removed)
         case _:

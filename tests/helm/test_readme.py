@@ -25,7 +25,8 @@ def test_no_upgrade_drops_values():
 def test_all_values_of_the_page_fit_together():
     values = {}
     for heading in readme.SECTIONS:
-        if readme.blocks(heading, "yaml"):
+        # A standby is a release of its own.
+        if readme.blocks(heading, "yaml") and "standby" not in heading:
             values = readme.merged(values, readme.values(heading))
     del values["backup"]["upload"]  # the alternative to S3
     assert {"CronJob", "Deployment", "ScaledObject"} <= {one["kind"] for one in render(values)}

@@ -30,6 +30,7 @@ from tests.simulation.runs import THEME, Runs
 from tests.simulation.world import World, library_clock
 
 NODES_MAX = 7
+STANDBY = "a-standby"  # first by name, like the node that begins a cluster
 LISTED_PART = 0.7  # share of clusters that begin with a list of members; others get it later
 SETTLE_S = 60.0  # virtual time for the cluster to recover after the last fault
 STEPS_MAX = 3_000_000
@@ -85,6 +86,7 @@ class Plan:
     programs: int = 0  # number of clients with a durable function
     first_level: int = LEVEL  # level of nodes until their first restart
     has_history: bool = False
+    has_standby: bool = False  # one more node, which has `node.standby` only now and then
 
 
 @dataclass(frozen=True, slots=True)
@@ -152,6 +154,8 @@ WITH_FUNCTIONS = (1, 4, 8, 14)
 # With these, nodes also get new addresses. The cluster must recover although its nodes never learn
 # them.
 WITH_MOVES = (1, 8)
+# With these, half of the clusters that begin with a list of members have a standby.
+WITH_STANDBY = (1, 4, 8)
 
 
 def plan_of(seed: int) -> Plan:
@@ -159,6 +163,8 @@ def plan_of(seed: int) -> Plan:
     plan = _plan_of(seed)
     if seed % 16 in WITH_MOVES:
         plan = replace(plan, faults=(*plan.faults, "one_sided", "one_sided", "move", "move_leader"))
+    if seed % 16 in WITH_STANDBY and plan.is_listed and seed // 16 % 2:
+        plan = replace(plan, has_standby=True)
     if seed % 16 not in WITH_FUNCTIONS:
         return plan
     plan = replace(plan, settings=replace(plan.settings, agreement_ms=300), programs=2)
@@ -229,6 +235,8 @@ class Cluster:
         self.leaving: set[str] = set()
         for name in self.names:
             self.add(name)
+        if plan.has_standby:
+            self.add(STANDBY).wants_standby = True
         self.faults: dict[str, int] = {}
         self.owners: dict[bytes, Worker] = {}
         self.epochs: dict[tuple[int, int], bytes] = {}
@@ -277,12 +285,16 @@ class Cluster:
 
     def on_started(self, node: SimNode) -> None:
         self.checks.started(node)
+        if node.name == STANDBY and self.is_complete():
+            node.wants_standby = self.world.random.random() < 0.5  # for its next start
 
     def on_written(self, node: SimNode, records: Sequence[Record]) -> None:
         self.checks.disks.wrote(node.key, records)
 
     def on_applied(self, node: SimNode, applied: Applied) -> None:
         self.checks.applied(node, applied)
+        if self.plan.has_standby and STANDBY in node.replica.member.voters:
+            raise ViolationError(f"{node.name} has given the standby a vote")
         self.histories.applied(applied)
         if self.programs and node.replica is not None:
             self.runs.applied(node.replica.machine, applied)
@@ -479,8 +491,8 @@ class Cluster:
                         self.add(f"node-{self.number}").start()
             case "remove":
                 if self.is_complete():
-                    count = random.randint(0, max(len(self.nodes) - 3, 0))
-                    leaving = random.sample(list(self.nodes.values()), count)
+                    voters = [one for one in self.nodes.values() if one.name != STANDBY]
+                    leaving = random.sample(voters, random.randint(0, max(len(voters) - 3, 0)))
                     self.leaving.update(one.name for one in leaving)
                     for one in leaving:
                         self.play(self.remove(one))
@@ -507,7 +519,7 @@ class Cluster:
             self.installs += node.replica.snapshots.installs
 
     def is_complete(self) -> bool:
-        """Whether all nodes have a vote, each with its current disk."""
+        """Whether all nodes have a vote or are standbys, each with its current disk."""
         leader = self.leader()
         if leader is None or leader.replica is None or self.leaving:
             return False
@@ -516,7 +528,8 @@ class Cluster:
         if members is None or member.log.members_index > member.committed_index:
             return False
         there = sorted(node.key for node in self.nodes.values())
-        return there == sorted((one.node_id, one.disk) for one in members.listed if one.is_voter)
+        listed = [one for one in members.listed if one.is_voter or one.is_standby]
+        return there == sorted((one.node_id, one.disk) for one in listed)
 
     def remove(self, node: SimNode) -> Iterator[float]:
         """Remove a node from the list of members, and end its process some time later."""

@@ -89,6 +89,7 @@ class SimNode:
         self.has_history = has_history
         self.history: Keeper | None = None
         self.address = ""
+        self.wants_standby = False  # whether its next start has `node.standby`
         self.guards = guards
         self.speed = speed
         self.skew_ms = skew_ms
@@ -155,7 +156,7 @@ class SimNode:
             write=self._write,
             store=VirtualStore(self.world, host, self.checkpoint_disk),
             listener=self,
-            settings=replace(self.settings, level=level),
+            settings=replace(self.settings, level=level, is_standby=self.wants_standby),
             guards=self.guards,
             disk=self.disk,
             is_new=self.is_new,

@@ -48,6 +48,10 @@ def _is_root() -> bool:
         return os.geteuid() == 0 and _output(_MOUNT, folder) is not None
 
 
+def _has_namespaces() -> bool:
+    return _output("unshare --net ip tuntap add mode tun", ROOT) is not None
+
+
 def _has_history() -> bool:
     return _output("git rev-parse --is-shallow-repository", ROOT) == "false"
 
@@ -63,6 +67,7 @@ NEEDS: dict[str, tuple[str, Callable[[], bool]]] = {
     "chromium": ("Chromium", partial(_has_program, "chromium", "google-chrome")),
     "history": ("the history of the repository", _has_history),
     "mariadb": ("MariaDB", partial(_has_program, "mariadbd")),
+    "namespaces": ("the right to make network namespaces with a tunnel", _has_namespaces),
     "postgres": ("PostgreSQL", partial(_has_program, "initdb")),
     "root": ("root with the right to mount", _is_root),
     "s3": ("`weed` of SeaweedFS", partial(_has_program, "weed")),

@@ -290,8 +290,17 @@ def _readable(scan: JournalScan) -> str:
     metavar="NEW_DIRECTORY",
     help="Write the readable data to a new directory, for the first member of a new cluster.",
 )
+@click.option(
+    "--new-cluster-id",
+    metavar="TEXT",
+    help="With --salvage: the id of the new cluster.  [default: a new id]",
+)
 def recover(
-    directory: Path, node_id: str | None, cluster_id: str | None, target: Path | None
+    directory: Path,
+    node_id: str | None,
+    cluster_id: str | None,
+    target: Path | None,
+    new_cluster_id: str | None,
 ) -> None:
     """Check the data of a stopped node, and explain what is wrong with it.
 
@@ -299,6 +308,8 @@ def recover(
     no permission to read it, 5 if the disk fails, and 7 if the node is running. The
     status is the same with --salvage: 3 means that the data was damaged.
     """
+    if new_cluster_id is not None and target is None:
+        raise click.UsageError("--new-cluster-id needs --salvage")
     with refusals():
         report = examine(directory, cluster_id, node_id)
     if target is None:
@@ -306,18 +317,23 @@ def recover(
             click.echo(line)
     else:
         with refusals("nothing was written"):
-            _salvage(report, target)
+            _salvage(report, target, new_cluster_id)
     sys.exit(report.status)
 
 
-def _salvage(report: Report, target: Path) -> None:
+def _salvage(report: Report, target: Path, cluster_id: str | None) -> None:
     directory = report.directory
     if target.resolve().is_relative_to(directory.resolve()):
         raise CommandError(f"{target} is inside {directory}, which must not be changed")
     check_empty(target)
     found = salvage(directory)
     node_id = SETTINGS["node.id"].default if report.identity is None else report.identity.node_id
-    identity = identity_or_refuse(found.cluster_id, None, str(node_id))
+    if cluster_id == found.cluster_id:
+        raise CommandError(f"{cluster_id} is the id of the old cluster; give another one")
+    identity = identity_or_refuse(found.cluster_id, cluster_id, str(node_id))
+    members = found.machine.members
+    listed = None if members is None else members.get(str(node_id))
+    is_standby = listed is not None and listed.is_standby
     at_index = found.machine.applied_index
     history = None
     if found.machine.knows_declarations:
@@ -337,9 +353,14 @@ def _salvage(report: Report, target: Path) -> None:
             click.echo(f"  {mark}: {one}")
         if len(told) > _SHOWN_MAX:
             click.echo(f"  {mark}: ... and {len(told) - _SHOWN_MAX} more like these")
-    if not found.lost:
+    if not found.lost and not is_standby:
         missing = "no data is known to be lost" if found.problems else "no data is lost"
         click.echo(f"  {missing}")
+    if is_standby:
+        click.echo(
+            "  this was a standby: it lacks what the cluster acknowledged after that entry\n"
+            "  remove node.standby from its settings, and list only the new members in node.peers"
+        )
     if history is not None:
         history.report()
     click.echo(next_steps(target, identity, released))

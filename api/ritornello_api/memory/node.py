@@ -349,6 +349,7 @@ class MemoryNode:
             "leader_commit_index": index,
             "level": LEVEL,
             "members": {"voter": 1},
+            "standby_lag_s": {},
             **self.queue.meters(),
             "apply_s": self._apply_s.values(),
             "fsync_s": never,

@@ -30,7 +30,7 @@ from ritornello_api.words.answers import (
 )
 from ritornello_api.words.identifiers import session_text
 from ritornello_api.words.requests import Part
-from ritornello_cluster import Node, NodeSettings
+from ritornello_cluster import MemberStatus, Node, NodeSettings
 from ritornello_cluster.history.keeper import Keeper
 from ritornello_cluster.network.tls import TlsSource
 from ritornello_cluster.queues import Callback, DoubleQueue
@@ -318,6 +318,16 @@ class Gateway:
     def level(self) -> int:
         """The level that the cluster has reached, as far as this node knows."""
         return self.state.level
+
+    def other_members(self) -> list[MemberStatus]:
+        """The other members that a request may wait for: all except standbys."""
+        node_id = self.status().node_id
+        return [one for one in self.members() if one.node_id != node_id and not one.is_standby]
+
+    @property
+    def is_standby(self) -> bool:
+        node_id = self.status().node_id
+        return any(one.is_standby for one in self.members() if one.node_id == node_id)
 
     @property
     def knows_claims(self) -> bool:

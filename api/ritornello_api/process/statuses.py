@@ -34,7 +34,7 @@ def disk_status(error: Exception) -> ExitStatus:
     was read and found to be wrong.
     """
     # Not imported at the top, because tests that start nodes need only the numbers.
-    from ritornello_cluster import MisalignedError  # noqa: PLC0415
+    from ritornello_cluster import MisalignedError, SettingsError  # noqa: PLC0415
     from ritornello_cluster.storage.errors import (  # noqa: PLC0415
         DamagedError,
         DiskError,
@@ -50,7 +50,7 @@ def disk_status(error: Exception) -> ExitStatus:
             return ExitStatus.DISK
         case LockedError():
             return ExitStatus.IN_USE
-        case OldLibraryError() | ForeignFileError():
+        case OldLibraryError() | ForeignFileError() | SettingsError():
             return ExitStatus.SETTINGS
         case DiskError(errno=number) if number in _NO_PLACE:
             return ExitStatus.SETTINGS

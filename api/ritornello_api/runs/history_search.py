@@ -46,7 +46,7 @@ class HistorySearch:
         answers = self._answers[id] = asyncio.Queue()
         try:
             gateway.relay(msgpack.encode(_Question(id, query, gateway.applied_index)))
-            for _ in range(sum(one.is_connected for one in gateway.members()) - 1):
+            for _ in range(sum(one.is_connected for one in gateway.other_members())):
                 answer = await asyncio.wait_for(answers.get(), _ANSWER_S)
                 if answer.is_whole:
                     return Found(answer.page, ())
@@ -65,6 +65,8 @@ class HistorySearch:
         with suppress(DecodeError):  # it is for another watcher
             found = _decode(data)
             if isinstance(found, _Question):
+                if self._gateway.is_standby:
+                    return  # it may be slow, so the other node does not count on its answer
                 self._tasks.add(task := asyncio.create_task(self._answer(found)))
                 task.add_done_callback(self._tasks.discard)
             elif found.id in self._answers:

@@ -187,7 +187,7 @@ class _Builder:
     # The node
 
     def _check_peers(self) -> Security:
-        self._check_together(("node.peers", "node.id"), _membership_problem)
+        self._check_together(("node.peers", "node.id", "node.standby"), _membership_problem)
         self._check_together(("node.bind", "node.peers"), _bind_problem)
         tls = self._use(_PEERS_TLS, _peers_tls, "and the other node.tls_... files are invalid")
         names = ("node.insecure", "node.peers", "node.bind", _SECRET, *_PEERS_TLS)
@@ -245,6 +245,7 @@ class _Builder:
                     CheckpointSettings(**self._group("checkpoint")),
                     **self._group("reaper"),
                     holds_level=self._value("node.hold_level"),
+                    is_standby=self._value("node.standby"),
                 ),
                 timeout_ms=self._value("node.timeout_ms"),
                 stop_timeout_ms=self._value("node.stop_timeout_ms"),
@@ -369,7 +370,11 @@ def _directory_problem(path: Path) -> str | None:
     return None if is_directory else f"is {path}, which is a file; write the path of a directory"
 
 
-def _membership_problem(peers: Mapping[str, Address], node_id: str) -> str | None:
+def _membership_problem(
+    peers: Mapping[str, Address],
+    node_id: str,
+    is_standby: bool,  # noqa: FBT001 - a setting's value
+) -> str | None:
     for name in peers:
         if not NODE_ID.fits(name):
             return f"has {name!a}; write an id of {NODE_ID.description}"
@@ -379,7 +384,12 @@ def _membership_problem(peers: Mapping[str, Address], node_id: str) -> str | Non
             f"has {', '.join(peers)}, but not this node, whose node.id is {node_id}; "
             "list all members, the same on all nodes"
         )
-    if len(peers) == 2:  # noqa: PLR2004 - exactly two is the problem
+    if is_standby and not peers.keys() - {node_id}:
+        return (
+            "has no other node, but node.standby is true; list the voters too, or remove "
+            "node.standby if this node begins a new cluster"
+        )
+    if len(peers) == 2 and not is_standby:  # noqa: PLR2004 - exactly two is the problem
         return (
             "has two members, which are no safer than one: if either fails, the cluster stops; "
             "list three, or none"

@@ -221,6 +221,10 @@ class Membership:
         "Keep the cluster at its level after an upgrade, so that you can still roll back. One "
         "member with this setting is enough. New features wait until you remove it."
     )
+    standby: bool = _switch(
+        "Join the cluster as a standby: a member that gets all data, never votes, and is never "
+        "waited for. The cluster remembers this until you remove the member."
+    )
 
 
 @dataclass(frozen=True, slots=True)

@@ -290,8 +290,8 @@ METRICS: tuple[Declared, ...] = (
     _gauge("log_bytes", "Memory used by the Raft log."),
     _gauge(
         "members{role}",
-        "Members of the cluster as this node knows them, by role (voter, learner).",
-        lambda r: {"learner": 0, "voter": 0, **r.node.members},
+        "Members of the cluster as this node knows them, by role (voter, learner, standby).",
+        lambda r: {"learner": 0, "standby": 0, "voter": 0, **r.node.members},
     ),
     _gauge(
         "cluster_level",
@@ -308,6 +308,11 @@ METRICS: tuple[Declared, ...] = (
         "peer_lag_entries{peer}",
         "Committed entries that another member does not have on disk yet; only on the leader.",
         _peer_lags,
+    ),
+    _gauge(
+        "standby_lag_seconds{peer}",
+        "How long a standby has lacked a committed entry; only on the leader, since it leads.",
+        lambda r: r.node.standby_lag_s,
     ),
     _gauge(
         "peer_buffered_bytes{peer}",

@@ -98,6 +98,7 @@ class WarningList:
         self._failing: list[int] = []  # themes whose schedule has failed
         self._secrets = MissingSecrets(gateway)
         self._themes_due_s = 0.0  # when to read the themes again
+        self._standby_lags_s: Mapping[str, float] = {}
         self._backup_ms = 0
         self._failed_backup_ms = 0
         self._backup_error = ""
@@ -121,6 +122,7 @@ class WarningList:
         found = [
             *self._of_this_node(members, max((one.backup_ms for one in notes), default=0)),
             *warnings.of_members(members),
+            *warnings.of_standbys(self._standby_lags_s),
             *warnings.of_last_backup(backup.time_ms, backup.age_max_ms, wall_ms()),
             *warnings.of_state(
                 state.size_bytes, state.limits.state_bytes, state.starts_bound_bytes
@@ -219,17 +221,18 @@ class WarningList:
         meters = gateway.meters()
         writes = meters.fsync_s
         self._samples.append(_Sample(writes.count, writes.total, meters.reaped["stale"]))
+        self._standby_lags_s = meters.standby_lag_s
         self._forecast.update(gateway.state, gateway.time_ms)
         found = self.current()
         self.counts = dict.fromkeys(CODES, 0) | Counter(one.code for one in found)
         lasting_ms = self._gateway.time_ms - _LASTING_MS
         self.lasting = sorted({one.code for one in found if one.since_ms <= lasting_ms})
-        own = [one for one in found if one.node == self._node_id]
+        own = [one for one in found if _is_found_by(one, self._node_id)]
         notes = _Notes(
             own, self._backup_ms, knows_ids=True, last_backup_ms=self.last_backup.time_ms
         )
         gateway.tell_members(msgspec.msgpack.encode(notes))
-        others = [one for one in gateway.members() if one.node_id != self._node_id]
+        others = gateway.other_members()
         connected = [one for one in others if one.is_connected]
         if connected or not others:  # otherwise, this node has just started
             self.has_earlier_nodes = not all(_notes_of(one).knows_ids for one in connected)
@@ -256,6 +259,11 @@ def _key(one: ClusterWarning) -> tuple[str, str | None, str | None]:
     return one.code, one.node, one.theme
 
 
+def _is_found_by(one: ClusterWarning, node_id: str) -> bool:
+    """Whether only this node can find a warning, so that it tells the others."""
+    return one.node == node_id or one.code == "standby_behind"
+
+
 def _notes_of(one: MemberStatus) -> _Notes:
     """The notes of another member.
 
@@ -268,7 +276,7 @@ def _notes_of(one: MemberStatus) -> _Notes:
     notes.warnings = [
         told
         for told in notes.warnings
-        if told.node == one.node_id
+        if _is_found_by(told, one.node_id)
         and (one.is_connected or told.code == "peer_certificate_expires")
     ]
     return notes

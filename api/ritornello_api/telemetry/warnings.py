@@ -38,6 +38,7 @@ Code = Literal[
     "schedule_failing",
     "secret_missing",
     "sessions_parked",
+    "standby_behind",
     "state_filling",
     "state_full",
     "theme_late",
@@ -55,6 +56,7 @@ STARTS_FULL = 0.995  # used share of the room for new runs
 
 _LATE_MS = 5 * MINUTE_MS  # if sessions are due for longer, there are too few workers
 _CLOCK_MS = SECOND_MS
+_STANDBY_S = 10.0  # lag from which a standby is behind
 _DISK_LOW, _DISK_FULL = 0.1, 0.03  # free share
 _STATE_FULL = 0.95  # used share
 _WRITE_S = 0.1  # average duration above which writes are slow
@@ -280,7 +282,13 @@ def of_members(members: Sequence[MemberStatus]) -> Found:
     else:
         cure += "The other nodes keep working."
     for one in members:
-        if not one.is_connected:
+        if one.is_connected:
+            continue
+        if one.is_standby:
+            text = f"The standby {one.node_id} does not answer"
+            advice = "Start it, or check its network. The other nodes do not need it."
+            yield ClusterWarning("member_unreachable", "warn", text, advice, one.node_id)
+        else:
             level: Level = "bad" if spare < 0 else "warn"
             text = f"{one.node_id} does not answer"
             yield ClusterWarning("member_unreachable", level, text, cure, one.node_id)
@@ -292,6 +300,20 @@ def of_members(members: Sequence[MemberStatus]) -> Found:
             f"An upgrade is under way: the nodes run {' and '.join(versions)}",
             "Upgrade all nodes, because new features need that.",
         )
+
+
+def of_standbys(lags_s: Mapping[str, float]) -> Found:
+    """Check how long each standby has lacked a committed entry."""
+    for node, lag_s in lags_s.items():
+        if lag_s > _STANDBY_S:
+            yield ClusterWarning(
+                "standby_behind",
+                "warn",
+                f"The standby {node} is {_duration(lag_s * SECOND_MS)} behind",
+                "If all voters are lost now, so are the changes of that time. Check the standby, "
+                "its disk and its network.",
+                node,
+            )
 
 
 def of_last_backup(time_ms: int, age_max_ms: int, now_ms: int) -> Found:

@@ -297,7 +297,7 @@ class Connection:
         The node of a one-node cluster leaves the sessions active, because the consumer can resume
         them after a restart.
         """
-        is_alone = len(self._front.gateway.members()) == 1
+        is_alone = not self._front.gateway.other_members()
         cause = None if is_alone else Cause.SHUTDOWN
         self._end(WSCloseCode.GOING_AWAY, "the node stops: use another one", cause)
 

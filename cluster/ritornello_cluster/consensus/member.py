@@ -267,6 +267,12 @@ class Member:
             return False
         return listed.disk == self._disks.get(peer) or not self._guards.disks_are_known
 
+    @property
+    def standbys(self) -> tuple[str, ...]:
+        members = self.log.members
+        listed = () if members is None else members.listed
+        return tuple(one.node_id for one in listed if one.is_standby)
+
     def _find_voters(self) -> tuple[tuple[str, ...], tuple[str, ...]]:
         members = self.log.members
         if members is None:

@@ -49,6 +49,7 @@ class Copying:
     def __post_init__(self) -> None:
         self._number = self.first_number
         self._peers: list[str] = []  # connected peers that know the messages
+        self._standbys: set[str] = set()  # asked last, because they may be far away
         self._answers: dict[str, tuple[int, bytes]] = {}  # by peer, until its last piece is sent
         self._request: _Request | None = None
         self._is_writing = False
@@ -56,10 +57,11 @@ class Copying:
         self._pause_s = _PAUSE_MIN_S
         self._not_before_s = 0.0
 
-    def connected(self, peer: str, level: int) -> None:
+    def connected(self, peer: str, level: int, *, is_standby: bool = False) -> None:
         self.disconnected(peer)
         if level >= DECLARATIONS_LEVEL:
             self._peers.append(peer)
+            (self._standbys.add if is_standby else self._standbys.discard)(peer)
             self._pause_s, self._not_before_s = _PAUSE_MIN_S, 0.0
 
     def disconnected(self, peer: str) -> None:
@@ -86,7 +88,7 @@ class Copying:
             return
         gaps = self.keeper.gaps()
         for gap in reversed(gaps):
-            for peer in self._peers:
+            for peer in sorted(self._peers, key=self._standbys.__contains__):
                 if (peer, gap.start, gap.stop) not in self._tried:
                     self._number += 1
                     self._request = _Request(peer, self._number, gap, now_s)

@@ -70,6 +70,14 @@ groups:
           summary: "{{ $labels.peer }} is {{ $value }} entries behind the leader."
           description: It is down or disconnected, or its disk or network is too slow.
           runbook: docs/operations.md#warnings
+      - alert: RitornelloStandbyBehind
+        expr: ritornello_standby_lag_seconds{SELECTOR} > 30
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "The standby {{ $labels.peer }} is {{ $value | humanizeDuration }} behind."
+          description: If all voters are lost now, so are the changes of that time. Check the standby, its disk and its network.
+          runbook: docs/standby.md#watch-it
       - alert: RitornelloFilesNotInUse
         expr: ritornello_file_problem{SELECTOR} == 1
         for: 5m

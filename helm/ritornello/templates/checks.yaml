@@ -6,6 +6,7 @@
   "ingress.proxyPort" "ingress.host"
   "ingress.tlsSecret" "ingress.host"
   "monitoring.labels" "monitoring.enabled"
+  "standby.address" "standby.voters"
   "tls.names" "tls.issuer"
 }}
 {{- if and (include "ritornello.value" (list $ $given)) (not (include "ritornello.value" (list $ $needed))) }}
@@ -17,6 +18,28 @@
 {{- end }}
 {{- if and .Values.restore .Values.restoreFrom }}
 {{- fail "restore waits for a file, and restoreFrom reads S3: set only one of them" }}
+{{- end }}
+{{- if or .Values.standby.voters .Values.recover }}
+{{- if ne (int .Values.replicas) 1 }}
+{{- fail "standby.voters and recover are for one node: set replicas to 1" }}
+{{- end }}
+{{- if or .Values.restore .Values.restoreFrom }}
+{{- fail "with standby.voters or recover, the data does not come from a backup: remove restore and restoreFrom" }}
+{{- end }}
+{{- if not .Values.settings.node.cluster_id }}
+{{- fail "set settings.node.cluster_id: for a standby to the id of its cluster, and for recover to a new id" }}
+{{- end }}
+{{- end }}
+{{- range .Values.standby.voters }}
+{{- if $.Values.recover }}
+{{- fail "recover makes a new cluster from a standby: remove standby.voters and standby.address" }}
+{{- end }}
+{{- if not $.Values.auth.existingSecret }}
+{{- fail "a standby needs the secret and the tokens of its cluster: set auth.existingSecret to a copy of its Secret" }}
+{{- end }}
+{{- if hasPrefix (printf "%s-0=" (include "ritornello.fullname" $)) . }}
+{{- fail (printf "the standby would have the id of the voter %s: give its release another name" .) }}
+{{- end }}
 {{- end }}
 {{- /* "The newest" could be another backup when the first node loses its volume and restores again. */}}
 {{- if and .Values.restoreFrom (not (regexMatch "^(?i:s3)://.+/.+[.]db$" (trim .Values.restoreFrom))) }}

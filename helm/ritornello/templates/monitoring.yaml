@@ -5,6 +5,10 @@
 {{- $labels := merge (include "ritornello.labels" . | fromYaml) .Values.monitoring.labels | toYaml }}
 {{- $backup := printf "namespace=%q,cronjob=%q" .Release.Namespace (printf "%s-backup" $name) }}
 {{- $alerts := .Files.Get "files/alerts.yaml" | replace "SELECTOR" $selector | replace "REPLICAS" (toString .Values.replicas) | replace "BACKUP" $backup }}
+{{- if .Values.standby.voters }}
+{{- /* A standby never leads, but it knows whether there is a leader. */}}
+{{- $alerts = replace "sum(ritornello_is_leader{" "max(ritornello_has_leader{" $alerts }}
+{{- end }}
 {{- range $alert, $threshold := .Values.monitoring.thresholds }}
 {{- $alerts = regexReplaceAll (printf "(alert: %s\n +expr: .* [<>] )[0-9.]+\n" $alert) $alerts (printf "${1}%v\n" $threshold) }}
 {{- end }}

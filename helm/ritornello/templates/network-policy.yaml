@@ -16,6 +16,9 @@ spec:
         - podSelector:
             matchLabels:
               {{- include "ritornello.selector" . | nindent 14 }}
+        {{- with .Values.networkPolicy.peers }}
+        {{- toYaml . | nindent 8 }}
+        {{- end }}
     - ports:
         - port: http
         {{- with .Values.ingress.proxyPort }}

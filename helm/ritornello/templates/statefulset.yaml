@@ -49,8 +49,32 @@ spec:
             matchLabels:
               {{- include "ritornello.selector" $ | nindent 14 }}
         {{- end }}
-      {{- if or .Values.restore .Values.restoreFrom .Values.extraInitContainers }}
+      {{- if or .Values.restore .Values.restoreFrom .Values.recover .Values.extraInitContainers }}
       initContainers:
+        {{- if .Values.recover }}
+        - name: recover
+          {{- include "ritornello.container" . | nindent 10 }}
+          env:
+            - name: CLUSTER_ID
+              value: {{ include "ritornello.clusterId" . | quote }}
+          command: [sh, -euc]
+          args:
+            - |
+              cd /data
+              old=before-$CLUSTER_ID
+              # Each step can be repeated after a crash.
+              if [ ! -e "$old" ]; then
+                rm -rf recovered
+                ritornello-server recover --data-directory node --salvage recovered --new-cluster-id "$CLUSTER_ID"
+                mv node "$old"
+              fi
+              [ -e node ] || mv recovered node
+          resources:
+            {{- toYaml .Values.resources | nindent 12 }}
+          volumeMounts:
+            - name: data
+              mountPath: /data
+        {{- end }}
         {{- if or .Values.restore .Values.restoreFrom }}
         - name: restore
           {{- include "ritornello.container" . | nindent 10 }}

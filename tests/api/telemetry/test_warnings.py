@@ -268,6 +268,15 @@ def test_a_lost_member_is_urgent_if_no_majority_is_left() -> None:
         assert codes_of(warnings.of_members(members)) == [("member_unreachable", level)] * lost
 
 
+def test_a_standby_is_never_urgent_and_its_warning_names_its_lag() -> None:
+    standby = member("far", is_voter=False, is_standby=True, is_connected=False)
+    [found] = warnings.of_members([member("a"), standby])
+    assert (found.level, found.text) == ("warn", "The standby far does not answer")
+    assert "all work stops" not in found.help
+    [found] = warnings.of_standbys({"far": 42.0, "near": 0.3})
+    assert (found.code, found.text) == ("standby_behind", "The standby far is 42 s behind")
+
+
 def member(name: str, **given: Any) -> MemberStatus:
     known = {"is_voter": True, "is_connected": True, "is_leader": False, "log_index": None}
     return MemberStatus(name, "", **(known | given))

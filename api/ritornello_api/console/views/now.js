@@ -263,6 +263,7 @@ function Plots({ value, theme, task, isFunction }) {
 /** @param {Api.ListedMember} member */
 function roleOf(member) {
   if (!member.connected) return "no answer";
+  if (member.standby) return "standby";
   if (member.role === "learner") return "catching up";
   return member.leader ? "leader" : "follower";
 }

@@ -36,6 +36,7 @@ class ListedMember(Struct, kw_only=True):
     disk_free_bytes: int | None  # free space of the file system with the member's data
     disk_bytes: int | None
     state_bytes: int | None  # the size to which the limit `state_bytes` applies
+    standby: bool  # a learner that never gets a vote
 
 
 class MembersAnswer(Struct, kw_only=True):
@@ -59,7 +60,7 @@ async def show_all(call: Call) -> web.Response:
 async def put(call: Call) -> web.Response:
     """Add a member, or change its address.
 
-    A new member gets a vote once it has caught up.
+    A new member gets a vote once it has caught up, unless it has `node.standby`.
     """
     call.principal.require_all_themes()
     node_id = call.parameters["id"]
@@ -129,5 +130,6 @@ def _answer(member: MemberStatus) -> ListedMember:
         connected=member.is_connected,
         log_index=member.log_index,
         clock_off_ms=member.clock_off_ms,
+        standby=member.is_standby,
         **condition,
     )

@@ -51,7 +51,7 @@ def list_members(client: Client, *, is_json: bool) -> None:
     "--wait/--no-wait",
     "waits",
     default=True,
-    help="Wait until the node runs, has caught up and has its vote.",
+    help="Wait until the node runs, has caught up and has its vote, or is a standby.",
 )
 @click.pass_obj
 def add(given: Given, *, node_id: str, address: str, waits: bool) -> None:
@@ -67,7 +67,7 @@ def add(given: Given, *, node_id: str, address: str, waits: bool) -> None:
     with contextlib.ExitStack() as opened:
         client = opened.enter_context(given.client())
         found = client.add_member(node_id, address)
-        if waits and found.role != "voter":
+        if waits and not _is_added(found):
             nodes = [opened.enter_context(one) for one in given.clients()]
             try:
                 found = _wait(nodes, found)
@@ -81,9 +81,9 @@ def add(given: Given, *, node_id: str, address: str, waits: bool) -> None:
 
 
 def _wait(nodes: list[Client], member: MemberView) -> MemberView:
-    """Wait until a member has its vote, and print its progress."""
+    """Wait until a member has its vote or is a ready standby, and print its progress."""
     told = ""
-    while member.role != "voter":
+    while not _is_added(member):
         listed = _members(nodes)
         if listed:
             found = next((one for one in listed if one.id == member.id), None)
@@ -94,9 +94,15 @@ def _wait(nodes: list[Client], member: MemberView) -> MemberView:
         if progress != told:
             output.note(f"{member.id}: {progress}")
             told = progress
-        if member.role != "voter":
+        if not _is_added(member):
             time.sleep(_LOOK_S)
     return member
+
+
+def _is_added(member: MemberView) -> bool:
+    if member.standby:
+        return member.problem == ""  # it has caught up, and accepts requests
+    return member.role == "voter"
 
 
 def _members(nodes: list[Client]) -> list[MemberView]:
@@ -109,8 +115,8 @@ def _members(nodes: list[Client]) -> list[MemberView]:
 
 
 def _progress(member: MemberView, listed: Collection[MemberView]) -> str:
-    if member.role == "voter":
-        return "has its vote"
+    if _is_added(member):
+        return "is a standby" if member.standby else "has its vote"
     if not listed:
         return "no node answers"
     if not member.connected:
@@ -154,4 +160,5 @@ def remove(client: Client, *, node_id: str, force: bool, is_sure: bool, is_json:
 
 def _row(one: MemberView) -> tuple[object, ...]:
     connected = "connected" if one.connected else "NOT CONNECTED"
-    return one.id, one.address, one.role, "leader" if one.leader else "", connected, one.log_index
+    role = "standby" if one.standby else one.role
+    return one.id, one.address, role, "leader" if one.leader else "", connected, one.log_index

@@ -86,10 +86,11 @@ def _say_status(found: ClusterView, members: dict[str, MemberView]) -> None:
         f"{found.node} answers; {found.leader or 'no node'} leads in term {found.term}; "
         f"{found.sessions} sessions, {found.waiting_operations} operations wait"
     )
+    standbys = {one.id for one in members.values() if one.standby}
     rows = [
         (
             one.node,
-            "leader" if one.is_leader else "",
+            "leader" if one.is_leader else "standby" if one.node in standbys else "",
             "connected" if one.is_connected else "NOT CONNECTED",
             *_condition(members.get(one.node)),
         )

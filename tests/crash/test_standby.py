@@ -1,0 +1,155 @@
+"""Follows docs/standby.md: a region with all voters is lost under load. `-s` shows the loss."""
+
+import json
+import os
+import re
+import shlex
+import signal
+import sys
+import time
+import urllib.request
+from contextlib import closing, suppress
+from pathlib import Path
+
+import pytest
+
+from tests.crash.regions import Region, link
+
+pytestmark = [pytest.mark.dear, pytest.mark.needs("namespaces")]
+
+PAGE = (Path(__file__).parents[2] / "docs" / "standby.md").read_text()
+SERVE, ADD, RECOVER, SERVE_AGAIN = (
+    shlex.split(one.replace("\\\n", "")) for one in re.findall(r"```sh\n(.*?)```", PAGE, re.DOTALL)
+)
+VOTERS = {f"node-{number}": f"10.1.0.{number}" for number in (1, 2, 3)}
+DELAY_S = 0.1  # in each direction
+CARD = "the-card-of-an-erased-customer"
+
+SHOP = """
+import itertools, json, sys, time
+import ritornello.sync
+
+app = ritornello.sync.App("http://127.0.0.1:7601")
+
+@app.function
+def order(item: str) -> list[str]:
+    reserved = app.step(where)
+    app.receive("paid", timeout="1h")
+    return [reserved, app.step(where)]
+
+@app.function(keep=0)
+def pack() -> None:
+    pass
+
+def where() -> str:
+    return sys.argv[1]
+
+if sys.argv[1] == "erase":
+    order.start(sys.argv[2], key="erased")
+elif sys.argv[1] == "east":
+    with app.working():
+        pack.start(key="ended")
+        for number in itertools.count():
+            order.start("book", key=str(number))
+            print(time.monotonic(), flush=True)
+            time.sleep(0.02)
+else:
+    assert [one.key for one in app.runs("pack")] == ["ended"]  # from the history
+    with app.working():
+        keys = sorted(int(one.key) for one in app.runs("order"))
+        runs = [order.start("book", key=str(key)) for key in keys]
+        for run in runs:
+            run.send("paid", 1)
+        print(json.dumps([keys, [run.result() for run in runs]]))
+"""
+
+
+def until(condition):
+    deadline_s = time.monotonic() + 90
+    while not condition():
+        assert time.monotonic() < deadline_s
+        time.sleep(0.2)
+
+
+def get(region, path, port=7601):
+    def read():
+        opener = urllib.request.build_opener(urllib.request.ProxyHandler({}))
+        with suppress(OSError), opener.open(f"http://127.0.0.1:{port}{path}", timeout=10) as answer:
+            return answer.read().decode()
+        return ""
+
+    return region.call(read)
+
+
+def has_card(directory):
+    for path in directory.rglob("*"):
+        with suppress(FileNotFoundError, IsADirectoryError):
+            if CARD.encode() in path.read_bytes():
+                return True
+    return False
+
+
+def start_voters(east):
+    peers = ",".join(f"{name}={host}:7600" for name, host in VOTERS.items())
+    for port, name in enumerate(VOTERS, 7601):
+        flags = f"--node-id {name} --node-data-directory {name} --node-peers {peers}"
+        east.start(shlex.split(f"ritornello-server serve {flags} --http-bind 127.0.0.1:{port}"))
+    until(lambda: all(get(east, "/readyz", port) for port in (7601, 7602, 7603)))
+
+
+def test_open_runs_finish_after_the_loss_of_all_voters(tmp_path):
+    (tmp_path / "shop.py").write_text(SHOP)
+    (tmp_path / "secret").write_text("a secret of the tests")
+    environment = {
+        "PATH": f"{Path(sys.executable).parent}:{os.defpath}",
+        "RITORNELLO_NODE_CLUSTER_SECRET_FILE": "secret",
+        "RITORNELLO_JOURNAL_SEGMENT_BYTES": str(1 << 20),
+    }
+    acknowledged = tmp_path / "acknowledged"
+    with (
+        closing(Region(VOTERS.values(), tmp_path, environment)) as east,
+        closing(Region(["10.2.0.1"], tmp_path, environment)) as west,
+        acknowledged.open("w") as output,
+    ):
+        with link(east, west, DELAY_S):
+            start_voters(east)
+            standby = west.start(SERVE)
+            assert east.run(ADD).split()[:3] == ["west-1", "10.2.0.1:7600", "standby"]
+            assert get(west, "/readyz")
+
+            east.run(["python", "shop.py", "erase", CARD])
+            until(lambda: has_card(tmp_path / "data"))
+            east.start(["python", "shop.py", "east"], stdout=output)
+            east.run(["ritornello", "runs", "erase", "order/erased", "--yes"])
+            until(lambda: not has_card(tmp_path / "data"))
+
+            # Each voter names the lag of a standby that hangs, and work goes on.
+            standby.send_signal(signal.SIGSTOP)
+            before = len(acknowledged.read_text().split())
+            for port in (7601, 7602, 7603):
+                until(lambda port=port: "standby_behind" in get(east, "/v1/cluster", port))
+            assert len(acknowledged.read_text().split()) > before + 10
+            standby.send_signal(signal.SIGCONT)
+            until(lambda: "standby_behind" not in get(east, "/v1/cluster"))
+            until(lambda: get(west, "/readyz"))
+            time.sleep(3)
+        lost_s = time.monotonic()
+        east.kill()
+
+        until(lambda: not get(west, "/readyz"))
+        assert json.loads(get(west, "/v1/cluster"))["leader"] is None
+        standby.terminate()
+        standby.wait(60)
+        assert "this was a standby" in west.run(RECOVER)
+        west.start(SERVE_AGAIN)
+        until(lambda: get(west, "/readyz"))
+        keys, results = json.loads(west.run(["python", "shop.py", "west"]))
+
+    times_s = [float(one) for one in acknowledged.read_text().split()]
+    lost = times_s[len(keys) :]
+    span_s = lost_s - min([lost_s, *lost])
+    print(f"lost {len(lost)} of {len(times_s)} acknowledged runs, from the last {span_s:.2f} s")  # noqa: T201
+    assert keys == list(range(len(keys)))  # only the last ones are lost
+    assert span_s < 5
+    assert results[0] == ["east", "west"]  # its first step was not repeated
+    assert {last for _, last in results} == {"west"}

@@ -1,0 +1,98 @@
+"""A standby gets everything, never votes, and is never waited for.
+
+`Cluster` fails at once if a node gives the standby a vote.
+"""
+
+from dataclasses import replace
+
+import pytest
+
+from ritornello_state import encode
+from ritornello_state.limits import DAY_MS
+from ritornello_state.members import LEVEL
+from ritornello_state.operations import Erase
+from tests.simulation.cluster import STANDBY, Cluster, Plan, simulated
+from tests.simulation.test_scenarios import PLAN, healthy_cluster, leader_of, replica_of
+
+WITH_STANDBY = replace(PLAN, has_standby=True, writers=1, workers=1)
+
+
+def voters_of(cluster: Cluster):
+    return [node for node in cluster.nodes.values() if node.name != STANDBY]
+
+
+@pytest.mark.dear
+def test_a_standby_that_lost_its_setting_and_its_disk_gets_no_vote_from_any_leader():
+    with healthy_cluster(plan=WITH_STANDBY) as cluster:
+        standby = cluster.nodes[STANDBY]
+        standby.wants_standby = False
+        standby.lose_disk()
+        cluster.kill(leader_of(cluster))
+        standby.start()
+        cluster.run(8)
+        assert cluster.is_complete()
+        answers = []
+        replica_of(leader_of(cluster)).transfer(1.0, answers.append, STANDBY)
+        assert answers == [False]
+        voters = voters_of(cluster)
+        for node in voters:
+            node.kill()
+        cluster.run(5)
+        assert replica_of(standby).member.elections.elections == 0
+        voters[0].start()  # with the standby, it would be half of the members
+        cluster.run(5)
+        assert cluster.leader() is None
+
+
+@pytest.mark.dear
+def test_two_voters_commit_without_the_standby_and_measure_its_lag():
+    with healthy_cluster(plan=WITH_STANDBY) as cluster:
+        leader = leader_of(cluster)
+        assert replica_of(leader).standby_lags.seconds[STANDBY] < 0.5
+        cluster.nodes[STANDBY].kill()
+        next(node for node in voters_of(cluster) if node is not leader).kill()
+        before = cluster.acknowledged
+        cluster.run(12)
+        assert cluster.acknowledged > before + 50
+        assert replica_of(leader).standby_lags.seconds[STANDBY] == pytest.approx(12, abs=0.5)
+        cluster.nodes[STANDBY].start()
+        cluster.run(5)
+        assert replica_of(leader).standby_lags.seconds[STANDBY] < 0.5
+
+
+@pytest.mark.dear
+def test_the_leader_drops_erased_entries_although_the_disk_of_the_standby_hangs():
+    checkpoint = replace(PLAN.settings.checkpoint, log_bytes_max=1 << 30)
+    plan = replace(WITH_STANDBY, settings=replace(PLAN.settings, checkpoint=checkpoint))
+    with healthy_cluster(plan=plan) as cluster:
+        leader = replica_of(leader_of(cluster))
+        cluster.nodes[STANDBY].hang(15)
+        cluster.run(1)
+        leader.queue.submit(encode(Erase((), DAY_MS)), lambda _: None, 5)
+        cluster.run(8)
+        assert leader.member.log.base_index >= leader.machine.erased_index > 0
+
+
+@pytest.mark.dear
+def test_the_level_rises_while_the_standby_is_down(monkeypatch):
+    plan = replace(WITH_STANDBY, settings=replace(PLAN.settings, agreement_ms=500))
+    with healthy_cluster(plan=plan) as cluster:
+        cluster.nodes[STANDBY].kill()
+        monkeypatch.setattr("tests.simulation.node.LEVEL", LEVEL + 1)
+        for node in voters_of(cluster):
+            node.kill()
+            node.start()
+        cluster.run(6)
+        assert replica_of(leader_of(cluster)).membership.committed.level == LEVEL + 1
+
+
+def test_a_new_cluster_that_names_its_standby_begins_without_its_vote():
+    with simulated(1, Plan(node_count=0, writers=0, workers=0)) as cluster:
+        cluster.names = [STANDBY, "node-0", "node-1", "node-2"]
+        for name in cluster.names:
+            cluster.add(name).wants_standby = name == STANDBY
+        cluster.start()
+        cluster.run(3)
+        member = replica_of(leader_of(cluster)).member
+        assert member.log.members_index == 2  # the first entry
+        assert (member.standbys, member.voters) == ((STANDBY,), ("node-0", "node-1", "node-2"))
