@@ -389,6 +389,7 @@ VALUES: tuple[Value, ...] = (
         "never.",
     ),
     Value("backup.keep", 14, "The number of backups to keep.", {"minimum": 1}),
+    Value("backup.history", default=False, help="Include the history of ended runs in backups."),
     Value(
         "backup.s3",
         "",

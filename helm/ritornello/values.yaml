@@ -111,6 +111,8 @@ backup:
   schedule: ""
   # The number of backups to keep.
   keep: 14
+  # Include the history of ended runs in backups.
+  history: false
   # Keep backups at `s3://BUCKET/PREFIX`, and not in a volume.
   s3: ""
   # A Secret with the variables for `backup.s3` and `restoreFrom`, such as `AWS_ACCESS_KEY_ID`.

@@ -40,3 +40,10 @@ def test_the_warning_is_on_by_default(given, value):
 def test_inconsistent_values_are_refused(values, message):
     with pytest.raises(HelmError, match=message):
         render(readme.merged(S3, values))
+
+
+@pytest.mark.parametrize("history", [False, True])
+def test_backups_can_have_the_history(history):
+    job = only(render(readme.merged(S3, {"backup": {"history": history}})), "CronJob")
+    (container,) = job["spec"]["jobTemplate"]["spec"]["template"]["spec"]["containers"]
+    assert ("--history" in container["args"]) == history

@@ -1,45 +1,59 @@
 """`ritornello-server backup`: writes the state of a cluster to a file, or to S3.
 
-A backup is a checkpoint, which is an SQLite file. The data comes from a running node, or from the
-disk of a stopped node. The backup is written to a temporary file, which replaces an existing backup
-only after it was synced and checked.
+A backup is a checkpoint, which is an SQLite file, and may have the history too. The data comes
+from a running node, or from the disk of a stopped node. The backup is written to a temporary file,
+which replaces an existing backup only after it was synced and checked.
 """
 
 import asyncio
 import contextlib
 import os
-import ssl
+from collections import Counter
 from collections.abc import Callable, Iterator
-from http import HTTPStatus
 from pathlib import Path
+from typing import NamedTuple
 from urllib.parse import urlsplit
 
 import click
 
-from ritornello_api.commands.bucket import Bucket, FileOrBucket, progress, temporary_file
+from ritornello_api.commands.backup_file import add_history, read_backup
+from ritornello_api.commands.bucket import Bucket, FileOrBucket, temporary_file
 from ritornello_api.commands.disk import read_node
+from ritornello_api.commands.download import Source, report_backup
+from ritornello_api.commands.history import (
+    History,
+    pages_of,
+    pages_on_disk,
+    scratch_file,
+    whole_log,
+)
+from ritornello_api.commands.needed_secrets import (
+    report_secrets,
+    secrets_in_history,
+    secrets_in_state,
+)
 from ritornello_api.commands.phrases import moment, sessions
-from ritornello_api.commands.rebirth import write_state
+from ritornello_api.commands.rebirth import write_checkpoint
 from ritornello_api.commands.refusals import BackupError, refusals
-from ritornello_api.words.files import text_in
-from ritornello_cluster.reasons import reason_of
+from ritornello_cluster.history.spans import Span
 from ritornello_cluster.storage.errors import disk_errors
 from ritornello_cluster.storage.state_file import Summary, put_in_place, receive
-from ritornello_state import StateMachine
+from ritornello_state.deletions import Deleted
 
-SNAPSHOT = "/v1/cluster/snapshot"
-_CHECKED = "/v1/cluster/backups"
-
-# The maximum time between two pieces of a download. The first piece takes longest, because the node
-# copies its checkpoint before it sends anything.
-READ_TIMEOUT_S = 120.0
-_CONNECT_TIMEOUT_S = 10.0
-_PIECE_BYTES = 1 << 20
-_PROBLEM_BYTES_MAX = 2_000
 _MIB = 1 << 20
-_TOKEN_BYTES_MAX = 4096
+_STATES_MAX = 3  # downloads of the state, if erasures keep outdating it
 
 _FILE = click.Path(exists=True, dir_okay=False, path_type=Path)
+
+
+class Checked(NamedTuple):
+    """What a backup has, as read from its file."""
+
+    summary: Summary
+    now_ms: int
+    history: History | None
+    state_secrets: Counter[bytes]
+    history_secrets: Counter[bytes]
 
 
 @click.command("backup")
@@ -71,6 +85,11 @@ _FILE = click.Path(exists=True, dir_okay=False, path_type=Path)
     "committed. Use this for a cluster of one node, because it has acknowledged these entries.",
 )
 @click.option(
+    "--history",
+    is_flag=True,
+    help="Include the history of ended runs. Earlier releases cannot restore such a backup.",
+)
+@click.option(
     "--output",
     required=True,
     type=FileOrBucket(dir_okay=False, path_type=Path),
@@ -91,6 +110,7 @@ def backup(
     authority_file: Path | None,
     directory: Path | None,
     uncommitted: bool,  # noqa: FBT001 - a flag
+    history: bool,  # noqa: FBT001
     output: Path | Bucket,
     keep: int | None,
     force: bool,  # noqa: FBT001
@@ -98,7 +118,8 @@ def backup(
     """Back up a cluster to a file or to S3, as an SQLite database.
 
     Reads any running node (--url), or the disk of a stopped node (--data-directory). Checks the
-    whole backup before it replaces or creates the file.
+    whole backup before it replaces or creates the file. Prints the ids of the secrets that its
+    sealed values need, on standard error.
 
     S3 uses the settings of AWS, such as AWS_ACCESS_KEY_ID and AWS_ENDPOINT_URL.
     """
@@ -114,19 +135,23 @@ def backup(
         _check_url(url, has_authority=authority_file is not None)
     _check_output(output, keep, force=force)
 
-    def take(file: Path) -> tuple[StateMachine, Summary]:
-        with disk_errors(os.fspath(file), "write"):
-            if url is not None:
-                return download(url, file, token_file, authority_file)
-            return copy(directory or Path(), file, has_all=uncommitted)
+    def take(file: Path) -> Checked:
+        with disk_errors(os.fspath(file), "write"), replacing(file) as part:
+            if url is None:
+                copy(directory or Path(), part, has_all=uncommitted, has_history=history)
+            elif history:
+                asyncio.run(download_all(Source(url, token_file, authority_file), part))
+            else:
+                asyncio.run(Source(url, token_file, authority_file).fetch_state(part))
+            return _check(part)
 
     with refusals():
         if isinstance(output, Bucket):
             _to_bucket(take, output, keep)
         else:
-            _describe(str(output), *take(output))
+            _describe(str(output), take(output))
     if url is not None:
-        asyncio.run(_report(url, token_file, authority_file))
+        asyncio.run(report_backup(url, token_file, authority_file))
 
 
 def _check_output(output: Path | Bucket, keep: int | None, *, force: bool) -> None:
@@ -143,15 +168,20 @@ def _check_output(output: Path | Bucket, keep: int | None, *, force: bool) -> No
         raise click.UsageError(f"{output} already exists; choose another name, or use --force")
 
 
-def _to_bucket(
-    take: Callable[[Path], tuple[StateMachine, Summary]], bucket: Bucket, keep: int | None
-) -> None:
+def _check(file: Path) -> Checked:
+    """Read all of a backup, as `restore` would. Raises `StorageError`."""
+    machine, summary, history = read_backup(file)
+    secrets = secrets_in_state(machine), secrets_in_history(history or ())
+    return Checked(summary, machine.now_ms, history, *secrets)
+
+
+def _to_bucket(take: Callable[[Path], Checked], bucket: Bucket, keep: int | None) -> None:
     # Only these can be deleted. So two commands at a time never delete each other's backup.
     before = bucket.backups()
     with temporary_file() as file:
-        machine, summary = take(file)
-        new = bucket.add(file, summary, before)
-    _describe(bucket.url(new.key), machine, summary)
+        checked = take(file)
+        new = bucket.add(file, checked.summary, before)
+    _describe(bucket.url(new.key), checked)
     if keep is not None:
         own = [one for one in before if one.folder == new.folder]
         for one in [*own, new][:-keep]:
@@ -159,24 +189,49 @@ def _to_bucket(
             click.echo(f"deleted {bucket.url(one.key)}")
 
 
-def _describe(output: str, machine: StateMachine, summary: Summary) -> None:
+def _describe(output: str, checked: Checked) -> None:
+    summary = checked.summary
     what = f"{sessions(summary.session_count)} of cluster {summary.cluster_id}"
-    when = f"entry {summary.applied_index}, {moment(machine.now_ms)}"
+    when = f"entry {summary.applied_index}, {moment(checked.now_ms)}"
     click.echo(f"{output}: {what} as of {when}, {summary.size_bytes / _MIB:.1f} MiB")
+    if checked.history is not None:
+        checked.history.report()
+    report_secrets(checked.state_secrets, checked.history_secrets)
 
 
 # From a running node
 
 
-def download(
-    url: str, output: Path, token_file: Path | None, authority_file: Path | None
-) -> tuple[StateMachine, Summary]:
-    """Download a copy of a node's state. Raises `BackupError`, `StorageError`, OSError."""
-    headers = _headers(token_file)
-    with replacing(output) as part:
-        part.touch(mode=0o600)  # other users must not read the data of all clients
-        asyncio.run(_download(url, headers, authority_file, part))
-        return receive(os.fspath(part))
+async def download_all(source: Source, part: Path) -> None:
+    """Download the state, and the history up to it. Raises `BackupError`, `StorageError`, OSError.
+
+    An erasure in between leaves its runs in the state and in the first pages. A later state has
+    lost these runs, and its deletions remove them from the pages.
+    """
+    await source.require_history()
+    with scratch_file(_scratch(part)) as file:
+        downloads = 0
+        while True:
+            await source.fetch_state(part)
+            downloads += 1
+            index, span, deletions = _outline(part, source)
+            is_outdated = await source.fetch_history(file, span) > index
+            if not is_outdated or downloads == _STATES_MAX:
+                break
+        add_history(part, pages_of(file, span, deletions))
+    if is_outdated:
+        click.echo(
+            "warning: runs were erased all through the backup, so it may have those erased after "
+            f"{moment(span.stop_ms)}. Repeat the backup, or erase them again after a restore",
+            err=True,
+        )
+
+
+def _outline(part: Path, source: Source) -> tuple[int, Span, list[Deleted]]:
+    """What the history needs of a state. There may be no memory for two whole states."""
+    machine, summary = receive(os.fspath(part))
+    source.check_cluster("" if machine.members is None else machine.members.cluster)
+    return summary.applied_index, whole_log(machine), list(machine.deletions())
 
 
 def _check_url(url: str, *, has_authority: bool) -> None:
@@ -194,114 +249,19 @@ def _check_url(url: str, *, has_authority: bool) -> None:
         raise click.UsageError(f"--authority-file requires https, but --url is {url}")
 
 
-def _headers(path: Path | None) -> dict[str, str]:
-    """The headers for the token in a file. Raises OSError and `click.UsageError`."""
-    if path is None:
-        return {}
-    with path.open("rb") as file:
-        content = file.read(_TOKEN_BYTES_MAX)
-    try:
-        token = text_in(content).strip()
-    except UnicodeDecodeError:
-        token = ""
-    if not (token and token.isascii() and token.isprintable()) or " " in token:
-        raise click.UsageError(f"--token-file {path} must contain a token and nothing else")
-    return {"Authorization": f"Bearer {token}"}
-
-
-def _context(authority_file: Path | None) -> ssl.SSLContext:
-    """Raises OSError and `click.UsageError`."""
-    try:
-        context = ssl.create_default_context(cafile=authority_file)
-    except ssl.SSLError as error:
-        raise click.UsageError(
-            f"--authority-file {authority_file} has no PEM certificate: {error.reason}"
-        ) from error
-    if authority_file is not None:
-        # Accept the CAs that `openssl req -x509` makes, as `ritornello --ca-file` does.
-        context.verify_flags &= ~ssl.VERIFY_X509_STRICT
-    return context
-
-
-def _reason(error: OSError) -> str:
-    """Why a connection failed, without the addresses that asyncio adds."""
-    number = error.errno or 0
-    if number <= 0 or isinstance(error, ssl.SSLError):  # not errno values
-        return error.strerror or str(error)
-    return os.strerror(number)
-
-
-async def _download(
-    url: str, headers: dict[str, str], authority_file: Path | None, part: Path
-) -> None:
-    import aiohttp  # noqa: PLC0415 - no other command needs it
-
-    timeout = aiohttp.ClientTimeout(
-        total=None, sock_connect=_CONNECT_TIMEOUT_S, sock_read=READ_TIMEOUT_S
-    )
-    context = _context(authority_file)
-    try:
-        async with (
-            aiohttp.ClientSession(timeout=timeout) as client,
-            client.get(
-                url.rstrip("/") + SNAPSHOT,
-                headers=headers,
-                ssl=context,
-                allow_redirects=False,  # do not send the token to another server
-            ) as response,
-        ):
-            if response.status != 200:  # noqa: PLR2004 - OK
-                said = await response.content.read(_PROBLEM_BYTES_MAX)
-                text = said.decode(errors="replace").strip()
-                address = response.headers.get("Location", "").removesuffix(SNAPSHOT)
-                if address:
-                    text = f"it redirects to {address!a}; use that address"
-                raise BackupError(
-                    f"{url} responded with {response.status} {response.reason}: {text}"
-                )
-            with part.open("wb") as file, progress("", response.content_length or 0) as advance:
-                async for piece in response.content.iter_chunked(_PIECE_BYTES):
-                    file.write(piece)
-                    advance(len(piece))
-    except aiohttp.ClientConnectorCertificateError as error:
-        raise BackupError(f"{url} is not trusted: {error.certificate_error}") from error
-    except aiohttp.ClientConnectorError as error:
-        raise BackupError(f"cannot connect to {url}: {_reason(error.os_error)}") from error
-    except (aiohttp.ClientError, TimeoutError) as error:
-        raise BackupError(f"the download from {url} failed: {reason_of(error)}") from error
-    except ValueError as error:  # aiohttp raises it for some URLs
-        raise BackupError(f"{url!a} is not a valid URL: {error}") from error
-
-
-async def _report(url: str, token_file: Path | None, authority_file: Path | None) -> None:
-    """Tell the cluster that it has a good backup. A download alone does not prove that."""
-    import aiohttp  # noqa: PLC0415 - no other command needs it
-
-    try:
-        async with aiohttp.ClientSession(headers=_headers(token_file)) as client:
-            response = await client.post(
-                url.rstrip("/") + _CHECKED,
-                ssl=_context(authority_file),
-                timeout=aiohttp.ClientTimeout(total=_CONNECT_TIMEOUT_S),
-                allow_redirects=False,
-            )
-            if response.status != HTTPStatus.NOT_FOUND:  # an earlier release
-                response.raise_for_status()
-    except (aiohttp.ClientError, OSError) as error:
-        click.echo(f"warning: cannot report the backup to {url}: {reason_of(error)}", err=True)
-
-
 # From a disk
 
 
-def copy(directory: Path, output: Path, *, has_all: bool) -> tuple[StateMachine, Summary]:
+def copy(directory: Path, part: Path, *, has_all: bool, has_history: bool) -> None:
     """Back up the disk of a stopped node. Raises `BackupError`, and the errors of `read_node`."""
     found = read_node(directory)
     to_index = found.last_index if has_all else found.log.commit_index
-    found.replay(to_index)
+    replay = found.replay(to_index)
     machine, omitted = found.machine, found.last_index - to_index
     if not machine.applied_index:
         raise BackupError(f"{directory} has no data yet, so there is nothing to back up")
+    if has_history and not machine.knows_declarations:
+        raise BackupError("the cluster keeps no history below level 7; omit --history")
     if omitted:
         click.echo(
             f"warning: the backup omits the last {omitted} entries of the journal, which may not "
@@ -309,10 +269,16 @@ def copy(directory: Path, output: Path, *, has_all: bool) -> tuple[StateMachine,
             "backup with --uncommitted",
             err=True,
         )
-    with replacing(output) as part:
-        pieces = machine.capture_everything().pieces()
-        index = machine.applied_index
-        return write_state(part, found.identity.cluster_id, pieces, index, found.term)
+    cluster_id = found.identity.cluster_id
+    pieces = machine.capture_everything().pieces()
+    write_checkpoint(part, cluster_id, pieces, machine.applied_index, found.term)
+    if has_history:
+        add_history(part, pages_on_disk(directory, cluster_id, replay, _scratch(part)))
+
+
+def _scratch(part: Path) -> Path:
+    """Where the history is collected. It may be too large for TMPDIR."""
+    return part.with_name(f"{part.name}.history")
 
 
 @contextlib.contextmanager

@@ -22,6 +22,7 @@ from ritornello_cluster.storage.disk_id import known_id
 from ritornello_cluster.storage.errors import DamagedError, disk_errors
 from ritornello_cluster.storage.state_file import create_private, remove_all
 from ritornello_state import StateMachine
+from ritornello_state.deletions import Deleted
 
 
 def whole_log(machine: StateMachine) -> Span:
@@ -66,10 +67,11 @@ def scratch_file(path: Path, owner: str = "") -> Iterator[HistoryFile]:
         remove_all(os.fspath(path))
 
 
-def pages_of(file: HistoryFile, span: Span, machine: StateMachine) -> Iterator[Copy]:
-    """The pages of a scratch file, without the runs and details that the state has deleted."""
-    file.delete(deletions_of(machine.deletions()))
-    while (page := file.copy(span, now_ms=machine.now_ms)) is not None:
+def pages_of(file: HistoryFile, span: Span, deletions: Iterable[Deleted]) -> Iterator[Copy]:
+    """The pages of a scratch file, without deleted runs, and without expired details."""
+    file.delete(deletions_of(deletions))
+    now_ms = span.stop_ms
+    while (page := file.copy(span, now_ms=now_ms)) is not None:
         yield page
         span = span.before(page.span)
 
@@ -82,7 +84,7 @@ def pages_on_disk(
         owner = _copy(directory, cluster_id, scratch)
         with scratch_file(scratch, owner) as file:
             file.write(replay.rows(), replay.span)  # a killed node has not written its last rows
-            yield from pages_of(file, replay.span.from_start(), replay.machine)
+            yield from pages_of(file, replay.span.from_start(), replay.machine.deletions())
     except DamagedError as error:  # name the original file, not the copy
         raise DamagedError(os.fspath(directory / HISTORY), error.problem) from error
     finally:

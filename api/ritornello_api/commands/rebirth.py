@@ -162,15 +162,22 @@ def digest_of(items: Iterable[Item]) -> int:
     return digest & layout.DIGEST_MASK
 
 
-def write_state(
+def write_checkpoint(
     path: Path, cluster_id: str, pieces: Iterable[list[Item]], index: int, term: int
-) -> tuple[StateMachine, Summary]:
-    """Write a checkpoint, and load it again to check it. Raises `StorageError`."""
+) -> None:
+    """Write a checkpoint, without checking it. Raises `StorageError`."""
     with contextlib.closing(StateFile.create(os.fspath(path), cluster_id)) as file:
         file.begin()
         for piece in pieces:
             file.put(piece)
         file.commit(index, term)
+
+
+def write_state(
+    path: Path, cluster_id: str, pieces: Iterable[list[Item]], index: int, term: int
+) -> tuple[StateMachine, Summary]:
+    """Write a checkpoint, and load it again to check it. Raises `StorageError`."""
+    write_checkpoint(path, cluster_id, pieces, index, term)
     return receive(os.fspath(path), cluster_id)
 
 

@@ -1,11 +1,14 @@
 """`ritornello-server restore`: creates a new cluster from a backup."""
 
+import contextlib
 import re
 import secrets
+from collections.abc import Iterator
 from pathlib import Path
 
 import click
 
+from ritornello_api.commands.backup_file import read_backup
 from ritornello_api.commands.bucket import Bucket, FileOrBucket
 from ritornello_api.commands.phrases import moment, sessions
 from ritornello_api.commands.rebirth import check_empty, make_member, release_all
@@ -13,8 +16,6 @@ from ritornello_api.commands.refusals import CommandError, refusals
 from ritornello_api.settings.table import CLUSTER_ID, NODE_ID, SETTINGS
 from ritornello_cluster.network.settings import CLUSTER_CHARS_MAX
 from ritornello_cluster.storage.records import Identity
-from ritornello_cluster.storage.state_file import Summary, receive
-from ritornello_state import StateMachine
 
 _RESTORED = re.compile(r"-r[0-9a-f]{8}$")
 _SUFFIX_CHARS = 10
@@ -74,31 +75,35 @@ def identity_or_refuse(old: str, cluster_id: str | None, node_id: str) -> Identi
     help="The id of the member.",
 )
 def restore(backup: Path | Bucket, directory: Path, cluster_id: str | None, node_id: str) -> None:
-    """Create a member of a NEW cluster from a backup.
+    """Create a member of a NEW cluster from a backup, with its history if it has one.
 
     The member cannot join the cluster of the backup. For a cluster of three, start the other two
     members with empty data directories: they copy the data from this one.
     """
-    with refusals():
+    with refusals(), contextlib.ExitStack() as stack:
         check_empty(directory)  # first, because the other steps can take long
-        machine, summary = _load(backup)
+        machine, summary, history = read_backup(stack.enter_context(_file_of(backup)))
         identity = identity_or_refuse(summary.cluster_id, cluster_id, node_id)
         now_ms, released = machine.now_ms, release_all(machine)
         made = make_member(
-            directory, identity, machine, summary.applied_term, summary.applied_index
+            directory, identity, machine, summary.applied_term, summary.applied_index, history
         )
     what = f"entry {summary.applied_index} of cluster {summary.cluster_id}"
     click.echo(f"restored {sessions(made.session_count)} as of {what}, {moment(now_ms)}")
+    if history is not None:
+        history.report()
     click.echo(next_steps(directory, identity, released))
 
 
-def _load(backup: Path | Bucket) -> tuple[StateMachine, Summary]:
+@contextlib.contextmanager
+def _file_of(backup: Path | Bucket) -> Iterator[Path]:
     if isinstance(backup, Path):
-        return receive(str(backup))
+        yield backup
+        return
     key = backup.newest()
     click.echo(f"reading {backup.url(key)}", err=True)
     with backup.downloaded(key) as file:
-        return receive(str(file))
+        yield file
 
 
 def next_steps(directory: Path, identity: Identity, released: int) -> str:

@@ -102,6 +102,14 @@ class Copy(Struct, frozen=True, array_like=True):
     span: Span
 
 
+class Download(Struct, frozen=True, array_like=True):
+    """A page for a backup, if the node has one in the span that was asked for."""
+
+    page: Copy | None
+    cluster: str  # its random id
+    erased_index: int  # of the last erasure
+
+
 class Deletion(Struct, frozen=True):
     """Deletes the rows of a session with `end <= last`."""
 

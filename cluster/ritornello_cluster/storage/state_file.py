@@ -43,6 +43,7 @@ from ritornello_cluster.storage.errors import (
 )
 from ritornello_cluster.storage.state_loading import load_state
 from ritornello_cluster.storage.state_reading import (
+    Schemas,
     check_pages,
     chunk_tables,
     connect,
@@ -517,7 +518,10 @@ class StateFile:
 
 
 def receive(
-    path: str, cluster_id: str | None = None, between: Callable[[], None] = lambda: None
+    path: str,
+    cluster_id: str | None = None,
+    between: Callable[[], None] = lambda: None,
+    schemas: Schemas = schema.SCHEMAS,
 ) -> tuple[StateMachine, Summary]:
     """Load a copy or backup, which also checks it completely. Raises `StorageError`.
 
@@ -531,7 +535,7 @@ def receive(
             sqlite_errors(path, "read"),
             contextlib.closing(connect(path, "mode=ro&immutable=1")) as connection,
         ):
-            found_id, _, index, term, digest, _ = identify(connection, path, cluster_id)
+            found_id, _, index, term, digest, _ = identify(connection, path, cluster_id, schemas)
             check_pages(connection, path)
             machine = load_state(connection, path, digest, index, lambda _: between())
         size_bytes = Path(path).stat().st_size

@@ -9,7 +9,7 @@ import contextlib
 import errno
 import os
 import sqlite3
-from collections.abc import Generator, Iterator, Sequence
+from collections.abc import Generator, Iterator, Mapping, Sequence
 from pathlib import Path
 from urllib.parse import quote
 
@@ -40,6 +40,8 @@ _PROBLEMS_MAX = 3  # maximum number that an integrity check reports
 
 _CLUSTER_COLUMNS = "cluster_id, format_version, applied_index, applied_term, digest, seal"
 
+Schemas = Mapping[int, Mapping[str, str]]  # for each format, the SQL of its tables by name
+
 
 def connect(path: str, mode: str) -> sqlite3.Connection:
     if sqlite3.sqlite_version_info < SQLITE_OLDEST:
@@ -57,11 +59,16 @@ def connect(path: str, mode: str) -> sqlite3.Connection:
     return connection
 
 
-def identify(connection: sqlite3.Connection, path: str, cluster_id: str | None) -> Row:
+def identify(
+    connection: sqlite3.Connection,
+    path: str,
+    cluster_id: str | None,
+    schemas: Schemas = schema.SCHEMAS,
+) -> Row:
     """Return the row of `cluster`. Raises `StorageError` unless the file is a valid checkpoint.
 
-    The checkpoint must belong to this cluster, unless `cluster_id` is None, and have a format that
-    this release can read.
+    The checkpoint must belong to this cluster, unless `cluster_id` is None, and have one of the
+    formats in `schemas`.
     """
     (application_id,) = connection.execute("PRAGMA application_id").fetchone()
     if application_id != schema.APPLICATION_ID:
@@ -69,10 +76,10 @@ def identify(connection: sqlite3.Connection, path: str, cluster_id: str | None) 
     (version,) = connection.execute("PRAGMA user_version").fetchone()
     stated = _stated_version(connection)
     is_older = 0 < version < schema.OLDEST_VERSION and stated == version
-    if is_older or (version > schema.FORMAT_VERSION and stated not in schema.SCHEMAS):
+    if is_older or (version > schema.FORMAT_VERSION and stated not in schemas):
         raise OtherVersionError(path, version, schema.FORMAT_VERSION, schema.OLDEST_VERSION)
     tables = connection.execute("SELECT name, sql FROM sqlite_master").fetchall()
-    expected = dict(schema.SCHEMAS.get(version, {}))
+    expected = dict(schemas.get(version, {}))
     if schema.GROUPS not in dict(tables) and version == schema.MESSAGES_VERSION:
         expected.pop(schema.GROUPS, None)
     if stated != version or sorted(tables, key=repr) != sorted(expected.items(), key=repr):

@@ -45,6 +45,9 @@ spec:
               {{- end }}
                 - --url={{ include "ritornello.url" . }}
                 - --token-file=/etc/ritornello/client/admin-token
+                {{- if .Values.backup.history }}
+                - --history
+                {{- end }}
                 {{- if include "ritornello.tlsSecret" . }}
                 - --authority-file=/etc/ritornello/client/ca.crt
                 {{- end }}

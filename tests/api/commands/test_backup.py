@@ -12,8 +12,8 @@ import pytest
 import trustme
 from aiohttp import web
 
-from ritornello_api.commands.backup import SNAPSHOT
 from ritornello_api.commands.disk import read_checkpoint
+from ritornello_api.commands.download import SNAPSHOT
 from ritornello_api.process.statuses import ExitStatus
 from ritornello_cluster import Node
 from ritornello_state.operations import New

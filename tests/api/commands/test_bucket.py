@@ -13,6 +13,7 @@ from ritornello_api.commands.disk import read_checkpoint
 from ritornello_api.process.statuses import ExitStatus
 from ritornello_api.settings.build import OperationSettings
 from tests.api.commands.disks import OLD, grow, run
+from tests.api.commands.test_history import end, history_in, node_in
 from tests.api.servers import server
 from tests.sdk.functions.s3_server import seaweedfs, use
 
@@ -178,3 +179,14 @@ def test_mistakes_are_explained(tmp_path, words, message):
 def test_the_missing_extra_is_named(place, tmp_path, monkeypatch):
     monkeypatch.setitem(sys.modules, "boto3", None)
     assert "extra `s3`" in restore(place.url, tmp_path / "new").stderr
+
+
+@pytest.mark.dear
+async def test_the_history_comes_back_from_a_bucket(place, tmp_path):
+    async with node_in(tmp_path / "old") as node:
+        await node.wait_until_ready()
+        await end(node, "paid")
+    taken = await place.back_up("--history", "--data-directory", tmp_path / "old")
+    assert taken.exit_code == 0, taken.output
+    assert restore(place.url, tmp_path / "new").exit_code == 0
+    assert await history_in(tmp_path / "new") == (["paid"], ())

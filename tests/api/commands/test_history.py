@@ -1,16 +1,25 @@
 """The history of ended runs reaches a new cluster, without what was erased or deleted."""
 
+import asyncio
 import shutil
+import sqlite3
+from contextlib import closing
 from pathlib import Path
 
 import pytest
+from aiohttp import web
 
 from ritornello_api.commands.disk import read_node
+from ritornello_api.commands.download import Source
+from ritornello_api.process.statuses import ExitStatus
 from ritornello_cluster import Node
+from ritornello_cluster.history.keeper import HistoryUnavailableError
 from ritornello_cluster.history.rows import Query
-from ritornello_state.operations import DeleteHistory, Erase, Finish, New, SetPolicy
+from ritornello_state.operations import DeleteHistory, Erase, Finish, New, Publish, Send, SetPolicy
 from ritornello_state.policy import History
 from tests.api.commands.disks import HOUR_MS, LONG, OLD, alone, contents, names, run
+from tests.api.commands.test_backup import node as fake_node
+from tests.api.servers import server
 from tests.markers import files_in, places_in
 
 pytestmark = pytest.mark.live
@@ -33,7 +42,7 @@ async def ended(node: Node) -> tuple[dict[str, int], tuple]:
     """The ids of the ended sessions by their data, newest first, and the gaps."""
 
     def read(file):
-        runs = [file.read(one.id, now_ms=0) for one in file.search(Query()).runs]
+        runs = [file.read(one.id, now_ms=0) for one in file.search(Query(limit=100)).runs]
         return {one.details.chunks[0].decode(): one.summary.id for one in runs}
 
     found = await node.history.read(read)
@@ -98,3 +107,130 @@ async def test_a_salvage_takes_only_a_readable_history_of_this_disk(tmp_path, tr
     assert names(new) == ["history.db", "journal", "state.db"]
     runs, gaps = await history_in(new)
     assert (runs, len(gaps)) == ((["old"], 0) if trouble == "no journal" else ([], 1))
+
+
+async def back_up(output: Path, *words):
+    return await asyncio.to_thread(run, "backup", "--history", "--output", output, *words)
+
+
+def restore(backup: Path, directory: Path) -> Path:
+    result = run("restore", "--from", backup, "--data-directory", directory)
+    assert result.exit_code == 0, result.output
+    return directory
+
+
+async def test_a_backup_of_a_stopped_node_has_the_history(tmp_path: Path, killed: Path) -> None:
+    before, file = contents(killed), tmp_path / "backup.db"
+    result = await back_up(file, "--data-directory", killed, "--uncommitted")
+    assert (result.exit_code, result.stderr) == (0, "history: 2 ended runs\n")
+    assert contents(killed) == before
+    assert names(tmp_path) == ["backup.db", "killed", "live"]
+    assert places_in({"": file.read_bytes()}, "erased-run", "deleted-run") == []
+    assert await history_in(restore(file, tmp_path / "new")) == (["last", "first"], ())
+
+    with closing(sqlite3.connect(file)) as connection, connection:
+        connection.execute("UPDATE history SET page = replace(page, 'first', 'worst')")
+    result = run("restore", "--from", file, "--data-directory", tmp_path / "bad")
+    assert result.exit_code == ExitStatus.DISK
+    assert "in its history, a checksum is wrong" in result.stderr
+    assert not (tmp_path / "bad").exists()
+
+
+@pytest.mark.parametrize("erasures", [1, pytest.param(3, marks=pytest.mark.dear)])
+async def test_runs_that_are_erased_during_a_backup_are_not_in_it(tmp_path, monkeypatch, erasures):
+    file, loop = tmp_path / "backup.db", asyncio.get_running_loop()
+    large = [letter * 400_000 for letter in "abc"]  # so there are several pages
+    async with server(tmp_path) as running:
+        node = running.front.gateway._node  # noqa: SLF001
+        ids = await end(node, *large, "erased-0", "erased-1", "erased-2")
+        pending = [
+            (one, (await node.submit(New(THEME, None, b"open"))).session_id) for one in ids[3:]
+        ]
+        del pending[erasures:]
+        fetch = Source.fetch_history
+
+        async def erase_after_the_pages(*arguments):
+            await fetch(*arguments)
+            if pending:
+                erasing = node.submit(Erase(pending.pop(0), HOUR_MS))
+                await asyncio.wrap_future(asyncio.run_coroutine_threadsafe(erasing, loop))
+            return await fetch(*arguments)
+
+        monkeypatch.setattr(Source, "fetch_history", erase_after_the_pages)
+        result = await back_up(file, "--url", running.url)
+    assert (result.exit_code, pending) == (0, []), result.output
+    assert ("runs were erased all through the backup" in result.stderr) == (erasures == 3)
+    left = ["erased-2"] if erasures == 3 else ["erased-2", "erased-1"]
+    assert result.stdout.startswith(f"{file}: {len(left)} session")
+    assert b"erased-0" not in file.read_bytes()
+    assert file.stat().st_mode & 0o777 == 0o600
+    assert await history_in(restore(file, tmp_path / "new")) == ([*left, *large[::-1]], ())
+
+
+@pytest.mark.dear
+async def test_the_history_outlasts_many_restores(tmp_path: Path) -> None:
+    directory, expected = tmp_path / "0", []
+    for number in range(1, 11):  # the keys of the rows wrap around at the eighth
+        async with node_in(directory) as node:
+            await node.wait_until_ready()
+            await end(node, f"kept-{number}", f"doomed-{number}")
+            expected = [f"doomed-{number}", f"kept-{number}", *expected[1:]]
+            if number > 1:
+                runs, _ = await ended(node)
+                await node.submit(Erase((runs[f"doomed-{number - 1}"],), HOUR_MS))
+            runs, gaps = await ended(node)
+            assert (list(runs), gaps) == (expected, ())
+        file = tmp_path / f"{number}.db"
+        assert (await back_up(file, "--data-directory", directory)).exit_code == 0
+        directory = restore(file, tmp_path / str(number))
+
+
+@pytest.mark.dear
+async def test_a_backup_names_its_secrets_and_waits_for_the_history(tmp_path, monkeypatch) -> None:
+    old, new = (f"ritornello:sealed:{one * 8}:{'x' * 44}" for one in "01")
+    async with server(tmp_path) as running:
+        node = running.front.gateway._node  # noqa: SLF001
+        await end(node, f"{old} {new}")
+        made = await node.submit(New(THEME, None, new.encode()))
+        await node.submit(Send(made.session_id, "paid", new.encode()))
+        await node.submit(Publish(made.session_id, made.epoch, "note", new.encode()))
+        words = ("backup", "--url", running.url, "--output", tmp_path / "plain.db")
+        plain = await asyncio.to_thread(run, *words)
+
+        async def busy_once(_):
+            monkeypatch.undo()
+            raise HistoryUnavailableError("it is being rewritten")
+
+        monkeypatch.setattr(node.history, "read", busy_once)
+        whole = await back_up(tmp_path / "whole.db", "--url", running.url)
+    assert plain.stderr == "secret 11111111: 3 sealed values\n"
+    assert len(plain.stdout.splitlines()) == len(whole.stdout.splitlines()) == 1
+    waiting, *lines = whole.stderr.splitlines()
+    assert "it is being rewritten" in waiting
+    assert lines == [
+        "history: 1 ended run",
+        "secret 00000000: 1 sealed value, 1 of them in the history",
+        "secret 11111111: 4 sealed values, 1 of them in the history",
+    ]
+
+
+@pytest.mark.dear
+async def test_the_history_of_another_cluster_is_refused(tmp_path: Path, monkeypatch) -> None:
+    async with server(tmp_path / "one") as one, server(tmp_path / "other") as other:
+        fetch = Source.fetch_state
+        balanced = Source(other.url, None, None)
+        monkeypatch.setattr(Source, "fetch_state", lambda _, part: fetch(balanced, part))
+        result = await back_up(tmp_path / "backup.db", "--url", one.url)
+    assert "several clusters answer at http" in result.stderr
+    assert names(tmp_path) == ["one", "other"]
+
+
+async def test_an_earlier_server_is_refused_before_the_download(tmp_path: Path) -> None:
+    async def snapshot(_):
+        raise web.HTTPInternalServerError
+
+    with fake_node(snapshot) as url:
+        result = await back_up(tmp_path / "backup.db", "--url", url)
+    assert result.exit_code == ExitStatus.UNEXPECTED
+    assert "upgrade all nodes, or omit --history" in result.stderr
+    assert names(tmp_path) == []

@@ -1,21 +1,25 @@
-"""Downloads of the whole state as an SQLite file, for backups and for queries."""
+"""Downloads of the whole state as an SQLite file, and of the history, for backups and queries."""
 
 import asyncio
 import logging
 
 from aiohttp import web
 
-from ritornello_api.http.calls import APPLIED_INDEX, Call
+from ritornello_api.http.calls import APPLIED_INDEX, Call, number_in
+from ritornello_api.routes.runs import history
 from ritornello_api.telemetry.activity import wall_ms
 from ritornello_api.words.problems import Refusal, of_failure, refusal
 from ritornello_cluster import ClusterError, OperationError
 from ritornello_cluster.copies import CopyInUseError, CopyLateError, StateCopy
+from ritornello_cluster.history.rows import END_MAX, Download, packed
+from ritornello_cluster.history.spans import Span
 from ritornello_cluster.storage.errors import ClosedError, DiskFullError, StorageError
 from ritornello_state.limits import HOUR_MS, MINUTE_MS
 
 _log = logging.getLogger("ritornello_api.http.snapshots")  # operators may filter by this name
 
 TYPE = "application/vnd.sqlite3"
+PAGE_TYPE = "application/octet-stream"
 
 # Timeout for writing the checkpoint that is copied. A large state takes long.
 CHECKPOINT_TIMEOUT_MS = MINUTE_MS
@@ -49,6 +53,24 @@ async def download(call: Call) -> web.StreamResponse:
         call.front.warnings.backup_ended("a disk error; see the node's log")
         status = 507 if isinstance(error, DiskFullError) else 503
         raise _later(status, "copy_failed", "a disk error; see the node's log") from error
+
+
+async def download_history(call: Call) -> web.Response:
+    """Download a page of the history, for `ritornello-server backup --history`.
+
+    The page has the newest rows between two places in the log. Only that command can read it.
+    """
+    given = call.options("start", "stop")
+    call.principal.require_all_themes()
+    start = number_in(given, "start", 0, 0, END_MAX)
+    stop = number_in(given, "stop", END_MAX, 0, END_MAX)
+    await call.catch_up()  # another node may have sent the state, or done an erasure
+    history.require_history(call)
+    gateway = call.front.gateway
+    span, now_ms = Span(start, stop, 0, 0), gateway.history.now_ms
+    found = await history.read(call, lambda file: file.copy(span, now_ms=now_ms))
+    body = packed(Download(found.value, gateway.cluster_id, gateway.state.erased_index))
+    return web.Response(body=body, content_type=PAGE_TYPE, headers={"Cache-Control": "no-store"})
 
 
 async def report_backup(call: Call) -> web.Response:

@@ -79,6 +79,19 @@ CLUSTER_ROUTES = (
         gives=(snapshots.TYPE,),
     ),
     Route(
+        "GET /v1/cluster/history",
+        "cluster_download_history",
+        snapshots.download_history,
+        Scope.ADMIN,
+        options=(
+            Option("start", int, "The lowest `end` of a run in the page."),
+            Option("stop", int, "All runs in the page have a lower `end`."),
+        ),
+        replies=(Reply(200, bytes, "The page."),),
+        problems=(409, *READ_PROBLEMS),
+        gives=(snapshots.PAGE_TYPE,),
+    ),
+    Route(
         "POST /v1/cluster/backups",
         "cluster_report_backup",
         snapshots.report_backup,

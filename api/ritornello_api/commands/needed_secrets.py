@@ -1,0 +1,37 @@
+"""Counts the sealed values in a backup by the id of their secret, without opening them."""
+
+import re
+from collections import Counter
+from collections.abc import Iterable
+
+import click
+
+from ritornello_api.commands.phrases import counted
+from ritornello_cluster.history.rows import Copy
+from ritornello_runs.values import SEALED
+from ritornello_state import StateMachine
+
+_ID = re.compile(f"{SEALED}([0-9a-f]{{8}}):".encode())
+
+
+def secrets_in_state(machine: StateMachine) -> Counter[bytes]:
+    """Search all data of sessions, messages and values."""
+    found: Counter[bytes] = Counter()
+    for piece in machine.capture_everything().pieces():
+        for item in piece:
+            for data in (*item.chunks, *(item.fields or ())):
+                if isinstance(data, bytes) and (ids := _ID.findall(data)):
+                    found.update(ids)
+    return found
+
+
+def secrets_in_history(pages: Iterable[Copy]) -> Counter[bytes]:
+    rows = (row for page in pages for row in page.rows)
+    return Counter(one for row in rows for one in _ID.findall(row.details or b""))
+
+
+def report_secrets(in_state: Counter[bytes], in_history: Counter[bytes]) -> None:
+    """Print a line for each secret. Scripts read the standard output, so use standard error."""
+    for one, count in sorted((in_state + in_history).items()):
+        part = f", {in_history[one]} of them in the history" if in_history[one] else ""
+        click.echo(f"secret {one.decode()}: {counted(count, 'sealed value')}{part}", err=True)
