@@ -1,6 +1,7 @@
 """After kills, power cuts and disk faults, each node's history has each ended session once."""
 
 import asyncio
+import os
 import shutil
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
@@ -167,5 +168,27 @@ async def test_the_history_shrinks_before_the_node_refuses_data(directory: Path)
                     assert await ends.end(server)
             await cluster.until(lambda: path.stat().st_size < 13 * MIB, "a smaller file")
             await ends.check()  # the summaries are still there
+    finally:
+        disk.remove()
+
+
+@pytest.mark.dear
+@pytest.mark.needs("root")
+async def test_the_history_stays_if_its_loss_would_not_end_a_shortage(directory: Path) -> None:
+    disk = Disk(directory / "disk.img", directory / NAMES[0], 256)
+    try:
+        async with Cluster(directory, NAMES[:1]) as cluster:
+            (server,), ends = cluster, Ends(cluster)
+            await ends.begin()
+            for _ in range(40):
+                assert await ends.end(server, 400_000)
+            path, ballast = server.directory / "history.db", disk.mount / "ballast"
+            await cluster.until(lambda: path.stat().st_size > 10 * MIB, "the rows")
+            with ballast.open("wb") as file:
+                os.posix_fallocate(file.fileno(), 0, shutil.disk_usage(disk.mount).free - 8 * MIB)
+            await asyncio.sleep(4)  # the node tidies its history every second
+            ballast.unlink()
+            await ends.check()
+            assert path.stat().st_size > 10 * MIB
     finally:
         disk.remove()

@@ -22,7 +22,7 @@ OPTIONS = Options(backoff_max_s=0.1, timeout_s=60, prefer="any")
 
 
 async def test_held_sessions_are_given_up_at_another_cluster(tmp_path, caplog):
-    """The ids of these clusters repeat, as in those that earlier releases have made."""
+    """The ids of these clusters repeat, as they do below level 11."""
     async with server(tmp_path / "one") as one, server(tmp_path / "two") as two:
         async with proxy(one.port) as balancer, Client(two.url) as stranger:
             async with Client(f"127.0.0.1:{balancer.port}", options=OPTIONS) as client:

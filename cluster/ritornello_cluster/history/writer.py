@@ -124,7 +124,7 @@ class Writer:
         """The size that the file may have: at most `size_bytes`, and less on a full disk.
 
         `free_goals` are amounts of free space that would help the node. The file shrinks for the
-        largest one that it can reach. If it cannot reach them all, it stops growing.
+        largest goal in reach. If a goal is out of reach, the file stops growing.
         """
         if self._path is None:
             return size_bytes or _MEMORY_BYTES

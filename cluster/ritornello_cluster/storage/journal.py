@@ -67,7 +67,7 @@ JOIN_MAX_BYTES = 8 << 20
 UPKEEP_RETRY_S = 10.0
 # Probe a disk that had no write for this long.
 PROBE_S = 5.0
-# After a write, check this often that nobody has deleted the journal.
+# After a write, check this often that the journal still exists.
 PRESENCE_S = 0.1
 # Wait this long before the next attempt to write to a full disk.
 FULL_RETRY_S = 1.0

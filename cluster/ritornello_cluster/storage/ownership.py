@@ -1,7 +1,7 @@
 """Tells a node's files from others that have their names.
 
-A node replaces and removes files by name. So it begins only in a directory where none of its names
-is taken. Once it has begun there, these names are its own. The exception is the database of another
+A node replaces and removes files by name. So it begins only in a directory where all its names
+are free. Once it has begun there, these names are its own. The exception is the database of another
 program, which is always recognized.
 
 Databases are recognized by their headers, because SQLite may change a file that it opens.

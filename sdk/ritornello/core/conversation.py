@@ -335,7 +335,7 @@ class Conversation:
 
     def forget_cluster(self) -> None:
         """Give up all sessions, because their ids may be those of others in the next cluster."""
-        detail = "the session belongs to another cluster than the one that answers now"
+        detail = "the client has connected to another cluster, which does not have this session"
         for held in list(self.held.values()):
             self._turns.lose(held, held.lost("unknown", detail))
         self._end_stays(FOREVER)
