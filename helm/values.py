@@ -345,7 +345,7 @@ VALUES: tuple[Value, ...] = (
     Value(
         "networkPolicy.peers",
         [],
-        "Who else may connect to the port for peers, in the same format: a standby, or its "
+        "More sources for the port of peers, in the same format: a standby, or its "
         "voters. Default: only the nodes of this release.",
         {"items": {"type": "object"}},
     ),

@@ -185,7 +185,7 @@ class Checkpoints:
         self._attempt = 0  # rises when a checkpoint is abandoned: its callbacks are then ignored
         self.index = owner.machine.applied_index  # last entry in the checkpoint on disk
         self.unwanted_index = 0  # entries up to here are not kept for members that are down
-        self._clean_s = host.time()  # when the log last had none of those entries
+        self._clean_s = host.time()  # when the log was last without those entries
         self.written = 0  # checkpoints since the node started
         self.on_written: Callable[[], None] = lambda: None
         self.sync_history: Callable[[Callable[[], None]], None] = lambda then: then()

@@ -86,8 +86,8 @@ networkPolicy:
   # Pods and addresses that may connect to the HTTP port, as in the `from` of a NetworkPolicy: your
   # programs, and Prometheus and the Ingress controller if you use them. Default: all.
   clients: []
-  # Who else may connect to the port for peers, in the same format: a standby, or its voters.
-  # Default: only the nodes of this release.
+  # More sources for the port of peers, in the same format: a standby, or its voters. Default: only
+  # the nodes of this release.
   peers: []
 
 persistence:

@@ -67,7 +67,7 @@ class Region:
 
 @contextmanager
 def link(first, second, delay_s):
-    """Carry packets both ways. Those on their way at the end are lost."""
+    """Carry packets both ways. Packets in flight at the end are lost."""
     is_cut = threading.Event()
     other = {first.tunnel: second.tunnel, second.tunnel: first.tunnel}
 

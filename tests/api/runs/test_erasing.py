@@ -3,6 +3,7 @@
 import asyncio
 import json
 import logging
+from dataclasses import replace
 from pathlib import Path
 from random import Random
 from typing import Any
@@ -17,10 +18,10 @@ from ritornello_api.node.gateway import Gateway
 from ritornello_api.routes.runs import erasing
 from ritornello_api.runs import children
 from ritornello_cluster.history.rows import END_MAX
-from tests.api.http.client import Client, token_holders
+from tests.api.http.client import Client, client, token_holders
 from tests.api.runs.test_actions import act
 from tests.api.runs.test_ended import declaration, declare
-from tests.api.servers import Running
+from tests.api.servers import Running, running, three_nodes
 from tests.sdk.cli.commands import Shell
 from tests.waiting import until
 
@@ -223,6 +224,21 @@ async def test_a_node_whose_history_lacks_the_runs_asks_the_others(
     for one in nodes * 3:
         await one.front.gateway.history.read(lambda file: file.tidy(0, END_MAX, 0))
     assert (await small.post(f"/v1/runs/{kept}/erase")).json["gaps"]
+
+
+@pytest.mark.dear
+async def test_an_erasure_with_gaps_does_not_wait_for_a_standby(tmp_path: Path) -> None:
+    *near, far = three_nodes(tmp_path)
+    replica = replace(far.node.replica, is_standby=True)
+    far = replace(far, node=replace(far.node, replica=replica))
+    async with running([*near, far], None) as nodes, client(nodes[0]) as http:
+        await until(lambda: all(one.front.gateway.knows_declarations for one in nodes))
+        await declare(http, "w", declaration())
+        run = await made(http, ENDS[2])
+        for one in nodes * 3:
+            await one.front.gateway.history.read(lambda file: file.tidy(0, END_MAX, 0))
+        nodes[2].front.gateway.relay_watchers.clear()  # as if its link were slow
+        assert (await http.post(f"/v1/runs/{run}/erase")).json["gaps"]
 
 
 async def test_a_minimal_history_has_only_the_types_of_errors(
