@@ -14,6 +14,7 @@ from ritornello_cluster.storage import journal
 from ritornello_cluster.storage.errors import ForeignFileError
 from ritornello_state.operations import New
 from tests.cluster.test_node import single_node
+from tests.waiting import until
 
 pytestmark = pytest.mark.live
 
@@ -109,10 +110,11 @@ async def test_a_node_stops_if_its_journal_is_deleted(tmp_path, pattern):
     async with Node(single_node(tmp_path)) as node:
         await node.wait_until_ready()
         await node.submit(New(7))
+        await until(lambda: not node._journal._files.wants_reclaim)  # or a new spare would fail
         for path in list(tmp_path.glob(pattern)):
             moved = path.rename(tmp_path / "trash")  # so that the node adds no file meanwhile
             shutil.rmtree(moved, ignore_errors=True) if moved.is_dir() else moved.unlink()
         await asyncio.sleep(journal.PRESENCE_S)
         with pytest.raises(OperationError):
             await node.submit(New(7))
-        assert "journal" in str(await node.failure())
+        assert "was deleted" in str(await node.failure())
