@@ -58,7 +58,8 @@ RENAMED = {
     "runs.routes": "routes.runs.table",
     "security.command": "commands.new_token",
     "security.login": "login.people",
-    "security.repairs": "telemetry.audited_repairs",
+    "security.repairs": "telemetry.audited_changes",
+    "telemetry.audited_repairs": "telemetry.audited_changes",
 }
 _MOVED = {
     f"ritornello_api.{old}{name}": f"ritornello_api.{new}{name}"

@@ -68,7 +68,7 @@ from ritornello_cluster.storage.space import Space
 from ritornello_cluster.storage.state_file import StateFile
 from ritornello_state import Applied, Failure, Operation, Result, StateMachine, encode
 from ritornello_state.members import DEFAULTS_LEVEL, Members
-from ritornello_state.operations import Idempotent, Release, Txn
+from ritornello_state.operations import Idempotent, Release, Signed, Txn
 
 _log = logging.getLogger(__name__)
 
@@ -835,7 +835,7 @@ def set_once(future: "asyncio.Future[Any]", result: object) -> None:
 
 def _weight(operation: Operation) -> int:
     """How many operations this one counts as in a batch: 1, or the number that it contains."""
-    if isinstance(operation, Idempotent):
+    if isinstance(operation, Idempotent | Signed):
         return _weight(operation.operation)
     if isinstance(operation, Release):
         return operation.count
@@ -843,7 +843,7 @@ def _weight(operation: Operation) -> int:
 
 
 def _is_ending(operation: Operation) -> bool:
-    if isinstance(operation, Idempotent):
+    if isinstance(operation, Idempotent | Signed):
         return _is_ending(operation.operation)
     return operation.ends or operation.renews
 

@@ -59,6 +59,8 @@ def _needs_room(operation: Any, *, is_for_all: bool) -> bool:  # noqa: ANN401 - 
     code = operation[0]
     if code == op.Idempotent.code:
         return _needs_room(operation[3], is_for_all=is_for_all)
+    if code == op.Signed.code:
+        return _needs_room(operation[2], is_for_all=is_for_all)
     if code == op.Txn.code:
         return any(_needs_room(one, is_for_all=is_for_all) for one in operation[1])
     return code in _NEW_SESSIONS or (is_for_all and code in _CHANGES)

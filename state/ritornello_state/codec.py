@@ -25,6 +25,7 @@ from ritornello_state.operations import (
     Idempotent,
     New,
     Operation,
+    Signed,
     Txn,
     field_names,
 )
@@ -105,7 +106,7 @@ _READERS: Final = {kind: _reader(kind) for kind in OPERATIONS}
 # The index of `consumer` in an encoded New; `trace` follows it. Index 0 has the operation's code.
 _CALLER_PLACE: Final = field_names(New).index("consumer") + 1
 # These contain operations. Other types have only plain values.
-_NESTING: Final = frozenset((Txn, Idempotent))
+_NESTING: Final = frozenset((Txn, Idempotent, Signed))
 
 
 def plain(operation: Operation) -> tuple[Any, ...]:
@@ -132,6 +133,11 @@ def encode(operation: Operation) -> bytes:
 def encode_fields(kind: type[Operation], fields: tuple[Any, ...]) -> bytes:
     """Encode an operation from its fields: like `encode`, but without creating the operation."""
     return _pack((kind.code, *fields))
+
+
+def encode_signed(by: str, encoded: bytes) -> bytes:
+    """Wrap an encoded operation in `Signed`."""
+    return b"".join((_packer.pack_array_header(3), _pack(Signed.code), _pack(by), encoded))
 
 
 def encode_batch(

@@ -62,6 +62,7 @@ from ritornello_state.operations import Cause, Link, New, OnConflict, Park, Remo
 from ritornello_state.policy import History
 from ritornello_state.records import (
     CANCEL,
+    CANCELLED_BY,
     HELD_MS,
     NOTICE,
     SCHEDULE_KEY,
@@ -165,6 +166,7 @@ class Executor:
         self.term = 0
         self.handed_out = 0
         self.moved: list[int] = []
+        self.signed_by = ""  # during a `Signed`
         self.ended: list[Ended] = []
         self.runs: list[Move | Ended] = []
 
@@ -684,6 +686,8 @@ class Executor:
     def send(self, operation: tuple[Any, ...]) -> Sent:
         _, target, name, data, start = operation
         _check_name(name)
+        if self.signed_by and name == CANCEL and not data:
+            data = CANCELLED_BY + self.signed_by.encode()
         if name == NOTICE and self._tables.level >= LINKS_LEVEL:
             raise Refused(Malformed(f"only the cluster sends {NOTICE}"))
         begins = False
@@ -883,6 +887,9 @@ class Executor:
         tables, theme = self._tables, session.theme
         name = tables.names.get(theme.theme_id)
         messages = [(m.number, m.name, m.data, m.at_ms) for m in tables.messages_of(session)]
+        if self.signed_by and how is End.REMOVED:
+            number = tables.next_message(session.session_id)
+            messages.append((number, CANCEL, CANCELLED_BY + self.signed_by.encode(), tables.now_ms))
         values = [(v.name, v.data, v.at_ms) for v in tables.values_of(session.session_id).values()]
         ended = Ended(
             how,

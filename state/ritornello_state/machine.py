@@ -191,6 +191,7 @@ class StateMachine:
             op.Barrier: upkeep.barrier,
             op.Heartbeat: upkeep.heartbeat,
             op.Idempotent: self._idempotent,
+            op.Signed: self._signed,
             op.SetLimits: upkeep.set_limits,
             op.ForgetProposer: upkeep.forget_proposer,
             op.Release: executor.release,
@@ -199,13 +200,14 @@ class StateMachine:
             op.ShortenKeep: executor.shorten_keep,
             op.NameTheme: upkeep.name_theme,
         }
-        self._by_type = everything, in_txn, repeatable
+        signable = {**repeatable, op.Idempotent: self._idempotent}
+        self._by_type = everything, in_txn, signable, repeatable
         self._select_operations()
 
     def _select_operations(self) -> None:
         """Accept only the operations of the cluster's level, so that all nodes agree."""
         level = self._tables.level
-        self._handlers, self._in_txn, self._in_idempotent = (
+        self._handlers, self._in_txn, self._in_signed, self._in_idempotent = (
             _by_shape(one, level) for one in self._by_type
         )
         *_, repeatable = self._by_type
@@ -385,6 +387,13 @@ class StateMachine:
         tables.keep_receipt(Receipt(key, fingerprint, expires_ms, result, unused_id))
         return result
 
+    def _signed(self, operation: tuple[Any, ...]) -> Result:
+        _, self._executor.signed_by, inner = operation
+        try:
+            return self._perform(inner, self._in_signed)
+        finally:
+            self._executor.signed_by = ""
+
     def _perform(self, operation: Any, handlers: Handlers) -> Result:  # noqa: ANN401
         """Apply an operation that is inside another operation. Raises `Refused`."""
         try:
@@ -522,6 +531,11 @@ class StateMachine:
     def has_receipt(self, idempotency_key: bytes) -> bool:
         """Whether the answer to a request with this idempotency key is remembered."""
         return idempotency_key in self._tables.receipts
+
+    def receipt_expiry(self, idempotency_key: bytes) -> int:
+        """Until when that answer is remembered; 0 if it is not."""
+        receipt = self._tables.receipts.get(idempotency_key)
+        return 0 if receipt is None else receipt.expires_ms
 
     def messages(self, session_id: int) -> Sequence[Message]:
         """The messages of a session, in order. Empty if the session is done."""
@@ -746,7 +760,7 @@ class StateMachine:
         Freeing millions of objects at once takes seconds. So keep the returned parts until the
         machine is freed, and then drop a few at a time, from the end.
         """
-        for handlers in (*self._by_type, self._handlers, self._in_idempotent):
+        for handlers in (*self._by_type, self._handlers, self._in_signed, self._in_idempotent):
             handlers.clear()  # they refer to the machine, and the collector ignores old cycles
         return self._tables.dismantle()
 

@@ -531,6 +531,18 @@ class ShortenKeep(Operation):
     keep_ms: int
 
 
+@_operation(code=42, since=11)
+class Signed(Operation):
+    """Apply an operation, and record who has cancelled a run with it. Returns its result.
+
+    A message `CANCEL` without data gets the name. A removed session ends with such a message. The
+    name is outside of an `Idempotent`, so a repeated request can come from another sender.
+    """
+
+    by: str
+    operation: Operation
+
+
 OPERATIONS = tuple(OPERATION_BY_CODE.values())
 # Operations whose last field was added later. This field is encoded only if it is not empty.
 GROWN = frozenset((New, Replace))

@@ -58,6 +58,7 @@ NEVER: Final = -1
 # The due time of a result that has expired, and stays only for a parent. No Tick reaches it.
 HELD_MS: Final = 2 * TIME_MAX_MS
 NOTICE: Final = "ritornello.ended"  # the name of the message that tells a parent about a child
+CANCELLED_BY: Final = b"cancelled by "  # begins the data of a `CANCEL` in a `Signed`
 CANCEL: Final = "ritornello.cancel"  # the name of the message that asks a run to undo its steps
 SCHEDULE_KEY: Final = b"schedule"  # of the session that runs a function at its scheduled times
 

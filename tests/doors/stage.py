@@ -167,6 +167,9 @@ class Stage:
         found = request(self.url, "GET", f"/v1/runs/{run.id}")
         return "gone" if found.get("code") == "run_not_found" else found["phase"]
 
+    def cancelled_by(self, run: Run) -> str | None:
+        return request(self.url, "GET", f"/v1/runs/{run.id}").get("cancelled_by")
+
     def outcome(self, run: Run) -> Then:
         """The phase of a run, and the steps that it has done since `new` returned it."""
         return Then(self.phase(run), tuple(self._done[run.key]))

@@ -56,6 +56,15 @@ def answer_of(door: Door, case: Case, run: Run) -> object:
     return read(run) if read else door.change(run, case.verb, case.to)
 
 
+def audited(caplog: pytest.LogCaptureFixture, run: Run) -> list[str]:
+    """The verbs in the audit log. Parked sessions and replaced journals have further lines."""
+    lines = [one for one in caplog.records if one.name == "ritornello_api.audit"]
+    names = [one.getMessage() for one in lines if one.details.get("id") == run.id]
+    return [
+        one for one in names if one not in {"sessions_unpark", "sessions_remove", "runs_replace"}
+    ]
+
+
 def marked(case: Case) -> object:
     """Each change needs a new run. The quick tests have one change for each verb."""
     is_slow = isinstance(case.answer, Then) and case.state not in {"parked", "put_off", "returned"}
@@ -63,12 +72,21 @@ def marked(case: Case) -> object:
 
 
 @pytest.mark.parametrize("case", [*map(marked, CASES)])
-def test_each_door_gives_the_same_answer(stage: Stage, door: Door, case: Case) -> None:
+def test_each_door_gives_the_same_answer(
+    stage: Stage, door: Door, case: Case, caplog: pytest.LogCaptureFixture
+) -> None:
+    caplog.set_level("INFO", "ritornello_api.audit")
     expected = case.unless.get(door.name, case.answer)
     if isinstance(expected, Then):
         run = stage.new(case.state)
+        caplog.clear()
         answer_of(door, case, run)
         assert settled(lambda: stage.outcome(run), expected) == expected
+        if case.verb != "erase":  # its lines list many runs
+            verb = "delete" if door.name in case.unless else case.verb
+            assert audited(caplog, run) == [f"runs_{verb}"]
+        if case.verb == "cancel" and door.name not in case.unless:
+            assert settled(lambda: stage.cancelled_by(run), "anybody") == "anybody"
     elif isinstance(expected, Refused):
         run = stage.shared(case.state)
         with pytest.raises(RefusalError) as caught:

@@ -42,6 +42,7 @@ from ritornello_state.operations import (
     SetDefaults,
     SetPolicy,
     ShortenKeep,
+    Signed,
     Store,
     Txn,
 )
@@ -126,6 +127,9 @@ async def live(directory: Path) -> None:
         kept: Any = await node.submit(New(8))
         await node.submit(Finish(kept.session_id, kept.epoch, b"result", 2 * HOUR_MS))
         await node.submit(ShortenKeep((kept.session_id,), HOUR_MS))
+        cancelled: Any = await node.submit(New(7))
+        await node.submit(Signed("anna", Send(cancelled.session_id, "ritornello.cancel")))
+        await node.submit(Signed("bob", Remove(cancelled.session_id, cancelled.epoch)))
         erased: Any = await node.submit(New(8))
         await node.submit(Erase((erased.session_id,), HOUR_MS))
         await node.submit(SetPolicy(11, (("take_turns", 1), ("keep_parked_ms", 87_600 * HOUR_MS))))

@@ -25,6 +25,7 @@ from ritornello_state.members import (
     LINKS_LEVEL,
     MARKERS_LEVEL,
     RESULTS_LEVEL,
+    STANDBY_LEVEL,
     TURNS_LEVEL,
     Listed,
     Members,
@@ -58,6 +59,7 @@ from ritornello_state.operations import (
 from ritornello_state.records import ANSWERS, CHECK, META, WINDOW
 
 # After this log entry, a cluster accepts all operations.
+LEVEL_11 = encode_members(Members("c", STANDBY_LEVEL, (Listed("node-1", "", 1, is_voter=True),)))
 LEVEL_10 = encode_members(Members("c", RESULTS_LEVEL, (Listed("node-1", "", 1, is_voter=True),)))
 LEVEL_9 = encode_members(Members("c", TURNS_LEVEL, (Listed("node-1", "", 1, is_voter=True),)))
 LEVEL_8 = encode_members(Members("c", MARKERS_LEVEL, (Listed("node-1", "", 1, is_voter=True),)))
@@ -229,7 +231,7 @@ def rich_batches() -> list[bytes]:
         DeleteHistory(REMOVED_ID, 3_600_000),
         SetPolicy(9, (("history", 2),)),
     )
-    driver.apply_bytes(LEVEL_10)
+    driver.apply_bytes(LEVEL_11)
     driver.advance(1000)
     driver.apply(
         SetPolicy(9, (("take_turns", 1), ("keep_parked_ms", 3_600_000))),

@@ -101,6 +101,7 @@ from ritornello_state.operations import (
     SetLimits,
     SetPolicy,
     SetValues,
+    Signed,
     Store,
     Target,
     Tick,
@@ -325,9 +326,11 @@ class Model:
         self.knows_markers = False
         self.knows_turns = False
         self.knows_results = False
+        self.knows_signed = False
         self.is_of_run = False  # whether the last transaction came from an open run
         self.created_in_txn: set[int] = set()
         self.is_in_txn = False
+        self.signed_by = ""
         # Set for each batch:
         self.proposer = ""
         self.batch_term = 0
@@ -663,6 +666,13 @@ class Model:
             self.created_in_txn = set()
         return Done(tuple(results))
 
+    def do_Signed(self, operation: Signed) -> Result:  # noqa: N802
+        self.signed_by = operation.by
+        try:
+            return self._do_inside(operation.operation, (*IN_IDEMPOTENT, Idempotent))
+        finally:
+            self.signed_by = ""
+
     def do_Idempotent(self, operation: Idempotent) -> Result:  # noqa: N802
         limits = self.limits
         key, after_ms = operation.key, operation.expires_after_ms
@@ -966,6 +976,8 @@ class Model:
         name, data, limits = operation.name, operation.data, self.limits
         if not 0 < len(name) <= NAME_CHARS_MAX:
             _raise_exceeded("name_chars", len(name), NAME_CHARS_MAX)
+        if name == "ritornello.cancel" and not data and self.signed_by:
+            data = f"cancelled by {self.signed_by}".encode()
         if name == NOTICE and self.knows_links:
             raise Fail(MALFORMED)
         message_bytes = MESSAGE_OVERHEAD_BYTES + len(name) + len(data)

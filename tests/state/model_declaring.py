@@ -49,6 +49,8 @@ class DeclaringModel(Model):
         self.workers: dict[bytes, ModelWorker] = {}
 
     def _is_known(self, operation: Operation) -> bool:
+        if operation.since > RESULTS_LEVEL:
+            return self.knows_signed
         if operation.since >= RESULTS_LEVEL:
             return self.knows_results
         if operation.since >= TURNS_LEVEL:

@@ -62,7 +62,16 @@ from ritornello_state.records import (
 )
 from ritornello_state.results import unpack_result
 from tests.state.disk import Disk
-from tests.state.driver import LEVEL_3, LEVEL_5, LEVEL_6, LEVEL_7, LEVEL_8, LEVEL_9, LEVEL_10
+from tests.state.driver import (
+    LEVEL_3,
+    LEVEL_5,
+    LEVEL_6,
+    LEVEL_7,
+    LEVEL_8,
+    LEVEL_9,
+    LEVEL_10,
+    LEVEL_11,
+)
 from tests.state.model import (
     Asked,
     Expected,
@@ -412,10 +421,13 @@ class Run:
                 model = self.model
                 steps = model.knows_functions + model.knows_defaults + model.knows_links
                 steps += model.knows_declarations + model.knows_markers
-                steps += model.knows_turns
+                steps += model.knows_turns + model.knows_results
                 self._apply_everywhere(
-                    (LEVEL_3, LEVEL_5, LEVEL_6, LEVEL_7, LEVEL_8, LEVEL_9, LEVEL_10)[steps]
+                    (LEVEL_3, LEVEL_5, LEVEL_6, LEVEL_7, LEVEL_8, LEVEL_9, LEVEL_10, LEVEL_11)[
+                        steps
+                    ]
                 )
+                model.knows_signed = model.knows_results
                 model.knows_results = model.knows_turns
                 model.knows_turns = model.knows_markers
                 model.knows_markers = model.knows_declarations

@@ -216,6 +216,7 @@ _WEIGHTS: dict[type[Operation] | type[Raw], float] = {
     op.DeleteHistory: 1,
     op.Erase: 1,
     op.ShortenKeep: 2,
+    op.Signed: 3,
     op.Abandon: 3,
     Raw: 1,
 }
@@ -277,7 +278,7 @@ class Writer:
 
     def step(self) -> Step:
         model = self.model
-        if not model.knows_results and self.chance(10 if model.knows_functions else 5):
+        if not model.knows_signed and self.chance(10 if model.knows_functions else 5):
             return RaiseLevel()
         kinds = (
             (self.batch, 70),
@@ -436,6 +437,11 @@ class Writer:
                 return Heartbeat(self._consumer() or b"c")
             case "Idempotent":
                 return self._make_idempotent()
+            case "Signed":
+                inner = self._inside((Remove, Send, Txn, Idempotent))
+                if isinstance(inner, Send) and self.chance(50):
+                    inner = Send(inner.target, "ritornello.cancel")
+                return op.Signed(random.choice(("anna", "")), inner)
             case "SetLimits":
                 return SetLimits(self._settings(self._limits, _SMALL_LIMITS, LIMIT_RANGES))
             case "ForgetProposer":

@@ -108,6 +108,7 @@ from ritornello_state.operations import (
     SetPolicy,
     SetValues,
     ShortenKeep,
+    Signed,
     Store,
     Tick,
     Touch,
@@ -219,6 +220,7 @@ OPERATION_SAMPLES: dict[str, Operation] = {
     "SetValues-by-key": SetValues(KEY, 2),
     "Erase-absent": Erase((), 1),
     "Erase-present": Erase((1, 2), 86_400_000, (7,)),
+    "Signed": Signed("anna", Remove(1, 2)),
     "ShortenKeep": ShortenKeep((1, 2), 3_600_000),
 }
 

@@ -58,6 +58,7 @@ from ritornello_state.operations import (
     SetPolicy,
     SetValues,
     ShortenKeep,
+    Signed,
     Store,
     Tick,
     Touch,
@@ -219,6 +220,7 @@ VALID: tuple[Operation, ...] = (
     DeleteHistory(REMOVED_ID, 1000),
     Abandon(ACTIVE_ID, 1, 1),
     Erase((ACTIVE_ID, REMOVED_ID), 1000, (RICH_THEME,)),
+    Signed("anna", Send(ACTIVE_ID, "ritornello.cancel")),
     ShortenKeep((ACTIVE_ID, DONE_ID), 1000),
     SetValues(CONSUMED_ID, 1, (("url", None), ("other", b"data"))),
 )

@@ -45,8 +45,12 @@ LONG_RUNS = 300  # 120,000 steps
 @pytest.mark.slow
 def test_runs_reach_every_operation_failure_and_transition() -> None:
     """The seeds are fixed, so the result does not depend on luck."""
-    coverage = Coverage()
-    for number in (77, 97, 98, 115, 116, 123):
+    run = Run()
+    parks = SetPolicy(1, (("max_attempts", 1),))
+    for step in _batches([parks, New(1)], [Tick(100_000)], [Store(1, 1, cause=Cause.STALE)]):
+        run.do(step)  # the reaper parks a session, which few seeds reach
+    coverage = run.coverage
+    for number in (5, 21, 98, 101, 106):
         coverage.add(play(f"everything {number}", STEPS_A_RUN))
     assert coverage.missing() == []
 

@@ -2,7 +2,7 @@
 
 import asyncio
 import re
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, field, replace
 from functools import partial
 from operator import itemgetter
@@ -342,7 +342,7 @@ class Call:
             weight=asked.weight,
             is_ending=becomes.ends or becomes.renews,
             abandoned=abandoned,
-            asked=(asked,),
+            asked=asked,
             target=target,
         )
 
@@ -375,19 +375,24 @@ class Call:
         weight: int = 1,
         is_ending: bool = False,
         abandoned: Callable[[Result], object] | None = None,
-        asked: Sequence[Request] = (),
+        asked: Request | None = None,
         target: Target | None = None,
+        is_logged: bool = True,
     ) -> Any:  # noqa: ANN401 - a result
         """Do an encoded operation. Raises `Refusal`.
 
         If the client leaves first, the result goes to `abandoned`. `asked` and `target` are for the
-        audit log: see `Audit.on_parked`.
+        audit log: see `Audit.watch`.
         """
+        if asked is not None:
+            encoded = self.front.audit.signed(self, asked, encoded, target)
 
         def begin(callback: Callback) -> None:
+            if asked is not None and is_logged:
+                callback = self.front.audit.watch(self, asked, callback, target)
             self.front.gateway.submit(
                 encoded,
-                self.front.audit.on_parked(self, asked, callback, target),
+                callback,
                 timeout_ms=self.timeout_ms,
                 weight=weight,
                 is_ending=is_ending,

@@ -15,7 +15,7 @@ from ritornello_runs.answers import Run
 from ritornello_runs.failures import all_failures, last_round
 from ritornello_runs.lines import one_line
 from ritornello_runs.records import KEPT_STEPS, error_in
-from ritornello_runs.status import add_details
+from ritornello_runs.status import add_canceller, add_details
 from ritornello_runs.steps import Steps
 from ritornello_runs.timeline import Timeline
 from ritornello_runs.values import json_of, reference_in
@@ -62,6 +62,7 @@ class EndedRun:
         add_details(run, timeline, timeline.trouble)
         run.worker = timeline.worker or UNSET
         messages = [message_view(Message(row.summary.id, *one)) for one in details.messages]
+        add_canceller(run, timeline, messages)
         return cls(run, timeline, Steps(run.id, messages, row.summary.ended_ms))
 
     def view(self, *, with_details: bool) -> Run:  # noqa: ARG002 - as for open runs

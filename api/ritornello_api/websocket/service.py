@@ -27,6 +27,7 @@ from ritornello_api.functions.earlier import abandon_of
 from ritornello_api.holding.consumers import Consumer, Held, handed_out, is_unknown
 from ritornello_api.holding.endings import CONSUMER_ENDINGS_MAX, RETRY_AFTER_MS, Ending
 from ritornello_api.holding.waiting import Waiter
+from ritornello_api.node.gateway import AcquiredCallback
 from ritornello_api.node.stays import Stay
 from ritornello_api.node.views import answer_of
 from ritornello_api.output.following import Followed, Reader, place_in
@@ -34,6 +35,7 @@ from ritornello_api.output.recent import Page, Place
 from ritornello_api.security import Forbidden, Principal, Scope
 from ritornello_api.sessions.theme_names import ALWAYS_RESOLVED
 from ritornello_api.telemetry.audit import Actor
+from ritornello_api.telemetry.audited_changes import PROGRESS, is_cancellation
 from ritornello_api.telemetry.meters import TIMED_MAX, TIMED_ONE_IN
 from ritornello_api.websocket.frames import (
     ErrorAnswer,
@@ -103,6 +105,7 @@ class Service:
         self._out = outbox
         self.principal = principal
         self.actor = actor  # for the audit log
+        self.consumer: bytes | None = consumer.name  # likewise
         self.worker = ""  # the id with which the client declares its functions
         self._hand_backs = front.waiters.hand_backs
         self._is_free = _is_free(principal)  # may operate on sessions of all themes
@@ -346,7 +349,9 @@ class Service:
 
     def _take(self, request: ask.Take | ask.Acquire) -> None:
         encoded = request.encoded(self._may_be_given(request))
-        taken = partial(self._taken, request)
+        taken: AcquiredCallback = partial(self._taken, request)
+        if isinstance(request, ask.Take):
+            taken = self._front.audit.watch(self, request, taken)
         self._gateway.acquire(encoded, taken, late=self._consumer.store_unknown_later)
 
     def _taken(self, request: ask.Take | ask.Acquire, result: list[SessionView] | Failure) -> None:
@@ -486,7 +491,11 @@ class Service:
         if ended:
             late = partial(self._consumer.late_verdict, Held(ended, request.epoch))
         heard = None if request.heard is None else {session: request.heard}
-        changed = partial(self._changed, request.seq, ended)
+        changed: Callback = partial(self._changed, request.seq, ended)
+        is_work = session in self._consumer.held or isinstance(request, PROGRESS)
+        if not is_work or (ends and is_cancellation(request)):
+            encoded = self._front.audit.signed(self, request, encoded)
+            changed = self._front.audit.watch(self, request, changed)
         self._consumer.submit(encoded, changed, (session,), is_ending=ends, late=late, heard=heard)
 
     def _changed(self, seq: int, ended: int, result: Result) -> None:
@@ -525,8 +534,8 @@ class Service:
                 shown.setdefault(session, one.heard)
         done = partial(self._transacted, request.seq, name, operations, sessions)
         self._consumer.submit(
-            request.encoded(name),
-            self._front.audit.on_parked(self, operations, done),
+            self._front.audit.signed(self, request, request.encoded(name)),
+            self._front.audit.watch(self, request, done),
             tuple(shown),
             weight=request.weight,
             is_ending=request.becomes.ends or request.becomes.renews,

@@ -4,7 +4,7 @@ import msgspec
 
 from ritornello_api.words.problems import bad_request
 from ritornello_runs.questions import ANSWER, question_of
-from ritornello_runs.records import ENDED
+from ritornello_runs.records import CANCEL, CANCELLED_BY, ENDED
 
 _decode_closing = msgspec.json.Decoder(dict[str, None]).decode
 
@@ -13,6 +13,10 @@ def check_message(name: str, data: bytes) -> None:
     """Raise `Refusal` unless a client may send this message."""
     if name == ENDED:
         raise bad_request(f"only the cluster sends {ENDED}: use another name")
+    if name == CANCEL and data.startswith(CANCELLED_BY):
+        raise bad_request(
+            f"only the server says who has cancelled a run: send {CANCEL} without data"
+        )
     if name.startswith(ANSWER) and (question_of(name) is None or not _closes(data)):
         raise bad_request(
             "only the server sends answers to questions, because it says who has answered: use "

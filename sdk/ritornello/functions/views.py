@@ -89,6 +89,7 @@ class RunView(Struct, frozen=True, kw_only=True):
     worker: str = ""  # the current or last worker, as far as known
     messages: tuple[SessionMessage, ...] = ()  # not received yet
     warnings: tuple[str, ...] = ()  # of variables that have another value in a replay
+    cancelled_by: str = ""  # the name of a token or person
 
 
 def _fields_of(answer: Run | Step, view: type[Struct]) -> dict[str, Any]:

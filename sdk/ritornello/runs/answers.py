@@ -109,7 +109,7 @@ class Run(Struct, kw_only=True):
     then all. `step` has run since `step_ms`. Lists leave out the fields from `has_details` on,
     except short arguments. Only they have `call`, a text for people such as `invoice(541)`. With
     `gaps`, the details or a newer run may be missing at this node. `warnings` name variables of the
-    function that have another value in a replay.
+    function that have another value in a replay. `cancelled_by` is the name of a token or person.
     """
 
     id: str
@@ -145,6 +145,7 @@ class Run(Struct, kw_only=True):
     trace: Text = UNSET
     trace_reference: Text = UNSET  # the sealed note with the error and its traceback
     failed_ms: Number = UNSET
+    cancelled_by: Text = UNSET
     revision: Number = UNSET
     steps: Number = UNSET
     messages: list[RunMessage] | UnsetType = UNSET

@@ -19,6 +19,7 @@ from .choices import Choices
 T = TypeVar("T")
 
 CANCEL = "ritornello.cancel"  # name of the message that asks a run to undo its steps
+CANCELLED_BY = b"cancelled by "  # begins its data, if the server has added the sender's name
 DESCENDANTS = b"descendants"  # its data, if the run must cancel its descendants too
 ENDED = "ritornello.ended"  # name of the message in which the cluster reports another run's end
 SCHEDULE = "schedule"  # the key of a function's scheduled run

@@ -1,6 +1,6 @@
 """Says what an open run does, from its session and its journal."""
 
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from itertools import islice
 
 from msgspec import UNSET
@@ -9,7 +9,17 @@ from .answers import NO_VALUE, OpenPhase, Run, RunMessage, Step
 from .failures import FAILURES, failures_in_a_row, last_failure, last_round
 from .lines import one_line, utc
 from .questions import belongs_to_question
-from .records import ENDED, NO_RUN, Record, call_of, count_in, error_in, is_hand_back
+from .records import (
+    CANCEL,
+    CANCELLED_BY,
+    ENDED,
+    NO_RUN,
+    Record,
+    call_of,
+    count_in,
+    error_in,
+    is_hand_back,
+)
 from .sessions import Cause, Message, Session
 from .steps import Steps
 from .timeline import Timeline
@@ -148,6 +158,7 @@ class OpenRun:
         run.summary = self._summary(run, has_raised=note is not None)
         if with_details:
             add_details(run, timeline, note)
+            add_canceller(run, timeline, self.steps.messages.values())
             run.revision = session.revision
             run.messages = self._messages() or UNSET
         return run
@@ -184,7 +195,8 @@ class OpenRun:
         """The first messages that the run has not received. Beyond a MiB, they have no values."""
         found, room_bytes = [], _VALUES_BYTES
         for one in islice(self.unreceived, _MESSAGES_MAX):
-            value = shown(one.data) if room_bytes > 0 else {"value": NO_VALUE}
+            data = b"" if _is_signed(one) else one.data  # the name is in `cancelled_by`
+            value = shown(data) if room_bytes > 0 else {"value": NO_VALUE}
             found.append(RunMessage(number=one.number, name=one.name, at_ms=one.at_ms, **value))
             room_bytes -= len(one.data)
         return found
@@ -206,6 +218,19 @@ def add_details(run: Run, timeline: Timeline, note: Record | None) -> None:
         run.trace_reference = note.sealed or UNSET
         run.failed_step = note.trouble.step or UNSET
         run.failed_ms = note.at or UNSET
+
+
+def add_canceller(run: Run, timeline: Timeline, messages: Iterable[Message]) -> None:
+    """Say who has ended a cancelled run, or else who has first asked a run to undo its steps."""
+    # A run never receives these messages, so those in `received` were forgotten.
+    asked = [one for one in messages if one.name == CANCEL and one.number not in timeline.received]
+    counting = asked[-1:] if run.phase == "cancelled" else asked[:1]
+    if counting and _is_signed(counting[0]):
+        run.cancelled_by = counting[0].data.removeprefix(CANCELLED_BY).decode(errors="replace")
+
+
+def _is_signed(message: Message) -> bool:
+    return message.name == CANCEL and message.data.startswith(CANCELLED_BY)
 
 
 def _awaited(one: Step) -> str:

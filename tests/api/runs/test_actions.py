@@ -124,14 +124,17 @@ async def test_an_action_goes_page_by_page_acts_once_and_is_one_line_of_the_audi
         plan = (await http.post("/v1/run_actions?function=ship", json=body)).json
         assert (plan["found"], plan["count"]) == (4, 3)
         assert plan["skipped"] == {"the run is ready, and only a parked one can be unparked": 1}
-        assert (await counts(http, phase="parked"), caplog.messages) == ({"broken": 3}, [])
+        assert await counts(http, phase="parked") == {"broken": 3}
+        assert "runs_unpark_all" not in caplog.messages
         first = await act(http, "phase=parked&limit=2", "unpark", id=plan["id"])
         assert (first["count"], bool(first["cursor"])) == (2, True)
         await park(http, ids[2])
         again = await act(http, "phase=parked", "unpark", id=plan["id"])
         assert (again["count"], again["skipped"], again["cursor"]) == (1, {CHANGED: 1}, None)
-        assert caplog.messages == ["runs_unpark_all"]
-        assert vars(caplog.records[0])["details"] == {
+        parking = {"runs_take", "runs_park"}
+        (line,) = (one for one in caplog.records if one.getMessage() not in parking)
+        assert line.getMessage() == "runs_unpark_all"
+        assert vars(line)["details"] == {
             "id": plan["id"],
             "filter": {"phase": "parked"},
         }

@@ -118,6 +118,7 @@ function Details({ run }) {
         : ["Created", html`<${Time} ms=${run.created_ms} />`],
       ["Took", tookOf(run)],
       ["Worker", run.worker],
+      ["Cancelled by", run.cancelled_by],
       ["Unknown records", run.unknown_records && `${number(run.unknown_records)}, so it cannot be repaired here`],
       ["Stored as", mayBeStored && link(href(["sessions", run.id], { as: "session" }), "raw data")],
     ].filter(([, value]) => value)} />`;

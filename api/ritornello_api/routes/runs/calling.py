@@ -168,7 +168,7 @@ async def send(call: Call) -> web.Response:
     if not is_fine:
         await find_open(call, target)  # says why not
     try:
-        sent: Sent = await call.submit(asked.encoded_on(target, None))
+        sent: Sent = await call.submit(asked.encoded_on(target, None), asked=asked, target=target)
     except Refusal as error:
         if error.problem.code in {"session_not_found", "wrong_phase"}:
             raise has_ended("it cannot get messages") from error

@@ -266,9 +266,8 @@ async def submit(
         planned = repairs.without_values(planned)
     operations = msgspec.convert(planned, list[ask.TxnRequest])
     txn = ask.Txn(operations=operations, idempotency_key=key)
-    logged = operations if is_logged else []
     try:
-        await call.submit(txn.encoded(None), weight=txn.weight, asked=logged)
+        await call.submit(txn.encoded(None), weight=txn.weight, asked=txn, is_logged=is_logged)
     except Refusal as error:
         cause = error.problem.extra.get("cause") or error.problem.fields()
         if cause["code"] in repairs.CHANGED or cause["code"] == "idempotency_mismatch":

@@ -78,16 +78,22 @@ async def take(call: Call) -> web.Response:
     if call.front.health.is_draining:
         raise Refusal(DRAINING)
     target = await call.match(target, asked)
-    views = await _acquire(call, asked.encoded_on(target, call.consumer))
+    views = await _acquire(call, asked.encoded_on(target, call.consumer), asked)
     if not views:
         raise Refusal(NOT_FOUND)
     return call.session(views[0])
 
 
-async def _acquire(call: Call, encoded: bytes) -> list[SessionView]:
+async def _acquire(call: Call, encoded: bytes, take: ask.Take | None = None) -> list[SessionView]:
     call.request.need_client()
-    acquire = partial(call.front.gateway.acquire, encoded, timeout_ms=call.timeout_ms)
-    return checked(await call.wait_for(partial(acquire, late=call.give_back), call.give_back))
+
+    def begin(callback: AcquiredCallback) -> None:
+        if take is not None:
+            callback = call.front.audit.watch(call, take, callback, call.target)
+        gateway = call.front.gateway
+        gateway.acquire(encoded, callback, timeout_ms=call.timeout_ms, late=call.give_back)
+
+    return checked(await call.wait_for(begin, call.give_back))
 
 
 async def _wait(call: Call, asked: ask.Acquire, wait_ms: int) -> list[SessionView]:
@@ -223,7 +229,7 @@ async def transact(call: Call) -> web.Response:
         asked.encoded(call.consumer),
         weight=asked.weight,
         abandoned=None if asked.idempotency_key else partial(_abandoned, call, asked.operations),
-        asked=asked.operations,
+        asked=asked,
     )
     return call.answer(call.front.gateway.answer(result, call.consumer))
 

@@ -11,8 +11,17 @@ import click
 from ritornello.cli import output
 from ritornello.cli.calling import THEME, Seconds, confirm, say_done, say_one, utf8, with_client
 from ritornello.cli.parked import Parked, Wanted, chosen, filters, listed, of_theme
-from ritornello.errors import BadRequest, RequestError, SessionNotFound, WrongPhase
+from ritornello.errors import (
+    BadRequest,
+    RequestError,
+    RevisionMismatch,
+    RitornelloError,
+    SessionNotFound,
+    TxnAborted,
+    WrongPhase,
+)
 from ritornello.fields import Target, is_theme, theme_of
+from ritornello.front import run
 from ritornello.models import Phase, SessionView
 from ritornello.runs.records import call_of
 from ritornello.sync import Client
@@ -193,9 +202,22 @@ def park(client: Client, *, session: str, reason: str | None, is_json: bool) -> 
     Example:
       ritornello sessions park ship/order-1 --reason "the address is wrong"
     """
-    with about(session), client.take(target_of(session)) as held:
-        held.park(reason or "")
-    say_done(held.id, "parked", is_json=is_json)
+    with about(session):
+        found = client.get(target_of(session))
+        while not _park(client, found, reason or ""):
+            found = client.get(found.id)
+    say_done(found.id, "parked", is_json=is_json)
+
+
+def _park(client: Client, found: SessionView, reason: str) -> bool:
+    """Take and park a session in one request, so that the audit log has it. False if it changed."""
+    take = {"op": "take", "id": found.id, "if_revision": found.revision}
+    park = {"op": "park", "id": found.id, "epoch": found.epoch + 1, "reason": reason}
+    (answer,) = run(client.ask_all([{"op": "txn", "operations": [take, park]}]))
+    error = (answer.cause or answer) if isinstance(answer, TxnAborted) else answer
+    if isinstance(error, RitornelloError) and not isinstance(error, RevisionMismatch):
+        raise error
+    return not isinstance(error, RevisionMismatch)
 
 
 @sessions.command()

@@ -82,6 +82,9 @@ def show(routes: Routes, *, name: str, end: str | None, is_json: bool) -> None:
             output.note("\n".join("\t".join(map(output.plain, one)) for one in values))
         else:
             output.table(("field", "value"), values)
+    if status.cancelled_by:
+        write = output.say if output.is_terminal() else output.note  # scripts count on the lines
+        write(f"cancelled by {output.plain(status.cancelled_by)}")
     for one in status.warnings:
         output.say(f"warning: {output.plain(one)}")
     for line in status.trace.splitlines():

@@ -1,0 +1,139 @@
+"""Names what a request does to a run or a parked session, for the audit log.
+
+A verb such as `rewind` is no operation of its own: clients and routes plan it as a transaction, in
+`ritornello_runs.repairs`. So the verb is read from the operations, which are the same at each door.
+"""
+
+from collections.abc import Iterator, Sequence
+from typing import Any
+
+from ritornello_api.node.gateway import Gateway, Outline
+from ritornello_api.words import requests as ask
+from ritornello_api.words.identifiers import session_text
+from ritornello_runs.questions import belongs_to_question, question_of
+from ritornello_runs.records import CANCEL, DESCENDANTS, call_of, record_of
+from ritornello_state import Phase
+from ritornello_state.operations import Target
+
+Act = tuple[str, dict[str, Any]]  # its name and details
+
+PROGRESS = (ask.Publish, ask.ResetFailures)  # what a worker reports about a run
+
+# Only operators send these for a parked session: it has no holder, and producers do not change it.
+_ON_PARKED = {ask.Unpark: "sessions_unpark", ask.Remove: "sessions_remove"}
+# A repair also wakes the run, or parks it again. Such a move has no line of its own.
+_REPAIRS = frozenset(
+    ("runs_cancel", "runs_rewind", "runs_forget", "runs_replace", "runs_bring_forward")
+)
+_MOVES = (ask.Unpark, ask.Store, ask.Take, ask.Park, ask.SetValues)
+
+
+def is_cancellation(request: ask.Request) -> bool:
+    """Whether a request cancels a run, even if it comes over the connection of the run's worker.
+
+    A worker's own `remove` has no idempotency key, or is part of a transaction.
+    """
+    return type(request) is ask.Remove and request.idempotency_key is not None
+
+
+def may_cancel(gateway: Gateway, operation: ask.Request, target: Target | None) -> bool:
+    """Whether an operation asks a run to undo its steps, or removes it."""
+    if isinstance(operation, ask.Remove):
+        session = gateway.outline(target or operation.target)
+        return session is not None and _is_run(gateway, session)
+    return isinstance(operation, ask.Send) and operation.name == CANCEL
+
+
+def acts_on(
+    gateway: Gateway, session: Outline, operations: Sequence[ask.Targeted], *, is_holder: bool
+) -> list[Act]:
+    """What the operations of one request do to a session. Call it before the change."""
+    acts: list[Act] = []
+    if session.phase is Phase.PARKED:
+        acts += [(_ON_PARKED[type(one)], {}) for one in operations if type(one) in _ON_PARKED]
+    if session.phase is Phase.ACTIVE:
+        operations = [one for one in operations if not _is_work(one, is_holder=is_holder)]
+    if not operations or not _is_run(gateway, session):
+        return acts
+    if any(isinstance(one, ask.Park) for one in operations):  # only a holder can park a run
+        operations = [one for one in operations if not isinstance(one, ask.Take)]
+    changes = [one for one in operations if not isinstance(one, _MOVES)]
+    found = [act for one in changes for act in _acts(gateway, session, one)]
+    if _REPAIRS.isdisjoint(name for name, _ in found):
+        moves = [one for one in operations if isinstance(one, _MOVES)]
+        found += [act for one in moves for act in _acts(gateway, session, one)]
+    return acts + found
+
+
+def _is_run(gateway: Gateway, session: Outline) -> bool:
+    if gateway.is_declared(session.theme):  # a run that has returned no longer has its call
+        return True
+    return call_of(gateway.first_chunk(session.session_id)) is not None
+
+
+def _is_work(operation: ask.Targeted, *, is_holder: bool) -> bool:
+    """Whether an operation on an active run is the work of its worker."""
+    # A worker sends questions and progress over its second connection, which holds no run.
+    if isinstance(operation, ask.Send):
+        return belongs_to_question(operation.name)
+    if isinstance(operation, PROGRESS):
+        return True
+    if not is_holder:
+        return False
+    if isinstance(operation, ask.Append):
+        data = _data(operation)
+        # JSON can escape letters.
+        if b'"forget"' in data or b'"rewind"' in data or b"\\u00" in data:
+            record = record_of(data)
+            return record.rewind is None and record.forget is None
+    return not isinstance(operation, ask.Take)
+
+
+def _acts(gateway: Gateway, session: Outline, operation: ask.Targeted) -> Iterator[Act]:
+    match operation:
+        case ask.Remove() if session.phase is Phase.DONE:
+            yield "runs_delete", {}
+        case ask.Remove():
+            yield "runs_cancel", {"undo": False}
+        case ask.Send() if operation.name == CANCEL:
+            below = {"descendants": True} if _data(operation) == DESCENDANTS else {}
+            yield "runs_cancel", {"undo": True, **below}
+        case ask.Store(epoch=None, repeat_after=0):
+            yield "runs_bring_forward", {}
+        case ask.Append():
+            yield from _appended(gateway, session.session_id, operation)
+        case ask.Replace():
+            yield "runs_replace", {}
+            call = call_of(_data(operation))
+            if call is not None and call.by_hand and session.phase in {Phase.STORED, Phase.READY}:
+                yield "runs_bring_forward", {}
+            answers = _answers(gateway, session.session_id)
+            for number in sorted(answers.keys() & set(operation.taken or ())):
+                yield "runs_forget", {"message": number, "question": answers[number]}
+        case _:
+            yield f"runs_{ask.op_name(type(operation))}", {}
+
+
+def _appended(gateway: Gateway, id: int, operation: ask.Append) -> Iterator[Act]:
+    record = record_of(_data(operation))
+    if record.rewind is not None:
+        yield "runs_rewind", {"records": record.rewind}
+    if record.forget is not None:
+        question_id = _answers(gateway, id).get(record.forget)
+        details = {} if question_id is None else {"question": question_id}
+        yield "runs_forget", {"message": record.forget, **details}
+    if record.rewind is None and record.forget is None:
+        yield "runs_append" if record.sleep is None else "runs_bring_forward", {}
+
+
+def _answers(gateway: Gateway, id: int) -> dict[int, str]:
+    """The ids of a run's answered questions, by the number of the answer."""
+    return {
+        one.number: f"{session_text(id)}.{question}"
+        for one in gateway.state.messages(id)
+        if (question := question_of(one.name)) is not None
+    }
+
+
+def _data(request: ask.Append | ask.Replace | ask.Send) -> bytes:
+    return request.data if request.text is None else request.text.encode(errors="replace")
