@@ -110,7 +110,8 @@ async def test_a_node_stops_if_its_journal_is_deleted(tmp_path, pattern):
     async with Node(single_node(tmp_path)) as node:
         await node.wait_until_ready()
         await node.submit(New(7))
-        await until(lambda: not node._journal._files.wants_reclaim)  # or a new spare would fail
+        spares = node.settings.journal.spares_max  # wait, or making one would stop the node
+        await until(lambda: len([*tmp_path.glob("journal/spare-*")]) == spares)
         for path in list(tmp_path.glob(pattern)):
             moved = path.rename(tmp_path / "trash")  # so that the node adds no file meanwhile
             shutil.rmtree(moved, ignore_errors=True) if moved.is_dir() else moved.unlink()
