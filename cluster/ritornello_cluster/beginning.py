@@ -100,7 +100,10 @@ class Beginning:
         if names and first.level < STANDBY_LEVEL:
             return f"`node.standby` of {names} needs level {STANDBY_LEVEL}: upgrade all nodes"
         if not any(first.voters()):
-            return f"a standby cannot begin a cluster: start {names} without `node.standby`"
+            return (
+                f"a standby cannot begin a cluster: start {names} without `node.standby`, or with "
+                "the voters of a running cluster in `node.peers`"
+            )
         return ""
 
     @property

@@ -82,8 +82,6 @@ class NodeSettings:
         for name in ("timeout_ms", "stop_timeout_ms"):
             if getattr(self, name) < 1:
                 raise SettingsError(f"{name} is {getattr(self, name)}; it must be 1 or more")
-        if self.replica.is_standby and not self.others:
-            raise SettingsError("a standby needs peers: give the members of its cluster")
         if len(self.others) == 1 and not self.replica.is_standby:
             raise SettingsError(
                 "two nodes are no safer than one: if either fails, the cluster stops. "

@@ -17,7 +17,7 @@ from ritornello_state.members import (
 )
 from ritornello_state.operations import New
 from tests.cluster.test_membership import all_voters, of_level, one_more_node, votes
-from tests.cluster.test_node import data_of, ready_node, running, started, three_nodes
+from tests.cluster.test_node import data_of, ready_node, running, single_node, started, three_nodes
 from tests.waiting import until
 
 pytestmark = pytest.mark.live
@@ -75,8 +75,10 @@ async def test_a_voter_does_not_start_as_a_standby_even_with_an_empty_disk(tmp_p
 
 
 @pytest.mark.dear
-async def test_standbys_alone_begin_no_cluster(tmp_path):
-    async with started([as_standby(one) for one in three_nodes(tmp_path)]) as nodes:
+@pytest.mark.parametrize("is_single", [False, True])
+async def test_standbys_alone_begin_no_cluster(tmp_path, is_single):
+    settings = [single_node(tmp_path)] if is_single else three_nodes(tmp_path)
+    async with started([as_standby(one) for one in settings]) as nodes:
         await until(lambda: "a standby cannot begin a cluster" in nodes[0].replica.outage.reason)
         assert all(node.replica.member.log.members is None for node in nodes)
 

@@ -384,11 +384,6 @@ def _membership_problem(
             f"has {', '.join(peers)}, but not this node, whose node.id is {node_id}; "
             "list all members, the same on all nodes"
         )
-    if is_standby and not peers.keys() - {node_id}:
-        return (
-            "has no other node, but node.standby is true; list the voters too, or remove "
-            "node.standby if this node begins a new cluster"
-        )
     if len(peers) == 2 and not is_standby:  # noqa: PLR2004 - exactly two is the problem
         return (
             "has two members, which are no safer than one: if either fails, the cluster stops; "
