@@ -10,18 +10,25 @@ from ritornello_api.commands.phrases import counted
 from ritornello_cluster.history.rows import Copy
 from ritornello_runs.values import SEALED
 from ritornello_state import StateMachine
+from ritornello_state.records import SCHEDULE_KEY
 
 _ID = re.compile(f"{SEALED}([0-9a-f]{{8}}):".encode())
 
 
 def secrets_in_state(machine: StateMachine) -> Counter[bytes]:
-    """Search all data of sessions, messages and values."""
+    """Search all data of sessions, messages and values, and the schedules that may come back."""
     found: Counter[bytes] = Counter()
     for piece in machine.capture_everything().pieces():
         for item in piece:
             for data in (*item.chunks, *(item.fields or ())):
                 if isinstance(data, bytes) and (ids := _ID.findall(data)):
                     found.update(ids)
+    for theme, function in machine.functions.items():
+        removal = function.removal
+        if removal is None or not removal.is_abandoned or removal.has_begun:
+            continue
+        if machine.session((theme, SCHEDULE_KEY)) is None:
+            found.update(_ID.findall(removal.call))
     return found
 
 

@@ -16,7 +16,12 @@ from ritornello.functions.base import AppBase
 from ritornello.functions.values.final import summary_of
 from ritornello.functions.world.kept_steps import theme_of_steps
 from ritornello.functions.world.large import each_session
-from ritornello.functions.world.needed_secrets import is_schedule_aside, mail_and_values, needed_for
+from ritornello.functions.world.needed_secrets import (
+    declared_functions,
+    is_schedule_aside,
+    mail_and_values,
+    needed_for,
+)
 from ritornello.models import SessionView
 from ritornello.names import theme_number
 from ritornello.outbox.courier import Courier
@@ -24,7 +29,10 @@ from ritornello.outbox.rows import TABLE
 from ritornello.runs.records import KEPT_STEPS, SCHEDULE
 from ritornello.runs.values import secrets_in
 
-_ASIDE = "it has no worker, so the cluster has put its next run aside: start a worker first"
+_ASIDE = (
+    "it has no worker, so the cluster has put its next run aside: start a worker first, or remove "
+    "the function with DELETE /v1/functions/NAME"
+)
 
 
 class Problem(msgspec.Struct, frozen=True, kw_only=True):
@@ -65,9 +73,12 @@ class SecretsCheck:
                 themes[theme_of_steps(name)] = KEPT_STEPS + name
         for one in () if functions else self._client.themes():
             themes.setdefault(one.theme, one.theme_name or str(one.theme))
+        for name in () if functions else run(declared_functions(self._reader)):
+            with suppress(ValueError):  # the cluster knows only its number
+                themes.setdefault(theme_number(name), name)
         for theme, name in themes.items():
             found = run(self._search_theme(theme, name))
-            if found.read or name in self._own:
+            if found.read or found.problems or name in self._own:
                 yield found
 
     def _search_outbox(self, courier: Courier, functions: Sequence[str]) -> Searched:
@@ -92,7 +103,8 @@ class SecretsCheck:
             if problem := await self.problem_of(name, view, view.chunks):
                 found.problems.append(problem)
         own = self._own.get(name)
-        if own and own.is_sealed and own.schedule and await is_schedule_aside(self._reader, name):
+        may_return = own is None or own.schedule is not None
+        if may_return and await is_schedule_aside(self._reader, name):
             found.problems.append(Problem(id=SCHEDULE, key=SCHEDULE, is_certain=False, why=_ASIDE))
         return found
 

@@ -15,6 +15,7 @@ from ritornello.functions.world import large
 from ritornello.functions.world.routes import Routes
 from ritornello.outbox.rows import row_of
 from ritornello.sync import App
+from ritornello_api.commands.needed_secrets import secrets_in_state
 from ritornello_api.security.tokens import new_token
 from tests.api.security.files import entry
 from tests.api.servers import in_a_thread, server
@@ -187,9 +188,11 @@ def test_a_schedule_that_the_cluster_has_put_aside_is_not_approved(ritornello_se
         for _ in range(25):
             shop.advance("30s")
             shop.renew().result()
-    result = check(ritornello_server, "--secrets", has_schedule=True)
-    assert result.status == 1
-    assert "schedule  unknown: it has no worker" in result.out
+    for has_schedule in (True, False):
+        result = check(ritornello_server, "--secrets", has_schedule=has_schedule)
+        assert result.status == 1
+        assert "schedule  unknown: it has no worker" in result.out
+    assert secrets_in_state(ritornello_server.clock_driver.server._gateway.state)  # noqa: SLF001
 
 
 @pytest.mark.dear
