@@ -19,7 +19,7 @@ from ritornello_cluster.history.file import HistoryFile, owner_of
 from ritornello_cluster.history.rows import Copy, deletions_of, end_of, moved
 from ritornello_cluster.history.spans import Span, joined, missing
 from ritornello_cluster.storage.disk_id import known_id
-from ritornello_cluster.storage.errors import DamagedError, disk_errors
+from ritornello_cluster.storage.errors import DamagedError, StorageError, disk_errors
 from ritornello_cluster.storage.state_file import create_private, remove_all
 from ritornello_state import StateMachine
 from ritornello_state.deletions import Deleted
@@ -36,6 +36,7 @@ class History:
     def __init__(self, span: Span, pages: Iterable[Copy]) -> None:
         self.span = span
         self._pages = pages
+        self.error: StorageError | None = None  # why it could not be restored
         self._rows = 0
         self._covered: tuple[Span, ...] = ()
 
@@ -47,6 +48,9 @@ class History:
 
     def report(self) -> None:
         """Print what the pages had, and what they lacked."""
+        if self.error is not None:
+            click.echo(f"warning: the history of ended runs is left out: {self.error}", err=True)
+            return
         gaps = missing(self._covered, self.span)
         since = ""
         if gaps and gaps[0].start == 0:  # usually these runs have expired

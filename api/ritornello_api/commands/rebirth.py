@@ -37,7 +37,7 @@ from ritornello_api.commands.history import History, write_history
 from ritornello_api.commands.refusals import CommandError
 from ritornello_cluster.storage.disk import OsDirectory, make_directory, sync_directory
 from ritornello_cluster.storage.disk_id import identify
-from ritornello_cluster.storage.errors import DiskError
+from ritornello_cluster.storage.errors import DiskError, StorageError
 from ritornello_cluster.storage.journal_files import JournalFiles, JournalSettings
 from ritornello_cluster.storage.records import Base, Identity, Vote
 from ritornello_cluster.storage.state_file import StateFile, Summary, receive
@@ -230,7 +230,12 @@ def make_member(
         sync_directory(os.fspath(directory))
         if history is not None:
             owner = f"{identity.cluster_id}/{disk_id}"
-            write_history(directory / HISTORY, owner, history, begin_index)
+            try:
+                write_history(directory / HISTORY, owner, history, begin_index)
+            except StorageError as error:  # the state is worth more
+                history.error = error
+                for path in directory.glob(f"{HISTORY}*"):
+                    path.unlink()
         made = reborn(machine.capture_everything().pieces(), begin_index)
         state, _ = write_state(directory / STATE, identity.cluster_id, made, begin_index, term)
         sync_directory(os.fspath(directory))

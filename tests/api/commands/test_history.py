@@ -131,9 +131,11 @@ async def test_a_backup_of_a_stopped_node_has_the_history(tmp_path: Path, killed
     with closing(sqlite3.connect(file)) as connection, connection:
         connection.execute("UPDATE history SET page = replace(page, 'first', 'worst')")
     result = run("restore", "--from", file, "--data-directory", tmp_path / "bad")
-    assert result.exit_code == ExitStatus.DISK
+    assert result.exit_code == 0, result.output
+    assert "the history of ended runs is left out" in result.stderr
     assert "in its history, a checksum is wrong" in result.stderr
-    assert not (tmp_path / "bad").exists()
+    runs, gaps = await history_in(tmp_path / "bad")
+    assert (runs, len(gaps)) == ([], 1)
 
 
 @pytest.mark.parametrize("erasures", [1, pytest.param(3, marks=pytest.mark.dear)])
