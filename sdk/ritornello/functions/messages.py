@@ -11,7 +11,7 @@ from ritornello.fields import Seconds
 from ritornello.functions.core.waits import For, Wait
 from ritornello.functions.execution import operations
 from ritornello.functions.execution.activation import Task
-from ritornello.functions.execution.guard.watching import look, warn
+from ritornello.functions.execution.guard.watching import look, warn_always
 from ritornello.functions.execution.leaks import warn_if_plain_run
 from ritornello.functions.values.encoding import check_kind, decode
 from ritornello.functions.values.messages import bare_word_in, read_message, too_deep
@@ -85,7 +85,7 @@ async def _receive(
     word = bare_word_in(json)
     if word is not None and kinds[found.name] is Any and not read_message(word):
         text = _IS_TRUE.format(found.name, data)
-        warn(activation, "text/plain", text, operations.calling_line())
+        warn_always(activation, "text/plain", text, operations.calling_line())
     return data if has_one else Message(found.name, data)
 
 

@@ -191,8 +191,14 @@ def _warn_of(run: Watched, variable: Variable, text: str, line: int, **words: ob
 
 
 def warn(run: Watched, subject: str, text: str, line: Line) -> None:
+    """Like `warn_always`, unless the app has turned the guard off."""
+    if run.definition.access.backend.has_guard:
+        warn_always(run, subject, text, line)
+
+
+def warn_always(run: Watched, subject: str, text: str, line: Line) -> None:
     """Tell the developer once about a subject, and add the warning to the run."""
-    if subject in run.warnings or not run.definition.access.backend.has_guard:
+    if subject in run.warnings:
         return
     whole = f"{text} ({line.file}, line {line.number})"
     run.warnings[subject] = whole.encode(errors="backslashreplace").decode()
