@@ -44,7 +44,7 @@ class MixedWorker(ritornello.worker.Worker):
     @property
     def load(self) -> tuple[int, int]:
         active, slots = super().load
-        return active + self.threads.active, slots
+        return active + self.threads._active, slots  # noqa: SLF001
 
     @property
     def _themes(self) -> list[int]:

@@ -121,19 +121,19 @@ class Worker(WorkerBase[Handle, Middleware]):
         self.is_stopping = True
         self._calls.put(None)
 
-    def call_soon(self, call: Callable[[], None]) -> None:
-        """Make a call in the thread of `run`, unless the worker stops first. Not for users."""
+    def _call_soon(self, call: Callable[[], None]) -> None:
+        """Make a call in the thread of `run`, unless the worker stops first."""
         self._calls.put(call)
 
     @property
-    def active(self) -> int:
-        """The number of sessions that are being handled. Not for users."""
+    def _active(self) -> int:
+        """The number of sessions that are being handled."""
         return sum(one.stay is None for one in self._busy.copy() if one not in self.hung)
 
     @property
     def load(self) -> tuple[int, int]:
         """The number of sessions that are being handled, and their maximum. Not for users."""
-        return self.active + self.hung.blocked, self._options.concurrency
+        return self._active + self.hung.blocked, self._options.concurrency
 
     def _work(self) -> None:
         core = self._client.core

@@ -36,7 +36,7 @@ class MainThread:
         """Call this in the main thread. If its event loop stops, call `do_jobs`."""
         self._worker = worker
         if isinstance(worker, sync.Worker):
-            self._wake = partial(worker.call_soon, self.do_jobs)
+            self._wake = partial(worker._call_soon, self.do_jobs)  # noqa: SLF001
         else:
             loop = asyncio.get_running_loop()
             self._wake = partial(soon, loop, loop.stop)
