@@ -97,7 +97,16 @@ from ritornello_state.records import (
     WINDOW,
 )
 from tests.state.disk import Disk
-from tests.state.driver import LEVEL_3, LEVEL_5, LEVEL_6, LEVEL_7, LEVEL_8, LEVEL_9, LEVEL_10
+from tests.state.driver import (
+    LEVEL_3,
+    LEVEL_5,
+    LEVEL_6,
+    LEVEL_7,
+    LEVEL_8,
+    LEVEL_9,
+    LEVEL_10,
+    LEVEL_11,
+)
 from tests.state.words import (
     START_MS,
     Arguments,
@@ -116,6 +125,7 @@ from tests.state.words import (
     to_target,
 )
 
+_WRAPPERS = ("idempotent", "signed")  # another operation follows them
 _RAW = re.compile(r"((?:[0-9a-f]{2})+)(?:\*(\d+))?")
 
 
@@ -368,7 +378,7 @@ class Runner:
         if run is not None:
             return run(command)
         arguments, sender = self._sender(command)
-        asked = operation(command, None if command.name == "idempotent" else arguments)
+        asked = operation(command, None if command.name in _WRAPPERS else arguments)
         arguments.finish()
         return self._propose([asked], sender)
 
@@ -383,7 +393,7 @@ class Runner:
 
     def _sender(self, command: Command) -> tuple[Arguments, Sender]:
         """The sender of a command, and the command's other arguments."""
-        if command.name == "idempotent":
+        if command.name in _WRAPPERS:
             # The arguments belong to the inner operation, so use the default sender.
             return Arguments(""), self._sender_from(Arguments(""))
         arguments = Arguments(command.rest)
@@ -520,9 +530,10 @@ class Runner:
             "8": LEVEL_8,
             "9": LEVEL_9,
             "10": LEVEL_10,
+            "11": LEVEL_11,
         }
         if level not in entries:
-            raise ValueError("the only levels are 3 and 5 to 10")
+            raise ValueError("the only levels are 3 and 5 to 11")
         self._apply(entries[level])
         return [f"the level is {level}"]
 

@@ -49,6 +49,7 @@ from ritornello_state.operations import (
     SetLimits,
     SetPolicy,
     ShortenKeep,
+    Signed,
     Target,
     Tick,
     Txn,
@@ -330,6 +331,9 @@ def operation(command: Command, arguments: Arguments | None = None) -> Operation
         raise ValueError(f"unknown command {command.name}")
     if kind is Idempotent:
         return _idempotent(command)
+    if kind is Signed:  # `signed ann remove s1`
+        by, _, inner = command.rest.strip().partition(" ")
+        return Signed(by, operation(Command(command.line, inner, command.children)))
     given = Arguments(command.rest) if arguments is None else arguments
     made: Operation
     if kind is Txn:
@@ -467,7 +471,7 @@ def _relative(failure: Failure) -> Failure:
 
 def result_lines(asked: Operation | None, result: Result) -> list[str]:
     """The lines for the result of the operation `asked`, or None if it was given as bytes."""
-    if isinstance(asked, Idempotent):
+    while isinstance(asked, Idempotent | Signed):
         asked = asked.operation
     match result:
         case None:
