@@ -221,12 +221,11 @@ def add_details(run: Run, timeline: Timeline, note: Record | None) -> None:
 
 
 def add_canceller(run: Run, timeline: Timeline, messages: Iterable[Message]) -> None:
-    """Say who has ended a cancelled run, or else who has first asked a run to undo its steps."""
+    """Say who has first cancelled a run."""
     # A run never receives these messages, so those in `received` were forgotten.
-    asked = [one for one in messages if one.name == CANCEL and one.number not in timeline.received]
-    counting = asked[-1:] if run.phase == "cancelled" else asked[:1]
-    if counting and _is_signed(counting[0]):
-        run.cancelled_by = counting[0].data.removeprefix(CANCELLED_BY).decode(errors="replace")
+    signed = (one for one in messages if _is_signed(one) and one.number not in timeline.received)
+    if (first := next(signed, None)) is not None:
+        run.cancelled_by = first.data.removeprefix(CANCELLED_BY).decode(errors="replace")
 
 
 def _is_signed(message: Message) -> bool:

@@ -152,7 +152,7 @@ async def test_each_change_of_a_run_is_logged_once_and_the_run_says_who_cancelle
 
         await worker.ask("remove", id=id)
         assert of_runs(caplog)[1:] == [("worker", "runs_cancel", False)]
-        assert (await ask("GET", f"/runs/{id}"))["cancelled_by"] == "worker"
+        assert (await ask("GET", f"/runs/{id}"))["cancelled_by"] == "ops"
 
 
 async def test_a_cancellation_is_logged_even_in_the_process_of_the_worker(
