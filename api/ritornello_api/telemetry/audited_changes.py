@@ -68,7 +68,8 @@ def acts_on(
 def _is_run(gateway: Gateway, session: Outline) -> bool:
     if gateway.is_declared(session.theme):  # a run that has returned no longer has its call
         return True
-    return call_of(gateway.first_chunk(session.session_id)) is not None
+    chunk = gateway.first_chunk(session.session_id)
+    return b'"function"' in chunk and call_of(chunk) is not None  # a search is much quicker
 
 
 def _is_work(operation: ask.Targeted, *, is_holder: bool) -> bool:
