@@ -129,6 +129,8 @@ def test_open_runs_finish_after_the_loss_of_all_voters(tmp_path):
             for port in (7601, 7602, 7603):
                 until(lambda port=port: "standby_behind" in get(east, "/v1/cluster", port))
             assert len(acknowledged.read_text().split()) > before + 10
+            time.sleep(5)  # nodes tell each other their warnings every two seconds
+            assert get(east, "/v1/cluster").count("standby_behind") <= 1
             standby.send_signal(signal.SIGCONT)
             until(lambda: "standby_behind" not in get(east, "/v1/cluster"))
             until(lambda: get(west, "/readyz"))

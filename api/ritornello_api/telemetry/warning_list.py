@@ -227,7 +227,9 @@ class WarningList:
         self.counts = dict.fromkeys(CODES, 0) | Counter(one.code for one in found)
         lasting_ms = self._gateway.time_ms - _LASTING_MS
         self.lasting = sorted({one.code for one in found if one.since_ms <= lasting_ms})
-        own = [one for one in found if _is_found_by(one, self._node_id)]
+        # Only the leader finds a standby's lag. If others passed it on, it would circle for ever.
+        own = [one for one in found if one.node == self._node_id and one.code != "standby_behind"]
+        own += map(self._dated, warnings.of_standbys(self._standby_lags_s))
         notes = _Notes(
             own, self._backup_ms, knows_ids=True, last_backup_ms=self.last_backup.time_ms
         )
