@@ -12,9 +12,10 @@ from ritornello.functions.core.waits import For, Wait
 from ritornello.functions.execution import operations
 from ritornello.functions.execution.activation import Task
 from ritornello.functions.execution.guard.watching import look, warn_always
-from ritornello.functions.execution.leaks import warn_if_plain_run
+from ritornello.functions.execution.leaks import warn_if_plain_run, warn_if_sealed_run
 from ritornello.functions.values.encoding import check_kind, decode
 from ritornello.functions.values.messages import bare_word_in, read_message, too_deep
+from ritornello.runs.questions import belongs_to_question
 from ritornello.runs.records import Record
 from ritornello.runs.values import is_sealed, is_too_deep, reference_in
 
@@ -75,6 +76,8 @@ async def _receive(
     json = found.data if reference is None else activation.large_value(reference)
     if is_sealed(reference):
         warn_if_plain_run(activation, "a sealed message")
+    elif reference is None and json not in {b"", b"true"} and not belongs_to_question(found.name):
+        warn_if_sealed_run(activation)
     activation.known.add(json)
     try:
         data = _read(json, kinds[found.name], f"message {number}, named {found.name},")

@@ -155,6 +155,19 @@ def test_a_function_can_stay_plain_in_a_sealed_app(ritornello_server):
         App(sealed="false")
 
 
+@pytest.mark.parametrize("is_sealed", [True, False])
+def test_a_sealed_run_warns_of_a_message_in_clear(ritornello_server, caplog, is_sealed):
+    run = start(ritornello_server, "", "message")
+    with deployed(ritornello_server, sealed=True) as shop:
+        if is_sealed:
+            shop.checkout.send("a", "card", marker())
+        else:  # as a caller with the old code does
+            with ritornello_server.sync_client() as client:
+                client.send(run, "card", f'"{marker()}"')
+        shop.advance("70s")
+    assert ("a message that is stored in clear" in caplog.text) != is_sealed
+
+
 def test_a_plain_run_warns_of_a_sealed_result(ritornello_server, caplog):
     with deployed(ritornello_server, sealed=True) as shop:
         shop.pay.start("visa", key="key").result()

@@ -21,6 +21,10 @@ _GIVES_UNSEALED = (
     "sealed=True for neither"
 )
 _GETS = "a run of {0} that is not sealed gets {1}, and may store sealed data in clear"
+_CLEAR = (
+    "a sealed run of {0} gets a message that is stored in clear. Send it from Python code that has "
+    "sealed=True for {0}, or with `ritornello runs send`"
+)
 
 
 def refuse_plain_caller(called: Definition) -> None:
@@ -74,6 +78,12 @@ def warn_if_plain_run(activation: Activation, what: str) -> None:
     """Call this when a run gets sealed data. It may have begun before its function was sealed."""
     if activation.world.seal is None and not activation.world.is_check:
         _warn_once(activation.definition, _GETS.format(activation.definition.name, what))
+
+
+def warn_if_sealed_run(activation: Activation) -> None:
+    """Call this when a run gets a message in clear. Its sender may have code without the seal."""
+    if activation.world.seal is not None and not activation.world.is_check:
+        _warn_once(activation.definition, _CLEAR.format(activation.definition.name))
 
 
 def _warn_once(definition: Definition, text: str) -> None:
