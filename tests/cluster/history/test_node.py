@@ -13,6 +13,7 @@ from ritornello_cluster import Node, NodeSettings, OperationError
 from ritornello_cluster.history.file import HistoryFile
 from ritornello_cluster.history.keeper import HistorySettings, HistoryUnavailableError
 from ritornello_cluster.history.rows import Details, FinalPhase, Query
+from ritornello_cluster.storage.disk import LOCK_NAME
 from ritornello_cluster.storage.errors import DiskError
 from ritornello_state import encode
 from ritornello_state.limits import DAY_MS, MIB
@@ -138,9 +139,8 @@ async def test_a_run_that_is_deleted_while_it_is_copied_stays_deleted(tmp_path: 
 
 
 async def test_a_node_works_if_it_cannot_open_the_file(tmp_path: Path) -> None:
-    async with Node(single_node(tmp_path)):
-        pass
-    (tmp_path / "history.db").unlink(missing_ok=True)
+    (tmp_path / "journal").mkdir()
+    (tmp_path / "journal" / LOCK_NAME).touch()  # a new node would refuse the directory
     (tmp_path / "history.db").mkdir()
     async with Node(single_node(tmp_path)) as node:
         await ask_for_history(node)

@@ -138,7 +138,7 @@ async def test_the_audit_log_says_who_has_repaired_a_run(
         other = await client.new("other", "no run", after=0)
         await client.append(other.id, '{"forget": 1}')
         await client.append(run.id, '{"n": 1, "step": "say", "value": {"forget": 1}}')
-        assert not [*lines()]
+        assert [*lines()] == [("ben", "runs_append", {})]
 
 
 async def test_the_questions_of_one_run_are_found_without_reading_others(
