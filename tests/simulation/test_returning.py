@@ -30,6 +30,7 @@ def is_voter(cluster: Cluster, node: SimNode) -> bool:
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", range(20 if IS_LONG else 2))
 @pytest.mark.parametrize("away_s", [0.0, 20.0])
+@pytest.mark.dear
 def test_a_removed_member_returns_with_its_disk_when_it_is_added_again(
     seed: int, away_s: float
 ) -> None:

@@ -75,6 +75,7 @@ def test_every_guard_has_its_test() -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("guard", QUICK)
+@pytest.mark.dear
 def test_without_a_guard_a_promise_breaks(guard: str) -> None:
     with pytest.raises(ViolationError):
         for seed in range(QUICK[guard], QUICK[guard] + QUICK_MORE):

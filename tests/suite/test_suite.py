@@ -113,12 +113,14 @@ def test_what_the_machine_lacks_is_not_tested(suite, monkeypatch, words, expecte
     ],
     ids=["live", "not asked for", "pure", "beside a real failure"],
 )
+@pytest.mark.dear
 def test_only_a_live_test_gets_a_second_try(suite, before, words, expected, is_flaky):
     status, output = suite(before + dedent(FAILS_ONCE), *words)
     assert (status, "FLAKY: test_shop.py::test_once " in output) == (expected, is_flaky)
 
 
 @pytest.mark.parametrize(("budget_s", "expected"), [(1_000, 0), (0.01, 1)])
+@pytest.mark.dear
 def test_a_run_shows_its_costs_and_fails_over_its_budget(suite, monkeypatch, budget_s, expected):
     monkeypatch.setitem(costs.BUDGETS_S, Tier.QUICK, budget_s)
     status, output = suite("def test_sum(): sum(range(10**7))", "--budget=quick")

@@ -317,6 +317,7 @@ def test_a_timeout_that_could_not_stop_its_step_says_so(shop: Shop) -> None:
 # Runs that kill their process
 
 
+@pytest.mark.dear
 def test_a_poisonous_run_parks_only_itself(shop: Shop) -> None:
     runs = [shop.start("batch", number == 3) for number in range(7)]
     phases = ["ready"]
