@@ -25,6 +25,8 @@ from ritornello_state.limits import THEME_MAX
 from ritornello_state.records import ID_MASK
 
 TURN_IDS = 256  # ids to check in one turn: 2 ms, if all sessions are packed
+# Between the turns of a search. A loop that never rests keeps the journal's thread from the GIL.
+_PAUSE_S = 0.001
 PAGE_IDS = 65_536  # ids to check for one page: up to half a second of work
 PAGE_BYTES = 1 << 20  # approximate maximum size of a page
 
@@ -176,7 +178,7 @@ class _Found:
         while heap and not self.is_full:
             if self._turn_ids <= 0:
                 self._turn_ids = TURN_IDS // 4 if self._query.accepts else TURN_IDS
-                await asyncio.sleep(0)
+                await asyncio.sleep(_PAUSE_S if self._query.accepts else 0)
             self._count(1)
             newest = -heap[0]
             self._offer(self._gateway.state.session_in(newest, self._query.phases))
