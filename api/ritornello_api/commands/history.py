@@ -47,7 +47,7 @@ class History:
             yield page
 
     def report(self) -> None:
-        """Print what the pages had, and what they lacked."""
+        """Print the number of runs, and the gaps."""
         if self.error is not None:
             click.echo(f"warning: the history of ended runs is left out: {self.error}", err=True)
             return

@@ -5,7 +5,7 @@ revisions and log indexes from that time, which must not refer to something else
 So all these counters continue far above any value that the old cluster can have reached:
 
 * the *index* of the log: clients that resume events of the old cluster get `resync`;
-* *session ids*: no new session has the id of one that the old cluster created after the backup;
+* *session ids*: no new session reuses an id that the old cluster gave out after the backup;
 * *epochs*: holders of sessions of the old cluster get `lease_lost`, even if another session has the
   same key now;
 * *revisions*: an `If-Match` from the old cluster fails.

@@ -34,7 +34,7 @@ def end_of(index: int, position: int = 0) -> int:
 def moved(end: int, begin_index: int) -> int:
     """The key of a row in a restored cluster, whose log begins at this index.
 
-    It gets the top bits of that log. Those wrap around, so old keys could be above new ones.
+    The key gets that log's top bits. These bits wrap around, so old keys could sort last.
     """
     return end & _BELOW_RESTORES | end_of(begin_index) & ~_BELOW_RESTORES
 

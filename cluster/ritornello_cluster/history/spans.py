@@ -22,7 +22,7 @@ class Span(Struct, frozen=True, array_like=True):
         return Span(first.start, last.stop, first.start_ms, last.stop_ms)
 
     def before(self, part: "Span") -> "Span":
-        """What is left of this span before a part of it. That may be empty."""
+        """The beginning of this span, up to `part`. The result may be empty."""
         return Span(self.start, part.start, self.start_ms, part.start_ms)
 
     def from_start(self) -> "Span":

@@ -67,7 +67,7 @@ def drop_rolled_back(outbox: Connection) -> None:
 def _commit(connection: Connection, commit: Callable[[], None]) -> None:
     drop_rolled_back(connection)
     commit()
-    # Django skips the remaining callbacks after one that raises an error.
+    # If a callback raises an error, Django skips the remaining callbacks.
     for block in _callbacks(connection, _Block):
         block.is_committed = True
     for block in _open_blocks(connection):

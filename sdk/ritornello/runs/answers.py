@@ -64,8 +64,8 @@ class StepQuestion(Struct, kw_only=True):
 class Step(Struct, kw_only=True):
     """An entry in the timeline of a run.
 
-    `value` is the result of a step, the data of a message, or an unknown record. A large one is
-    `value_reference`, and one that is not text is `value_base64`. `children` has the first runs
+    `value` is the result of a step, the data of a message, or an unknown record. A large value is
+    `value_reference`, and a binary value is `value_base64`. `children` has the first runs
     that the step has started. If it uses runs of another cluster, `cluster` has its addresses.
     """
 

@@ -75,7 +75,7 @@ class FunctionAnswer(Struct, kw_only=True):
 
     `history` follows the theme's policy, or else the declaration. Lists have no `declarations`, no
     `workers` and no schemas. `declarations` are newest first, and `workers` are the first 100.
-    A queue of Django has `tasks`: the paths of those that this node has seen since its start.
+    A queue of Django has `tasks`: the task paths that this node has seen since its start.
     """
 
     name: str

@@ -219,7 +219,7 @@ def _check_runs(
 
 
 def _newest(listed: Iterable[_Listed], most: int) -> list[_Listed]:
-    """The newest runs of each task. Otherwise a busy task would hide one that was renamed."""
+    """The newest runs of each task. Otherwise a busy task would hide a renamed task."""
     counts: Counter[str] = Counter()
     found = []
     for one in sorted(listed, reverse=True):

@@ -46,7 +46,7 @@ class Restart:
 def _kill_children(parent: int) -> None:
     """End the subprocesses that hung code waits for. Only Linux lists them.
 
-    Those with a process group of their own stay, such as the server of a folder.
+    A subprocess with its own process group stays, such as the server of a folder.
     """
     for path in Path(f"/proc/{parent}/task").glob("*/children"):
         with suppress(OSError):  # the thread has ended

@@ -1,4 +1,4 @@
-"""How many attempts may fail in a row? That depends on how the last one has ended.
+"""The number of attempts that may fail in a row, by the kind of the last failure.
 
                                a timeout          a death             anything else
     a function                 `attempts`         `attempts`          `attempts`
