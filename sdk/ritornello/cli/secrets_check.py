@@ -14,14 +14,10 @@ from ritornello.errors import LargeValueMissing, RitornelloError
 from ritornello.front import run
 from ritornello.functions.base import AppBase
 from ritornello.functions.values.final import summary_of
+from ritornello.functions.world.declared import declared_functions, is_schedule_aside
 from ritornello.functions.world.kept_steps import theme_of_steps
 from ritornello.functions.world.large import each_session
-from ritornello.functions.world.needed_secrets import (
-    declared_functions,
-    is_schedule_aside,
-    mail_and_values,
-    needed_for,
-)
+from ritornello.functions.world.needed_secrets import mail_and_values, needed_for
 from ritornello.models import SessionView
 from ritornello.names import theme_number
 from ritornello.outbox.courier import Courier

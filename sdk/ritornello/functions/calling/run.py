@@ -46,9 +46,10 @@ from ritornello.functions.values.messages import write_message
 from ritornello.functions.values.sealing import Seal
 from ritornello.functions.views import RunView, StepView, parked_error, status_of
 from ritornello.functions.world.access import Access
+from ritornello.functions.world.declared import undoes_steps
 from ritornello.functions.world.kept_steps import forget_steps, theme_of_steps
 from ritornello.functions.world.opening import Opener
-from ritornello.functions.world.others import cancel_one, linked_of, undoes_steps
+from ritornello.functions.world.others import cancel_one, linked_of
 from ritornello.functions.world.rehearsal import Rehearsal
 from ritornello.functions.world.routes import Routes, path_of, status_in
 from ritornello.models import SessionView

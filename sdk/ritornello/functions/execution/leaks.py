@@ -8,8 +8,8 @@ from ritornello.functions.core.fitting import HAND_BACK
 from ritornello.functions.definition import Definition
 from ritornello.functions.execution.activation import Activation, current, doing
 from ritornello.functions.log import log
+from ritornello.functions.world.declared import is_seal_taken_back
 from ritornello.functions.world.interface import Interrupted
-from ritornello.functions.world.others import is_seal_taken_back
 
 _HANDED_BACK = "sealed runs of {0} wait for a worker whose code has sealed=True for {0}"
 _GIVES = (

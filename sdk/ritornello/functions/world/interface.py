@@ -17,7 +17,8 @@ from ritornello.functions.core.journal import Journal
 from ritornello.functions.core.waits import Pace, Wait
 from ritornello.functions.values.sealing import Seal, opened_journal, readable_reason, sealed_call
 from ritornello.functions.values.secrets import Secrets
-from ritornello.functions.world.others import cancel_descendants, cancel_open, undoes_steps
+from ritornello.functions.world.declared import undoes_steps
+from ritornello.functions.world.others import cancel_descendants, cancel_open
 from ritornello.models import SessionMessage, SessionView
 from ritornello.runs.causes import with_places
 from ritornello.runs.failures import failures_in_a_row

@@ -4,8 +4,6 @@ from collections.abc import Sequence
 from concurrent.futures import Future
 from contextlib import suppress
 
-from msgspec import Struct
-
 from ritornello.client import Client
 from ritornello.core.frames import Linked, Message
 from ritornello.errors import (
@@ -16,30 +14,13 @@ from ritornello.errors import (
     WrongPhase,
     request_error,
 )
-from ritornello.functions.world.routes import Answer, Routes, parsed, path_of, segment
+from ritornello.functions.world.routes import Answer, Routes, parsed, path_of
 from ritornello.models import SessionView
 from ritornello.runs.lines import utc
 from ritornello.runs.records import CANCEL, DESCENDANTS, call_of
 from ritornello.runs.repairs import CHANGED, Operation, cancellation, is_at_rest, waking
 
 _PAGE = 500
-
-
-class _Declaration(Struct):
-    undo: bool
-    sealed: bool = False
-
-
-class _Version(Struct):
-    decides: bool
-    worker_count: int
-    declaration: _Declaration
-
-
-class _Function(Struct):
-    """What workers and callers need of `GET /v1/functions/NAME`."""
-
-    declarations: list[_Version]
 
 
 async def read_all(asked: Sequence[tuple[Client, str]]) -> list[SessionView | None]:
@@ -66,30 +47,6 @@ def linked_of(id: str, view: SessionView | None) -> Linked:
     if view.phase not in {"done", "parked"}:
         return Linked(id, "open")
     return Linked(id, view.phase, view.updated_ms, data=view.data if view.phase == "done" else b"")
-
-
-async def undoes_steps(client: Client, function: str, *, can_undo: bool) -> bool:
-    """Whether a cancelled run undoes its steps: if the caller's copy can, or the workers' code."""
-    if can_undo:
-        return True
-    versions = await _versions_of(client, function)
-    return any(one.declaration.undo for one in versions if one.decides or one.worker_count)
-
-
-async def is_seal_taken_back(client: Client, function: str) -> bool:
-    """Whether a function has sealed declarations, and no live worker has one."""
-    sealed = [one for one in await _versions_of(client, function) if one.declaration.sealed]
-    return bool(sealed) and not any(one.worker_count for one in sealed)
-
-
-async def _versions_of(client: Client, function: str) -> list[_Version]:
-    try:
-        found = await Routes(client).get(f"/v1/functions/{segment(function)}", _Function)
-    except RequestError as error:
-        if error.code not in {"function_not_found", "not_found"}:  # the second from an old server
-            raise
-        return []
-    return found.declarations
 
 
 async def cancel_one(client: Client, id: str, *, undoes: bool) -> None:

@@ -1,0 +1,75 @@
+"""Asks the cluster what workers have declared about their functions."""
+
+from msgspec import Struct
+
+from ritornello.client import Client
+from ritornello.errors import RequestError
+from ritornello.functions.world.routes import Routes, parsed, segment
+
+
+class _Named(Struct):
+    name: str
+
+
+class _Schedule(Struct):
+    removed_by: str | None = None
+
+
+class _Declaration(Struct):
+    undo: bool
+    sealed: bool = False
+
+
+class _Version(Struct):
+    decides: bool
+    worker_count: int
+    declaration: _Declaration
+
+
+class _Function(Struct):
+    """What workers and callers need of `GET /v1/functions/NAME`."""
+
+    declarations: list[_Version] = []
+    schedule: _Schedule | None = None
+
+
+async def declared_functions(client: Client) -> list[str]:
+    """The names of the functions that the cluster knows. Their themes may have no session."""
+    try:
+        listed = Routes(client).listed("/v1/functions", "functions", {})
+        return [parsed(one, _Named).name async for one in listed]
+    except RequestError as error:
+        if error.code != "not_found":  # an old server
+            raise
+        return []
+
+
+async def undoes_steps(client: Client, function: str, *, can_undo: bool) -> bool:
+    """Whether a cancelled run undoes its steps: if the caller's copy can, or the workers' code."""
+    if can_undo:
+        return True
+    versions = (await _read(client, function)).declarations
+    return any(one.declaration.undo for one in versions if one.decides or one.worker_count)
+
+
+async def is_seal_taken_back(client: Client, function: str) -> bool:
+    """Whether a function has sealed declarations, and no live worker has one."""
+    versions = (await _read(client, function)).declarations
+    sealed = [one for one in versions if one.declaration.sealed]
+    return bool(sealed) and not any(one.worker_count for one in sealed)
+
+
+async def is_schedule_aside(client: Client, function: str) -> bool:
+    """Whether the cluster keeps a hidden call that may be sealed, to restore the schedule."""
+    found = await _read(client, function)
+    is_sealed = any(one.declaration.sealed for one in found.declarations)
+    return is_sealed and found.schedule is not None and found.schedule.removed_by == "worker"
+
+
+async def _read(client: Client, function: str) -> _Function:
+    try:
+        return await Routes(client).get(f"/v1/functions/{segment(function)}", _Function)
+    except RequestError as error:
+        if error.code not in {"function_not_found", "not_found"}:  # the second from an old server
+            raise
+        return _Function()
