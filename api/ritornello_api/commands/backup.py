@@ -52,8 +52,8 @@ class Checked(NamedTuple):
     summary: Summary
     now_ms: int
     history: History | None
-    state_secrets: Counter[bytes]
-    history_secrets: Counter[bytes]
+    state_secrets: Counter[str]
+    history_secrets: Counter[str]
 
 
 @click.command("backup")

@@ -1,6 +1,5 @@
 """Counts the sealed values in a backup by the id of their secret, without opening them."""
 
-import re
 from collections import Counter
 from collections.abc import Iterable
 
@@ -8,37 +7,35 @@ import click
 
 from ritornello_api.commands.phrases import counted
 from ritornello_cluster.history.rows import Copy
-from ritornello_runs.values import SEALED
+from ritornello_runs.values import secrets_in
 from ritornello_state import StateMachine
 from ritornello_state.records import SCHEDULE_KEY
 
-_ID = re.compile(f"{SEALED}([0-9a-f]{{8}}):".encode())
 
-
-def secrets_in_state(machine: StateMachine) -> Counter[bytes]:
+def secrets_in_state(machine: StateMachine) -> Counter[str]:
     """Search all data of sessions, messages and values, and the schedules that may come back."""
-    found: Counter[bytes] = Counter()
+    found: Counter[str] = Counter()
     for piece in machine.capture_everything().pieces():
         for item in piece:
             for data in (*item.chunks, *(item.fields or ())):
-                if isinstance(data, bytes) and (ids := _ID.findall(data)):
+                if isinstance(data, bytes) and (ids := secrets_in(data)):
                     found.update(ids)
     for theme, function in machine.functions.items():
         removal = function.removal
         if removal is None or not removal.is_abandoned or removal.has_begun:
             continue
         if machine.session((theme, SCHEDULE_KEY)) is None:
-            found.update(_ID.findall(removal.call))
+            found.update(secrets_in(removal.call))
     return found
 
 
-def secrets_in_history(pages: Iterable[Copy]) -> Counter[bytes]:
+def secrets_in_history(pages: Iterable[Copy]) -> Counter[str]:
     rows = (row for page in pages for row in page.rows)
-    return Counter(one for row in rows for one in _ID.findall(row.details or b""))
+    return Counter(one for row in rows for one in secrets_in(row.details or b""))
 
 
-def report_secrets(in_state: Counter[bytes], in_history: Counter[bytes]) -> None:
+def report_secrets(in_state: Counter[str], in_history: Counter[str]) -> None:
     """Print a line for each secret. Scripts read the standard output, so use standard error."""
     for one, count in sorted((in_state + in_history).items()):
         part = f", {in_history[one]} of them in the history" if in_history[one] else ""
-        click.echo(f"secret {one.decode()}: {counted(count, 'sealed value')}{part}", err=True)
+        click.echo(f"secret {one}: {counted(count, 'sealed value')}{part}", err=True)

@@ -88,7 +88,7 @@ class SecretsCheck:
         for row in rows:
             if not functions or row.function in functions:
                 found.read += 1
-                if why := self._lack(secrets_in(row.start.encode())):
+                if why := self._lack(set(secrets_in(row.start.encode()))):
                     found.problems.append(Problem(id=row.uid, key=None, is_certain=True, why=why))
         return found
 

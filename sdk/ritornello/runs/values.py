@@ -8,7 +8,7 @@ from typing import Any
 import msgspec
 from msgspec import Raw
 
-from .records import read_as
+from .records import SECRET_ID, read_as
 
 # Where Python itself gives up depends on its version and on the stack, so a replay could differ.
 DEPTH_MAX = 500
@@ -18,9 +18,9 @@ LARGE = "ritornello:large:sha256:"  # begins the reference to a large value
 BARE_WORD = b"\t"
 SEALED = "ritornello:sealed:"  # begins a sealed value, which readers treat as a reference
 
-_SEALED = re.compile(SEALED + "[0-9a-f]{8}:[A-Za-z0-9+/=]{44,}+")
+_SEALED = re.compile(SEALED + SECRET_ID + ":[A-Za-z0-9+/=]{44,}+")
 _REFERENCE = re.compile(f"{LARGE}[0-9a-f]{{64}}|{_SEALED.pattern}".encode())
-_SECRET_ID = re.compile(f"{SEALED}([0-9a-f]{{8}}):".encode())
+_SEALED_WITH = re.compile(f"{SEALED}({SECRET_ID}):".encode())
 _OTHERS = bytes(set(range(256)).difference(b'[]{}"'))
 _LEVELS = bytes.maketrans(b"[{]}", b"\x01\x01\xff\xff")  # as signed bytes: 1 and -1
 _values = msgspec.json.Decoder(Raw)
@@ -35,9 +35,9 @@ def is_sealed(value: object) -> bool:
     return isinstance(value, str) and _SEALED.fullmatch(value) is not None
 
 
-def secrets_in(data: bytes) -> set[str]:
-    """The ids of the secrets of all sealed values in the data."""
-    return {one.decode() for one in _SECRET_ID.findall(data)}
+def secrets_in(data: bytes) -> list[str]:
+    """The id of the secret of each sealed value in the data."""
+    return [one.decode() for one in _SEALED_WITH.findall(data)]
 
 
 def is_too_deep(data: bytes) -> bool:

@@ -44,5 +44,5 @@ async def needed_for(parts: list[bytes], large: LargeValues | None) -> set[str]:
         for digest in hashes_in(parts):
             stored = await large.stored(digest)
             if reference_in(stored):
-                found |= secrets_in(stored)
+                found.update(secrets_in(stored))
     return found
