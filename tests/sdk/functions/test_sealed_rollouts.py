@@ -82,13 +82,13 @@ def deployed(server, *, schedules=False, **options):
         yield shop
 
 
-def start(server, card, way, **options):
+def start(server, card, way, after=1, **options):
     """Start a sealed run without a worker."""
     shop = Shop(sealed=True, **options)
     with server.sync_client() as client:
         call = shop.checkout.prepare(card, way)
         chunk = msgspec.json.encode(call.definition.as_stored(call.call))
-        return client.new("checkout", chunk, key="a", after=1).id
+        return client.new("checkout", chunk, key="a", after=after).id
 
 
 def stored(server):
@@ -129,6 +129,21 @@ def test_a_run_waits_while_new_code_is_live_and_goes_on_after_a_rollback(ritorne
         client.core.rest(remove_worker("busy"), dict, 10).result()
         assert "in clear" not in caplog.text
         shop.checkout.get("a").result()
+    assert "a sealed run of checkout gives data to pay, which stores it in clear" in caplog.text
+
+
+def test_a_run_goes_on_when_the_cluster_has_forgotten_the_seal(ritornello_server, caplog):
+    start(ritornello_server, "visa", "start", after=86_400 - 80)
+    with ritornello_server.sync_client() as client:
+        for number in range(10):
+            declared = {"parameters": [], "attempts": 1, "keep_ms": number, "sealed": not number}
+            ask = Ask("PUT", "/v1/workers/gone", fields={"functions": {"checkout": declared}})
+            client.core.rest(ask, dict, 10).result()
+            client.core.rest(remove_worker("gone"), dict, 10).result()
+    with deployed(ritornello_server, sealed=False) as shop:
+        shop.advance(86_400 - 10)
+        assert shop.checkout.get("a").status().summary == WAITS
+        shop.checkout.get("a").result(timeout="2m")
     assert "a sealed run of checkout gives data to pay, which stores it in clear" in caplog.text
 
 

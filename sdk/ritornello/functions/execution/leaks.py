@@ -43,7 +43,8 @@ async def needs_sealed_worker(activation: Activation) -> bool:
     definition = activation.definition
     if activation.world.seal is None or definition.is_sealed:
         return False
-    if await is_seal_taken_back(definition.access.client, definition.name):
+    age_ms = activation.world.now_ms - activation.world.view.created_ms
+    if await is_seal_taken_back(definition.access.client, definition.name, age_ms):
         return False
     _warn_once(definition, _HANDED_BACK.format(definition.name))
     await activation.world.decline()

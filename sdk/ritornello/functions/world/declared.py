@@ -6,6 +6,8 @@ from ritornello.client import Client
 from ritornello.errors import RequestError
 from ritornello.functions.world.routes import Routes, parsed, segment
 
+_ROLLOUT_MS = 86_400_000  # how long workers may get `sealed=True` later than callers
+
 
 class _Named(Struct):
     name: str
@@ -52,11 +54,15 @@ async def undoes_steps(client: Client, function: str, *, can_undo: bool) -> bool
     return any(one.declaration.undo for one in versions if one.decides or one.worker_count)
 
 
-async def is_seal_taken_back(client: Client, function: str) -> bool:
-    """Whether a function has sealed declarations, and no live worker has one."""
+async def is_seal_taken_back(client: Client, function: str, run_age_ms: int) -> bool:
+    """Whether no live worker has a sealed declaration, and a sealed run should expect none.
+
+    The cluster forgets old declarations. So if it has no sealed one, only time tells a rollback
+    from a rollout.
+    """
     versions = (await _read(client, function)).declarations
     sealed = [one for one in versions if one.declaration.sealed]
-    return bool(sealed) and not any(one.worker_count for one in sealed)
+    return not any(one.worker_count for one in sealed) if sealed else run_age_ms >= _ROLLOUT_MS
 
 
 async def is_schedule_aside(client: Client, function: str) -> bool:
