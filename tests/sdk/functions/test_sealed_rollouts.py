@@ -1,14 +1,14 @@
 """A sealed value is never stored in clear without a warning, whatever code the workers have."""
 
 import random
-from contextlib import contextmanager, suppress
+from contextlib import closing, contextmanager, suppress
 
 import msgspec
 import pytest
 
 from ritornello import GivenUp, Park
 from ritornello.core.rest import Ask
-from ritornello.errors import RunNotFound, WrongPhase
+from ritornello.errors import IdempotencyMismatch, RunNotFound, WrongPhase
 from ritornello.rest import remove_worker
 from ritornello.sync import App
 from ritornello.testing import LocalServer
@@ -19,7 +19,7 @@ from tests.sdk.functions.test_mixed_workers import WAITS
 pytestmark = pytest.mark.live
 
 
-SECRET = "5e" * 32
+SECRET, OTHER_SECRET = "5e" * 32, "6f" * 32
 WAYS = ("start", "start_many", "send")
 OTHER_WAYS = ("in a step", "restart", "message", "result", "give up")
 
@@ -181,6 +181,55 @@ def test_a_sealed_run_warns_of_a_message_in_clear(ritornello_server, caplog, is_
                 client.send(run, "card", f'"{marker()}"')
         shop.advance("70s")
     assert ("a message that is stored in clear" in caplog.text) != is_sealed
+
+
+@contextmanager
+def old_caller(server, secrets):
+    """The function `checkout`, in a program without a worker and without `sealed=True`."""
+    app = App(server.url, secrets=secrets)
+    with closing(app.client()):
+        yield app.function(name="checkout")(lambda card, way: (card, way))
+
+
+def test_old_code_seals_a_message_with_the_secret_of_the_run(ritornello_server, caplog):
+    card = marker()
+    start(ritornello_server, "", "message")
+    with old_caller(ritornello_server, [OTHER_SECRET, SECRET]) as checkout:
+        checkout.get("a").send("card", card)
+        checkout.send("a", "unread", card, start=(card, ""))
+        checkout.send("a", "unread", card, idempotency_key="once")
+        assert places_in(stored(ritornello_server), card) == []
+        with deployed(ritornello_server, sealed=True) as shop:
+            shop.advance("70s")
+            assert card in [one.value for one in shop.checkout.get("a").steps()]
+        for _ in range(2):  # to a missing run, and to a plain one
+            checkout.send("plain", "card", card, start=("", ""))
+        assert b"sealed" not in stored(ritornello_server)[checkout.get("plain").id]
+    assert not caplog.records
+
+
+@pytest.mark.parametrize("first", [SECRET, ""], ids=["sealed", "clear"])
+def test_old_code_can_repeat_a_message_whatever_seal_it_had(ritornello_server, first):
+    start(ritornello_server, "", "message")
+    with old_caller(ritornello_server, first) as checkout:
+        checkout.send("a", "card", "visa", idempotency_key="once")
+    with old_caller(ritornello_server, SECRET) as checkout:
+        checkout.send("a", "card", "visa", idempotency_key="once")
+        assert len(checkout.get("a").status().messages) == 1
+        with pytest.raises(IdempotencyMismatch):
+            checkout.send("a", "card", "amex", idempotency_key="once")
+        checkout.get("a").cancel()
+        checkout.send("a", "card", "visa", idempotency_key="once")
+
+
+@pytest.mark.parametrize(("secrets", "size"), [(OTHER_SECRET, 1), (SECRET, 900_000)])
+def test_a_caller_warns_if_it_cannot_seal_a_message(ritornello_server, caplog, secrets, size):
+    start(ritornello_server, "", "message")
+    with old_caller(ritornello_server, secrets) as checkout:
+        checkout.send("plain", "card", "visa", start=("", ""))
+        assert not caplog.records
+        checkout.send("a", "unread", "4" * size)
+    assert "a sealed run of checkout gets a message that is stored in clear" in caplog.text
 
 
 def test_a_plain_run_warns_of_a_sealed_result(ritornello_server, caplog):

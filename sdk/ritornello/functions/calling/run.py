@@ -27,6 +27,7 @@ from ritornello.errors import (
 )
 from ritornello.fields import Seconds
 from ritornello.functions.calling.repairs import Plan, repair
+from ritornello.functions.calling.seals import seal_for, seals_to_try
 from ritornello.functions.core.waits import Wait
 from ritornello.functions.definition import Definition
 from ritornello.functions.execution.activation import Task, current, doing
@@ -35,6 +36,7 @@ from ritornello.functions.execution.leaks import (
     hand_back_before,
     refuse_plain_caller,
     warn_if_plain_receiver,
+    warn_of_clear_message,
 )
 from ritornello.functions.execution.operations import await_runs, do, length_ms, step_of
 from ritornello.functions.execution.own_thread import refuse_elsewhere
@@ -114,18 +116,18 @@ class CallerBase:
         async def send() -> None:
             if is_step:
                 await hand_back_before(definition)
-            warn_if_plain_receiver(definition)
-            seal = definition.seal
-            if seal is None or idempotency_key is None:
-                return await send_with(seal)
-            # A repeat must have the same bytes, and the first call may have had another secret.
-            *others, last = self.access.backend.secrets.all
-            for secret in others:
+            seal, needs_seal = await seal_for(self.access, definition, target, json, call)
+            *others, last = seals_to_try(definition, seal, idempotency_key)
+            for one in others:
                 with suppress(IdempotencyMismatch):
-                    return await send_with(seal._replace(secret=secret, once=idempotency_key))
-            return await send_with(seal._replace(secret=last, once=idempotency_key))
+                    return await send_with(one, needs_seal=needs_seal)
+            return await send_with(last, needs_seal=needs_seal)
 
-        async def send_with(seal: Seal | None) -> None:
+        async def send_with(seal: Seal | None, *, needs_seal: bool) -> None:
+            if seal is None:
+                warn_if_plain_receiver(definition)
+            if seal is None and needs_seal:
+                warn_of_clear_message(definition)
             work = doing.get()
             # The cluster would take a repeat with another context for another message.
             carries = call is not None and idempotency_key is None

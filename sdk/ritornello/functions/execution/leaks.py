@@ -23,7 +23,7 @@ _GIVES_UNSEALED = (
 _GETS = "a run of {0} that is not sealed gets {1}, and may store sealed data in clear"
 _CLEAR = (
     "a sealed run of {0} gets a message that is stored in clear. Send it from Python code that has "
-    "sealed=True for {0}, or with `ritornello runs send`"
+    "the run's secret and sealed=True for {0}, or with `ritornello runs send`"
 )
 
 
@@ -84,7 +84,11 @@ def warn_if_plain_run(activation: Activation, what: str) -> None:
 def warn_if_sealed_run(activation: Activation) -> None:
     """Call this when a run gets a message in clear. Its sender may have code without the seal."""
     if activation.world.seal is not None and not activation.world.is_check:
-        _warn_once(activation.definition, _CLEAR.format(activation.definition.name))
+        warn_of_clear_message(activation.definition)
+
+
+def warn_of_clear_message(receiver: Definition) -> None:
+    _warn_once(receiver, _CLEAR.format(receiver.name))
 
 
 def _warn_once(definition: Definition, text: str) -> None:
