@@ -5,7 +5,8 @@ Such runs neither fail nor stay due, so no other warning sees them.
 
 from ritornello_api.node.gateway import Gateway
 from ritornello_runs.records import NEEDS_SECRET, is_hand_back
-from ritornello_state import Applied, EventKind
+from ritornello_state import Applied, Cause
+from ritornello_state.ended import Ended
 from ritornello_state.limits import MINUTE_MS
 
 _LASTING_MS = MINUTE_MS  # during a deployment, another worker takes the run sooner
@@ -21,8 +22,11 @@ class MissingSecrets:
         gateway.work_watchers.append(self)
 
     def on_applied(self, applied: Applied) -> None:
-        for kind, session_id, theme, _, _ in applied.raw_events:
-            run = self._gateway.open_session(session_id) if kind == EventKind.STORED else None
+        for move in applied.runs:
+            if isinstance(move, Ended) or move[3] != Cause.SHUTDOWN:  # the cause of a hand-back
+                continue
+            session_id, theme = move[:2]
+            run = self._gateway.open_session(session_id)
             if run is None or not run.last_reason.startswith(NEEDS_SECRET):
                 continue
             last = run.history[-1]
