@@ -90,7 +90,8 @@ class Mailbox:
     def _wake(self) -> None:
         self._is_woken = True
         try:
-            self.loop.call_soon_threadsafe(self.run_calls)
+            # Otherwise a connection would keep the context of its first caller, and log that run.
+            self.loop.call_soon_threadsafe(self.run_calls, context=Context())
         except BaseException:  # after an interrupt, the next call must wake the loop
             self._is_woken = False
             raise

@@ -20,7 +20,7 @@ class Loop:
         self.woken = 0
         self.call_later = Mock()
 
-    def call_soon_threadsafe(self, _: object) -> None:
+    def call_soon_threadsafe(self, _: object, **_options: object) -> None:
         self.woken += 1
 
 

@@ -23,7 +23,7 @@ from sentry_sdk.transport import Transport
 import ritornello
 import ritornello.sync
 from ritornello import current_run, logs, otel, sentry
-from ritornello.errors import RunParked, StepFailed
+from ritornello.errors import RunParked, SessionNotFound, StepFailed
 
 pytestmark = pytest.mark.live
 
@@ -125,6 +125,32 @@ def test_log_lines_name_their_run_and_step(run_job, caplog, monkeypatch):
         "run_attempt": 2,
         "run_step": "the work",
     } in [one.kwargs for one in structured.calls]
+
+
+def test_lines_about_a_connection_do_not_name_the_run_that_has_opened_it(
+    ritornello_server, caplog, monkeypatch
+):
+    monkeypatch.setattr(caplog.handler, "filters", [logs.RunFilter()])
+    caplog.set_level("INFO", "ritornello")
+    app = ritornello.sync.App()
+    with ritornello.sync.Client(ritornello_server.url) as client:
+
+        def connect() -> None:
+            with suppress(SessionNotFound):
+                client.get(("notes", "a"))
+
+        @app.function
+        def job() -> None:
+            app.step(connect)
+
+        with ritornello_server.run(app):
+            run = job.start(key="anna")
+            run.result()
+            run.erase()
+        caplog.clear()
+        ritornello_server.faults.cut()
+        connect()
+    assert {one.run for one in caplog.records if "connected" in one.message} == {"-"}
 
 
 @pytest.fixture
