@@ -295,6 +295,10 @@ class Call:
         name = self.request.headers.get(CONSUMER)
         return None if name is None else consumer_name(name)
 
+    def is_worker(self, _theme: int) -> bool:
+        """For the audit log: workers of functions use WebSockets."""
+        return False
+
     # Operations
 
     async def wait_for(

@@ -16,17 +16,25 @@ have had no effect is left out.
 import logging
 import time
 from collections import OrderedDict
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from dataclasses import dataclass
+from hashlib import sha256
 from typing import Any, NamedTuple, Protocol, TypeVar
 
-from ritornello_api.node.gateway import Gateway
+from ritornello_api.node.gateway import Gateway, Outline
 from ritornello_api.security import Principal, Rates, address_key
 from ritornello_api.telemetry import logs
-from ritornello_api.telemetry.audited_changes import Act, acts_on, is_cancellation, may_cancel
+from ritornello_api.telemetry.audited_changes import (
+    Act,
+    acts_on,
+    is_cancellation,
+    is_run,
+    may_cancel,
+)
 from ritornello_api.words import requests as ask
 from ritornello_api.words.identifiers import session_text
 from ritornello_api.words.problems import Problem
-from ritornello_state import Failure, Outcome
+from ritornello_state import Applied, Created, Done, Failure, Outcome
 from ritornello_state.codec import encode_signed
 from ritornello_state.members import STANDBY_LEVEL
 from ritornello_state.operations import Target
@@ -50,6 +58,7 @@ class Actor(NamedTuple):
     name: str  # name of the sender's token
     address: str
     request_id: str | None
+    idempotency_key: str | None = None
 
     @classmethod
     def of(cls, principal: Principal | None, address: str | None) -> "Actor":
@@ -65,6 +74,22 @@ class Asker(Protocol):
     def actor(self) -> Actor: ...
     @property
     def consumer(self) -> bytes | None: ...
+    def is_worker(self, theme: int, /) -> bool:
+        """Whether it may be a connection of a worker of this theme."""
+
+
+@dataclass(eq=False, slots=True)
+class _Change:
+    """The operations of a request in flight on one session."""
+
+    asker: Asker
+    consumer: bytes | None
+    request: ask.Request
+    target: Target
+    operations: list[ask.Request]
+    position: int  # of the first one in the request
+    acts: list[Act] | None = None  # None until this node has seen the session
+    may_cancel: bool = False  # only counts while `acts` is None
 
 
 class Audit:
@@ -75,12 +100,16 @@ class Audit:
         self._logged: OrderedDict[tuple[str, int], None] = OrderedDict()  # see `_receipt`
         self._refused = Rates(_REFUSED_PER_SECOND)
         self._all_refused = Rates(_ALL_REFUSED_PER_SECOND, _ALL_REFUSED_BURST)
+        self._in_flight: dict[Target, set[_Change]] = {}
+        gateway.watchers.append(self)
 
     def write(self, actor: Actor, act: str, outcome: str, details: Mapping[str, Any]) -> None:
         """Log an act. `outcome` is `done`, `unknown` or the code of a refusal."""
         fields = {"who": actor.name, "address": actor.address, "outcome": outcome}
         if actor.request_id is not None:  # in callbacks, the logger would add a wrong id
             fields["request_id"] = actor.request_id
+        if actor.idempotency_key is not None:  # the same at each node that gets a copy
+            fields["idempotency_hash"] = sha256(actor.idempotency_key.encode()).hexdigest()[:16]
         _log.info(act, extra={**fields, "details": details})
 
     def refused(self, actor: Actor, problem: Problem) -> None:
@@ -101,6 +130,13 @@ class Audit:
             return encode_signed(asker.actor.name, encoded)
         return encoded
 
+    def given(self, asker: Asker, act: str, sessions: Iterable[tuple[int, int]]) -> None:
+        """Log the runs among the sessions that a client has just got, unless it is their worker."""
+        for session_id, _epoch in sessions:
+            session = self._gateway.outline(session_id)
+            if session and not asker.is_worker(session.theme) and is_run(self._gateway, session):
+                self.write(asker.actor, act, DONE, self._names(session))
+
     def watch(
         self,
         asker: Asker,
@@ -110,22 +146,24 @@ class Audit:
     ) -> Callable[[T], object]:
         """Wrap a request's callback, to log what the request did to runs and parked sessions.
 
-        Without `target`, each operation names its own session. Sessions are looked up in this
-        node's state, before the request is applied.
+        Without `target`, each operation names its own session. Call the new callback once.
         """
-        consumer = asker.consumer
-        by_session = self._by_session(request, target)
-        acts = [act for one in by_session.items() for act in self._acts(consumer, request, *one)]
-        # If this node is behind, it knows a run only once it has applied the request.
-        unknown = [one for one in by_session.items() if not self._gateway.session_id(one[0])]
-        if not acts and not unknown:
+        changes = self._changes(asker, request, target)
+        if not changes:
             return callback
-        actor, before = asker.actor, self._receipt(request)
+        actor = asker.actor._replace(idempotency_key=request.idempotency_key)
+        before = self._receipt(request)
+        for one in changes:
+            self._in_flight.setdefault(one.target, set()).add(one)
 
         def answered(result: T) -> None:
+            for one in changes:
+                self._in_flight[one.target].remove(one)
+                if not self._in_flight[one.target]:
+                    del self._in_flight[one.target]
             outcome = result.outcome if isinstance(result, Failure) else DONE
             if outcome != Outcome.NOT_APPLIED:
-                acts.extend(act for one in unknown for act in self._acts(consumer, request, *one))
+                acts = [act for one in changes for act in self._acts(one, result)]
                 if acts and self._is_first(before, self._receipt(request)):
                     for act, details in acts:
                         self.write(actor, act, outcome, details)
@@ -133,39 +171,73 @@ class Audit:
 
         return answered
 
-    def _by_session(
-        self, request: ask.Request, target: Target | None
-    ) -> dict[Target, list[ask.Targeted]]:
-        """The operations that change existing sessions. A link only keeps results longer."""
-        found: dict[Target, list[ask.Targeted]] = {}
-        for one in _operations(request):
-            if isinstance(one, ask.Targeted) and not isinstance(one, ask.Link):
-                named = target or one.target
-                found.setdefault(self._gateway.session_id(named) or named, []).append(one)
-        return found
+    def on_applied(self, applied: Applied) -> None:
+        """Follow the sessions of requests in flight, because this node may have been behind."""
+        if self._in_flight:
+            events = applied.raw_events
+            targets: set[Target] = {session_id for _, session_id, *_ in events}
+            targets.update((theme, key) for _, _, theme, key, _ in events if key)
+            for target in targets:
+                for change in self._in_flight.get(target, ()):
+                    self._look_up(change)
 
-    def _acts(
-        self,
-        consumer: bytes | None,
-        request: ask.Request,
-        target: Target,
-        operations: list[ask.Targeted],
-    ) -> list[Act]:
-        gateway = self._gateway
-        session = gateway.outline(target)
+    def on_installed(self) -> None:
+        """Do nothing: a snapshot may already have the effects of the requests in flight."""
+
+    def _changes(self, asker: Asker, request: ask.Request, target: Target | None) -> list[_Change]:
+        """The changes that may need a line. A link only keeps results longer."""
+        found: list[_Change] = []
+        by_session: dict[Target, _Change] = {}
+        for position, one in enumerate(_operations(request)):
+            if isinstance(one, ask.New) and one.key and one.on_conflict == "bring_forward":
+                keyed = one.theme, ask.key_of(one.key)
+                found.append(_Change(asker, asker.consumer, request, keyed, [one], position))
+            elif isinstance(one, ask.Targeted) and not isinstance(one, ask.Link):
+                named = target or one.target
+                session = self._gateway.session_id(named) or named
+                if session not in by_session:
+                    by_session[session] = _Change(
+                        asker, asker.consumer, request, named, [], position
+                    )
+                    found.append(by_session[session])
+                by_session[session].operations.append(one)
+        for change in found:
+            self._look_up(change)
+            change.may_cancel = change.acts is None and any(
+                isinstance(one, ask.Remove) and may_cancel(self._gateway, one, target)
+                for one in change.operations
+            )
+        return [one for one in found if one.acts is None or one.acts]
+
+    def _look_up(self, change: _Change) -> None:
+        """Name the acts by the session as it is now, if this node has it."""
+        gateway, asker = self._gateway, change.asker
+        session = gateway.outline(change.target)
         if session is None:
-            return []
+            return
         holder = gateway.holder(session.session_id, session.epoch)
-        is_held = holder is not None and holder == consumer
-        is_holder = is_held and not is_cancellation(request)
-        acts = acts_on(gateway, session, operations, is_holder=is_holder)
-        if not acts:
+        is_held = holder is not None and holder == change.consumer
+        is_holder = is_held and not is_cancellation(change.request)
+        acts = acts_on(gateway, session, change.operations, asker.is_worker, is_holder=is_holder)
+        change.acts = [(act, self._names(session) | details) for act, details in acts]
+
+    def _acts(self, change: _Change, result: object) -> list[Act]:
+        """What a change has done, or may have done."""
+        own = result.results[change.position] if isinstance(result, Done) else result
+        if isinstance(own, Created) and own.created:  # a start
             return []
-        names = {
-            "theme": gateway.theme_label(session.theme),
-            "id": session_text(session.session_id),
-        }
-        return [(act, names | details) for act, details in acts]
+        if change.acts is None:
+            self._look_up(change)
+        if change.acts is not None or not change.may_cancel:
+            return change.acts or []
+        # This node has never seen the session, as after a timeout or a snapshot.
+        if isinstance(change.target, int):
+            return [("sessions_remove", {"id": session_text(change.target)})]
+        return [("sessions_remove", {"theme": self._gateway.theme_label(change.target[0])})]
+
+    def _names(self, session: Outline) -> dict[str, Any]:
+        theme = self._gateway.theme_label(session.theme)
+        return {"theme": theme, "id": session_text(session.session_id)}
 
     def _receipt(self, request: ask.Request) -> tuple[str, int] | None:
         """A remembered idempotency key, with its expiry, which tells two uses of a key apart."""

@@ -4,7 +4,7 @@ A verb such as `rewind` is no operation of its own: clients and routes plan it a
 `ritornello_runs.repairs`. So the verb is read from the operations, which are the same at each door.
 """
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from typing import Any
 
 from ritornello_api.node.gateway import Gateway, Outline
@@ -17,7 +17,7 @@ from ritornello_state.operations import Target
 
 Act = tuple[str, dict[str, Any]]  # its name and details
 
-PROGRESS = (ask.Publish, ask.ResetFailures)  # what a worker reports about a run
+_PROGRESS = (ask.Publish, ask.ResetFailures)  # what a worker reports about a run
 
 # Only operators send these for a parked session: it has no holder, and producers do not change it.
 _ON_PARKED = {ask.Unpark: "sessions_unpark", ask.Remove: "sessions_remove"}
@@ -39,21 +39,35 @@ def is_cancellation(request: ask.Request) -> bool:
 def may_cancel(gateway: Gateway, operation: ask.Request, target: Target | None) -> bool:
     """Whether an operation asks a run to undo its steps, or removes it."""
     if isinstance(operation, ask.Remove):
-        session = gateway.outline(target or operation.target)
-        return session is not None and _is_run(gateway, session)
+        named = target or operation.target
+        if (session := gateway.outline(named)) is not None:
+            return is_run(gateway, session)
+        # This node may be behind.
+        if isinstance(named, int):
+            return gateway.is_unused_id(named)
+        return gateway.is_declared(named[0])
     return isinstance(operation, ask.Send) and operation.name == CANCEL
 
 
 def acts_on(
-    gateway: Gateway, session: Outline, operations: Sequence[ask.Targeted], *, is_holder: bool
+    gateway: Gateway,
+    session: Outline,
+    operations: Sequence[ask.Request],
+    is_worker: Callable[[int], bool],
+    *,
+    is_holder: bool,
 ) -> list[Act]:
     """What the operations of one request do to a session. Call it before the change."""
     acts: list[Act] = []
     if session.phase is Phase.PARKED:
         acts += [(_ON_PARKED[type(one)], {}) for one in operations if type(one) in _ON_PARKED]
-    if session.phase is Phase.ACTIVE:
-        operations = [one for one in operations if not _is_work(one, is_holder=is_holder)]
-    if not operations or not _is_run(gateway, session):
+    if is_holder:
+        operations = [one for one in operations if not _is_work(one)]
+    # A worker sends its reports over its second connection, which holds no run.
+    others = [one for one in operations if not _is_report(session, one)]
+    if len(others) < len(operations) and (is_holder or is_worker(session.theme)):
+        operations = others
+    if not operations or not is_run(gateway, session):
         return acts
     if any(isinstance(one, ask.Park) for one in operations):  # only a holder can park a run
         operations = [one for one in operations if not isinstance(one, ask.Take)]
@@ -65,32 +79,32 @@ def acts_on(
     return acts + found
 
 
-def _is_run(gateway: Gateway, session: Outline) -> bool:
+def is_run(gateway: Gateway, session: Outline) -> bool:
     if gateway.is_declared(session.theme):  # a run that has returned no longer has its call
         return True
     chunk = gateway.first_chunk(session.session_id)
     return b'"function"' in chunk and call_of(chunk) is not None  # a search is much quicker
 
 
-def _is_work(operation: ask.Targeted, *, is_holder: bool) -> bool:
-    """Whether an operation on an active run is the work of its worker."""
-    # A worker sends questions and progress over its second connection, which holds no run.
+def _is_report(session: Outline, operation: ask.Request) -> bool:
+    """Whether an operation is a question of the run, or its progress."""
     if isinstance(operation, ask.Send):
-        return belongs_to_question(operation.name)
-    if isinstance(operation, PROGRESS):
-        return True
-    if not is_holder:
-        return False
+        return session.phase is Phase.ACTIVE and belongs_to_question(operation.name)
+    return isinstance(operation, _PROGRESS)
+
+
+def _is_work(operation: ask.Request) -> bool:
+    """Whether an operation of a run's holder is its work on the run."""
     if isinstance(operation, ask.Append):
         data = _data(operation)
         # JSON can escape letters.
         if b'"forget"' in data or b'"rewind"' in data or b"\\u00" in data:
             record = record_of(data)
             return record.rewind is None and record.forget is None
-    return not isinstance(operation, ask.Take)
+    return not isinstance(operation, ask.Take | ask.Send | ask.New)
 
 
-def _acts(gateway: Gateway, session: Outline, operation: ask.Targeted) -> Iterator[Act]:
+def _acts(gateway: Gateway, session: Outline, operation: ask.Request) -> Iterator[Act]:
     match operation:
         case ask.Remove() if session.phase is Phase.DONE:
             yield "runs_delete", {}
@@ -99,7 +113,7 @@ def _acts(gateway: Gateway, session: Outline, operation: ask.Targeted) -> Iterat
         case ask.Send() if operation.name == CANCEL:
             below = {"descendants": True} if _data(operation) == DESCENDANTS else {}
             yield "runs_cancel", {"undo": True, **below}
-        case ask.Store(epoch=None, repeat_after=0):
+        case ask.Store(epoch=None, repeat_after=0) | ask.New():
             yield "runs_bring_forward", {}
         case ask.Append():
             yield from _appended(gateway, session.session_id, operation)

@@ -35,7 +35,7 @@ from ritornello_api.output.recent import Page, Place
 from ritornello_api.security import Forbidden, Principal, Scope
 from ritornello_api.sessions.theme_names import ALWAYS_RESOLVED
 from ritornello_api.telemetry.audit import Actor
-from ritornello_api.telemetry.audited_changes import PROGRESS, is_cancellation
+from ritornello_api.telemetry.audited_changes import is_cancellation
 from ritornello_api.telemetry.meters import TIMED_MAX, TIMED_ONE_IN
 from ritornello_api.websocket.frames import (
     ErrorAnswer,
@@ -194,6 +194,13 @@ class Service:
         ):
             pusher.drop_credit()
 
+    def is_worker(self, theme: int) -> bool:
+        """Whether the token has a live worker. Without a declaration, anybody may be one."""
+        if not self._gateway.is_declared(theme):
+            return True
+        own = self.principal.worker_id("")
+        return any(one.startswith(own) for one in self._gateway.state.workers)
+
     def drain(self) -> None:
         """Give the consumer no more sessions."""
         self._is_draining = True
@@ -316,14 +323,19 @@ class Service:
             self._out.push_session(push)
 
     def _new(self, request: ask.New) -> None:
+        late: Callback | None
         if request.repeat_after is not None:
             if not request.repeat_after:
                 self._front.waiters.expect(request.theme)
-            self._gateway.submit(request.encoded(None), partial(self._changed, request.seq, 0))
-            return
-        self._may_be_given(request)
-        encoded, created = request.encoded(self._consumer.name), partial(self._created, request)
-        self._gateway.submit(encoded, created, late=self._consumer.store_unknown_later)
+            encoded, late = request.encoded(None), None
+            answered: Callback = partial(self._changed, request.seq, 0)
+        else:
+            self._may_be_given(request)
+            encoded, late = request.encoded(self._consumer.name), self._consumer.store_unknown_later
+            answered = partial(self._created, request)
+        if request.on_conflict == "bring_forward":
+            answered = self._front.audit.watch(self, request, answered)
+        self._gateway.submit(encoded, answered, late=late)
 
     def _created(self, request: ask.New, result: Result) -> None:
         if not isinstance(result, Created) or not result.epoch:
@@ -361,9 +373,11 @@ class Service:
             return
         self._budget.record(result)
         answer: SessionAnswer | SessionsAnswer = SessionsAnswer(seq=seq, sessions=result)
+        sessions = handed_out(result)
         if isinstance(request, ask.Take):
             answer = SessionAnswer(seq=seq, session=result[0])
-        sessions = handed_out(result)
+        elif not all(map(self.is_worker, request.themes)):
+            self._front.audit.given(self, "runs_acquire", sessions)
         answered = partial(self._out.answer_session, answer)
         if is_keyed:
             self._claim(sessions, partial(self._hold_and_answer, sessions, answered, is_known=True))
@@ -411,6 +425,8 @@ class Service:
             nonlocal left
             if not isinstance(result, Refusal):
                 self._budget.record(result)
+                if not isinstance(result, Failure):
+                    self._front.audit.given(self, "runs_resume", (asked[place],))
             results[place] = result
             left -= 1
             if not left and not self._consumer.is_gone:
@@ -492,8 +508,7 @@ class Service:
             late = partial(self._consumer.late_verdict, Held(ended, request.epoch))
         heard = None if request.heard is None else {session: request.heard}
         changed: Callback = partial(self._changed, request.seq, ended)
-        is_work = session in self._consumer.held or isinstance(request, PROGRESS)
-        if not is_work or (ends and is_cancellation(request)):
+        if session not in self._consumer.held or (ends and is_cancellation(request)):
             encoded = self._front.audit.signed(self, request, encoded)
             changed = self._front.audit.watch(self, request, changed)
         self._consumer.submit(encoded, changed, (session,), is_ending=ends, late=late, heard=heard)

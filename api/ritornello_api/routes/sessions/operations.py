@@ -5,6 +5,7 @@ from functools import partial
 from aiohttp import web
 from msgspec import Struct
 
+from ritornello_api.holding.consumers import handed_out
 from ritornello_api.holding.waiting import Waiter
 from ritornello_api.http import bodies
 from ritornello_api.http.calls import NOT_FOUND, Call, checked, number_in
@@ -39,7 +40,7 @@ async def create(call: Call) -> web.Response:
     # With an idempotency key, the client can repeat the request and get the same response.
     is_held = asked.repeat_after is None and asked.idempotency_key is None
     abandoned = call.give_back if is_held else None
-    result: Created = await call.submit(encoded, abandoned=abandoned)
+    result: Created = await call.submit(encoded, abandoned=abandoned, asked=asked)
     return call.result(result, 201 if result.created else 200)
 
 
@@ -63,6 +64,7 @@ async def acquire(call: Call) -> web.Response:
         views = await _acquire(call, asked.encoded(call.consumer))
     if not views:
         return web.Response(status=204)
+    call.front.audit.given(call, "runs_acquire", handed_out(views))
     if call.media == bodies.BYTES:
         return call.session(views[0])
     return call.answer(SessionsAnswer(sessions=views))
