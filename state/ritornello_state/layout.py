@@ -17,7 +17,7 @@ from ritornello_state.members import (
     LINKS_LEVEL,
     MARKERS_LEVEL,
     RESULTS_LEVEL,
-    STANDBY_LEVEL,
+    SIGNED_LEVEL,
     TURNS_LEVEL,
     Members,
 )
@@ -167,8 +167,8 @@ def level_with_declarations(members: Members | None) -> int:
 
 def level_with_results(members: Members | None) -> int:
     """The level of a state with `RESULTS_VERSION`. Two levels share it: the members decide."""
-    has_risen = members is not None and members.level >= STANDBY_LEVEL
-    return STANDBY_LEVEL if has_risen else RESULTS_LEVEL
+    has_risen = members is not None and members.level >= SIGNED_LEVEL
+    return SIGNED_LEVEL if has_risen else RESULTS_LEVEL
 
 
 def identity_of(record: records.Record) -> Identity:

@@ -46,7 +46,7 @@ from ritornello_state.members import (
     LEVEL,
     LIMITS_LEVEL,
     LINKS_LEVEL,
-    STANDBY_LEVEL,
+    RANDOM_IDS_LEVEL,
     TURNS_LEVEL,
     Members,
     decode_members,
@@ -299,7 +299,7 @@ class StateMachine:
         except Refused as refused:
             return Applied(index, (), refused.failure)
         tables = self._tables
-        if tables.members is None and members.level >= STANDBY_LEVEL:
+        if tables.members is None and members.level >= RANDOM_IDS_LEVEL:
             tables.last_session_id += skipped_ids(members.cluster, tables.last_session_id)
         tables.members = members
         if tables.level < min(members.level, LIMITS_LEVEL):

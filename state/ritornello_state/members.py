@@ -26,7 +26,9 @@ DECLARATIONS_LEVEL: Final = 7  # adds workers, their declarations, and the histo
 MARKERS_LEVEL: Final = 8  # adds `SetValues`; workers may write markers of format 9 of runs
 TURNS_LEVEL: Final = 9  # adds `take_turns`, `keep_parked_ms`, `Erase` and `History.MINIMAL`
 RESULTS_LEVEL: Final = 10  # adds `ShortenKeep`, smaller sizes of results, and room for open runs
-STANDBY_LEVEL: Final = 11  # adds standbys; the session ids of a new cluster begin at random
+STANDBY_LEVEL: Final = 11  # adds standbys
+SIGNED_LEVEL: Final = 11  # adds `Signed`
+RANDOM_IDS_LEVEL: Final = 11  # the session ids of a new cluster begin at random
 
 SPREAD_BITS: Final = 40  # so many of the lowest bits of a cluster's id move its session ids
 

@@ -25,7 +25,7 @@ from ritornello_state.members import (
     LINKS_LEVEL,
     MARKERS_LEVEL,
     RESULTS_LEVEL,
-    STANDBY_LEVEL,
+    SIGNED_LEVEL,
     TURNS_LEVEL,
     Listed,
     Members,
@@ -59,7 +59,7 @@ from ritornello_state.operations import (
 from ritornello_state.records import ANSWERS, CHECK, META, WINDOW
 
 # After this log entry, a cluster accepts all operations.
-LEVEL_11 = encode_members(Members("c", STANDBY_LEVEL, (Listed("node-1", "", 1, is_voter=True),)))
+LEVEL_11 = encode_members(Members("c", SIGNED_LEVEL, (Listed("node-1", "", 1, is_voter=True),)))
 LEVEL_10 = encode_members(Members("c", RESULTS_LEVEL, (Listed("node-1", "", 1, is_voter=True),)))
 LEVEL_9 = encode_members(Members("c", TURNS_LEVEL, (Listed("node-1", "", 1, is_voter=True),)))
 LEVEL_8 = encode_members(Members("c", MARKERS_LEVEL, (Listed("node-1", "", 1, is_voter=True),)))

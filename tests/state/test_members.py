@@ -9,7 +9,7 @@ from ritornello_state.codec import encode_value
 from ritornello_state.errors import Malformed, Refused
 from ritornello_state.limits import COUNTER_MAX
 from ritornello_state.members import (
-    STANDBY_LEVEL,
+    RANDOM_IDS_LEVEL,
     Listed,
     Members,
     decode_members,
@@ -74,10 +74,10 @@ def test_invalid_bytes_are_malformed(data: bytes) -> None:
 @pytest.mark.parametrize(
     ("cluster", "levels", "last_id"),
     [
-        ("abcdef123456789a", [STANDBY_LEVEL], 0x123456789A),
-        ("abcdef123456789a", [STANDBY_LEVEL, STANDBY_LEVEL], 0x123456789A),
-        ("abcdef123456789a", [STANDBY_LEVEL - 1, STANDBY_LEVEL], 0),  # an upgrade
-        ("memory", [STANDBY_LEVEL], 0),
+        ("abcdef123456789a", [RANDOM_IDS_LEVEL], 0x123456789A),
+        ("abcdef123456789a", [RANDOM_IDS_LEVEL, RANDOM_IDS_LEVEL], 0x123456789A),
+        ("abcdef123456789a", [RANDOM_IDS_LEVEL - 1, RANDOM_IDS_LEVEL], 0),  # an upgrade
+        ("memory", [RANDOM_IDS_LEVEL], 0),
     ],
 )
 def test_only_the_first_list_of_a_new_cluster_skips_ids(cluster, levels, last_id) -> None:
