@@ -3,7 +3,8 @@
 The changes since the last checkpoint go to the store in pieces, while batches continue (see
 `ritornello_state.ledger`). The store writes them in one transaction, with the index of the last
 applied entry. Then the log is truncated, except for entries that followers still need. If the log
-has become too large, these entries are dropped too, and the followers get a snapshot.
+has become too large, these entries are dropped too, and the followers get a snapshot. After an
+erasure they stay only in memory. So no follower delays the erasure, and a slow one catches up.
 
 Entries before a checkpoint are never applied again, so its commit waits for the history.
 
@@ -29,8 +30,6 @@ _log = logging.getLogger(__name__)
 
 Done = Callable[[StorageError | None], None]
 
-# How long erased entries are kept for a standby. A slower standby gets a snapshot.
-_STANDBY_WAIT_S = 5.0
 _FULL_RETRY_S = 5.0  # after a checkpoint failed because the disk was full
 
 
@@ -184,8 +183,7 @@ class Checkpoints:
         self.full_error: DiskFullError | None = None  # why the last checkpoint was not written
         self._attempt = 0  # rises when a checkpoint is abandoned: its callbacks are then ignored
         self.index = owner.machine.applied_index  # last entry in the checkpoint on disk
-        self.unwanted_index = 0  # entries up to here are not kept for members that are down
-        self._clean_s = host.time()  # when the log was last without those entries
+        self.unwanted_index = 0  # entries up to here stay only in memory, for connected followers
         self.written = 0  # checkpoints since the node started
         self.on_written: Callable[[], None] = lambda: None
         self.sync_history: Callable[[Callable[[], None]], None] = lambda then: then()
@@ -361,37 +359,34 @@ class Checkpoints:
         member = self._owner.member
         log = member.log
         index = self.index
-        if log.base_index >= self.unwanted_index:
-            self._clean_s = self._host.time()
         if log.size_bytes < self._settings.log_bytes_max and member.is_leader:
             index = min([index, *self._needed(member)])
         term = log.term_at(index)
         if index > log.base_index and term is not None:
             member.rebase(index, term)
             self._kept_bytes = log.size_bytes
+        last_term = log.term_at(self.index)
+        if log.base_index < min(self.index, self.unwanted_index) and last_term is not None:
+            log.rebase_journal(self.index, last_term)
+            self._owner.need_turn()
 
     def _needed(self, member: Member) -> Iterator[int]:
         """The last index that each follower has, or will have from a snapshot.
 
         A follower that is away for a short time should not need a snapshot when it returns. So a
-        small log is kept for such a follower, also right after it reconnects, when its log is still
-        unknown.
+        small log is kept for such a follower.
         """
         base_index = member.log.base_index
         waits_for_absent = member.log.size_bytes < self._settings.log_bytes
         waits_for_absent = waits_for_absent and base_index >= self.unwanted_index
-        is_late = self._host.time() > self._clean_s + _STANDBY_WAIT_S
-        ignored = member.standbys if is_late else ()
         for peer, progress in member.replication.progress.items():
-            if peer in ignored:
-                continue
             snapshot_index = self._snapshot_index(peer)
             if snapshot_index is not None:
                 yield snapshot_index
             elif progress.needs_snapshot:
                 continue
-            elif progress.is_connected and progress.match_index:
-                yield progress.match_index
+            elif progress.is_connected:
+                yield progress.match_index  # 0 until it first answers, even after a snapshot
             elif waits_for_absent and not 0 < progress.match_index < base_index:
                 # A follower that lacks truncated entries needs a snapshot anyway.
                 yield progress.match_index or base_index

@@ -10,8 +10,9 @@ import pytest
 from ritornello_state import encode
 from ritornello_state.limits import DAY_MS
 from ritornello_state.members import LEVEL
-from ritornello_state.operations import Erase
+from ritornello_state.operations import Erase, New
 from tests.simulation.cluster import STANDBY, Cluster, Plan, simulated
+from tests.simulation.store import VirtualArrival
 from tests.simulation.test_scenarios import PLAN, healthy_cluster, leader_of, replica_of
 
 WITH_STANDBY = replace(PLAN, has_standby=True, writers=1, workers=1)
@@ -60,17 +61,57 @@ def test_two_voters_commit_without_the_standby_and_measure_its_lag():
         assert replica_of(leader).standby_lags.seconds[STANDBY] < 0.5
 
 
+def with_large_log(plan: Plan) -> Plan:
+    checkpoint = replace(plan.settings.checkpoint, log_bytes_max=1 << 30)
+    return replace(plan, settings=replace(plan.settings, checkpoint=checkpoint))
+
+
+def erase(cluster: Cluster) -> None:
+    """Write and erase. Two seconds later, no voter's journal may have the bytes."""
+    queue = replica_of(leader_of(cluster)).queue
+    marker = f"erased at {cluster.world.now_s}".encode()
+
+    def is_stored() -> bool:
+        journals = [node.directory for node in voters_of(cluster)]
+        return any(marker in one.content(name) for one in journals for name in one.names())
+
+    queue.submit(encode(New(999, marker, b"")), lambda _: None, 5)
+    cluster.run(0.2)
+    assert is_stored()
+    queue.submit(encode(Erase((), DAY_MS)), lambda _: None, 5)
+    cluster.run(2)
+    assert not is_stored()
+
+
 @pytest.mark.dear
 def test_the_leader_drops_erased_entries_although_the_disk_of_the_standby_hangs():
-    checkpoint = replace(PLAN.settings.checkpoint, log_bytes_max=1 << 30)
-    plan = replace(WITH_STANDBY, settings=replace(PLAN.settings, checkpoint=checkpoint))
-    with healthy_cluster(plan=plan) as cluster:
+    with healthy_cluster(plan=with_large_log(WITH_STANDBY)) as cluster:
+        cluster.nodes[STANDBY].hang(5)
+        erase(cluster)
+        leader = leader_of(cluster)
+        leader.lose_power()  # while its memory has more entries than its journal
+        leader.start()
+
+
+@pytest.mark.dear
+def test_a_standby_catches_up_although_erasures_come_more_often_than_a_snapshot_takes(monkeypatch):
+    with healthy_cluster(plan=with_large_log(WITH_STANDBY)) as cluster:
+        standby, install = cluster.nodes[STANDBY], VirtualArrival.install
+
+        def install_slowly(arrival, then):
+            standby.host.call_later(10, install, arrival, then)
+            standby.hang(11)  # so its first answer after the snapshot is late too
+
+        monkeypatch.setattr(VirtualArrival, "install", install_slowly)
+        standby.kill()
+        erase(cluster)
+        standby.start()
+        for _ in range(7):
+            erase(cluster)
         leader = replica_of(leader_of(cluster))
-        cluster.nodes[STANDBY].hang(15)
-        cluster.run(1)
-        leader.queue.submit(encode(Erase((), DAY_MS)), lambda _: None, 5)
-        cluster.run(8)
-        assert leader.member.log.base_index >= leader.machine.erased_index > 0
+        assert leader.standby_lags.seconds[STANDBY] < 0.5
+        assert leader.snapshots.sent == 1
+        assert leader.member.log.base_index >= leader.machine.erased_index
 
 
 @pytest.mark.dear

@@ -71,6 +71,7 @@ class Log(list[LogEntry]):
         self.term_mark = 0  # mark of the record with the current term and vote
         self.durable_index = last_index  # last index on disk; invariant: <= last_index
         self._written_commit_index = self.commit_index
+        self._journal_base_index = recovered.base_index  # invariant: >= base_index
         # (mark, last index) of writes in flight.
         self.writes: deque[tuple[int, int]] = deque()
 
@@ -172,9 +173,15 @@ class Log(list[LogEntry]):
             members = [one for one in self._members if one[0] <= index][-1][1]
         self._change_members([(0, members), *later])
         self._lower_durable(self.last_index)
-        self.records.append(Base(index, term))
+        self.rebase_journal(index, term)
         # The checkpoint is already on disk.
         self.durable_index = max(self.durable_index, index)
+
+    def rebase_journal(self, index: int, term: int) -> None:
+        """Drop the entries up to a checkpoint from the disk, but not from memory."""
+        if index > self._journal_base_index:
+            self._journal_base_index = index
+            self.records.append(Base(index, term))
 
     def _change_members(self, lists: list[tuple[int, Members | None]]) -> None:
         before, self._members = self.members, lists
