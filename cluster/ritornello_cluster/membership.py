@@ -101,6 +101,7 @@ class Membership:
         self._questions: dict[int, Callable[[str], object]] = {}  # not answered by a leader yet
         self._asked = 0
         self._level_problem = ""  # why this standby has refused the last peer
+        self._early_standbys: set[str] = set()  # added, but refused because of the level
         self.hand_over: Callable[[], object] = lambda: None  # called before a leader is removed
         self.why_unreached: Callable[[str], str] = lambda _: ""  # set by `Node`
         self._seen_index = 0  # the committed index at the previous `check`
@@ -139,12 +140,29 @@ class Membership:
 
     def _standby_problem(self, peer: str, introduction: Introduction) -> str:
         member = self._member
+        self._early_standbys.discard(peer)
         if introduction.is_standby:
+            if self._is_too_early(peer):
+                self._early_standbys.add(peer)
             problem = standbys.vote_problem(peer, member.voters)
             return problem or standbys.level_problem(peer, self.introduce())
         if self._own.is_standby:
             self._level_problem = standbys.level_problem(member.node_id, introduction)
         return self._level_problem
+
+    def _is_too_early(self, standby: str) -> bool:
+        members = self._member.log.members
+        if members is None or members.level >= STANDBY_LEVEL:
+            return False
+        listed = members.get(standby)
+        return listed is not None and not _has_joined(listed)
+
+    def refusals(self) -> dict[str, str]:
+        """Why nodes that were added cannot join.
+
+        Only for operators: it comes from introductions, before their senders are authenticated.
+        """
+        return {one: standbys.level_problem(one, self.introduce()) for one in self._early_standbys}
 
     def is_member(self, node_id: str) -> bool:
         """Whether the list has this node, or there is no list. A removed disk does not count."""
@@ -272,6 +290,7 @@ class Membership:
         if members is None:
             self._beginning.check(leads=leads)
             return
+        self._early_standbys = set(filter(self._is_too_early, self._early_standbys))
         if self._own.is_returning and member.disk not in members.removed:
             self._own = self._own._replace(is_returning=False)
         seen_index, self._seen_index = self._seen_index, member.committed_index
@@ -296,11 +315,13 @@ class Membership:
     def _later_level(self, members: Members) -> int:
         """The level that all members have supported for `agreement_s`, or the current level.
 
-        A standby counts only while it is connected.
+        A standby counts only while it is connected. So does a node that has never joined, because
+        it may be a standby that waits for this level.
         """
         there = {**self._peers, self._member.node_id: self._own}
         found = [there[one.node_id] for one in members.listed if one.node_id in there]
-        missing = [one for one in members.listed if one.node_id not in there and not one.is_standby]
+        needed = [one for one in members.listed if _has_joined(one) and not one.is_standby]
+        missing = [one for one in needed if one.node_id not in there]
         levels = [members.level if one.holds_level else one.level for one in found]
         now_s = self._host.time()
         if missing or min(levels) <= members.level:
@@ -348,6 +369,10 @@ class Membership:
         progress = self._member.replication.progress_of(node_id)
         has_caught_up = progress.match_index >= max(seen_index, 1)
         return known._replace(is_voter=known.is_voter or has_caught_up)
+
+
+def _has_joined(listed: Listed) -> bool:
+    return listed.is_voter or listed.disk != 0
 
 
 def _is_removed(members: Members, node_id: str, introduction: Introduction) -> bool:

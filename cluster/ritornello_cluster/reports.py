@@ -69,6 +69,8 @@ def members(replica: Replica, settings: NodeSettings) -> list[MemberStatus]:
         listed = list(known.listed)
     clocks = replica.clock.offsets_ms()
     conditions = {**replica.conditions, settings.node_id: replica.describe()}
+    for node_id, problem in replica.membership.refusals().items():
+        conditions[node_id] = UNKNOWN._replace(problem=problem)
     found: list[MemberStatus] = []
     for one in listed:
         progress = member.replication.progress.get(one.node_id)

@@ -25,8 +25,8 @@ def level_problem(standby: str, other: Introduction) -> str:
         return ""
     return (
         f"{standby} has `node.standby`, which needs level {STANDBY_LEVEL}, but the cluster has at "
-        f"most level {level}: run `ritornello members remove {standby}`, upgrade all nodes, and "
-        "add it again when the level has risen"
+        f"most level {level}: upgrade all nodes, switch `node.hold_level` off, and add it when "
+        "the level has risen"
     )
 
 

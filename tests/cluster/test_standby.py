@@ -48,16 +48,21 @@ async def test_a_standby_keeps_its_role_and_stops_at_a_level_that_it_lacks(tmp_p
 
 
 @pytest.mark.dear
-async def test_a_cluster_of_a_lower_level_refuses_a_standby(tmp_path):
+async def test_a_cluster_of_a_lower_level_refuses_a_standby_until_the_level_has_risen(tmp_path):
     settings = three_nodes(tmp_path)
-    settings[0] = of_level(settings[0], STANDBY_LEVEL - 1)
+    settings = [replace(one, replica=replace(one.replica, agreement_ms=500)) for one in settings]
     far = one_more_node(settings, "far")
+    settings[0] = of_level(settings[0], STANDBY_LEVEL - 1)
     async with running(settings) as nodes, Node(as_standby(far)) as standby:
         await nodes[0].add_member("far", far.peers["far"])
         await until(lambda: "`node.standby`, which needs level 11" in standby.replica.outage.reason)
         await asyncio.sleep(1)
         assert standby.replica.member.log.members is None
         assert not votes(nodes[0])["far"]
+        await nodes[0].stop()
+        async with ready_node(of_level(settings[0], LEVEL)):
+            await until(lambda: standby.replica.member.standbys == ("far",))
+            assert not votes(nodes[1])["far"]
 
 
 @pytest.mark.dear

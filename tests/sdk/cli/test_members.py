@@ -2,13 +2,16 @@
 
 import asyncio
 import signal
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
 
 from ritornello.cli import INTERRUPTED
-from tests.api.servers import cluster_of_three, one_more, running
+from ritornello_cluster import Node
+from tests.api.servers import cluster_of_three, one_more, running, three_nodes
 from tests.sdk.cli.commands import LONG_S, Shell
+from tests.waiting import until
 
 pytestmark = pytest.mark.live
 
@@ -39,6 +42,28 @@ async def test_a_node_is_added_and_removed(tmp_path: Path) -> None:
             assert removed.out == "node-4\tremoved\n"
             await joined.task
         assert (await asyncio.to_thread(shell, "members", "remove", "node-4")).status == 4
+
+
+def with_replica(settings, **changes):
+    replica = replace(settings.node.replica, **changes)
+    return replace(settings, node=replace(settings.node, replica=replica))
+
+
+@pytest.mark.dear
+async def test_a_standby_is_refused_below_its_level(tmp_path: Path) -> None:
+    async with running([with_replica(one, level=10) for one in three_nodes(tmp_path)]) as nodes:
+        shell = Shell(",".join(one.url for one in nodes))
+        new = one_more(nodes[0], "far")
+        words = ("members", "add", "far", str(new.node.bind))
+        async with Node(with_replica(new, is_standby=True).node):
+            result = await asyncio.to_thread(shell, *words)
+        assert result.status == 1
+        assert "far was not added. far has `node.standby`, which needs level 11" in result.errors
+        await until(lambda: all(len(one.front.gateway.members()) == 3 for one in nodes))
+        # The refusal is forgotten, and the same disk can join without the setting.
+        await asyncio.to_thread(shell.good, *words, "--no-wait")
+        async with running([new]):
+            assert (await asyncio.to_thread(shell.good, *words)).rows[0][2] == "voter"
 
 
 def test_removing_a_member_at_a_terminal_asks_for_confirmation(shell: Shell) -> None:

@@ -28,7 +28,8 @@ class ListedMember(Struct, kw_only=True):
     # has no report.
     version: str | None
     started_ms: int | None
-    # `is_ready`, `problem` and `lag` are also null if the member is not connected.
+    # `is_ready`, `problem` and `lag` are also null if the member is not connected. But if the
+    # cluster's level is too low for a new standby, `problem` says so.
     is_ready: bool | None
     problem: str | None  # why the member refuses requests; empty if it accepts requests
     lag: int | None  # entries of the leader's log that the member has not applied yet

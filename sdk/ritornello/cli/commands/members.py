@@ -77,11 +77,14 @@ def add(given: Given, *, node_id: str, address: str, waits: bool) -> None:
                     f"To cancel that: ritornello members remove {node_id}"
                 )
                 raise
+        if _is_refused(found):
+            client.remove_member(node_id)
+            raise click.ClickException(f"{node_id} was not added. {found.problem}")
     output.listing(_COLUMNS, _row, [found], is_json=given.is_json)
 
 
 def _wait(nodes: list[Client], member: MemberView) -> MemberView:
-    """Wait until a member has its vote or is a ready standby, and print its progress."""
+    """Wait until a member is added or refused, and print its progress."""
     told = ""
     while not _is_added(member):
         listed = _members(nodes)
@@ -90,6 +93,8 @@ def _wait(nodes: list[Client], member: MemberView) -> MemberView:
             if found is None:
                 raise click.ClickException(f"{member.id} was removed before it got its vote")
             member = found
+        if _is_refused(member):
+            break
         progress = _progress(member, listed)
         if progress != told:
             output.note(f"{member.id}: {progress}")
@@ -103,6 +108,11 @@ def _is_added(member: MemberView) -> bool:
     if member.standby:
         return member.problem == ""  # it has caught up, and accepts requests
     return member.role == "voter"
+
+
+def _is_refused(member: MemberView) -> bool:
+    """Whether a new member cannot join. Others have no `problem` while they are not connected."""
+    return member.role == "learner" and not member.connected and bool(member.problem)
 
 
 def _members(nodes: list[Client]) -> list[MemberView]:
