@@ -211,9 +211,9 @@ class ClientBase(Generic[S]):
         request = Request(fields, self.core.now_s() + timeout_s, weight=0 if wait_s else 1)
         return await self.front.ask(request)
 
-    async def once(self, fields: Fields, key: str) -> None:
+    async def once(self, fields: Fields, key: str | None) -> Message:
         """Send a request with an idempotency key, so that it is done only once. Not for users."""
-        await self.front.ask(self._calls.once(fields, key, None))
+        return await self.front.ask(self._calls.once(fields, key, None))
 
     async def _change_parked(
         self,

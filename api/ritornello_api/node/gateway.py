@@ -34,13 +34,14 @@ from ritornello_cluster import MemberStatus, Node, NodeSettings
 from ritornello_cluster.history.keeper import Keeper
 from ritornello_cluster.network.tls import TlsSource
 from ritornello_cluster.queues import Callback, DoubleQueue
+from ritornello_runs.values import is_sealed_run
 from ritornello_state import Applied, Cause, EventKind, Failure, Phase, Policy, Result
 from ritornello_state.errors import LeaseLost, SessionNotFound
 from ritornello_state.limits import MIB, TIME_MAX_MS
 from ritornello_state.operations import CAUSE_NAMES, Target
 from ritornello_state.policy import DEFAULT_POLICY
 from ritornello_state.records import SCHEDULE_KEY
-from ritornello_state.results import Acquired, Created, Done, Linked
+from ritornello_state.results import Acquired, Created, Done, Linked, Sent
 from ritornello_state.transitions import ACTIVE
 
 # Events that neither end a session, nor move it, nor make work available.
@@ -454,6 +455,8 @@ class Gateway:
         answer = answer_of(result, seq)
         if isinstance(result, Created | Acquired) and result.epoch:
             answer.lease_ms = self.held_ms(result.session_id, result.epoch, consumer)
+        elif isinstance(result, Sent) and is_sealed_run(self.first_chunk(result.session_id)):
+            answer.sealed = True
         return answer
 
     def lease_ms(self, session_id: int) -> int:

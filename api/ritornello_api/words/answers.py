@@ -48,6 +48,7 @@ class SentAnswer(_Numbered, kw_only=True):
     id: str
     number: int
     created: bool
+    sealed: bool | UnsetType = UNSET  # true if the session is a sealed run
     note: str | UnsetType = UNSET
 
 

@@ -49,6 +49,7 @@ class Message(Result, kw_only=True):
 
     # Answers
     number: int = 0  # the number of a message that was sent to a session
+    sealed: bool = False  # whether that session is a sealed run
     session: SessionView | None = None
     sessions: Raw = Raw()  # a list, whose element type depends on the request
     results: Raw = Raw()

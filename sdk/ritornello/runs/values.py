@@ -21,6 +21,7 @@ SEALED = "ritornello:sealed:"  # begins a sealed value, which readers treat as a
 _SEALED = re.compile(SEALED + SECRET_ID + ":[A-Za-z0-9+/=]{44,}+")
 _REFERENCE = re.compile(f"{LARGE}[0-9a-f]{{64}}|{_SEALED.pattern}".encode())
 _SEALED_WITH = re.compile(f"{SEALED}({SECRET_ID}):".encode())
+_SEALED_RUN = re.compile(f'([{{]"function":"[^"]*+","args":")?{SEALED}'.encode())
 _OTHERS = bytes(set(range(256)).difference(b'[]{}"'))
 _LEVELS = bytes.maketrans(b"[{]}", b"\x01\x01\xff\xff")  # as signed bytes: 1 and -1
 _values = msgspec.json.Decoder(Raw)
@@ -33,6 +34,11 @@ def reference_in(data: bytes) -> str | None:
 
 def is_sealed(value: object) -> bool:
     return isinstance(value, str) and _SEALED.fullmatch(value) is not None
+
+
+def is_sealed_run(first_chunk: bytes) -> bool:
+    """Whether a chunk is a sealed call or result. It may be large, so only its start is read."""
+    return _SEALED_RUN.match(first_chunk) is not None
 
 
 def secrets_in(data: bytes) -> list[str]:

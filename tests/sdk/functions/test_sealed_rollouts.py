@@ -222,7 +222,7 @@ def test_old_code_can_repeat_a_message_whatever_seal_it_had(ritornello_server, f
         checkout.send("a", "card", "visa", idempotency_key="once")
 
 
-@pytest.mark.parametrize(("secrets", "size"), [(OTHER_SECRET, 1), (SECRET, 900_000)])
+@pytest.mark.parametrize(("secrets", "size"), [("", 1), (OTHER_SECRET, 1), (SECRET, 900_000)])
 def test_a_caller_warns_if_it_cannot_seal_a_message(ritornello_server, caplog, secrets, size):
     start(ritornello_server, "", "message")
     with old_caller(ritornello_server, secrets) as checkout:

@@ -136,24 +136,20 @@ class CallerBase:
             large = self.access.large_of(definition.name)
             message = await large.fitted(json, "message", seal)
             first = None if call is None else await large.chunk_of(call.with_context(context), seal)
-            with if_missing(f"there is no run {which} of {definition.name}"):
+            fields, key = say.send(target, name, message, first), idempotency_key
+            harmless: tuple[type[Exception], ...] = ()
+            if is_step and work is not None and key is None:
+                fields["remember_for"], key = _REPEATED_S, work.key
+                # An earlier attempt may have sent it with another id or time in its data.
+                harmless = (IdempotencyMismatch,)
+            with suppress(*harmless), if_missing(f"there is no run {which} of {definition.name}"):
                 try:
-                    if is_step and work is not None and idempotency_key is None:
-                        fields = say.send(target, name, message, first)
-                        # An earlier attempt may have sent it with another id or time in its data.
-                        with suppress(IdempotencyMismatch):
-                            await client.once({**fields, "remember_for": _REPEATED_S}, work.key)
-                        return
-                    await client.send(
-                        target,
-                        name,
-                        message,
-                        start=first,
-                        idempotency_key=idempotency_key,
-                    )
+                    answer = await client.once(fields, key)
                 except WrongPhase as error:
                     error.detail = f"the run {which} of {definition.name} has returned already"
                     raise
+                if answer.sealed and seal is None and data is not True:
+                    warn_of_clear_message(definition)
 
         await as_step(self.access, f"{definition.name}.send", send, (which, name, data))
 
