@@ -36,7 +36,7 @@ from ritornello_api.words.identifiers import session_text
 from ritornello_api.words.problems import Problem
 from ritornello_state import Applied, Created, Done, Failure, Outcome
 from ritornello_state.codec import encode_signed
-from ritornello_state.members import STANDBY_LEVEL
+from ritornello_state.members import SIGNED_LEVEL
 from ritornello_state.operations import Target
 
 _log = logging.getLogger("ritornello_api.audit")
@@ -126,7 +126,7 @@ class Audit:
         """Add the sender's name to an encoded request that cancels a run, for the run's status."""
         gateway = self._gateway
         cancels = any(may_cancel(gateway, one, target) for one in _operations(request))
-        if cancels and gateway.level >= STANDBY_LEVEL:
+        if cancels and gateway.level >= SIGNED_LEVEL:
             return encode_signed(asker.actor.name, encoded)
         return encoded
 
