@@ -1,6 +1,7 @@
 import gc
 import os
 import signal
+import sys
 from collections.abc import Generator
 from itertools import islice
 
@@ -28,7 +29,7 @@ def pytest_xdist_auto_num_workers(config: pytest.Config) -> int:
     configured = os.environ.get("PYTEST_XDIST_AUTO_NUM_WORKERS")
     if configured is not None:
         return int(configured)
-    cores = len(os.sched_getaffinity(0))
+    cores = len(os.sched_getaffinity(0)) if sys.platform == "linux" else os.cpu_count() or 1
     return cores + 1 if config.getoption("--tier") == ["quick"] else 2 * cores
 
 

@@ -44,7 +44,7 @@ async def loaded(node: Node, path: Path) -> tuple[StateMachine, StateCopy]:
 def copies(directory: Path) -> list[str]:
     """Copies of the checkpoint that still exist, as files or open descriptors."""
     found = [str(one) for one in directory.iterdir()]
-    for one in Path("/proc/self/fd").iterdir():
+    for one in Path("/dev/fd").iterdir():
         try:
             found.append(str(one.readlink()))
         except FileNotFoundError:

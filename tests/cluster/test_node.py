@@ -362,7 +362,7 @@ async def test_the_names_of_created_files_are_synced(
     fsync = os.fsync
 
     def sync(descriptor: int) -> None:
-        path = Path(f"/proc/self/fd/{descriptor}").readlink()
+        path = Path(f"/dev/fd/{descriptor}").readlink()
         if path.is_dir():
             synced[path] = {one.name for one in path.iterdir()}
         fsync(descriptor)

@@ -17,6 +17,7 @@ import errno
 import fcntl
 import os
 import stat
+import sys
 import time
 from collections.abc import Sequence
 from pathlib import Path
@@ -121,7 +122,7 @@ class OsFile:
         if self._descriptor < 0:
             raise ClosedError(self.path)
         try:
-            os.fdatasync(self._descriptor)
+            _sync(self._descriptor, only_data=True)
         except OSError as error:
             raise DiskError.of(self.path, "sync", error) from error
 
@@ -183,9 +184,10 @@ class OsDirectory:
         with disk_errors(path, "create"):
             descriptor = os.open(name, flags, 0o600, dir_fd=self._descriptor)
         try:
-            os.posix_fallocate(descriptor, 0, size_bytes)
+            if sys.platform != "darwin":  # there, the zeros allocate the space
+                os.posix_fallocate(descriptor, 0, size_bytes)
             self._fill(descriptor, size_bytes, gently=gently)
-            os.fsync(descriptor)  # not fdatasync, because the size and the blocks have changed
+            _sync(descriptor)  # not only the data, because the size and the blocks have changed
         except (OSError, ClosedError) as error:
             os.close(descriptor)
             # Free the space of a full disk. If this fails too, the first error matters more.
@@ -210,7 +212,7 @@ class OsDirectory:
         """
         with contextlib.suppress(OSError):
             os.utime(self._lock)
-            os.fsync(self._lock)
+            _sync(self._lock)
 
     def rename(self, old: str, new: str) -> None:
         with disk_errors(self._path(old), f"rename to {new}"):
@@ -222,7 +224,7 @@ class OsDirectory:
 
     def sync(self) -> None:
         with disk_errors(self.path, "sync"):
-            os.fsync(self._descriptor)
+            _sync(self._descriptor)
 
     def close(self) -> None:
         """Close and unlock the directory. Closing twice does nothing."""
@@ -246,7 +248,7 @@ class OsDirectory:
             for offset in range(start, min(start + _PIECE_BYTES, size_bytes), len(_ZEROS)):
                 _write(descriptor, offset, [memoryview(_ZEROS)[: size_bytes - offset]])
             if gently or number % _PIECES_A_SYNC == 0:
-                os.fdatasync(descriptor)
+                _sync(descriptor, only_data=True)
             if gently:
                 if self._aborts_gentle_create:
                     raise ClosedError(self.path)
@@ -298,9 +300,24 @@ def sync_directory(path: str) -> None:
 def sync_path(path: str) -> None:
     descriptor = os.open(path, os.O_RDONLY)
     try:
-        os.fsync(descriptor)
+        _sync(descriptor)
     finally:
         os.close(descriptor)
+
+
+def _sync(descriptor: int, *, only_data: bool = False) -> None:
+    """Make a file or directory durable. On macOS, `fsync` leaves the data in the drive's cache."""
+    if sys.platform == "darwin":
+        try:
+            fcntl.fcntl(descriptor, fcntl.F_FULLFSYNC)
+        except OSError as error:
+            if error.errno not in {errno.EINVAL, errno.ENOTSUP, errno.ENOTTY}:
+                raise  # a second sync could succeed although data is lost
+            os.fsync(descriptor)  # this file system has nothing better
+    elif only_data:
+        os.fdatasync(descriptor)
+    else:
+        os.fsync(descriptor)
 
 
 def _write(descriptor: int, offset: int, buffers: Sequence[Buffer]) -> None:

@@ -21,8 +21,8 @@ from typing import Self
 
 from ritornello_cluster.reasons import reason_of
 
-# Errors of a failing device, and of a damaged file system.
-_FAILING = {errno.EIO, errno.EUCLEAN, errno.EBADMSG}
+# Errors of a failing device, and of a damaged file system. Only Linux has EUCLEAN.
+_FAILING = {errno.EIO, errno.EBADMSG, getattr(errno, "EUCLEAN", errno.EIO)}
 
 
 class StorageError(Exception):

@@ -56,6 +56,7 @@ def connect(path: str, mode: str) -> sqlite3.Connection:
     )
     connection.execute("PRAGMA trusted_schema = OFF")
     connection.execute("PRAGMA cell_size_check = ON")
+    connection.execute("PRAGMA fullfsync = ON")  # for macOS. It also covers checkpoints of a WAL
     return connection
 
 

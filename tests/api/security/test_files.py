@@ -107,10 +107,10 @@ def test_only_small_regular_files_are_accepted(tmp_path: Path, kind: str) -> Non
             path.write_bytes(b"x" * (FILE_BYTES_MAX + 1))
         case _:
             pass
-    open_files = len(list(Path("/proc/self/fd").iterdir()))
+    open_files = len(list(Path("/dev/fd").iterdir()))
     with pytest.raises(FileError, match=kind):
         words(path)
-    assert len(list(Path("/proc/self/fd").iterdir())) <= open_files
+    assert len(list(Path("/dev/fd").iterdir())) <= open_files
 
 
 def test_a_link_that_changes_is_followed(tmp_path: Path) -> None:

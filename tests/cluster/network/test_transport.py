@@ -677,7 +677,7 @@ async def test_arbitrary_bytes_at_any_stage_do_no_harm(stage: str, pieces: list[
 
 
 def descriptors() -> list[int]:
-    return [int(path.name) for path in Path("/proc/self/fd").iterdir()]
+    return [int(path.name) for path in Path("/dev/fd").iterdir()]
 
 
 async def test_a_node_accepts_again_after_it_ran_out_of_descriptors() -> None:

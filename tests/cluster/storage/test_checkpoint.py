@@ -221,7 +221,7 @@ async def test_closing_the_thread_removes_unreleased_copies(
 def descriptors() -> set[str]:
     """Files that this process has open."""
     found = set()
-    for one in Path("/proc/self/fd").iterdir():
+    for one in Path("/dev/fd").iterdir():
         with suppress(FileNotFoundError):  # the descriptor that `iterdir` used is closed by now
             found.add(str(one.readlink()))
     return found

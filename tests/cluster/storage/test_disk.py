@@ -12,6 +12,7 @@ import pytest
 from ritornello_cluster.storage import disk
 from ritornello_cluster.storage.disk import OsDirectory, make_directory
 from ritornello_cluster.storage.errors import ClosedError, DiskError, DiskFullError, LockedError
+from tests.macos import DATA_SYNC
 
 HOLD = """
 import sys
@@ -179,7 +180,7 @@ def test_a_file_that_does_not_fit_on_the_disk_is_removed(
     def refuse(*_: object) -> None:
         raise OSError(errno.ENOSPC, "No space left on device")
 
-    monkeypatch.setattr(os, "posix_fallocate", refuse)
+    monkeypatch.setattr(os, "posix_fallocate" if sys.platform == "linux" else "pwritev", refuse)
     with pytest.raises(DiskFullError, match="No space left"):
         directory.create("new", 4096)
     assert directory.names() == []
@@ -190,7 +191,7 @@ def test_creating_a_file_gently_can_be_aborted(
     directory: OsDirectory, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     pieces = []
-    fdatasync = os.fdatasync
+    fdatasync = getattr(os, DATA_SYNC)
 
     def sync(descriptor: int) -> None:
         pieces.append(descriptor)
@@ -198,7 +199,7 @@ def test_creating_a_file_gently_can_be_aborted(
             directory.abort_gentle_create()
         fdatasync(descriptor)
 
-    monkeypatch.setattr(os, "fdatasync", sync)
+    monkeypatch.setattr(os, DATA_SYNC, sync)
     with pytest.raises(ClosedError):
         directory.create("new", 5 << 20, gently=True)
     assert len(pieces) == 2
@@ -217,7 +218,7 @@ def test_the_names_of_created_directories_are_synced(
         mkdir(self, mode, exist_ok=exist_ok)
 
     def sync(descriptor: int) -> None:
-        done.append(("synced", Path(f"/proc/self/fd/{descriptor}").readlink()))
+        done.append(("synced", Path(f"/dev/fd/{descriptor}").readlink()))
         fsync(descriptor)
 
     monkeypatch.setattr(Path, "mkdir", make)

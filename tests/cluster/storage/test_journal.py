@@ -32,6 +32,7 @@ from ritornello_cluster.storage.journal import (
 )
 from ritornello_cluster.storage.records import Base, Commit, Entry, Record, Truncate, Vote
 from tests.cluster.storage.journal_model import IDENTITY, Model
+from tests.macos import DATA_SYNC
 from tests.waiting import until
 
 pytestmark = pytest.mark.live
@@ -574,14 +575,14 @@ async def test_closing_does_not_wait_for_a_spare_segment(
 
 def slow_upkeep(monkeypatch: pytest.MonkeyPatch) -> None:
     """Make the creation of segments slow."""
-    fdatasync = os.fdatasync
+    fdatasync = getattr(os, DATA_SYNC)
 
     def slow(descriptor: int) -> None:
         if threading.current_thread().name == "journal-upkeep":
             time.sleep(0.1)
         fdatasync(descriptor)
 
-    monkeypatch.setattr(os, "fdatasync", slow)
+    monkeypatch.setattr(os, DATA_SYNC, slow)
     monkeypatch.setattr(disk, "_ZEROS", bytes(4096))
     monkeypatch.setattr(disk, "_PIECE_BYTES", 4096)
 

@@ -297,11 +297,11 @@ def test_a_refused_journal_leaves_no_file_open(tmp_path: Path) -> None:
     with OsDirectory(str(tmp_path)) as directory:
         files, _ = JournalFiles.open(directory, IDENTITY, SETTINGS)
         files.close()
-        before = sorted(Path("/proc/self/fd").iterdir())
+        before = sorted(Path("/dev/fd").iterdir())
         for _ in range(3):
             with pytest.raises(WrongIdentityError):
                 JournalFiles.open(directory, Identity("orchestra", "cello"), SETTINGS)
-        assert sorted(Path("/proc/self/fd").iterdir()) == before
+        assert sorted(Path("/dev/fd").iterdir()) == before
 
 
 def test_terms_below_the_base_are_forgotten() -> None:

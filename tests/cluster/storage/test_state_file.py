@@ -371,7 +371,7 @@ def test_leftovers_of_an_uncommitted_first_checkpoint_are_removed(path: Path) ->
 
 def test_a_checkpoint_writes_nothing_outside_its_folder(path: Path) -> None:
     def open_files() -> set[Path]:
-        return {one.resolve() for one in Path("/proc/self/fd").iterdir() if one.is_file()}
+        return {one.resolve() for one in Path("/dev/fd").iterdir() if one.is_file()}
 
     before = open_files()
     driver = Driver()

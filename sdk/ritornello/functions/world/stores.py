@@ -4,6 +4,7 @@ import atexit
 import errno
 import os
 import shutil
+import sys
 import tempfile
 import time
 from collections.abc import Iterator
@@ -87,6 +88,21 @@ def stand_in_for(store: Store | None, server: str) -> Store | None:
     return _stand_ins[key]
 
 
+def _flush(descriptor: int) -> None:
+    """Make a file or folder durable. On macOS, `fsync` leaves the data in the drive's cache."""
+    if sys.platform == "darwin":
+        import fcntl  # noqa: PLC0415 - Windows does not have it
+
+        try:
+            fcntl.fcntl(descriptor, fcntl.F_FULLFSYNC)
+        except OSError as error:
+            if error.errno not in {errno.EINVAL, errno.ENOTSUP, errno.ENOTTY}:
+                raise
+            os.fsync(descriptor)  # a network share may have nothing better
+    else:
+        os.fsync(descriptor)
+
+
 class Folder:
     """A folder that all workers and programs share."""
 
@@ -103,7 +119,7 @@ class Folder:
             with Path(aside, "value").open("wb") as file:
                 file.write(data)
                 file.flush()
-                os.fsync(file.fileno())
+                _flush(file.fileno())
             Path(aside, "value").replace(path)
         self._sync(path)
 
@@ -146,7 +162,7 @@ class Folder:
             try:
                 descriptor = os.open(folder, os.O_RDONLY)
                 try:
-                    os.fsync(descriptor)
+                    _flush(descriptor)
                 finally:
                     os.close(descriptor)
             except OSError as error:
