@@ -29,6 +29,7 @@ SEARCHES = {
     "undo": f"{_TESTS} --tier=long tests/sdk/functions/test_undo.py",
     "workers": f"{_TESTS} --tier=long tests/sdk/cli/test_crossing.py",
     "disks": f"{_TESTS} -n0 --tier=long tests/crash -k 'power or disks'",
+    "data": f"{_TESTS} -m data",
     "outbox": "{python} -m tests.sdk.outbox.generator --first {seed} --seeds 10",
 }
 

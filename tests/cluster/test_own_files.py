@@ -5,15 +5,20 @@ import shutil
 import sqlite3
 from contextlib import closing
 from random import Random
+from types import SimpleNamespace
 
 import pytest
 
 from ritornello_cluster import Node, OperationError
+from ritornello_cluster.history import writer
 from ritornello_cluster.history.file import HistoryFile
 from ritornello_cluster.storage import journal
 from ritornello_cluster.storage.errors import ForeignFileError
 from ritornello_state.operations import New
+from tests.api.commands.test_history import end, ended
 from tests.cluster.test_node import single_node
+from tests.moves import Place, moves, seeds
+from tests.profiles import IS_LONG, SEED
 from tests.waiting import until
 
 pytestmark = pytest.mark.live
@@ -45,6 +50,9 @@ def write_database(path):
         connection.execute("CREATE TABLE visits (url)")
 
 
+WRITERS = (write_text, write_folder, write_link, write_database)
+
+
 def contents(directory):
     return {
         one: (one.lstat().st_mode, one.read_bytes() if one.is_file() else None)
@@ -59,13 +67,15 @@ async def use(directory):
         await node.history.scrub()
 
 
+@pytest.mark.data
 async def test_a_directory_with_one_of_our_names_is_refused_untouched(tmp_path):
-    chance = Random(1)
-    for number, name in enumerate(OURS * 3):
+    """Only the first start counts: once a node has begun, these names are its own."""
+    chance = Random(1 + SEED)
+    for number, name in enumerate(OURS * (30 if IS_LONG else 3)):
         directory = tmp_path / str(number)
         for one in (name, *chance.sample(SIMILAR, 1)):
             (directory / one).parent.mkdir(parents=True, exist_ok=True)
-            chance.choice((write_text, write_folder, write_link, write_database))(directory / one)
+            chance.choice(WRITERS)(directory / one)
         before = contents(directory)
         with pytest.raises(ForeignFileError, match=name):
             await use(directory)
@@ -88,6 +98,65 @@ async def test_a_node_leaves_similar_names_and_other_databases_alone(tmp_path):
     with pytest.raises(ForeignFileError, match=r"history\.db"):
         await use(tmp_path)
     assert contents(tmp_path) == before
+
+
+def add_files(directory, chance):
+    """Add a user's files, whose names begin like those of a node. Returns what they hold."""
+    before = contents(directory)
+    for name in (*OURS, "journal/spare-1"):
+        ending = chance.choice((".bak", "-of-may", "~")) + str(len(before))
+        chance.choice(WRITERS)(directory / (name + ending))
+    return dict(contents(directory).items() - before.items())
+
+
+def fill_disk(patch):
+    """Show the history a disk that no loss of rows helps. The list grows after each tidying."""
+    tidied, tidy = [], HistoryFile.tidy
+
+    def noted(*arguments):
+        has_more = tidy(*arguments)
+        if not has_more:
+            tidied.append(True)
+        return has_more
+
+    full = SimpleNamespace(total=8 << 20, free=0)
+    patch.setattr(writer, "shutil", SimpleNamespace(disk_usage=lambda _: full))
+    patch.setattr(HistoryFile, "tidy", noted)
+    return tidied
+
+
+async def refuses_another_database(place):
+    path, aside = place.directory / "history.db", place.directory.parent / "aside"
+    for one in place.directory.glob("history.db"):  # a restore may have made none
+        one.rename(aside)
+    write_database(path)
+    before = contents(place.directory)
+    with pytest.raises(ForeignFileError):
+        await place.start()
+    assert contents(place.directory) == before
+    path.unlink()
+    if aside.exists():
+        aside.rename(path)
+
+
+@seeds(3)
+async def test_no_move_costs_a_file_or_history_whose_loss_does_not_help(tmp_path, seed):
+    """Each node starts on a full disk, among a user's files. Apps have no part in this."""
+    chance, mine, texts = Random(seed), {}, set()
+    async with Place(tmp_path, chance) as place:
+        for move in moves(chance):
+            new = [chance.randbytes(8000).hex() for _ in range(4)]
+            await end(place.node, *new)
+            await place.node.history.scrub()
+            with pytest.MonkeyPatch.context() as patch:
+                async with place.stopped_for(move):
+                    mine |= add_files(place.directory, chance)
+                    await refuses_another_database(place)
+                    tidied = fill_disk(patch)
+                await until(tidied.copy)
+            texts = set() if place.has_lost_history else texts | {*new}
+            assert (await ended(place.node))[0].keys() == texts
+    assert contents(tmp_path).items() >= mine.items()
 
 
 def test_a_database_is_recognized_by_tables_that_are_only_in_its_log(tmp_path):

@@ -1,9 +1,6 @@
 """A client never takes something of another cluster for its own."""
 
-import asyncio
-import shutil
-from contextlib import AsyncExitStack, suppress
-from dataclasses import replace
+from contextlib import asynccontextmanager, suppress
 from random import Random
 
 import pytest
@@ -11,9 +8,8 @@ import pytest
 from ritornello import Client, Options
 from ritornello.errors import LeaseLost, SessionNotFound
 from ritornello.testing.ports import free_ports
-from ritornello_cluster import Address
-from tests.api.commands.disks import run
-from tests.api.servers import HTTP, REPLICA, one_node, running, server
+from tests.api.servers import server
+from tests.moves import EARLIER_LEVEL, Move, Place, command, moves, seeds
 from tests.sdk.proxy import proxy
 
 pytestmark = pytest.mark.live
@@ -39,67 +35,65 @@ async def test_held_sessions_are_given_up_at_another_cluster(tmp_path, caplog):
             assert node.front.gateway.cluster_id in caplog.text
 
 
-class Place:
-    """An address, at which one cluster after another runs."""
-
-    def __init__(self, directory, port, *, skips_ids):
-        http = replace(HTTP, bind=Address("127.0.0.1", port))
-        self.settings = one_node(
-            directory, http=http, replica=replace(REPLICA, skips_ids=skips_ids)
-        )
-        self.directory = self.settings.node.data_directory
-        self.url = f"http://127.0.0.1:{port}"
-        self.stack = AsyncExitStack()
-
-    async def start(self, strangers):
-        """Start the node. A stranger then holds some sessions."""
-        await self.stack.enter_async_context(running([self.settings]))
-        stranger = await self.stack.enter_async_context(Client(self.url, options=OPTIONS))
-        for _ in range(strangers):
-            other = await stranger.new("pack", "other")
-            self.stack.push_async_callback(is_untouched, stranger, other)
-
-    async def command(self, *words):
-        result = await asyncio.to_thread(run, *words, "--data-directory", self.directory)
-        assert result.exit_code == 0, result.output
+@asynccontextmanager
+async def stranger_at(place, count):
+    """Hold some sessions, which nobody else may change."""
+    async with Client(place.url, options=OPTIONS) as stranger:
+        others = [await stranger.new("pack", "other") for _ in range(count)]
+        yield
+        for other in others:
+            await other.touch()
+            assert (await stranger.get(other.id)).data == b"other"
 
 
-async def is_untouched(stranger, session):
-    await session.touch()
-    assert (await stranger.get(session.id)).data == b"other"
+async def bring_about(event, places, backup):
+    """Afterwards, the first of the places is the one to use."""
+    place = places[0]
+    if event == "failover":
+        places.reverse()
+    elif isinstance(event, Move):
+        await place.make(event)
+    else:
+        await place.stop()
+        if event == "anew":
+            place.begin_anew()
+        else:
+            await place.restore(backup)
+        await place.start()
 
 
-@pytest.mark.dear
-@pytest.mark.parametrize(("seed", "skips_ids"), [(1, True), (2, False)])
-async def test_failovers_new_clusters_and_restores(tmp_path, seed, skips_ids):
-    """If ids repeat, only held sessions are safe. Otherwise, each use of an id is."""
+@seeds(4)
+async def test_a_client_outlives_moves_failovers_and_new_clusters(tmp_path, caplog, seed):
+    """Held sessions are always safe. Each use of an id is, if its cluster began at level 11."""
     chance, backup = Random(seed), tmp_path / "backup.db"
-    places = [Place(tmp_path / str(port), port, skips_ids=skips_ids) for port in free_ports(2)]
-    own = {}
-    async with AsyncExitStack() as stack:
-        for place in places:
-            stack.push_async_callback(place.stack.aclose)
-        client = Client([one.url for one in places], options=OPTIONS)
-        await stack.enter_async_context(client)
-        place = places[0]
-        await place.start(strangers=0)
-        for turn, event in enumerate(chance.sample(["failover", "anew", "restore"] * 3, 9)):
-            own[f"own {turn}"] = await client.new("pack", f"own {turn}")
-            await place.stack.aclose()
-            if not backup.exists():
-                await place.command("backup", "--uncommitted", "--output", backup)
-            if event == "failover":
-                place = places[place is places[0]]
-            else:
-                shutil.rmtree(place.directory)
-                node = replace(place.settings.node, cluster_id="restored")
-                place.settings = replace(place.settings, node=node)
-            if event == "restore":
-                await place.command("restore", "--from", backup, "--cluster-id", "restored")
-            await place.start(strangers=chance.randint(1, 3))
-            for text, session in own.items():
-                with suppress(LeaseLost):
-                    await session.append("!")
-                if skips_ids:
+    events, own, unique = moves(chance), {}, set()
+    for event in ("anew", "first backup", "failover"):
+        index = chance.randint(0, len(events))
+        events[index:index] = [event, event]  # two clusters that begin alike, or there and back
+    async with (
+        Place(tmp_path / "one", chance) as one,
+        Place(tmp_path / "two", chance) as two,
+        proxy(one.running.port) as balancer,
+        Client(f"127.0.0.1:{balancer.port}", options=OPTIONS) as client,
+    ):
+        places, (closed,) = [one, two], free_ports(1)
+        await command("backup", "--url", one.url, "--output", backup)
+        for turn, event in enumerate(events):
+            text, directory = f"own {turn}", places[0].directory
+            own[text] = await client.new("pack", text)
+            if places[0].first_level > EARLIER_LEVEL:
+                unique.add(text)
+            caplog.clear()
+            balancer.target = closed  # until the stranger is there
+            await bring_about(event, places, backup)
+            async with stranger_at(places[0], chance.randint(1, 4)):
+                balancer.target = places[0].running.port
+                balancer.drop()
+                for session in own.values():
+                    with suppress(LeaseLost):
+                        await session.append("!")
+                for text in unique:
                     with suppress(SessionNotFound):
-                        assert (await client.get(session.id)).data.rstrip(b"!") == text.encode()
+                        assert (await client.get(own[text].id)).data.rstrip(b"!") == text.encode()
+            if places[0].directory == directory:
+                assert "another cluster" not in caplog.text

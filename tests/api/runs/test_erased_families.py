@@ -1,14 +1,14 @@
 """Erases seeded families of runs, and searches a node's answers and files for their data.
 
-The runs are started in each way. Before the erasure, the node restarts, or is restored from a
-backup, and a function may get its first worker.
+The runs are started in each way. Moves come before the erasure and after it. In the earlier
+release, clients name no theme of a transaction, and one function has no worker. No backup from
+before the erasure is restored after it: the manual says that this brings the runs back.
 """
 
 import asyncio
 import json
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
-from dataclasses import replace
 from pathlib import Path
 from random import Random
 from typing import Any
@@ -21,15 +21,13 @@ from ritornello import App
 from ritornello.core import naming
 from ritornello.names import theme_number
 from ritornello.sqlalchemy import Outbox
-from ritornello_api.commands.restore import restore
 from tests.api.http.client import Client, client
-from tests.api.servers import Running, one_node, running
 from tests.markers import answers_of, files_in, marker, places_in
-from tests.profiles import IS_LONG, SEED
+from tests.moves import Move, Place, moves, seeds
 from tests.sdk.functions.working import working
 from tests.waiting import until_sync
 
-pytestmark = [pytest.mark.live, pytest.mark.timeout(240)]
+pytestmark = pytest.mark.live
 
 Plan = dict[str, Any]
 DOORS = ("start", "start_many", "outbox", "http", "new")
@@ -80,7 +78,7 @@ class Shop:
         self.functions = {"relative": relative, "unserved": unserved}
 
     async def start(self, http: Client, door: str, name: str, text: str, plan: Plan) -> None:
-        function, key = self.functions[name], f"{text}-{door}"
+        function, key = self.functions[name], f"{text}-{marker()}"
         if door == "start":
             await function.options(key=key, group=text).start(text, plan)
         elif door == "start_many":
@@ -113,14 +111,14 @@ def commit(app: App, *call: Any) -> None:
 
 
 @asynccontextmanager
-async def served(directory: Path, cluster_id: str) -> AsyncIterator[tuple[Running, Client, Shop]]:
-    settings = one_node(directory)
-    # So that the stop has the time to scrub, also on a busy machine.
-    node = replace(settings.node, cluster_id=cluster_id, stop_timeout_ms=120_000)
-    async with running([replace(settings, node=node)]) as (one,), client(one) as http:
-        shop = Shop(one.url)
+async def deployed(place: Place) -> AsyncIterator[tuple[Client, Shop]]:
+    shop = Shop(place.url)
+    with pytest.MonkeyPatch.context() as patch:
+        if not place.is_new:
+            patch.setattr(naming, "OPS", naming.OPS - {"txn"})
         try:
-            yield one, http, shop
+            async with client(place.running) as http:
+                yield http, shop
         finally:
             for app in (shop.app, shop.later):
                 await (await app.opened()).close()
@@ -134,46 +132,53 @@ async def until_idle(http: Client, function: str) -> None:
         await asyncio.sleep(0.05)
 
 
-@pytest.mark.parametrize(
-    "seed", [pytest.param(SEED + n, marks=pytest.mark.dear) for n in range(40 if IS_LONG else 4)]
-)
+async def add_families(place: Place, random: Random, *texts: str) -> None:
+    async with deployed(place) as (http, shop):
+        for text in texts:
+            door = random.choice(DOORS)
+            # These two doors would give `unserved` its name.
+            name = "relative" if door in {"start", "http"} else random.choice(FUNCTIONS)
+            await shop.start(http, door, name, text, plan_of(random))
+        async with working(shop.app):
+            await until_idle(http, "relative")
+            await until_idle(http, "alarm")
+        if place.is_new and random.random() < 0.3:
+            async with working(shop.later):
+                await until_idle(http, "unserved")
+
+
+async def erase(place: Place, secret: str, other: str) -> None:
+    async with deployed(place) as (http, shop):
+
+        async def spared() -> set[str]:
+            sessions = (await http.get("/v1/sessions?limit=1000")).json["sessions"]
+            return {one["id"] for one in sessions if other in str(one)}
+
+        before = await spared()
+        await shop.app.change_runs("erase", group=secret)
+        assert await spared() == before
+
+
+@seeds(7)
 async def test_nothing_of_an_erased_family_is_left(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, seed: int
 ) -> None:
     monkeypatch.chdir(tmp_path)
     random, secret, other = Random(seed), marker(), marker()
-    directory, cluster_id = tmp_path / "first", "first"
-    if seed % 4 < 3:  # as clients up to 0.7.0, which name no theme of a transaction
-        monkeypatch.setattr(naming, "OPS", naming.OPS - {"txn"})
-    async with served(directory, cluster_id) as (node, http, shop):
-        for text in (secret, other):
-            for door in random.sample(DOORS, 3):
-                # These two doors would give `unserved` its name.
-                name = "relative" if door in {"start", "http"} else random.choice(FUNCTIONS)
-                await shop.start(http, door, name, text, plan_of(random))
-        async with working(shop.app):
-            await until_idle(http, "relative")
-            await until_idle(http, "alarm")
-        if random.random() < 0.3:
-            async with working(shop.later):
-                await until_idle(http, "unserved")
-        backup = (await answers_of(node.url, set()))["backup"]
-    if seed % 2:
-        Path("backup.db").write_bytes(backup)  # noqa: ASYNC240 - small
-        directory, cluster_id = tmp_path / "restored", "restored"
-        words = f"--from backup.db --data-directory restored/node-1 --cluster-id {cluster_id}"
-        await asyncio.to_thread(restore, words.split(), standalone_mode=False)
-
-    async with served(directory, cluster_id) as (node, http, shop):
-        ids: set[str] = set()
-        assert places_in(await answers_of(node.url, ids), secret)
-        path = "/v1/sessions?limit=1000"
-        spared = [one for one in (await http.get(path)).json["sessions"] if other in str(one)]
-        await shop.app.change_runs("erase", group=secret)
-        answers = await answers_of(node.url, ids)
-        assert places_in(answers, secret) == []
-        assert {one["id"] for one in spared} <= {
-            one["id"] for one in (await http.get(path)).json["sessions"]
-        }
-    assert places_in(files_in(directory), secret) == []
-    assert places_in(files_in(directory), other)
+    planned = moves(random)
+    # Seven seeds erase just before each move, and after all of them.
+    erased_at = [*map(planned.index, Move), len(planned)][seed % 7]
+    ids: set[str] = set()
+    async with Place(tmp_path, random) as place:
+        await add_families(place, random, secret, other, other)
+        for move in planned[:erased_at]:
+            await add_families(place, random, secret)
+            await place.make(move)
+        assert places_in(await answers_of(place.url, ids), secret)
+        await erase(place, secret, other)
+        # The search writes a checkpoint, so the next move comes first.
+        for move in planned[erased_at:]:
+            await place.make(move)
+        assert places_in(await answers_of(place.url, ids), secret) == []
+    assert places_in(files_in(place.directory), secret) == []
+    assert places_in(files_in(place.directory), other)

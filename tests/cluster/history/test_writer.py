@@ -12,6 +12,7 @@ from ritornello_cluster.history.file import HistoryFile
 from ritornello_cluster.history.rows import END_MAX
 from ritornello_cluster.history.writer import Writer
 from tests.cluster.history.test_file import fill
+from tests.profiles import IS_LONG, SEED
 
 KIB = 1024
 DISK_BYTES = 6400 * KIB
@@ -29,9 +30,11 @@ def disk(monkeypatch):
 
 
 @pytest.mark.slow
+@pytest.mark.data
 def test_rows_are_dropped_only_to_reach_a_goal(tmp_path, disk):
-    chance, kinds = Random(1), set()
-    for _ in range(20):
+    """Each writer is new, as after any move. `test_own_files.py` makes the moves themselves."""
+    chance, kinds = Random(1 + SEED), set()
+    for _ in range(200 if IS_LONG else 20):
         with closing(HistoryFile(None, "owner")) as file:
             fill(file, 0, ROWS, data=chance.randbytes(4 * KIB))
             disk.free = chance.choice((0, chance.randrange(400 * KIB)))

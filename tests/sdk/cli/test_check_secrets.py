@@ -17,8 +17,10 @@ from ritornello.outbox.rows import row_of
 from ritornello.sync import App
 from ritornello_api.commands.needed_secrets import secrets_in_state
 from ritornello_api.security.tokens import new_token
+from tests.api.commands import disks
 from tests.api.security.files import entry
 from tests.api.servers import in_a_thread, server
+from tests.moves import ServerOnDisk, moves, seeds
 from tests.sdk.cli.commands import Shell
 from tests.sdk.cli.sealed_shop import LARGE, NEW, OLD, Shop
 
@@ -64,23 +66,39 @@ def is_lost(shop, key, *, has_value, unread):
     return any(one.value == "(sealed)" for one in run.steps())
 
 
-@pytest.mark.dear
-@pytest.mark.parametrize("seed", range(6))
-def test_it_names_exactly_the_runs_that_fail_without_the_secret(ritornello_server, seed):
-    chance = random.Random(seed)
+@pytest.fixture
+def chance(seed):
+    return random.Random(seed)
+
+
+@pytest.fixture
+def on_disk(tmp_path, chance):
+    with ServerOnDisk(tmp_path, chance) as found:
+        yield found
+
+
+def is_in_a_backup(server):
+    words = ("--url", server.place.url, "--history", "--force", "--output", "backup.db")
+    result = disks.run("backup", *words)
+    assert result.exit_code == 0, result.output
+    return f"secret {OLD_ID}" in result.stderr
+
+
+@seeds(4)
+def test_it_names_exactly_the_runs_that_fail_without_the_secret(on_disk, chance):
+    """The new release has `NEW` first. What only the history needs is left to `backup`."""
     ids, ended, published, unread = {}, set(), set(), Counter()
 
     def text():
-        return LARGE if chance.random() < 0.2 else "small"
+        return LARGE if chance.random() < 0.1 else "small"
 
-    # During a rollout, callers and workers with both orders take turns.
-    for secrets in [(OLD,), (NEW, OLD), (OLD, NEW), (NEW, OLD), (NEW, OLD)]:
+    def work(*secrets):
         words = ["step", "publish", "note", "read", "end"] + ["restart"] * 3 * (secrets[0] == NEW)
-        with deployed(ritornello_server, *secrets) as shop:
+        with deployed(on_disk, *secrets) as shop:
             for _ in range(2):
                 key = f"order-{len(ids)}"
                 ids[key] = shop.order.start(text(), key=key).id
-            for key in [*ids] * 2:
+            for key in ids:
                 word = chance.choice(words)
                 if key in ended or (word == "read" and not unread[key]):
                     continue
@@ -96,14 +114,30 @@ def test_it_names_exactly_the_runs_that_fail_without_the_secret(ritornello_serve
         keys = {one["key"] for found in result.jsons for one in found["problems"]}
         return {key for key, id in ids.items() if {key, id} & keys}  # kept steps have the id
 
-    assert check(ritornello_server, "--secrets", secrets=(NEW, OLD)).status == 0
-    result = check(ritornello_server, "--secrets", "--most=1", is_json=True)
-    plain = check(ritornello_server, is_json=True)
-    with deployed(ritornello_server, NEW) as shop:
+    work(OLD)
+    for move in moves(chance):
+        before = named(check(on_disk, "--secrets", is_json=True))
+        on_disk.make(move)
+        assert named(check(on_disk, "--secrets", is_json=True)) == before  # without any worker
+        work(*((NEW, OLD) if on_disk.place.is_new else (OLD, NEW)))
+
+    assert check(on_disk, "--secrets", secrets=(NEW, OLD)).status == 0
+    result = check(on_disk, "--secrets", "--most=1", is_json=True)
+    plain = check(on_disk, is_json=True)
+    with deployed(on_disk, NEW) as shop:
         lost = {k for k in ids if is_lost(shop, k, has_value=k in published, unread=unread[k])}
     assert set() < lost < ids.keys()
     assert (result.status, named(result)) == (1, lost)
     assert named(plain) == lost - ended
+
+    with on_disk.sync_client() as client:
+        for one in [*client.list()]:
+            client.remove(one.id)
+    assert check(on_disk, "--secrets").status == 0
+    is_named = is_in_a_backup(on_disk)
+    for id in ids.values():
+        Shell(on_disk.url)("runs", "start-again", id)  # fails if a restore has lost its history
+    assert is_named or check(on_disk, "--secrets").status == 0
 
 
 def restart_with_a_value(server):

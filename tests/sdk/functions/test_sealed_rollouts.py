@@ -11,9 +11,8 @@ from ritornello.core.rest import Ask
 from ritornello.errors import IdempotencyMismatch, RunNotFound, WrongPhase
 from ritornello.rest import remove_worker
 from ritornello.sync import App
-from ritornello.testing import LocalServer
-from tests.markers import marker, places_in
-from tests.profiles import IS_LONG, SEED
+from tests.markers import files_in, marker, places_in
+from tests.moves import ServerOnDisk, moves, seeds
 from tests.sdk.functions.test_mixed_workers import WAITS
 
 pytestmark = pytest.mark.live
@@ -241,16 +240,17 @@ def test_a_plain_run_warns_of_a_sealed_result(ritornello_server, caplog):
     assert "a run of checkout that is not sealed gets a sealed value of another run" in caplog.text
 
 
-@pytest.mark.dear
-@pytest.mark.parametrize("seed", range(200 if IS_LONG else 32))
-def test_no_deployment_stores_a_sealed_value_in_clear_without_a_warning(caplog, seed):
-    chance, card = random.Random(f"{SEED} {seed}"), marker()
+@seeds(16)
+def test_no_move_stores_a_sealed_value_in_clear_without_a_warning(tmp_path, caplog, seed):
+    """The new release seals its functions. All files count, also backups and earlier disks."""
+    chance, card = random.Random(seed), marker()
     way = (*WAYS, *OTHER_WAYS)[seed % 8]
-    with LocalServer() as server:
+    with ServerOnDisk(tmp_path, chance) as server:
         if way not in {"message", "result"}:
             start(server, card, way)
-        for _ in range(5):
-            is_sealed = chance.random() < 0.4
+        for move in moves(chance):
+            server.make(move)
+            is_sealed = server.place.is_new and chance.random() < 0.8  # or an old worker is left
             with deployed(server, sealed=is_sealed, schedules=seed % 3 == 0) as shop:
                 if not [*shop.checkout.runs()]:
                     shop.checkout.start("", way, key="a")
@@ -260,6 +260,10 @@ def test_no_deployment_stores_a_sealed_value_in_clear_without_a_warning(caplog, 
                     if is_sealed:
                         shop.checkout.send("a", "card", card)
                         shop.report.send("schedule", "card", card)
-                for _ in range(chance.randrange(4)):
+                    elif way in WAYS:  # old code sends to a sealed run
+                        shop.checkout.send("a", "unread", card)
+                for _ in range(chance.randrange(3)):
                     shop.advance("35s")
-                    assert "in clear" in caplog.text or not places_in(stored(server), card)
+            files = files_in(tmp_path)
+            assert places_in(files, "checkout")
+            assert "in clear" in caplog.text or not places_in(files, card)
