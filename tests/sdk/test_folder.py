@@ -25,6 +25,7 @@ import ritornello.sync
 from ritornello.errors import FolderError
 from ritornello.testing import LocalServer
 from ritornello.testing.ports import free_ports
+from tests.archives import unpack_commit
 from tests.markers import files_in, marker, places_in
 from tests.sdk.docs.pages import PAGES, run_shell, sections
 from tests.waiting import until_sync
@@ -101,6 +102,13 @@ def server() -> int:
     return int(struct.unpack("hhqqi4x", found)[-1])
 
 
+def lives(process: int) -> bool:
+    with suppress(ProcessLookupError):
+        os.kill(process, 0)
+        return True
+    return False
+
+
 def ask(program: Program, *numbers: int) -> None:
     print(*numbers, sep="\n", file=program.stdin, flush=True)
 
@@ -117,6 +125,8 @@ def works(program: Program, number: int) -> bool:
 
 def test_the_server_is_private_and_ends_with_its_last_program(python: Python) -> None:
     DATA.mkdir(0o755)
+    (DATA / "server.toml").touch(0o600)
+    (DATA / "server.toml").write_text('http.bind = "127.0.0.1:0"\nhttp.idle_timeout_ms = 500')
     hostile = {f"RITORNELLO_{name}": "127.0.0.1:9" for name in ("URL", "TOKEN", "CONFIG", "TYPO")}
     first = python(stderr=subprocess.PIPE, umask=0, env=os.environ | hostile)
     assert works(first, 1)
@@ -128,17 +138,44 @@ def test_the_server_is_private_and_ends_with_its_last_program(python: Python) ->
         assert requests.get(f"{url}/v1/runs", headers=headers, timeout=LONG_S).status_code == status
 
     forks = "import shop, os, time; shop.app.count_runs(); os.fork() or time.sleep(999)"
-    second = python("-c", f"{forks}; os.chdir('/'); shop.answer()")
-    assert works(second, 2)
+    pauses = "print(0, flush=True); input(); os.chdir('/')"
+    second = python("-c", f"{forks}; {pauses}; shop.answer()")
+    answer(second)
     os.killpg(first.pid, signal.SIGINT)  # Ctrl-C
     log = first.communicate()[1]
     assert log.count(f"the console is at {url}") == 1
     assert token not in log
     time.sleep(3)  # an unused server would end
+    ask(second, 0)
     assert works(second, 3)
     assert server() == started
 
-    second.kill()  # it stays a zombie, and its fork keeps its descriptors
+    second.kill()  # it stays a zombie, and its fork lives on
+    until_sync(lambda: not server())
+
+
+@pytest.mark.dear
+@pytest.mark.needs("history")
+@pytest.mark.parametrize("is_server_old", [True, False])
+def test_a_program_of_0_7_0_shares_the_folder(
+    python: Python, tmp_path: Path, *, is_server_old: bool
+) -> None:
+    parts = ("sdk", "api", "cluster", "state")
+    unpack_commit("2182d9a", tmp_path, *parts)
+    path = os.pathsep.join(str(tmp_path / one) for one in parts)
+    old = os.environ | {"PYTHONPATH": path}
+    first = python(env=old if is_server_old else None)
+    assert works(first, 1)
+    started = server()
+    status = python(*COMMAND, "--folder", "data", "--json", "status").communicate()[0]
+    assert ('"level":10,' in status) == is_server_old
+    second = python(env=None if is_server_old else old)
+    assert works(second, 2)
+    first.communicate()
+    time.sleep(3)  # an unused server would end
+    assert works(second, 3)
+    assert server() == started
+    second.communicate()
     until_sync(lambda: not server())
 
 
@@ -226,9 +263,9 @@ async def test_a_server_says_why_it_cannot_start_and_ends_with_its_folder() -> N
     async with await app.opened():
         async with app.working():
             assert await (await greet.start()).result() == "hello"
-        started = Path(f"/proc/{server()}")
+        started = server()
         shutil.rmtree(DATA, ignore_errors=True)
-        await asyncio.to_thread(until_sync, lambda: not started.exists())
+        await asyncio.to_thread(until_sync, lambda: not lives(started))
         with pytest.raises(FolderError, match="was deleted or replaced"):
             await greet.start()  # it would get the id of the first run
         (DATA / "journal").mkdir(0o700, parents=True, exist_ok=True)  # as another program would
@@ -311,10 +348,10 @@ def test_a_folder_is_no_node_among_others() -> None:
         ritornello.Client(["127.0.0.1:9", DATA.absolute().as_uri()])
 
 
-def test_a_folder_needs_linux(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_on_windows_the_error_names_wsl(monkeypatch: pytest.MonkeyPatch) -> None:
     with monkeypatch.context() as patch:
         patch.setattr(sys, "platform", "win32")
-        with pytest.raises(ValueError, match="needs Linux"):
+        with pytest.raises(ValueError, match=r"needs Linux or macOS.* WSL"):
             ritornello.App(folder="data")
 
 

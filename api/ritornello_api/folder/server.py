@@ -1,12 +1,9 @@
 """A single node in the current directory, which ends with the last program that has used it.
 
-Programs use a Unix socket, because another user could take over the port of a dead server. The
-server watches their process ids: a shared lock would be inherited by forks that never use it.
+Programs use a Unix socket, because another user could take over the port of a dead server.
 """
 
 import asyncio
-import socket
-import struct
 from pathlib import Path
 
 from ritornello_api.main import settings_or_exit
@@ -17,14 +14,13 @@ from ritornello_api.settings.sources import read_sources
 from ritornello_api.telemetry import logs
 from ritornello_cluster import Address
 
-_SOCKET = Path("server.sock")  # relative, because the path of a socket has at most 107 bytes
+_SOCKET = Path("server.sock")  # relative, because the path of a socket has at most 103 bytes
 _SETTINGS = Path("server.toml")
 _TOKEN = Path("console.token")
 _HASHES = Path("console.hash")
 _FIRST_SETTINGS = (
     'http.bind = "127.0.0.1:0"\nhttp.drain_ms = 500\noperation.log_format = "console"\n'
 )
-_CREDENTIALS = struct.Struct("iII")  # process, user and group
 _LOOK_S = 0.25
 _IDLE_LOOKS = 8  # so that commands in a row, or a program that restarts, keep their server
 
@@ -48,10 +44,10 @@ def main() -> int:
 
 
 class FolderServer(Server):
-    """Programs use a Unix socket, which says who they are. The TCP port is for the console."""
+    """Programs use a private Unix socket. The TCP port is for the console."""
 
     async def run(self) -> ExitStatus:
-        self._programs: dict[int, bytes | None] = {}  # start times, by process id
+        self._idle_looks = 0
         self._listen()
         self._tasks.append(asyncio.create_task(self._leave_when_unused()))
         return await super().run()
@@ -65,35 +61,15 @@ class FolderServer(Server):
         _SOCKET.unlink(missing_ok=True)
         self._listener.listen_for_owner(str(_SOCKET), self._note_program)
 
-    def _note_program(self, accepted: socket.socket) -> None:
-        peer = accepted.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, _CREDENTIALS.size)
-        process, _, _ = _CREDENTIALS.unpack(peer)
-        self._programs[process] = _start_of(process)
+    def _note_program(self) -> None:
+        self._idle_looks = 0
 
     async def _leave_when_unused(self) -> None:
-        idle = 0
-        while idle < _IDLE_LOOKS and _SOCKET.exists():  # noqa: ASYNC240 - it may be deleted
-            idle = 0 if self._programs else idle + 1
-            self._programs = {one: at for one, at in self._programs.items() if self._lives(one)}
+        while self._idle_looks < _IDLE_LOOKS and _SOCKET.exists():  # noqa: ASYNC240 - it may be deleted
+            is_used = self._listener is not None and self._listener.has_owner
+            self._idle_looks = 0 if is_used else self._idle_looks + 1
             await asyncio.sleep(_LOOK_S)
-            if idle == _IDLE_LOOKS:
+            if self._idle_looks == _IDLE_LOOKS:
                 await self.gateway.scrub()  # here, because a stop has a time limit
-                if self._programs:
-                    idle = 0
         _SOCKET.unlink(missing_ok=True)  # noqa: ASYNC240 - newcomers wait for the next server
         self.leave(ExitStatus.STOPPED, "no program uses its folder")
-
-    def _lives(self, process: int) -> bool:
-        start = self._programs[process]
-        if start is None:  # a process of another container is invisible
-            return bool(self.front.connections)
-        return start == _start_of(process)
-
-
-def _start_of(process: int) -> bytes | None:
-    """The start time of a process, which tells it from a later one with its id. None if dead."""
-    try:
-        fields = Path(f"/proc/{process}/stat").read_bytes().rpartition(b")")[2].split()
-    except OSError:
-        return None
-    return None if fields[0] == b"Z" else fields[19]  # fields 3 and 22 of proc_pid_stat(5)

@@ -35,20 +35,25 @@ class HttpListener:
         self._sockets: list[socket.socket] = []
         self._accepting: list[asyncio.Task[None]] = []
         self._handshakes: set[asyncio.Task[None]] = set()
-        self._on_owner: Callable[[socket.socket], None]
+        self._on_owner: Callable[[], None]
 
     async def start(self, bind: Bind) -> None:
         """Start to listen. Raises `BindError` if an address is not available."""
         self._sockets = await listen(bind, _BACKLOG)
         self._accepting = [asyncio.ensure_future(self._accept(one)) for one in self._sockets]
 
-    def listen_for_owner(self, path: str, on_accepted: Callable[[socket.socket], None]) -> None:
+    def listen_for_owner(self, path: str, on_accepted: Callable[[], None]) -> None:
         """Also listen at a Unix socket. It needs no token, so the umask must keep others out."""
         listening = socket.create_server(path, family=socket.AF_UNIX, backlog=_BACKLOG)
         listening.settimeout(0)
         self._on_owner = on_accepted
         self._sockets.append(listening)
         self._accepting.append(asyncio.ensure_future(self._accept(listening)))
+
+    @property
+    def has_owner(self) -> bool:
+        """Whether the Unix socket has a connection."""
+        return OWNER in self._server.by_host
 
     @property
     def addresses(self) -> list[tuple[str, int]]:
@@ -94,7 +99,7 @@ class HttpListener:
             else:
                 problem = ""
                 if listening.family == socket.AF_UNIX:
-                    self._on_owner(accepted)
+                    self._on_owner()
                     self._start(accepted, OWNER)
                 else:
                     self._start(accepted, address_key(address[0]))

@@ -17,6 +17,7 @@ from aiohttp import web
 from aiohttp.http_exceptions import LineTooLong
 
 from ritornello_api.http.calls import REQUEST_ID
+from ritornello_api.http.credentials import OWNER
 from ritornello_api.process.descriptors import EXTRA_CONNECTIONS
 from ritornello_api.settings.build import HttpSettings
 from ritornello_api.words.problems import (
@@ -32,6 +33,7 @@ _LINGER_S = 2.0  # maximum time to read the rest of a body that is not needed
 _HEADERS_MAX = 64
 _EXTRA_S = 0.1  # the minimum time that an extra connection stays open, even if new connections wait
 _POLL_S = 0.01
+_OWNER_IDLE_S = 1e9  # a program keeps the server of its folder with an idle connection
 
 _log = logging.getLogger(__name__)
 
@@ -64,7 +66,7 @@ class Server(web.Server):
         self.settings = settings
         self.next_id = next_id
         self.count = 0  # number of connections within the limits
-        self._by_host: dict[str, int] = {}
+        self.by_host: dict[str, int] = {}
         self._has_said_full = False
         self._extra: dict[Protocol, float] = {}  # start times of extra connections, oldest first
 
@@ -86,7 +88,7 @@ class Server(web.Server):
         self._extra.pop(protocol, None)
         protocol.has_place = True
         self.count += 1
-        self._by_host[protocol.host] = self._by_host.get(protocol.host, 0) + 1
+        self.by_host[protocol.host] = self.by_host.get(protocol.host, 0) + 1
         return None
 
     def _problem(self, host: str) -> Problem | None:
@@ -96,7 +98,7 @@ class Server(web.Server):
                 self._has_said_full = True
                 _log.warning("the limit of %d connections is reached, refusing more", self.count)
             return _too_many(f"this server already has {settings.connections} connections")
-        if 0 < settings.connections_per_host <= self._by_host.get(host, 0):
+        if 0 < settings.connections_per_host <= self.by_host.get(host, 0):
             return _too_many(f"{host} already has {settings.connections_per_host} connections")
         return None
 
@@ -108,11 +110,11 @@ class Server(web.Server):
             self.count -= 1
             if self.count < self.settings.connections / 2:
                 self._has_said_full = False
-            left = self._by_host[protocol.host] - 1
+            left = self.by_host[protocol.host] - 1
             if left:
-                self._by_host[protocol.host] = left
+                self.by_host[protocol.host] = left
             else:
-                del self._by_host[protocol.host]
+                del self.by_host[protocol.host]
 
     async def make_room(self) -> None:
         """Wait until another connection can be accepted, possibly as an extra connection."""
@@ -135,6 +137,8 @@ class Protocol(web.RequestHandler):
     __slots__ = ("_has_eof", "_needs_client", "_server", "handshake", "has_place", "host")
 
     def __init__(self, server: Server, host: str, **given: Any) -> None:  # noqa: ANN401 - arguments of aiohttp
+        if host == OWNER:
+            given["keepalive_timeout"] = _OWNER_IDLE_S
         super().__init__(server, **given)
         self._server = server
         self.host = host  # the key under which connections are counted, see `address_key`

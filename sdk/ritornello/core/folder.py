@@ -1,19 +1,23 @@
 """Connects to the server of a folder, and starts it if necessary.
 
 The server is `ritornello_api.folder`. It locks `server.lock` for its whole life, and listens at
-`server.sock` while it serves. It ends by itself.
+`server.sock` while it serves. It ends without connections, so each program keeps an idle one.
 """
 
 import asyncio
+import atexit
 import logging
 import os
 import socket
 import subprocess
 import sys
 import weakref
+from collections.abc import Iterator
+from contextlib import contextmanager
 from functools import cache
 from importlib.util import find_spec
 from pathlib import Path
+from tempfile import TemporaryDirectory, gettempdir
 from threading import Thread
 
 import aiohttp
@@ -34,6 +38,27 @@ _WRITTEN = (
 )
 _LOOK_S = 0.05
 _STARTS = 2  # the first server may be killed, or give way to a server that is ending
+_ADDRESS_BYTES_MAX = 103  # of a socket on macOS, without the final zero
+
+_idle: dict[Path, socket.socket] = {}
+_sockets: weakref.WeakSet[socket.socket] = weakref.WeakSet()
+
+
+@atexit.register
+def _close_idle() -> None:
+    while _idle:
+        _idle.popitem()[1].close()
+
+
+def _disconnect_fork() -> None:
+    """A fork that never uses the folder must not keep its server. uvloop would delay `close`."""
+    for inherited in {one.fileno() for one in _sockets} - {-1}:
+        with socket.socket(socket.AF_UNIX) as blank:
+            os.dup2(blank.fileno(), inherited, inheritable=False)
+
+
+if sys.platform != "win32":
+    os.register_at_fork(after_in_child=_disconnect_fork)
 
 
 class FolderConnector(aiohttp.BaseConnector):
@@ -62,31 +87,56 @@ class FolderConnector(aiohttp.BaseConnector):
         if known is not None and not (journal.exists() and os.path.samefile(known, journal)):  # noqa: PTH121 - a descriptor
             raise FolderError(f"{self._folder} was deleted or replaced: restart this program")
         connected = _connect(self._folder)
-        if connected is not None and known is None:
-            self._journal = os.open(journal, os.O_PATH)
+        if connected is None:
+            return None
+        if known is None:
+            self._journal = os.open(journal, os.O_RDONLY)
             weakref.finalize(self, os.close, self._journal).atexit = False
+        _keep_server(self._folder)
         return connected
+
+
+def _keep_server(folder: Path) -> None:
+    """Replace the idle connection, which may lead to an earlier server."""
+    if earlier := _idle.pop(folder, None):
+        earlier.close()
+    if (made := _connect(folder)) and _idle.setdefault(folder, made) is not made:
+        made.close()  # another thread was faster
 
 
 def _connect(folder: Path) -> socket.socket | None:
     """Connect, if a server listens. Raises `FolderError` if it could be another user's."""
     folder.mkdir(0o700, parents=True, exist_ok=True)
-    opened = os.open(folder, os.O_PATH)
-    try:
-        found = os.fstat(opened)
-        if found.st_uid != os.geteuid():
-            raise FolderError(f"{folder} belongs to user {found.st_uid}: run this as that user")
-        if found.st_mode & 0o022:
-            raise FolderError(f"other users can write to {folder}: protect it with `chmod 700`")
-        with socket.socket(socket.AF_UNIX) as made:
-            made.settimeout(0)
-            # The folder's own path may be too long for the address of a socket.
-            if made.connect_ex(f"/proc/self/fd/{opened}/server.sock"):
-                return None
-            _log_console((folder / "console.url").read_text().strip(), folder / "console.token")
-            return made.dup()
-    finally:
-        os.close(opened)
+    _require_private(folder)
+    with socket.socket(socket.AF_UNIX) as made, _address(folder / "server.sock") as address:
+        made.settimeout(0)
+        if made.connect_ex(address):
+            return None
+        _require_private(folder)  # the path may lead to another folder by now
+        _log_console((folder / "console.url").read_text().strip(), folder / "console.token")
+        _sockets.add(connected := made.dup())
+        return connected
+
+
+def _require_private(folder: Path) -> None:
+    found = folder.stat()
+    if found.st_uid != os.geteuid():
+        raise FolderError(f"{folder} belongs to user {found.st_uid}: run this as that user")
+    if found.st_mode & 0o022:
+        raise FolderError(f"other users can write to {folder}: protect it with `chmod 700`")
+
+
+@contextmanager
+def _address(path: Path) -> Iterator[bytes]:
+    """The path of a socket, or a private link to it if the path is too long for an address."""
+    if len(bytes(path)) <= _ADDRESS_BYTES_MAX:
+        yield bytes(path)
+        return
+    fits = len(bytes(Path(gettempdir(), "tmp12345678/s"))) <= _ADDRESS_BYTES_MAX
+    with TemporaryDirectory(dir=None if fits else "/tmp") as private:  # noqa: S108 - a new name
+        link = Path(private, "s")
+        link.symlink_to(path)
+        yield bytes(link)
 
 
 @cache  # once for each server

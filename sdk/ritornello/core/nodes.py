@@ -14,8 +14,11 @@ def folder_url(folder: str | os.PathLike[str], *others: object) -> str:
     """The address of a folder. `others` are the arguments for a cluster. Raises ValueError."""
     if any(one is not None for one in others):
         raise ValueError("a folder has its own server: name no URL, token or TLS with it")
-    if sys.platform != "linux":
-        raise ValueError("a folder needs Linux: run the server in a container, and name its URL")
+    if sys.platform == "win32":
+        raise ValueError(
+            "a folder needs Linux or macOS: on Windows, run this program in WSL, or name the URL "
+            "of a server"
+        )
     if not os.fspath(folder).strip() or "://" in os.fspath(folder):
         raise ValueError(f"{folder!r} is not the path of a folder, such as 'data'")
     return Path(folder).expanduser().resolve().as_uri()
