@@ -346,7 +346,8 @@ VALUES: tuple[Value, ...] = (
         "networkPolicy.peers",
         [],
         "More sources for the port of peers, in the same format: a standby, or its "
-        "voters. Default: only the nodes of this release.",
+        "voters. Default: only the nodes of this release. With it, the certificate of "
+        "`peerTls.issuer` also has the pods' short names.",
         {"items": {"type": "object"}},
     ),
     Value(
@@ -588,6 +589,7 @@ def values_schema() -> str:
         place["properties"][name] = one.whole_schema
     # Refuse an empty group, for example with all lines commented out: it would remove the defaults.
     groups = {one.path.partition(".")[0] for one in VALUES if "." in one.path}
+    groups.remove("standby")  # `helm upgrade --reuse-values` from an older chart lacks it
     root["required"] = sorted({*groups, "settings"})
     return json.dumps(root, indent=2) + "\n"
 

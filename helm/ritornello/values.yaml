@@ -87,7 +87,8 @@ networkPolicy:
   # programs, and Prometheus and the Ingress controller if you use them. Default: all.
   clients: []
   # More sources for the port of peers, in the same format: a standby, or its voters. Default: only
-  # the nodes of this release.
+  # the nodes of this release. With it, the certificate of `peerTls.issuer` also has the pods' short
+  # names.
   peers: []
 
 persistence:

@@ -36,9 +36,10 @@ EVERYTHING = {
 }
 # Older charts lack these values, and `helm upgrade --reuse-values` does not add them.
 NEW = {
-    "": [one for one in EVERYTHING if one not in {"image", "affinity", "persistence", "backup"}],
+    "": {*EVERYTHING, "standby", "recover"} - {"image", "affinity", "persistence", "backup"},
     "persistence": ["labels", "annotations", "whenDeleted"],
-    "backup": ["upload", "s3", "s3Secret"],
+    "backup": ["upload", "s3", "s3Secret", "history"],
+    "networkPolicy": ["peers"],
     "auth": ["groups"],
     "ingress": ["proxyPort"],
 }

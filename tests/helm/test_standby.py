@@ -1,4 +1,4 @@
-"""A release that is a standby, as rendered. No test runs it on Kubernetes."""
+"""A release that is a standby, as rendered. `tests/kubernetes` runs it."""
 
 import os
 import re
@@ -25,7 +25,9 @@ def pod_of(manifests):
 
 @pytest.mark.slow
 def test_the_values_of_the_readme_make_a_standby_that_changes_no_members():
-    manifests = render(VALUES | {"monitoring": {"enabled": True}}, name="ritornello-west")
+    more = {"monitoring": {"enabled": True}, "peerTls": {"issuer": {"name": "ca"}}}
+    manifests = render(VALUES | more, name="ritornello-west")
+    assert "ritornello-west-0" in only(manifests, "Certificate")["spec"]["dnsNames"]
     variables = pod_of(manifests)["containers"][0]["env"]
     assert {"name": "RITORNELLO_NODE_STANDBY", "value": "true"} in variables
     own, *voters = read_texts(manifests)["ritornello-west-members", "peers"].split(",")

@@ -36,9 +36,9 @@ def values(heading):
     return yaml.safe_load(text)
 
 
-def add_values(more):
-    """Add values to `mine.yaml`."""
-    path = Path("mine.yaml")
+def add_values(more, file="mine.yaml"):
+    """Add values to a file."""
+    path = Path(file)
     path.write_text(yaml.safe_dump(merged(yaml.safe_load(path.read_text()), more)))
 
 

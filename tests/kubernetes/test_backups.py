@@ -5,8 +5,8 @@ from pathlib import Path
 import pytest
 import trustme
 
-from tests.helm.rendering import of_kind, render
 from tests.kubernetes import readme
+from tests.kubernetes.certificates import make_certificates
 from tests.kubernetes.release import admin_token, follow_notes, ritornello, settle, undisturbed
 from tests.kubernetes.shell import get, inside, kubectl, until
 
@@ -25,23 +25,9 @@ def backup(installed):  # noqa: ARG001
     return Path("backup.db").read_bytes()
 
 
-def make_certificates(release):
-    """Create Secrets with the names that cert-manager would get, but without localhost."""
-    authority = trustme.CA()
-    authority.cert_pem.write_to_path("ca.crt")
-    issuer = {"issuer": {"name": "ca"}}
-    for one in of_kind(render({"tls": issuer, "peerTls": issuer}, name=release), "Certificate"):
-        certificate = authority.issue_cert(*set(one["spec"]["dnsNames"]) - {"localhost"})
-        certificate.cert_chain_pems[0].write_to_path("tls.crt")
-        certificate.private_key_pem.write_to_path("tls.key")
-        files = "--from-file=ca.crt --from-file=tls.crt --from-file=tls.key"
-        kubectl(f"create secret generic {one['spec']['secretName']} {files}")
-    return {"tls": {"secret": f"{release}-tls"}, "peerTls": {"secret": f"{release}-peer-tls"}}
-
-
 def test_a_backup_is_restored_after_a_truncated_one_in_a_release_with_tls(backup):
     mine = Path("mine.yaml").read_text()
-    readme.add_values(make_certificates("ritornello-2"))
+    readme.add_values(make_certificates("ritornello-2", trustme.CA(), ["tls", "peerTls"]))
     assert "waits for a backup" in readme.run("Restore", 0)
     Path("mine.yaml").write_text(mine)
 

@@ -51,7 +51,7 @@ node:
   tls_key_file: {{ $hasPeerTls | ternary "/etc/ritornello/peer-tls/tls.key" "" | quote }}
   tls_authority_file: {{ $hasPeerTls | ternary "/etc/ritornello/peer-tls/ca.crt" "" | quote }}
   insecure: false
-  standby: {{ .Values.standby.voters | empty | ternary "" "true" | quote }}
+  standby: {{ (.Values.standby).voters | empty | ternary "" "true" | quote }}
 http:
   bind: "[::]:7601"
   tokens_file: /etc/ritornello/secrets/tokens.toml

@@ -36,4 +36,10 @@ spec:
   usages: [digital signature, key encipherment, server auth, client auth]
   dnsNames:
     {{- include "ritornello.hosts" $ | nindent 4 }}
+    {{- /* Another region knows the pods under other hosts. A node's id is valid for all of them. */}}
+    {{- if $.Values.networkPolicy.peers }}
+    {{- range until (int $.Values.replicas) }}
+    - {{ $name }}-{{ . }}
+    {{- end }}
+    {{- end }}
 {{- end }}

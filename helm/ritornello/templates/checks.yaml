@@ -19,7 +19,7 @@
 {{- if and .Values.restore .Values.restoreFrom }}
 {{- fail "restore waits for a file, and restoreFrom reads S3: set only one of them" }}
 {{- end }}
-{{- if or .Values.standby.voters .Values.recover }}
+{{- if or (.Values.standby).voters .Values.recover }}
 {{- if ne (int .Values.replicas) 1 }}
 {{- fail "standby.voters and recover are for one node: set replicas to 1" }}
 {{- end }}
@@ -30,7 +30,7 @@
 {{- fail "set settings.node.cluster_id: for a standby to the id of its cluster, and for recover to a new id" }}
 {{- end }}
 {{- end }}
-{{- range .Values.standby.voters }}
+{{- range (.Values.standby).voters }}
 {{- if $.Values.recover }}
 {{- fail "recover makes a new cluster from a standby: remove standby.voters and standby.address" }}
 {{- end }}
@@ -68,6 +68,6 @@
 
 {{- /* Returns a value by its path, or nothing if it is not set. */}}
 {{- define "ritornello.value" -}}
-{{- $group := get (first .).Values (splitList "." (last .) | first) -}}
+{{- $group := get (first .).Values (splitList "." (last .) | first) | default dict -}}
 {{- with get $group (splitList "." (last .) | last) }}{{ toJson . }}{{ end -}}
 {{- end -}}

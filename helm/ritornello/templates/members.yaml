@@ -3,10 +3,10 @@
 {{- range include "ritornello.hosts" . | fromYamlArray }}
 {{- $peers = append $peers (printf "%s=%s:7600" (splitList "." . | first) .) }}
 {{- end }}
-{{- with .Values.standby.address }}
+{{- with (.Values.standby).address }}
 {{- $peers = list (printf "%s-0=%s" $name .) }}
 {{- end }}
-{{- $peers = concat $peers .Values.standby.voters }}
+{{- $peers = concat $peers ((.Values.standby).voters | default list) }}
 # The addresses where starting nodes look for the others. Running nodes know their members already. So
 # this is not in the StatefulSet, where each change would replace all pods.
 apiVersion: v1
@@ -18,7 +18,7 @@ metadata:
 data:
   peers: {{ join "," $peers }}
 {{- /* A standby must not change the members of its cluster, and before a recovery none responds. */}}
-{{- if not (or .Values.standby.voters .Values.recover) }}
+{{- if not (or (.Values.standby).voters .Values.recover) }}
 ---
 # Changes the list of members before the number of pods changes. A node must be added before it can
 # join. It must be removed before its pod stops, so that the others have a majority without it. If this

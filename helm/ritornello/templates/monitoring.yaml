@@ -5,7 +5,7 @@
 {{- $labels := merge (include "ritornello.labels" . | fromYaml) .Values.monitoring.labels | toYaml }}
 {{- $backup := printf "namespace=%q,cronjob=%q" .Release.Namespace (printf "%s-backup" $name) }}
 {{- $alerts := .Files.Get "files/alerts.yaml" | replace "SELECTOR" $selector | replace "REPLICAS" (toString .Values.replicas) | replace "BACKUP" $backup }}
-{{- if .Values.standby.voters }}
+{{- if (.Values.standby).voters }}
 {{- /* A standby never leads, but it knows whether there is a leader. */}}
 {{- $alerts = replace "sum(ritornello_is_leader{" "max(ritornello_has_leader{" $alerts }}
 {{- end }}

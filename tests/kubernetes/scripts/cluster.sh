@@ -228,7 +228,7 @@ evictionHard: {memory.available: "0%", nodefs.available: "0%", imagefs.available
 imageGCHighThresholdPercent: 100
 END
 
-    # Answers are cached for 30 seconds, as in most clusters. Names outside of the cluster do not exist.
+    # Answers are cached for 30 seconds, as in most clusters. Other names than these do not exist.
     cat >"$state/Corefile" <<END
 cluster.local in-addr.arpa ip6.arpa {
     bind $address
@@ -239,6 +239,13 @@ cluster.local in-addr.arpa ip6.arpa {
         ttl 30
     }
     cache 30
+}
+# The names under which the two regions of the chart's README know each other.
+east.example.org west.example.org {
+    bind $address
+    rewrite name suffix .east.example.org. .ritornello-peers.work.svc.cluster.local. answer auto
+    rewrite name exact standby.west.example.org. ritornello-west-0.ritornello-west-peers.work.svc.cluster.local.
+    forward . $address
 }
 . {
     bind $address
