@@ -16,15 +16,15 @@ def _chart() -> Chart:
     return Chart.load(CHART)
 
 
-def render_texts(values=None, *, name=RELEASE):
+def render_texts(values=None, *, name=RELEASE, namespace=NAMESPACE):
     """The rendered text of each template, by file name."""
-    texts = _chart().render(values or {}, name=name, namespace=NAMESPACE)
+    texts = _chart().render(values or {}, name=name, namespace=namespace)
     return {path.partition("templates/")[2]: text for path, text in texts.items()}
 
 
-def render(values=None, *, name=RELEASE):
+def render(values=None, *, name=RELEASE, namespace=NAMESPACE):
     """All rendered manifests."""
-    texts = render_texts(values, name=name)
+    texts = render_texts(values, name=name, namespace=namespace)
     del texts["NOTES.txt"]
     return [one for text in texts.values() for one in yaml.safe_load_all(text) if one]
 

@@ -92,6 +92,11 @@ def rules(manifests):
 
 def series(changes):
     """The series of three pods, with the labels that the Prometheus operator adds."""
+    # Healthy releases next to ours must not hide an outage.
+    for namespace, release in (("work", "other"), ("staging", RELEASE)):
+        for metric in ("up", "ritornello_is_leader"):
+            found = f'namespace="{namespace}",service="{release}-peers"'
+            yield {"series": f"{metric}{{{found}}}", "values": "1x20"}
     for name, healthy in HEALTHY.items():
         metric, _, labels = name.rstrip("}").partition("{")
         for pod in PODS:
@@ -109,6 +114,9 @@ def of_pod(values, pod, default):
 @pytest.mark.needs("promtool")
 def test_alerts_fire_when_they_should(rules, tmp_path):
     (tmp_path / "rules.yaml").write_text(yaml.safe_dump(rules))
+    # By default, the operator gives a team's Alertmanager routes only the alerts of its namespace.
+    firing = 'count by (alertname, namespace, release) (ALERTS{alertstate="firing"}) > bool 0'
+    labels = f'{{alertname="%s",namespace="work",release="{RELEASE}"}}'
     tests = [
         {
             "name": name,
@@ -116,11 +124,9 @@ def test_alerts_fire_when_they_should(rules, tmp_path):
             "input_series": list(series(changes)),
             "promql_expr_test": [
                 {
-                    "expr": 'count by (alertname) (ALERTS{alertstate="firing"}) > bool 0',
+                    "expr": firing,
                     "eval_time": "18m",
-                    "exp_samples": [
-                        {"labels": f'{{alertname="{name.partition(",")[0]}"}}', "value": 1}
-                    ]
+                    "exp_samples": [{"labels": labels % name.partition(",")[0], "value": 1}]
                     if changes
                     else [],
                 }
@@ -146,6 +152,23 @@ def test_alerts_fire_when_they_should(rules, tmp_path):
 def test_each_alert_has_a_test(rules):
     alerts = {one["alert"] for group in rules["groups"] for one in group["rules"]}
     assert {name.partition(",")[0] for name in FIRING} - {"nothing"} == alerts
+
+
+def test_releases_can_share_a_grafana():
+    """After two dashboards with one uid or title, Grafana saves no dashboard of any team."""
+    seen = []
+    for namespace, name in (("work", RELEASE), ("work", f"{RELEASE}-2"), ("2" * 63, RELEASE)):
+        texts = read_texts(
+            render({"monitoring": {"enabled": True}}, name=name, namespace=namespace)
+        )
+        [(file, found)] = [
+            (key, json.loads(one)) for (_, key), one in texts.items() if ".json" in key
+        ]
+        seen += [file, found["uid"], found["title"]]
+        assert len(found["uid"]) <= 40
+        chosen = [one["current"]["value"] for one in found["templating"]["list"][1:]]
+        assert chosen == [namespace, f"{name}-peers"]
+    assert len(set(seen)) == len(seen)
 
 
 def test_alerts_and_dashboard_use_existing_metrics(manifests, rules):

@@ -9,6 +9,8 @@
 {{- /* A standby never leads, but it knows whether there is a leader. */}}
 {{- $alerts = replace "sum(ritornello_is_leader{" "max(ritornello_has_leader{" $alerts }}
 {{- end }}
+{{- /* Sums and `absent` drop labels, but the operator routes alerts to teams by their namespace. */}}
+{{- $alerts = replace "labels: {" (printf "labels: {namespace: %q, release: %q, " .Release.Namespace .Release.Name) $alerts }}
 {{- range $alert, $threshold := .Values.monitoring.thresholds }}
 {{- $alerts = regexReplaceAll (printf "(alert: %s\n +expr: .* [<>] )[0-9.]+\n" $alert) $alerts (printf "${1}%v\n" $threshold) }}
 {{- end }}
@@ -59,5 +61,14 @@ metadata:
     {{- $labels | nindent 4 }}
     grafana_dashboard: "1"
 data:
-  {{ $name }}.json: {{ .Files.Get "files/dashboard.json" | quote }}
+  {{- /* If two releases share a uid or a title, Grafana stops saving all provisioned dashboards. */}}
+  {{- $id := printf "%s.%s" $name .Release.Namespace }}
+  {{- $dashboard := .Files.Get "files/dashboard.json" | fromJson }}
+  {{- $_ := set $dashboard "uid" (printf "ritornello-%.12s" (sha256sum $id)) }}
+  {{- $_ := set $dashboard "title" (printf "Ritornello (%s)" $id) }}
+  {{- $own := dict "namespace" .Release.Namespace "service" (printf "%s-peers" $name) }}
+  {{- range $variable := $dashboard.templating.list }}
+  {{- with get $own .name }}{{ $_ := set $variable "current" (dict "text" . "value" .) }}{{ end }}
+  {{- end }}
+  {{ $id }}.json: {{ toJson $dashboard | quote }}
 {{- end }}
