@@ -1,4 +1,4 @@
-"""A certificate authority that `openssl req -x509` has made works everywhere, in each Python."""
+"""A certificate authority of a company works everywhere, in each Python."""
 
 import datetime as dt
 import socket
@@ -24,18 +24,22 @@ pytestmark = pytest.mark.live
 
 @pytest.fixture
 def authority():
-    """It does not state its key usage."""
+    """It states no key usage, as with `openssl req -x509`.
+
+    It is an intermediate without its root, as in the `ca.crt` that cert-manager gets from Vault.
+    """
     key = ec.generate_private_key(ec.SECP256R1())
     name = x509.Name([x509.NameAttribute(x509.NameOID.COMMON_NAME, "Ours")])
+    root = x509.Name([x509.NameAttribute(x509.NameOID.COMMON_NAME, "Root")])
     now = dt.datetime.now(dt.UTC)
     identifier = x509.SubjectKeyIdentifier.from_public_key(key.public_key())
     certificate = (
-        x509.CertificateBuilder(name, name, key.public_key(), x509.random_serial_number())
+        x509.CertificateBuilder(root, name, key.public_key(), x509.random_serial_number())
         .not_valid_before(now - dt.timedelta(days=1))
         .not_valid_after(now + dt.timedelta(days=1))
         .add_extension(x509.BasicConstraints(ca=True, path_length=None), critical=True)
         .add_extension(identifier, critical=False)
-        .sign(key, hashes.SHA256())
+        .sign(ec.generate_private_key(ec.SECP256R1()), hashes.SHA256())
     )
     key_pem = key.private_bytes(
         serialization.Encoding.PEM,
@@ -46,19 +50,20 @@ def authority():
 
 
 @pytest.fixture
-def later_python(monkeypatch):
-    """Default contexts are as strict as those of Python 3.13 and later."""
+def strict_python(monkeypatch):
+    """Default contexts are as strict as in Python 3.13, and need a root as in earlier versions."""
     create = ssl.create_default_context
 
     def strict(*arguments, **options):
         context = create(*arguments, **options)
         context.verify_flags |= ssl.VERIFY_X509_STRICT
+        context.verify_flags &= ~ssl.VERIFY_X509_PARTIAL_CHAIN
         return context
 
     monkeypatch.setattr(ssl, "create_default_context", strict)
 
 
-@pytest.mark.usefixtures("later_python")
+@pytest.mark.usefixtures("strict_python")
 def test_commands_accept_it(tmp_path, authority):
     file = tmp_path / "ca.pem"
     authority.cert_pem.write_to_path(str(file))
@@ -70,6 +75,7 @@ def test_commands_accept_it(tmp_path, authority):
         assert result.exit_code == 0, result.output
 
         context = ssl.create_default_context(cafile=file)
+        context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
         with (
             socket.create_connection(("localhost", node.port)) as connection,
             pytest.raises(ssl.SSLCertVerificationError, match="key usage"),
@@ -77,7 +83,7 @@ def test_commands_accept_it(tmp_path, authority):
             context.wrap_socket(connection, server_hostname="localhost")
 
 
-@pytest.mark.usefixtures("later_python")
+@pytest.mark.usefixtures("strict_python")
 async def test_nodes_accept_it(tmp_path, authority):
     settings = three_nodes(tmp_path)
     files = write(tmp_path, *(one.node_id for one in settings), authority=authority)

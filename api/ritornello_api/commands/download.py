@@ -184,6 +184,7 @@ def _context(authority_file: Path | None) -> ssl.SSLContext:
     if authority_file is not None:
         # Accept the CAs that `openssl req -x509` makes, as `ritornello --ca-file` does.
         context.verify_flags &= ~ssl.VERIFY_X509_STRICT
+        context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN  # the CA may be an intermediate
     return context
 
 

@@ -77,6 +77,7 @@ def _context(protocol: int, files: TlsFiles) -> ssl.SSLContext:
     context.minimum_version = ssl.TLSVersion.TLSv1_2
     context.check_hostname = False  # `is_for` checks the names, on both sides
     context.verify_mode = ssl.CERT_REQUIRED
+    context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN  # the CA may be an intermediate
     # No session resumption, because a resumed session does not check the peer's current
     # certificate.
     context.options |= ssl.OP_NO_TICKET

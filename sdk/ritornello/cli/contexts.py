@@ -63,6 +63,7 @@ class Context:
         # By default, Python 3.13 and later refuse the CAs that `openssl req -x509` makes, because
         # they do not state their key usage. Nodes and other programs accept them.
         context.verify_flags &= ~ssl.VERIFY_X509_STRICT
+        context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN  # the CA may be an intermediate
         return context
 
 
