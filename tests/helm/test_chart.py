@@ -32,7 +32,12 @@ VALUES = {
         "tls": {"issuer": {"name": "ca"}, "names": ["orders.example.org"]},
         "peerTls": {"secret": "peers"},
         "service": {"type": "LoadBalancer", "annotations": {"a": "b"}},
-        "ingress": {"host": "orders.example.org", "className": "nginx", "tlsSecret": "orders"},
+        "ingress": {
+            "host": "orders.example.org",
+            "className": "traefik",
+            "tlsSecret": "orders",
+            "annotations": None,  # the defaults are for nginx
+        },
         "networkPolicy": {"clients": [{"namespaceSelector": {}}]},
         "persistence": {"storageClass": "fast", "size": "1.5Ti"},
         "priorityClassName": "high",
@@ -114,6 +119,7 @@ def test_selectors_and_ports_match_the_pods(manifests):
     for probe in ("startupProbe", "livenessProbe", "readinessProbe"):
         assert container[probe]["httpGet"]["port"] in ports
     for ingress in of_kind(manifests, "Ingress"):
+        assert list(ingress["metadata"]["annotations"].values()) == ["HTTPS"]
         [path] = ingress["spec"]["rules"][0]["http"]["paths"]
         backend = path["backend"]["service"]
         assert backend["port"]["name"] in {

@@ -100,8 +100,10 @@ def is_own_page(headers: Mapping[str, str]) -> bool:
     if headers.get("Sec-Fetch-Site") == "same-origin":  # absent for WebSockets and without TLS
         return True
     scheme, _, authority = headers.get("Origin", "").partition("://")
-    hosts = (headers.get(name, "").lower() for name in ("Host", "X-Forwarded-Host"))
-    return scheme in {"http", "https"} and authority != "" and authority in hosts
+    forwarded = headers.get("X-Forwarded-Host", "").partition(",")[0]  # each proxy may add one
+    port = ":443" if scheme == "https" else ":80"  # proxies may add it, browsers leave it out
+    hosts = (one.strip().lower().removesuffix(port) for one in (headers.get("Host", ""), forwarded))
+    return scheme in {"http", "https"} and authority != "" and authority.removesuffix(port) in hosts
 
 
 @lru_cache(maxsize=256)

@@ -6,10 +6,11 @@ metadata:
   labels:
     {{- include "ritornello.labels" . | nindent 4 }}
   annotations:
+    {{- $annotations := deepCopy (.Values.ingress.annotations | default dict) }}
     {{- if and (include "ritornello.tlsSecret" .) (not .Values.ingress.proxyPort) }}
-    nginx.ingress.kubernetes.io/backend-protocol: HTTPS
+    {{- $_ := merge $annotations (dict "nginx.ingress.kubernetes.io/backend-protocol" "HTTPS") }}
     {{- end }}
-    {{- toYaml .Values.ingress.annotations | nindent 4 }}
+    {{- toYaml $annotations | nindent 4 }}
 spec:
   {{- with .Values.ingress.className }}
   ingressClassName: {{ . }}

@@ -45,9 +45,13 @@ async def test_the_servers_own_pages_may_use_it(running: Running, caller: Client
     for headers in (
         {"Origin": running.url},
         {**proxied, "X-Forwarded-Host": "work.example"},
+        {**proxied, "X-Forwarded-Host": "work.example:443, inner.example"},  # of two proxies
         {**proxied, "Sec-Fetch-Site": "same-origin"},
     ):
         assert (await caller.post(NEW, b"x", headers=headers)).status == 201
+    for host in ("work.example:80", "work.example:8443", "other.example, work.example"):
+        headers = {**proxied, "X-Forwarded-Host": host}
+        assert (await caller.post(NEW, b"x", headers=headers)).status == 403
 
 
 async def test_a_foreign_site_gets_no_websocket(running: Running) -> None:
