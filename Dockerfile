@@ -33,6 +33,8 @@ COPY --from=build /opt/ritornello /opt/ritornello
 
 # Environment variables override this file. You can mount your own in its place.
 COPY api/container.toml /etc/ritornello.toml
+# COPY keeps the mode, which depends on the umask of the clone.
+RUN chmod 0644 /etc/ritornello.toml
 ENV PATH=/opt/ritornello/bin:$PATH \
     RITORNELLO_CONFIG=/etc/ritornello.toml
 

@@ -2,7 +2,7 @@
 FROM registry.example.org/ritornello:0.8.0-dev.1
 
 WORKDIR /app
-COPY shop.py .
+COPY --chown=10001:0 shop.py .
 
 # The base image's health check is for nodes.
 HEALTHCHECK NONE

@@ -49,6 +49,7 @@ def build(tag, old, new):
     source = Path(shutil.copytree("examples/kubernetes", tag), "shop.py")
     assert old in source.read_text()
     source.write_text(source.read_text().replace(old, new))
+    source.chmod(0o640)  # as in a clone with the umask 027
     image = f"registry.example.org/shop:{tag}"
     outside(f"docker build --tag {image} {tag}; docker push {image}")
     return image
