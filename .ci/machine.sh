@@ -45,6 +45,7 @@ install_programs() {
     done
     has_postgres || packages+=(postgresql)
     has_server mariadbd || packages+=(mariadb-server-core)
+    has_server nginx || packages+=(nginx)
     has_server pgpool || packages+=(pgpool2)
     [ ${#packages[@]} = 0 ] || { apt-get update -q && DEBIAN_FRONTEND=noninteractive apt-get install -qy --no-install-recommends "${packages[@]}"; } ||
         echo "Cannot install ${packages[*]}" >&2

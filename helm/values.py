@@ -281,7 +281,8 @@ VALUES: tuple[Value, ...] = (
     Value(
         "tls.issuer",
         {},
-        "The cert-manager issuer for that certificate, such as `{name: ca, kind: ClusterIssuer}`.",
+        "The cert-manager issuer for that certificate, such as `{name: ca, kind: ClusterIssuer}`. "
+        "A role of Vault needs `require_cn=false`.",
         _ISSUER,
     ),
     Value(

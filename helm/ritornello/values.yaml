@@ -46,7 +46,8 @@ tls:
   # `kubectl port-forward`. Without a Secret or an issuer, there is no TLS: do that only in a
   # network that you trust. A renewed certificate needs no restart.
   secret: ""
-  # The cert-manager issuer for that certificate, such as `{name: ca, kind: ClusterIssuer}`.
+  # The cert-manager issuer for that certificate, such as `{name: ca, kind: ClusterIssuer}`. A role
+  # of Vault needs `require_cn=false`.
   issuer: {}
   # More names for cert-manager's certificate, such as the name of a load balancer.
   names: []

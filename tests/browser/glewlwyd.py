@@ -38,7 +38,7 @@ database={{type="sqlite3"; path="{folder}/users.db"}}
 @asynccontextmanager
 async def listening(port, *command, **variables):
     """Run a program, and wait until it listens."""
-    environment = {"PATH": os.environ["PATH"], **variables}
+    environment = {"PATH": os.environ["PATH"] + ":/usr/sbin", **variables}
     process = await asyncio.create_subprocess_exec(*command, env=environment)
     try:
         async with asyncio.timeout(READY_S):
@@ -116,6 +116,8 @@ class Glewlwyd:
             "pkce-allowed": True,
             "allowed-scope": SCOPES,
             "email-claim": "mandatory",
+            # Entra ID can put the groups into the access token too.
+            "additional-parameters": [{"user-parameter": "groups", "token-parameter": "groups"}],
             "claims": [{"name": "groups", "user-property": "groups", "mandatory": True}],
         }
         return {"module": "oidc", "name": "oidc", "display_name": "OIDC", "parameters": parameters}

@@ -1,9 +1,10 @@
-"""The console behind oauth2-proxy, with a real provider and the values of the chart's README."""
+"""The console behind nginx and oauth2-proxy, with a real provider, as in the chart's README."""
 
 import base64
 import json
 import logging
 import re
+import uuid
 from contextlib import AsyncExitStack
 from dataclasses import replace
 
@@ -12,23 +13,64 @@ from yarl import URL
 
 import ritornello
 from ritornello.testing.ports import free_ports
-from ritornello_api.settings.table import LoginSettings
+from ritornello_api.settings import build, read_sources
 from tests.api.servers import HTTP, one_node, running, with_tokens
 from tests.browser.expecting import expect
 from tests.browser.glewlwyd import SCOPES, SECRET, glewlwyd, listening
-from tests.helm.rendering import only, render
+from tests.helm.rendering import CHART, only, render
 from tests.kubernetes import readme
 from tests.sdk.functions.working import working
 
-pytestmark = pytest.mark.needs("chromium", "glewlwyd", "oauth2-proxy")
+pytestmark = pytest.mark.needs("chromium", "glewlwyd", "nginx", "oauth2-proxy")
 
 VALUES = readme.values("Company login")
+# With one more, these are the most groups that Entra ID puts into a token.
+GROUPS = [str(uuid.uuid5(uuid.NAMESPACE_OID, str(one))) for one in range(199)]
+NGINX = """
+daemon off; master_process off; pid nginx.pid;
+events {{}}
+http {{
+    access_log off;
+    client_body_temp_path body; proxy_temp_path proxy;
+    fastcgi_temp_path fastcgi; scgi_temp_path scgi; uwsgi_temp_path uwsgi;
+    large_client_header_buffers {large-client-header-buffers};
+    server {{
+        listen 127.0.0.1:{port};
+        location / {{
+            proxy_pass http://127.0.0.1:{upstream};
+            proxy_http_version 1.1;
+            proxy_set_header Host $http_host;
+            proxy_buffering {proxy-buffering};
+            proxy_buffer_size {proxy-buffer-size};
+            proxy_buffers 4 {proxy-buffer-size};
+            proxy_busy_buffers_size {proxy-busy-buffers-size};
+        }}
+    }}
+}}
+"""
 
 
-def proxy(url, issuer, upstream):
+def nginx(folder, port, upstream, ingress):
+    """nginx with the buffers that ingress-nginx 1.13.0 would give it."""
+    values = {"large-client-header-buffers": "4 8k", "proxy-busy-buffers-size": "8k"}
+    values |= re.findall(r"`(large-client-\S+): (.+?)`", (CHART / "README.md").read_text("utf-8"))
+    for name, value in ingress["metadata"]["annotations"].items():
+        values[name.removeprefix("nginx.ingress.kubernetes.io/")] = value
+    (folder / "nginx.conf").write_text(NGINX.format(port=port, upstream=upstream, **values))
+    return listening(port, "nginx", "-p", folder, "-c", "nginx.conf", "-e", "stderr")
+
+
+def with_login(settings, issuer):
+    flags = {"login_issuer": issuer, "login_audiences": "ritornello"}
+    built = build(read_sources(flags | {"http_tokens_file": str(settings.http.tokens_file)}, {}))
+    http = replace(settings.http, header_bytes=built.http.header_bytes)
+    return replace(settings, http=http, login=built.login)
+
+
+def proxy(port, url, issuer, upstream):
     flags = json.dumps(VALUES["extraContainers"][0]["args"])
     for theirs, ours in {
-        "=:4180": f"={URL(url).authority}",
+        "=:4180": f"=127.0.0.1:{port}",
         "http://127.0.0.1:7601": upstream,
         "https://login.example.org": issuer,
         "https://ritornello.example.org": url,
@@ -36,7 +78,7 @@ def proxy(url, issuer, upstream):
         flags = flags.replace(theirs, ours)
     secrets = {"OAUTH2_PROXY_CLIENT_SECRET": SECRET, "OAUTH2_PROXY_COOKIE_SECRET": SECRET}
     command = ["oauth2-proxy", *json.loads(flags), "--cookie-secure=false"]
-    return listening(URL(url).port, *command, **secrets)
+    return listening(port, *command, **secrets)
 
 
 async def sign_in(page, provider, url, name):
@@ -54,20 +96,22 @@ async def sign_in(page, provider, url, name):
 async def test_a_person_answers_a_question(page, tmp_path, caplog, monkeypatch):
     monkeypatch.setenv("no_proxy", "*")
     caplog.set_level(logging.INFO, "ritornello_api.audit")
-    secret = only(render(VALUES), "Secret")["data"]
+    manifests = render(VALUES)
+    secret = only(manifests, "Secret")["data"]
     files = {name: base64.b64decode(one).decode() for name, one in secret.items()}
     settings = one_node(tmp_path, http=with_tokens(HTTP, tmp_path, files["tokens.toml"]))
-    provider_port, proxy_port = free_ports(2)
-    url = f"http://127.0.0.1:{proxy_port}"
+    provider_port, proxy_port, port = free_ports(3)
+    url = f"http://127.0.0.1:{port}"
     async with AsyncExitStack() as stack, AsyncExitStack() as company:
         provider = await company.enter_async_context(
             glewlwyd(tmp_path, provider_port, f"{url}/oauth2/callback")
         )
-        await provider.add_user("ada", "support", "choir")
+        await provider.add_user("ada", *GROUPS, "support")
         await provider.add_user("bob", "choir")
-        login = LoginSettings(provider.issuer, ("ritornello",))
-        [node] = await stack.enter_async_context(running([replace(settings, login=login)]))
-        await stack.enter_async_context(proxy(url, provider.issuer, node.url))
+        [node] = await stack.enter_async_context(running([with_login(settings, provider.issuer)]))
+        await stack.enter_async_context(proxy(proxy_port, url, provider.issuer, node.url))
+        ingress = only(manifests, "Ingress")
+        await stack.enter_async_context(nginx(tmp_path, port, proxy_port, ingress))
         app = ritornello.App(node.url, token=files["admin-token"])
 
         @app.function(name="ship")
@@ -79,10 +123,12 @@ async def test_a_person_answers_a_question(page, tmp_path, caplog, monkeypatch):
 
         await sign_in(page, provider, url, "bob")
         await expect(page.locator("main")).to_contain_text("No group of bob@example.org")
+        await expect(page.locator("main")).to_contain_text("'choir'")
 
         # When the proxy's session ends, the console leads to the provider again.
         await sign_in(page, provider, url, "ada")
         await expect(page.locator("footer")).to_contain_text("ada@example.org (operate)")
+        assert sum(len(one["value"]) for one in await page.context.cookies()) > 32_768
         await page.context.clear_cookies()
         await page.wait_for_url(re.compile("login.html"))
 
@@ -91,7 +137,7 @@ async def test_a_person_answers_a_question(page, tmp_path, caplog, monkeypatch):
         await expect(page.locator("footer")).to_contain_text("ada@example.org (operate)")
 
         # A page on another port is of the same site, so the browser sends the proxy's cookie.
-        await page.goto(f"{provider.issuer}/jwks")
+        await page.goto(f"http://127.0.0.1:{proxy_port}/ping")
         target = f"{url}/v1/themes/ship/sessions"
         options = {"method": "POST", "mode": "no-cors", "credentials": "include"}
         async with page.expect_response(target) as sent:

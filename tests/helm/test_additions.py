@@ -167,6 +167,7 @@ def test_the_readme_shows_an_upload_that_runs_after_the_backup():
     [backup], [upload] = pod["initContainers"], pod["containers"]
     assert backup["name"] == "backup"
     assert upload["securityContext"]["runAsUser"] == 10001
+    assert upload["resources"].keys() == {"requests", "limits"}  # for namespaces with a quota
     assert {"name": "backup", "mountPath": "/backup", "readOnly": True} in upload["volumeMounts"]
 
 

@@ -17,6 +17,9 @@ def test_the_ingress_reaches_the_proxy():
     assert {**backend["port"], "port": 4180} in services[backend["name"]]["ports"]
     assert "HTTPS" not in ingress["metadata"]["annotations"].values()
     assert {"port": 4180} in only(manifests, "NetworkPolicy")["spec"]["ingress"][1]["ports"]
+    # A namespace with a quota refuses the whole pod if one container has no resources.
+    for one in only(manifests, "StatefulSet")["spec"]["template"]["spec"]["containers"]:
+        assert one["resources"].keys() == {"requests", "limits"}
 
 
 @pytest.mark.parametrize(

@@ -57,7 +57,7 @@ def _has_history() -> bool:
 
 
 _PROGRAMS = (
-    *("cc", "curl", "git", "glewlwyd", "javac", "npm", "oauth2-proxy"),
+    *("cc", "curl", "git", "glewlwyd", "javac", "nginx", "npm", "oauth2-proxy"),
     *("pgpool", "promtool", "strace", "systemd-analyze"),
 )
 

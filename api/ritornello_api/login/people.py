@@ -2,7 +2,7 @@
 
 import contextlib
 import time
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Any
 
 import jwt
@@ -22,6 +22,7 @@ _ALGORITHMS = (
     *("ES256", "ES384", "ES512", "EdDSA"),
 )
 _CLOCK_S = 60  # how far the provider's clock may be ahead
+_GROUPS_SHOWN = 20
 
 # Not PyJWT's own messages, because some of them quote the token.
 _WHY: dict[type, str] = {
@@ -30,7 +31,6 @@ _WHY: dict[type, str] = {
     jwt.InvalidAlgorithmError: "is not signed with a supported algorithm, such as RS256",
     jwt.InvalidAudienceError: "is for another application; check login.audiences",
     jwt.InvalidIssuerError: "is from another provider; check login.issuer",
-    jwt.InvalidSignatureError: "has a wrong signature",
     jwt.MissingRequiredClaimError: "lacks one of the claims iss, aud, sub and exp",
 }
 
@@ -40,7 +40,7 @@ class Person(Principal):
     """A caller who has signed in with the provider's token."""
 
     groups: tuple[str, ...] = ()
-    key_id: str | None = None
+    key: object = field(default=None, hash=False)  # the public key that fits the token
 
 
 class Login:
@@ -53,25 +53,31 @@ class Login:
 
     async def find_key(self, token: str) -> None:
         """Fetch the keys if a token names an unknown one, as it does after a rotation."""
-        with contextlib.suppress(jwt.PyJWTError, ValueError, RecursionError):  # see `_claims`
+        with contextlib.suppress(jwt.PyJWTError, ValueError, RecursionError):  # see `_check`
             if _key_id(token) not in self.provider.keys and not self.provider.problem:
                 await self.provider.refresh()
 
     def identify(self, token: str | None) -> Principal:
         if token is None or not is_signed(token):
             return self._tokens.identify(token)
-        claims = self._claims(token)
+        claims, key = self._check(token)
         groups = _texts_at(claims, self.settings.groups_claim)
-        return self._person(self._name(claims), groups, _key_id(token), int(claims["exp"]))
+        is_overage = claims.get("hasgroups") or _texts_at(claims, "_claim_names.groups")
+        if is_overage and not groups and self.settings.groups_claim == "groups":
+            raise Forbidden(
+                f"{self._name(claims)} has too many groups, so the provider left them out of the "
+                "token (overage); let it send only the groups assigned to this application"
+            )
+        return self._person(self._name(claims), groups, key, int(claims["exp"]))
 
     def renew(self, principal: Principal) -> Principal:
         if not isinstance(principal, Person):
             return self._tokens.renew(principal)
-        if principal.key_id not in self.provider.keys:
+        if principal.key not in self.provider.keys.get(None, ()):
             raise Unauthenticated("the token's key is no longer valid")
         try:
             return self._person(
-                principal.name, principal.groups, principal.key_id, principal.expires_s
+                principal.name, principal.groups, principal.key, principal.expires_s
             )
         except Forbidden as error:
             raise Unauthenticated(error.problem.detail) from error
@@ -84,26 +90,29 @@ class Login:
     def token_in(self, ticket: str, use: Use) -> str:
         return self._tokens.token_in(ticket, use)
 
-    def _claims(self, token: str) -> dict[str, Any]:
-        """Check a token. Raises `Refusal`."""
+    def _check(self, token: str) -> tuple[dict[str, Any], object]:
+        """Return the claims of a valid token, and the key that fits it. Raises `Refusal`."""
         try:
-            return jwt.decode(
-                token,
-                self._key(token),
-                algorithms=_ALGORITHMS,
-                issuer=self.provider.issuer,
-                audience=self.settings.audiences,
-                leeway=_CLOCK_S,
-                options={"require": ["iss", "aud", "sub", "exp"]},
-            )
-        # PyJWT raises TypeError if the algorithm does not fit the key.
+            for key in self._keys(token):
+                # PyJWT raises the last two if the algorithm does not fit the key.
+                with contextlib.suppress(jwt.InvalidSignatureError, jwt.InvalidKeyError, TypeError):
+                    claims = jwt.decode(
+                        token,
+                        key,
+                        algorithms=_ALGORITHMS,
+                        issuer=self.provider.issuer,
+                        audience=self.settings.audiences,
+                        leeway=_CLOCK_S,
+                        options={"require": ["iss", "aud", "sub", "exp"]},
+                    )
+                    return claims, key
         except (jwt.PyJWTError, TypeError, ValueError, OverflowError, RecursionError) as error:
             raise Unauthenticated(f"the token {_WHY.get(type(error), 'is invalid')}") from None
+        raise Unauthenticated("the token has a wrong signature")
 
-    def _key(self, token: str) -> Any:  # noqa: ANN401 - of any algorithm
-        key = self.provider.keys.get(_key_id(token))
-        if key is not None:
-            return key
+    def _keys(self, token: str) -> list[Any]:
+        if keys := self.provider.keys.get(_key_id(token)):
+            return keys
         if self.provider.problem or not self.provider.keys:
             detail = "the node cannot load the keys of the login provider; its log says why"
             raise refusal("loading", detail)
@@ -119,9 +128,7 @@ class Login:
                 return name
         raise Unauthenticated("the token has no usable name; check login.name_claim")
 
-    def _person(
-        self, name: str, groups: tuple[str, ...], key_id: str | None, expires_s: float
-    ) -> Person:
+    def _person(self, name: str, groups: tuple[str, ...], key: object, expires_s: float) -> Person:
         if time.time() >= expires_s:
             raise Unauthenticated("the token has expired")
         known = self._tokens.files.value.groups
@@ -129,12 +136,18 @@ class Login:
         if not rights:
             raise Forbidden(
                 f"no group of {name} has access; the [[groups]] in the file of tokens must name "
-                f"one from the claim {self.settings.groups_claim!r}, which has {len(groups)}"
+                f"one from the claim {self.settings.groups_claim!r}, which {_content(groups)}"
             )
         # The themes of a group with a lower scope must not get the higher scope.
         scope = max(one.scope for one in rights)
         themes = _union([one.themes for one in rights if one.scope is scope])
-        return Person(name, scope, themes, expires_s, groups=groups, key_id=key_id)
+        return Person(name, scope, themes, expires_s, groups=groups, key=key)
+
+
+def _content(groups: tuple[str, ...]) -> str:
+    shown = ", ".join(map(repr, groups[:_GROUPS_SHOWN]))
+    more = ", …" if len(groups) > _GROUPS_SHOWN else ""
+    return f"has {len(groups)}: {shown}{more}" if groups else "is missing or empty"
 
 
 def _key_id(token: str) -> str | None:

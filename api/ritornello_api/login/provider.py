@@ -33,11 +33,12 @@ class Provider:
 
     def __init__(self, issuer: str, authority_file: Path | None) -> None:
         self.issuer = issuer
-        self.keys: dict[str | None, Any] = {}  # by their ids
+        self.keys: dict[str | None, list[Any]] = {}  # by their ids; all of them under None
         self.problem = ""  # why the last fetch failed
         self._context = ssl.create_default_context(cafile=authority_file)
         if authority_file is not None:  # accept the CAs that `openssl req -x509` makes
             self._context.verify_flags &= ~ssl.VERIFY_X509_STRICT
+            self._context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN  # and intermediates
         self._fetched_s = time.monotonic()
         self._is_wanted = asyncio.Event()
         self._next_fetch = asyncio.Event()
@@ -70,7 +71,7 @@ class Provider:
         else:
             self.problem, self._fetched_s = "", time.monotonic()
 
-    async def _fetch(self, client: aiohttp.ClientSession) -> dict[str | None, Any]:
+    async def _fetch(self, client: aiohttp.ClientSession) -> dict[str | None, list[Any]]:
         base = self.issuer.rstrip("/")
         document = await self._get(client, f"{base}/.well-known/openid-configuration")
         found = msgspec.json.decode(document, type=_Discovery)
@@ -78,10 +79,11 @@ class Provider:
             raise ValueError(f"it calls itself {found.issuer!a}; use that as login.issuer")
         self.issuer = found.issuer  # tokens have exactly this form
         listed = jwt.PyJWKSet.from_json(await self._get(client, found.jwks_uri)).keys
-        signing = [one for one in listed if one.public_key_use in {None, "sig"}]
-        keys = {one.key_id: one.key for one in signing}
-        if len(signing) == 1:  # then tokens need not name it (OpenID Connect Core, 10.1)
-            keys[None] = signing[0].key
+        keys: dict[str | None, list[Any]] = {}
+        for one in listed:
+            if one.public_key_use in {None, "sig"}:
+                for key_id in {one.key_id, None}:  # ids may repeat, and a token may name none
+                    keys.setdefault(key_id, []).append(one.key)
         return keys
 
     async def _get(self, client: aiohttp.ClientSession, url: str) -> str:

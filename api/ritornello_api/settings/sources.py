@@ -96,6 +96,10 @@ def read_sources(
         if said is not None:
             setting = _PARAMETERS[parameter]
             reading.set(setting, f"flag {setting.flag}", said, is_typed=False)
+    values = reading.values
+    if values["login.issuer"].value and values["http.header_bytes"].origin == DEFAULT:
+        # For a person with 200 groups, the cookies of a login proxy have 40 kB.
+        values["http.header_bytes"] = Found(64 * 1024, DEFAULT)
     return reading
 
 

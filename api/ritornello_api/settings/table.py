@@ -276,7 +276,12 @@ class HttpSettings:
         "The maximum size of a request body. Must be large enough for the largest chunk, which "
         "grows by a third in Base64.",
     )
-    header_bytes: int = bounded(8190, KIB, 64 * KIB, "The maximum length of a header line.")
+    header_bytes: int = bounded(
+        8190,
+        KIB,
+        64 * KIB,
+        "The maximum length of a header line. With `login.issuer`, the default is 64 KiB.",
+    )
     request_timeout_ms: int = bounded(
         30 * SECOND_MS,
         100,

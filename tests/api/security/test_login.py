@@ -53,6 +53,7 @@ class Issuer:
         self.is_up = asyncio.Event()
         self.is_up.set()
         self.rotate("first")
+        self.others = [(one, NEW_KEY[one]()) for one in ("EdDSA", "ES256")]  # with the same id
 
     def rotate(self, key_id, algorithm="ES256"):
         self.key_id, self.algorithm, self.key = key_id, algorithm, NEW_KEY[algorithm]()
@@ -70,8 +71,12 @@ class Issuer:
             found = {"issuer": self.url, "jwks_uri": f"{self.url}keys"}
             return web.json_response(found | self.discovery)
         self.fetches += 1
-        key = jwt.get_algorithm_by_name(self.algorithm).to_jwk(self.key.public_key(), as_dict=True)
-        return web.json_response({"keys": [{"kty": "unknown"}, {**key, "kid": self.key_id}]})
+        keys = [
+            jwt.get_algorithm_by_name(algorithm).to_jwk(key.public_key(), as_dict=True)
+            | {"kid": self.key_id}
+            for algorithm, key in (*self.others, (self.algorithm, self.key))
+        ]
+        return web.json_response({"keys": [{"kty": "unknown"}, *keys]})
 
 
 @pytest.fixture
@@ -79,7 +84,7 @@ async def issuer(aiohttp_raw_server, tmp_path, monkeypatch):
     monkeypatch.setenv("no_proxy", "*")
     monkeypatch.setattr(provider, "PAUSE_S", 0.02)
     monkeypatch.setattr(provider, "RETRY_S", 0.02)
-    authority, context = trustme.CA(), ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    authority, context = trustme.CA().create_child_ca(), ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     authority.issue_cert("127.0.0.1").configure_cert(context)
     authority.cert_pem.write_to_path(tmp_path / "ca.pem")
     found = Issuer()
@@ -146,6 +151,19 @@ async def test_invalid_tokens_are_refused_with_the_reason(node, issuer):
     assert (await me(node, issuer.token(iat=now + 30, aud=["wiki", "ritornello"]))).status == 200
 
 
+async def test_a_person_without_access_learns_their_groups(node, issuer):
+    for claims, reason in [
+        ({"groups": ["/platform", "Büro"]}, "which has 2: '/platform', 'Büro'"),  # of Keycloak
+        ({"groups": list(map(str, range(200)))}, "'19', …"),
+        ({"groups": None}, "which is missing or empty"),
+        ({"groups": None, "_claim_names": {"groups": "src1"}}, "too many groups"),  # of Entra ID
+        ({"groups": None, "hasgroups": True}, "too many groups"),
+    ]:
+        answer = await me(node, issuer.token(**claims))
+        assert answer.status == 403
+        assert reason in answer.json["detail"]
+
+
 async def test_nobody_gets_a_right_that_none_of_their_groups_has(node, issuer):
     dice = random.Random(1)
     async with client(node) as caller:
@@ -199,6 +217,9 @@ async def test_a_new_key_works_at_once_and_a_withdrawn_one_ends(node, issuer):
         issuer.rotate(algorithm, algorithm)
         assert (await me(node, issuer.token())).status == 200
         assert (await me(node, old)).status == 401
+    for other in issuer.others:
+        issuer.algorithm, issuer.key = other
+        assert (await me(node, issuer.token())).status == 200
     issuer.key_id = None
     assert (await me(node, issuer.token())).status == 200
 
@@ -255,8 +276,10 @@ async def test_connections_end_with_their_token(node, issuer, tmp_path, monkeypa
         if reason == "expired":
             monkeypatch.setattr(time, "time", lambda: time.time_ns() / 1e9 + 601)
         elif reason == "key":
-            issuer.rotate("second")
-            await me(node, issuer.token())
+            issuer.rotate("first")  # other keys still have this id
+            stranger = Issuer()
+            stranger.rotate("unknown")
+            await me(node, stranger.token())
         else:
             swap(tmp_path / "tokens.toml", entry(PROGRAM))
         while not socket.closed:
@@ -269,8 +292,11 @@ async def test_connections_end_with_their_token(node, issuer, tmp_path, monkeypa
 def test_the_settings_reach_the_server(tmp_path):
     swap(tmp_path / "tokens.toml", FILE)
     flags = {"login_issuer": "https://127.0.0.1", "login_audiences": "a, b", "login_header": "X-A"}
-    found = build(read_sources({**flags, "http_tokens_file": str(tmp_path / "tokens.toml")}, {}))
+    flags["http_tokens_file"] = str(tmp_path / "tokens.toml")
+    found = build(read_sources(flags, {}))
     assert found.login == LoginSettings("https://127.0.0.1", ("a", "b"), "X-A")
+    assert found.http.header_bytes == 65536
+    assert build(read_sources(flags | {"http_header_bytes": "8190"}, {})).http.header_bytes == 8190
 
 
 def test_wrong_settings_are_explained(tmp_path, monkeypatch):
