@@ -215,15 +215,17 @@ class ClientBase(Generic[S]):
         """Send a request with an idempotency key, so that it is done only once. Not for users."""
         return await self.front.ask(self._calls.once(fields, key, None))
 
-    async def _change_parked(
+    async def change_all(
         self,
         op: str,
         theme: Theme,
-        where: Callable[[SessionView], bool] | None,
-        progress: Callable[[int], object] | None,
+        phase: Phase,
+        where: Callable[[SessionView], bool] | None = None,
+        progress: Callable[[int], object] | None = None,
     ) -> int:
+        """Change a theme's sessions in one phase. Returns how many. Not for users."""
         count = 0
-        async for page in self.pages(rest.sessions(theme, phase="parked"), SessionPage, None):
+        async for page in self.pages(rest.sessions(theme, phase=phase), SessionPage, None):
             changes = [
                 say.named(op, one.id, one.revision)
                 for one in page.sessions
@@ -534,7 +536,7 @@ class Client(ClientBase[Session]):
         `where` returns True for the sessions to change. `progress` is called repeatedly with the
         number of changed sessions.
         """
-        return await self._change_parked("unpark", theme, where, progress)
+        return await self.change_all("unpark", theme, "parked", where, progress)
 
     async def remove_parked(
         self,
@@ -544,7 +546,7 @@ class Client(ClientBase[Session]):
         progress: Callable[[int], object] | None = None,
     ) -> int:
         """Remove all parked sessions of a theme. The arguments are the same as for `unpark_all`."""
-        return await self._change_parked("remove", theme, where, progress)
+        return await self.change_all("remove", theme, "parked", where, progress)
 
     async def send(
         self,

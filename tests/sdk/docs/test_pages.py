@@ -57,6 +57,7 @@ FOLLOWED = (
     PAGES / "replay.md",
     PAGES / "agents.md",
     PAGES / "people.md",
+    PAGES / "celery.md",
     PAGES / "django.md",
     PAGES / "django-tasks.md",
     PAGES / "fastapi.md",

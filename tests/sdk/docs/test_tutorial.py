@@ -21,6 +21,7 @@ GROUPS = {
     "people": (PAGES / "people.md", PAGES / "large-values.md", PAGES / "agents.md"),
     "runs": (ROOT / "docs" / "runs.md", ROOT / "docs" / "history.md"),
     "incidents": (ROOT / "docs" / "incidents.md",),
+    "celery": (PAGES / "celery.md",),
     "django": (PAGES / "django.md",),
     "django-tasks": (PAGES / "django-tasks.md",),
     "fastapi": (PAGES / "fastapi.md",),

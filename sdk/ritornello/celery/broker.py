@@ -1,0 +1,139 @@
+"""What a broker URL names: a cluster, and the prefix of its themes."""
+
+import hashlib
+import re
+import ssl
+from collections.abc import Mapping
+from dataclasses import dataclass, field
+from functools import cache
+from typing import Any
+
+from kombu import Connection
+from kombu.exceptions import OperationalError
+from kombu.utils.url import parse_url
+
+from ritornello.client import token_in
+from ritornello.limits import Options
+from ritornello.sync.client import Client
+
+PORT = 7601
+HOST = "127.0.0.1"
+
+_PREFIX = re.compile(r"[A-Za-z_][A-Za-z0-9_-]{0,29}")  # without dots, so that none contains another
+_PLAIN_NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9_.-]{0,59}")  # our own themes begin with _
+_TLS_FILES = ("ca_certs", "certfile", "keyfile")
+_OPTIONS = Options(backoff_max_s=1.0)  # Celery waits only 4 s for a connection
+
+_Tls = tuple[str | None, ...] | None
+
+
+@dataclass(frozen=True)
+class Broker:
+    urls: tuple[str, ...]
+    token: str | None = field(repr=False)
+    tls: _Tls
+    prefix: str
+
+    @property
+    def client(self) -> Client:
+        return _client(self.urls, self.token, self.tls)
+
+    @property
+    def bindings_theme(self) -> str:
+        return f"{self.prefix}._bindings"
+
+    def queue_theme(self, queue: str) -> str:
+        return f"{self.prefix}.{_escaped(queue)}"
+
+    def notices_theme(self, exchange: str) -> str:
+        return f"{self.prefix}._notices.{_escaped(exchange)}"
+
+    def is_queue_theme(self, theme: str) -> bool:
+        prefix, _, name = theme.partition(".")
+        return prefix == self.prefix and not name.startswith("_")
+
+
+@cache
+def _client(urls: tuple[str, ...], token: str | None, tls: _Tls) -> Client:
+    """All connections of a process share a client, because gevent allows only one."""
+    context = None
+    if tls is not None:
+        authority, certificate, key = tls
+        try:
+            context = ssl.create_default_context(cafile=authority)
+            if certificate:
+                context.load_cert_chain(certificate, key)
+        except OSError as error:
+            raise OperationalError(f"cannot read a file of broker_use_ssl: {error}") from error
+    return Client(urls, token=token, tls=context, options=_OPTIONS)
+
+
+def _escaped(name: str) -> str:
+    """A name that themes can have. Never change this: queued tasks would be left behind."""
+    if _PLAIN_NAME.fullmatch(name):
+        return name
+    readable = re.sub(r"[^A-Za-z0-9.]", "-", name)[:47]
+    return f"{readable}-{hashlib.sha256(name.encode()).hexdigest()[:12]}"
+
+
+def broker_of(connection: Connection, *, is_secure: bool) -> Broker:
+    """Read all URLs of a connection. The client changes nodes by itself, so kombu need not."""
+    nodes = [_parsed(one) for one in connection.alt if one.strip()]
+    current = connection.info()
+    places = [current, *nodes]
+    token = _only("tokens", [one["password"] or one["userid"] for one in places])
+    prefix = _only("paths", [one["virtual_host"] for one in places]) or "celery"
+    if not _PREFIX.fullmatch(prefix):
+        raise OperationalError(
+            f"the path of the broker's URL is {prefix!r}, but must be a name such as /shop: up to "
+            "30 letters, digits, _ and -, with a letter first"
+        )
+    settings = next((one["ssl"] for one in places if one.get("ssl")), None)
+    is_secure |= bool(settings) or any(one["transport"] == "ritornellos" for one in nodes)
+    scheme = "https" if is_secure else "http"
+    return Broker(
+        urls=tuple(_url(scheme, one) for one in nodes or [current]),
+        token=token_in(token, "the broker's URL") if token else None,
+        tls=_tls_files(settings) if isinstance(settings, Mapping) else None,
+        prefix=prefix,
+    )
+
+
+def _parsed(url: str) -> dict[str, Any]:
+    url = url.strip()
+    node: dict[str, Any] = parse_url(url if "://" in url else f"ritornello://{url}")
+    if node["transport"] not in {"ritornello", "ritornellos"}:
+        raise OperationalError(
+            f"one of the broker's URLs has {node['transport']}://, but all must be nodes of one "
+            "Ritornello cluster"
+        )
+    return node
+
+
+def _only(what: str, values: list[str | None]) -> str:
+    found = {one.strip("/ \r\n") for one in values if one} - {""}
+    if len(found) > 1:
+        raise OperationalError(f"the broker's URLs have different {what}: keep only the first")
+    return found.pop() if found else ""
+
+
+def _url(scheme: str, node: Mapping[str, Any]) -> str:
+    host = node["hostname"] or HOST
+    if ":" in host:
+        host = f"[{host}]"
+    return f"{scheme}://{host}:{node['port'] or PORT}"
+
+
+def _tls_files(given: Mapping[str, Any]) -> _Tls:
+    """Read `broker_use_ssl`, with the names that it has for RabbitMQ or for Redis."""
+    settings = {name.removeprefix("ssl_"): value for name, value in given.items()}
+    if settings.pop("cert_reqs", "required") not in {ssl.CERT_REQUIRED, "required"}:
+        raise OperationalError(
+            "Ritornello always checks the server's certificate: remove cert_reqs from "
+            "broker_use_ssl, and name your authority in ca_certs"
+        )
+    if unknown := sorted(settings.keys() - _TLS_FILES):
+        raise OperationalError(
+            f"broker_use_ssl has {unknown[0]}, but Ritornello knows only {', '.join(_TLS_FILES)}"
+        )
+    return tuple(settings.get(one) for one in _TLS_FILES)

@@ -1,0 +1,266 @@
+"""kombu's channel: turns the methods of AMQP into queues, bindings and notices."""
+
+from collections.abc import Callable
+from functools import partial
+from typing import Any, NamedTuple
+from uuid import uuid4
+
+from amqp.protocol import queue_declare_ok_t
+from kombu.exceptions import OperationalError
+from kombu.transport import base, virtual
+from kombu.utils import json
+
+from ritornello.celery import bindings, internals, notices, queues, receiving, refusals
+from ritornello.celery.bindings import BROADCAST, Binding
+from ritornello.celery.broker import Broker
+from ritornello.celery.errors import repeatable, sending
+from ritornello.celery.inbox import Inbox
+from ritornello.celery.queues import Envelope
+from ritornello.celery.receiving import Delivery, Receiver
+from ritornello.celery.refusals import refusal
+
+EXCHANGE_KINDS = frozenset({"direct", "topic", "fanout"})
+
+
+class _Consumer(NamedTuple):
+    tag: str
+    callback: Callable[[virtual.Message], object]
+    no_ack: bool
+
+
+class Channel(virtual.Channel):
+    def __init__(self, connection: virtual.Transport, **options: Any) -> None:
+        super().__init__(connection, **options)
+        self.broker: Broker = connection.broker
+        self._inbox: Inbox = connection.inbox
+        self._options = connection.client.transport_options
+        self._temporary: dict[str, dict[str, Any]] = {}  # the arguments of queues with auto_delete
+        self._listeners: dict[tuple[str, Binding], notices.Listener] = {}
+        self._consumers_of: dict[str, _Consumer] = {}  # by queue
+        self._receiver: Receiver | None = None
+        self._prefetch = 0
+        self._unsettled: dict[str, Delivery] = {}  # by tag
+
+    # Declarations
+
+    def exchange_declare(self, exchange: str = "", type: str = "direct", **options: Any) -> None:  # noqa: A002
+        if type and type not in EXCHANGE_KINDS:
+            raise refusal(f"the type {type} of {exchange!r}", "use direct, topic or fanout")
+        refusals.check_arguments(f"the exchange {exchange!r}", options.get("arguments"))
+        super().exchange_declare(exchange, type, **options)
+
+    def prepare_queue_arguments(self, arguments: dict[str, Any], **options: Any) -> Any:
+        return base.to_rabbitmq_queue_arguments(arguments, **options)
+
+    @repeatable()
+    def queue_declare(self, queue: str = "", passive: bool = False, **options: Any) -> Any:
+        queue = queue or f"amq.gen-{uuid4()}"
+        arguments = options.get("arguments") or {}
+        if internals.is_for_results(queue):
+            raise refusal("the result backend rpc://", "use a database or Redis for results")
+        if options.get("auto_delete") and not passive:
+            self._temporary[queue] = arguments  # only its binding tells whether it has notices
+            return queue_declare_ok_t(queue, 0, 0)
+        refusals.check_queue(queue, arguments, self._options)
+        return queue_declare_ok_t(queue, self._size(queue), 0)
+
+    @repeatable()
+    def queue_bind(self, queue: str, exchange: str, routing_key: str = "", **_: Any) -> None:
+        binding = Binding(self.typeof(exchange).type, routing_key or "", queue)
+        if internals.is_control(exchange) or internals.is_events(exchange):
+            self._listen(exchange, binding)
+        elif binding.kind == "fanout":
+            self._listen(exchange, binding)
+            bindings.change(self.broker, exchange, BROADCAST, is_bound=True)
+        elif exchange != internals.WORKER_EXCHANGE:  # it would grow with each new host name
+            bindings.change(self.broker, exchange, binding, is_bound=True)
+        self.state.binding_declare(queue, exchange, routing_key, None)
+
+    def _listen(self, exchange: str, binding: Binding) -> None:
+        if binding.queue not in self._temporary:
+            raise refusal(
+                f"the lasting queue {binding.queue!r} on the exchange {exchange!r}",
+                "a broadcast reaches only those who listen. Use kombu's Broadcast, or a topic "
+                "exchange with the key # for queues that keep their tasks",
+            )
+        if (exchange, binding) not in self._listeners:
+            listener = notices.Listener(self.broker, exchange, binding, self._inbox)
+            self._listeners[exchange, binding] = listener
+
+    def _listeners_of(self, queue: str) -> list[notices.Listener]:
+        return [one for (_, binding), one in self._listeners.items() if binding.queue == queue]
+
+    @repeatable()
+    def queue_unbind(self, queue: str, exchange: str, routing_key: str = "", **_: Any) -> None:
+        binding = Binding(self.typeof(exchange).type, routing_key or "", queue)
+        self.state.binding_delete(queue, exchange, routing_key)
+        if (exchange, binding) in self._listeners:
+            self._listeners.pop((exchange, binding)).close()
+            return
+        for one in (binding._replace(kind="direct"), binding._replace(kind="topic")):
+            bindings.change(self.broker, exchange, one, is_bound=False)
+
+    def queue_delete(self, queue: str, *, if_empty: bool = False, **_: Any) -> None:
+        if if_empty and self._size(queue):
+            return
+        self._purge(queue)
+        for exchange, routing_key, _ in list(self.state.queue_bindings(queue)):
+            self.queue_unbind(queue, exchange, routing_key)
+
+    @repeatable()
+    def _size(self, queue: str) -> int:
+        return self.broker.client.theme(self.broker.queue_theme(queue)).ready
+
+    @repeatable()
+    def _purge(self, queue: str) -> int:
+        return 0 if self._listeners_of(queue) else queues.purge(self.broker, queue)
+
+    # Sending
+
+    @sending()
+    def basic_publish(self, message: Envelope, exchange: str, routing_key: str, **_: Any) -> None:
+        exchange = exchange or ""
+        revoked = internals.revoked_by(exchange, message)
+        self._inplace_augment_message(message, exchange, routing_key)
+        if not exchange:
+            self._put(routing_key, message)
+        elif exchange == internals.WORKER_EXCHANGE:
+            self._put(internals.worker_queue(routing_key), message)
+        elif internals.is_control(exchange):
+            notices.send(self.broker, exchange, message)
+        elif internals.is_events(exchange):
+            notices.send_soon(self.broker, exchange, message)
+        else:
+            self._route(message, exchange, routing_key or "")
+        if revoked is not None:
+            queues.revoke(self.broker, revoked)
+
+    def _route(self, message: Envelope, exchange: str, routing_key: str) -> None:
+        found = bindings.matching(self.broker, exchange, routing_key)
+        if not found:
+            raise OperationalError(
+                f"no queue is bound to the exchange {exchange!r} with the key {routing_key!r}, so "
+                "the message would be lost: check the route, or start the queue's worker once"
+            )
+        if BROADCAST in found:
+            notices.send(self.broker, exchange, message)
+        for queue in sorted({one.queue for one in found if one != BROADCAST}):
+            self._put(queue, message)
+
+    def _put(self, queue: str, message: Envelope, **_: Any) -> None:
+        if not queue:
+            raise OperationalError("the message names no queue: give it a queue or a routing key")
+        if message["properties"].get("expiration") and not message["headers"].get("expires"):
+            raise refusal("the expiration of a message", "use `expires`, with task_protocol 2")
+        is_high_first = refusals.first_priority(self._options) == "high"
+        queues.put(self.broker, queue, message, is_high_first=is_high_first)
+
+    # Receiving
+
+    def basic_qos(
+        self, prefetch_size: int = 0, prefetch_count: int = 0, *_: Any, **__: Any
+    ) -> None:
+        if prefetch_size:
+            raise refusal("prefetch_size", "use prefetch_count")
+        self._prefetch = prefetch_count
+        self._subscribe()
+
+    def basic_consume(
+        self, queue: str, no_ack: bool, callback: Any, consumer_tag: str, **options: Any
+    ) -> None:
+        refusals.check_arguments(f"the consumer of {queue!r}", options.get("arguments"))
+        listeners = self._listeners_of(queue)
+        if not listeners:
+            refusals.check_queue(queue, self._temporary.get(queue, {}), self._options)
+        self._consumers_of[queue] = _Consumer(consumer_tag, callback, no_ack)
+        for one in listeners:
+            one.consume(partial(self._deliver_notice, queue))
+        self._subscribe()
+
+    def basic_cancel(self, consumer_tag: str) -> None:
+        for queue, consumer in list(self._consumers_of.items()):
+            if consumer.tag == consumer_tag:
+                del self._consumers_of[queue]
+        self._subscribe()
+
+    @repeatable()
+    def _subscribe(self) -> None:
+        wanted = [one for one in self._consumers_of if not self._listeners_of(one)]
+        if wanted and self._receiver is None:
+            self._receiver = Receiver(self.broker, self._inbox, self._deliver)
+        if self._receiver is not None:
+            self._receiver.subscribe(wanted, self._prefetch)
+
+    def _deliver_notice(self, queue: str, envelope: Envelope) -> bool:
+        consumer = self._consumers_of.get(queue)
+        if consumer is not None:
+            consumer.callback(self.Message(envelope, channel=self))
+        return consumer is not None
+
+    def _deliver(self, queue: str, delivery: Delivery) -> bool:
+        if delivery.held.is_gone:
+            return False
+        consumer = self._consumers_of.get(queue)
+        if consumer is None:
+            delivery.give_back()
+            return False
+        message = self._open(delivery, no_ack=consumer.no_ack)
+        if message is not None:
+            consumer.callback(message)
+        return message is not None
+
+    @repeatable()
+    def basic_get(self, queue: str, no_ack: bool = False, **_: Any) -> Any:
+        if self._listeners_of(queue):
+            raise refusal("basic_get for a broadcast", "use a consumer")
+        delivery = receiving.take(self.broker, queue)
+        return None if delivery is None else self._open(delivery, no_ack=no_ack)
+
+    def _open(self, delivery: Delivery, *, no_ack: bool) -> Any:
+        """Make kombu's message. Parks a session that has other data, and returns None."""
+        view = delivery.view
+        try:
+            envelope = json.loads(view.data)
+            envelope["properties"]["delivery_tag"] = delivery.tag
+            envelope["properties"]["delivery_info"]["redelivered"] = bool(view.history)
+            message = self.Message(envelope, channel=self)
+        except (ValueError, LookupError, TypeError, AttributeError):
+            delivery.park("its data is not a message of Celery")
+            return None
+        if any(one.name == queues.REVOKED for one in view.messages):
+            internals.revoke_here(message.headers.get("id"))
+        if no_ack:
+            delivery.acknowledge()
+        else:
+            message.delivery = self._unsettled[delivery.tag] = delivery
+        return message
+
+    def basic_ack(self, delivery_tag: str, multiple: bool = False) -> None:
+        if multiple:
+            raise refusal("ack(multiple=True)", "acknowledge each message")
+        if delivery := self._unsettled.pop(delivery_tag, None):  # a notice has none
+            delivery.acknowledge()
+
+    def basic_reject(self, delivery_tag: str, requeue: bool = False) -> None:
+        delivery = self._unsettled.pop(delivery_tag, None)
+        if delivery is None:
+            return
+        if requeue:
+            delivery.requeue()
+        else:
+            delivery.park("the worker has rejected it, or does not know the task")
+
+    def basic_recover(self, requeue: bool = False) -> None:  # noqa: ARG002 - any consumer may get them
+        while self._unsettled:
+            self._unsettled.popitem()[1].give_back()
+
+    def close(self) -> None:
+        self._consumers_of.clear()
+        while self._listeners:
+            self._listeners.popitem()[1].close()
+        receiver, self._receiver = self._receiver, None
+        if receiver is not None:
+            receiver.close()
+        for one in list(self._unsettled.values()):  # those of `basic_get`
+            one.core.give_back(one.held)
+        super().close()

@@ -1,0 +1,35 @@
+"""The client's errors, as kombu expects them."""
+
+from collections.abc import Iterator
+from contextlib import contextmanager
+
+from kombu.exceptions import OperationalError
+
+from ritornello.errors import Outcome, RitornelloError
+
+
+class ConnectionLost(ConnectionError):
+    """Makes kombu or the worker connect again, and repeat what it was doing."""
+
+
+@contextmanager
+def repeatable() -> Iterator[None]:
+    """For requests that do no harm if kombu repeats them."""
+    try:
+        yield
+    except RitornelloError as error:
+        kind = ConnectionLost if error.retryable else OperationalError
+        raise kind(f"Ritornello: {error}") from error
+
+
+@contextmanager
+def sending() -> Iterator[None]:
+    """For new messages. The client has retried already; a retry by kombu could store two copies."""
+    try:
+        yield
+    except RitornelloError as error:
+        result = "may have been" if error.outcome is Outcome.UNKNOWN else "was not"
+        text = f"the message {result} stored in Ritornello: {error}"
+        if error.code == "too_large" or getattr(error, "limit", "") == "chunk_bytes":
+            text += ". Store large arguments elsewhere, and pass their address"
+        raise OperationalError(text) from error

@@ -1,0 +1,117 @@
+"""Queues, as their senders see them. A queue is a theme, and a message is a session.
+
+The session's data is kombu's *envelope* as JSON: the body, the headers and the properties.
+"""
+
+import contextlib
+import time
+from datetime import UTC, datetime
+from typing import Any
+
+from celery.utils.time import maybe_iso8601, maybe_make_aware
+from kombu.exceptions import OperationalError
+from kombu.utils import json
+
+from ritornello import fields as say
+from ritornello.celery.broker import Broker
+from ritornello.errors import SessionNotFound, WrongPhase
+from ritornello.front import run
+
+Envelope = dict[str, Any]
+
+REVOKED = "revoked"  # the name of the message that marks a session
+
+_PRIORITY_MAX = 255  # as in AMQP
+_ID_BYTES_MAX = 250
+_GROUP_CHARS_MAX = 100
+_HEAD_START_S = 1.0
+
+
+def put(broker: Broker, queue: str, envelope: Envelope, *, is_high_first: bool) -> None:
+    """Store a message, and wait for its commit."""
+    headers = envelope["headers"]
+    task = headers.get("task")
+    if task:
+        _revocations.wait_if_affected(headers)
+    priority = min(max(int(envelope["properties"]["priority"] or 0), 0), _PRIORITY_MAX)
+    data = json.dumps(envelope)
+    for key in (*_keys_of(headers.get("id")), None):
+        session = broker.client.new(
+            broker.queue_theme(queue),
+            data,
+            key=key,
+            after=_delay_s(headers.get("eta")) if task else 0,
+            priority=_PRIORITY_MAX - priority if is_high_first else priority,
+            group=str(task)[:_GROUP_CHARS_MAX] if task else None,
+            # Unlike a refusal, this answer is remembered, so a late copy of the request adds none.
+            on_conflict="return_existing" if key else "reject",
+        )
+        if session.created:
+            return
+
+
+def _keys_of(task_id: object) -> tuple[str, ...]:
+    """A task needs several keys, because a retry is sent while the first session is still open."""
+    if not task_id or len(str(task_id).encode()) > _ID_BYTES_MAX:
+        return ()
+    return str(task_id), f"{task_id}/2", f"{task_id}/3"
+
+
+def _delay_s(eta: str | None) -> float:
+    if not eta:
+        return 0
+    try:
+        due: datetime = maybe_make_aware(maybe_iso8601(eta))  # as the worker reads it
+    except ValueError as error:
+        raise OperationalError(f"eta is {eta!r}, but must be a datetime") from error
+    return max((due - datetime.now(UTC)).total_seconds(), 0)
+
+
+def revoke(broker: Broker, task_ids: list[str]) -> None:
+    """Mark the sessions of tasks, because workers forget revocations when they restart.
+
+    They become due, and are not removed: a worker must still send Celery's signals.
+    """
+    client = broker.client
+    themes = [
+        one.theme
+        for one in client.themes()
+        if broker.is_queue_theme(one.theme_name) and one.size_bytes
+    ]
+    for task_id in task_ids:
+        targets = [(theme, key) for theme in themes for key in _keys_of(task_id)]
+        marks = [say.send(one, REVOKED, b"", None) for one in targets]
+        for answer in run(client.ask_all(marks)):
+            with contextlib.suppress(SessionNotFound, WrongPhase):
+                if isinstance(answer, Exception):
+                    raise answer
+                client.store(answer.id)
+    _revocations.note(task_ids)
+
+
+class _Revocations:
+    """The latest revocations of this process. A task that is sent next could overtake them."""
+
+    def __init__(self) -> None:
+        self._ids: set[str] = set()
+        self._until_s = 0.0
+
+    def note(self, task_ids: list[str]) -> None:
+        now_s = time.monotonic()
+        if now_s > self._until_s:
+            self._ids = set()
+        self._ids.update(task_ids)
+        self._until_s = now_s + _HEAD_START_S
+
+    def wait_if_affected(self, headers: dict[str, Any]) -> None:
+        left_s = self._until_s - time.monotonic()
+        if left_s > 0 and (headers.get("stamps") or str(headers.get("id")) in self._ids):
+            time.sleep(left_s)
+
+
+_revocations = _Revocations()
+
+
+def purge(broker: Broker, queue: str) -> int:
+    """Remove the ready messages. Returns how many."""
+    return run(broker.client.change_all("remove", broker.queue_theme(queue), "ready"))

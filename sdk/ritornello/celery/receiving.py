@@ -1,0 +1,159 @@
+"""Queues, as a worker sees them: prefetch is credit, and an acknowledgement is a verdict."""
+
+import logging
+from collections.abc import Callable
+from dataclasses import dataclass
+from functools import partial
+from itertools import takewhile
+
+from kombu.exceptions import OperationalError
+
+from ritornello import fields as say
+from ritornello import rest
+from ritornello.calls import Calls
+from ritornello.celery.broker import Broker
+from ritornello.celery.errors import ConnectionLost
+from ritornello.celery.inbox import Inbox
+from ritornello.core.core import Core
+from ritornello.core.frames import Message
+from ritornello.core.requests import FOREVER, Held, Request, Slot, Stage
+from ritornello.errors import ClientClosed, LeaseLost, RitornelloError
+from ritornello.front import run
+from ritornello.models import SessionView, ThemeView
+from ritornello.runs.lines import one_line
+
+_log = logging.getLogger("ritornello.celery")
+
+_DEFAULTS = {
+    "max_attempts": 10,
+    "backoff": "exponential",
+    "repeat_ms": 1000,
+    "repeat_cap_ms": 60_000,
+    "jitter_permille": 1000,
+}
+_PREFETCH_MAX = 1024  # for a consumer without a limit
+_SUSPECT_DEATHS = 2
+_SUSPECT_PAUSE_S = 2.0
+_HAND_OVER_S = 30.0  # a task comes back if its process has not removed it in this time
+
+
+@dataclass(eq=False)
+class Delivery:
+    """A session that a consumer holds. Verdicts do not wait, and are repeated until answered."""
+
+    core: Core
+    held: Held
+    view: SessionView
+    is_handed_over: bool = False  # the process of the task removes it: see `starting.py`
+
+    @property
+    def tag(self) -> str:
+        return f"{self.held.id}.{self.held.epoch}"
+
+    @property
+    def name(self) -> str:
+        return one_line(f"{self.view.group or 'message'}[{self.view.key or self.view.id}]")
+
+    def count(self, *causes: str) -> int:
+        """How many attempts have ended for these causes, since the session was last parked."""
+        recent = takewhile(lambda one: one.cause != "parked", reversed(self.view.history))
+        return sum(one.times for one in recent if one.cause in causes)
+
+    def acknowledge(self) -> None:
+        if not self.is_handed_over:
+            self._end({"op": "remove"})
+        elif not self.held.is_gone:
+            self.core.post(lambda one: one.home.bound(one, FOREVER, _HAND_OVER_S), self.held)
+
+    def requeue(self) -> None:
+        after = None if self.count("failed") else 0
+        self._end(say.store({"op": "store"}, after, "failed", "the worker has requeued it"))
+
+    def park(self, reason: str) -> None:
+        _log.warning("%s is parked: %s", self.name, reason)
+        self._end({"op": "park", "reason": reason})
+
+    def give_back(self, after_s: float = 0, reason: str = "") -> None:
+        self._end(say.store({"op": "store"}, after_s, "shutdown", reason))
+
+    def _end(self, verdict: say.Fields) -> None:
+        held = self.held
+        request = Request(
+            {**verdict, "id": held.id, "epoch": held.epoch},
+            done=self._answered,
+            held=(held,),
+            is_verdict=True,
+            is_unconditional=True,
+        )
+        self.core.post_if_open(held.home.ask, request)
+
+    def _answered(self, answer: Message | RitornelloError) -> None:
+        if isinstance(answer, RitornelloError):
+            _log.warning("%s may be delivered again: %s", self.name, answer)
+        elif answer.parked:
+            _log.error("%s is parked: it has reached its queue's max_attempts", self.name)
+
+
+def take(broker: Broker, queue: str) -> Delivery | None:
+    """Take one ready message, without a consumer."""
+    core = broker.client.core
+    request = Calls(core.options).acquire(broker.queue_theme(queue), 1, 0, None)
+    run(broker.client.front.ask(request))
+    return next((Delivery(core, held, view) for held, view in request.given if view), None)
+
+
+class Receiver:
+    """The connection over which the cluster pushes the sessions of a channel's queues."""
+
+    def __init__(
+        self, broker: Broker, inbox: Inbox, deliver: Callable[[str, Delivery], bool]
+    ) -> None:
+        self._broker = broker
+        self._inbox = inbox
+        self._deliver = deliver
+        self._core = broker.client.core
+        self._queues: dict[int, str] = {}  # by theme; also those that are no longer consumed
+        self._suspect: Held | None = None
+        self._is_over = False
+        self._intake = self._core.intake(self._arrived, self._refused)
+
+    def subscribe(self, queues: list[str], prefetch: int) -> None:
+        themes = {say.theme_of(self._broker.queue_theme(one)): one for one in queues}
+        for theme in themes.keys() - self._queues.keys():
+            defaults = rest.of_theme("PUT", theme, "/defaults", _DEFAULTS)
+            self._core.rest(defaults, ThemeView, self._core.options.timeout_s).result()
+        self._queues |= themes
+        if self._core.is_open:
+            self._intake.subscribe(themes, prefetch or _PREFETCH_MAX)
+
+    def close(self) -> None:
+        """Wait for the verdicts, and give all other sessions back without counting a failure."""
+        self._is_over = True
+        if self._core.is_open:
+            self._intake.end().result()
+            self._intake.close(self._core.options.close_s).result()
+
+    # These run in the client's thread.
+
+    def _arrived(self, held: Held, view: SessionView) -> None:
+        held.slot = Slot.AT_VERDICT
+        held.watch(partial(self._lost, held))
+        delivery = Delivery(self._core, held, view)
+        # A task that kills its worker must not take the same neighbours with it each time.
+        if delivery.count("stale", "disconnected") >= _SUSPECT_DEATHS:
+            if self._suspect is not None and self._suspect.stage is Stage.HELD:
+                delivery.give_back(_SUSPECT_PAUSE_S, "its workers have died, so it waits its turn")
+                return
+            self._suspect = held
+        self._inbox.put(partial(self._deliver, self._queues[view.theme], delivery))
+
+    def _lost(self, held: Held, loss: LeaseLost) -> None:
+        held.home.free_slot(held)
+        if loss.cause not in {"removed", "overdue"} and not self._is_over:
+            # Celery then drops its prefetched tasks, which other workers may have by now.
+            self._is_over = True
+            self._inbox.fail(ConnectionLost(f"this worker has lost its tasks: {loss}"))
+
+    def _refused(self, error: RitornelloError) -> None:
+        if not isinstance(error, ClientClosed):
+            self._inbox.fail(OperationalError(f"Ritornello hands out no tasks: {error}"))

@@ -1,0 +1,240 @@
+"""Sending and receiving, with Celery and kombu in this process."""
+
+import ssl
+from datetime import UTC, datetime, timedelta
+
+import pytest
+import trustme
+from kombu import Connection, Exchange, Queue
+from kombu.exceptions import OperationalError
+
+from ritornello_api.security.tokens import new_token
+from tests.api.security.files import entry
+from tests.api.servers import in_a_thread, server
+from tests.sdk.celery.conftest import broker_url
+from tests.waiting import PATIENCE_S, until_sync
+
+pytestmark = pytest.mark.live
+
+THEME = "celery.celery"
+
+
+def receive(connection, count, queue=None, prefetch=None):
+    messages = []
+    consumer = connection.Consumer(
+        queue or Queue("celery"), on_message=messages.append, prefetch_count=prefetch
+    )
+    consumer.consume()
+    while len(messages) < count:
+        connection.drain_events(timeout=PATIENCE_S)
+    return messages
+
+
+def test_a_task_is_a_session_with_its_id_and_name(client, app):
+    for _ in range(4):
+        app.send_task("mail.send", ["東京"], task_id="t")
+    sessions = list(client.list(THEME))
+    assert [one.key for one in sessions] == ["t", "t/2", "t/3", None]
+    assert {one.group for one in sessions} == {"mail.send"}
+    with app.connection() as connection:
+        for message in receive(connection, 4):
+            assert message.decode()[0] == ["東京"]
+            message.ack()
+    assert not list(client.list(THEME))
+
+
+def test_queues_with_similar_names_stay_apart(app):
+    names = [
+        "build:default",
+        "build-default",
+        "build/default",
+        "_bindings",
+        "東京",
+        "大阪",
+        "x" * 200,
+    ]
+    for name in names:
+        app.send_task(name, queue=name)
+    with app.connection() as connection:
+        for name in names:
+            assert connection.default_channel.queue_declare(name, passive=True).message_count == 1
+            assert connection.default_channel.basic_get(name).headers["task"] == name
+
+
+@pytest.mark.parametrize(
+    ("form", "prefix"),
+    [
+        ("ritornello://{}//", "celery"),
+        ("Ritornello://{}/shop/", "shop"),
+        ("ritornello://127.0.0.1:1/shop; ritornello://{};", "shop"),
+        ("ritornello://127.0.0.1:1;{}/shop", "shop"),
+    ],
+)
+def test_urls_as_people_write_them(client, url, make_app, form, prefix):
+    make_app(form.format(url.removeprefix("ritornello://"))).send_task("a")
+    assert client.theme(f"{prefix}.celery").ready == 1
+
+
+def test_a_date_without_a_zone_is_utc_as_for_the_worker(client, url, make_app):
+    due = datetime.now(UTC) + timedelta(days=30)
+    app = make_app(url, timezone="Asia/Tokyo")
+    app.send_task("a", eta=due.replace(tzinfo=None))
+    app.send_task("a", eta=due.isoformat())
+    app.send_task("a", countdown=30 * 86_400)
+    times = [one.due_ms / 1000 for one in client.list(THEME)]
+    assert times == [pytest.approx(due.timestamp(), abs=600)] * 3
+
+
+@pytest.mark.parametrize(("first", "order"), [(None, [0, 5, 9]), ("High", [9, 5, 0])])
+def test_priorities(url, make_app, first, order):
+    app = make_app(url, broker_transport_options={"first_priority": first})
+    for priority in (5, None, 9):
+        app.send_task("a", priority=priority)
+    with app.connection() as connection:
+        assert [one.properties["priority"] for one in receive(connection, 3)] == order
+
+
+def test_verdicts(ritornello_server, client, app):
+    ritornello_server.clock.freeze()
+    client.new(THEME, "not from Celery", key="foreign", after=0)
+    for name in ("rejected", "requeued", "prefetched", "left"):
+        app.send_task("a", task_id=name)
+    with app.connection() as connection:
+        messages = receive(connection, 3, prefetch=3)
+        assert client.get((THEME, "left")).phase == "ready"
+        messages[0].reject()
+        messages[1].requeue()
+        while len(messages) < 5:
+            connection.drain_events(timeout=PATIENCE_S)
+    again = {one.headers["id"]: one.delivery_info["redelivered"] for one in messages[3:]}
+    assert again == {"requeued": True, "left": False}
+    causes = {one.key: [cause.cause for cause in one.history] for one in client.list(THEME)}
+    assert causes == {
+        "foreign": ["parked"],
+        "rejected": ["parked"],
+        "requeued": ["failed", "shutdown"],
+        "prefetched": ["shutdown"],
+        "left": ["shutdown"],
+    }
+    app.send_task("a", task_id="delayed", countdown=3600)
+    assert app.control.purge() == 3
+    assert {one.key for one in client.list(THEME)} == {"foreign", "rejected", "delayed"}
+
+
+def test_a_sender_finds_the_bindings_of_other_processes(client, url, app):
+    feeds = Exchange("feeds", "topic")
+    with Connection(url) as connection:
+        Queue("all", feeds, "feed.#")(connection).declare()
+        Queue("news", feeds, "*.news")(connection).declare()
+    with app.connection() as connection:
+        publish = connection.Producer().publish
+        publish("a", exchange="feeds", routing_key="feed.news")
+        Queue("news", feeds, "*.news")(connection).queue_unbind()
+        publish("b", exchange="feeds", routing_key="feed.news")
+        with pytest.raises(OperationalError, match="no queue is bound to the exchange 'feeds'"):
+            publish("c", exchange="feeds", routing_key="mail.news")
+    assert [client.theme(f"celery.{one}").ready for one in ("all", "news")] == [2, 1]
+
+
+def test_a_lost_answer_does_not_double_a_task(ritornello_server, client, app):
+    app.send_task("first")
+    with ritornello_server.faults.drop(of="new") as fault:
+        app.send_task("second")
+        assert fault.is_over
+    assert [one.group for one in client.list(THEME)] == ["first", "second"]
+
+
+def test_kombu_does_not_repeat_a_task_whose_outcome_is_unknown(
+    ritornello_server, client, app, monkeypatch
+):
+    app.send_task("first")
+    with monkeypatch.context() as patch, ritornello_server.faults.withhold(100, of="new"):
+        patch.setattr("ritornello.calls.Calls.timeout_s", lambda *_: 2)
+        with pytest.raises(OperationalError, match="may have been stored"):
+            app.send_task("second")
+    assert [one.group for one in client.list(THEME)] == ["first", "second"]
+
+
+def test_a_health_check_fails_without_a_cluster(ritornello_server, app):
+    with ritornello_server.faults.refuse(), pytest.raises(OperationalError, match="Ritornello"):
+        app.connection(connect_timeout=0.2).ensure_connection(max_retries=0)
+
+
+def test_a_worker_holds_only_one_task_that_has_seen_two_deaths(ritornello_server, client, app):
+    ritornello_server.clock.freeze()
+    for _ in range(3):
+        app.send_task("a")
+    for _ in range(2):
+        with app.connection() as connection:
+            receive(connection, 3, prefetch=3)
+            client.pause_theme(THEME)
+            ritornello_server.clock.advance(120, heartbeats=False)
+            with pytest.raises(connection.connection_errors, match="has lost its tasks"):
+                connection.drain_events(timeout=PATIENCE_S)
+        ritornello_server.clock.advance(120)
+        client.resume_theme(THEME)
+    with app.connection() as connection:
+        messages = receive(connection, 1)
+        until_sync(lambda: client.theme(THEME).stored == 2)
+        messages[0].ack()
+        until_sync(lambda: client.theme(THEME).active == 0)
+        ritornello_server.clock.advance(5)
+        connection.drain_events(timeout=PATIENCE_S)
+        until_sync(lambda: client.theme(THEME).stored == 1)
+
+
+def queue(**options):
+    return {"task_queues": [Queue("celery", **options)]}
+
+
+def transport(**options):
+    return {"broker_transport_options": options}
+
+
+@pytest.mark.parametrize(
+    ("settings", "call", "cause"),
+    [
+        ({}, {"args": ["x" * 800_000]}, "was not stored.*Store large arguments elsewhere"),
+        ({}, {"args": ["x" * 4_000_000]}, "was not stored.*Store large arguments elsewhere"),
+        ({}, {"eta": "tomorrow"}, "must be a datetime"),
+        ({"result_backend": "rpc://"}, {}, "result backend rpc://"),
+        ({"task_queue_max_priority": 9}, {}, "first_priority"),
+        (queue(message_ttl=5), {}, "x-message-ttl"),
+        (queue(queue_arguments={"x-dead-letter-exchange": "dead"}), {}, "parked"),
+        (queue(exchange=Exchange("all", "fanout")), {}, "Broadcast"),
+        (queue(exchange=Exchange("all", "headers")), {}, "type headers"),
+        (transport(global_keyprefix="staging"), {}, "path of the broker's URL"),
+        (transport(queue_order_strategy="priority"), {}, "take turns"),
+        (transport(first_priority="0"), {}, '"high" or "low"'),
+        ({"broker_use_ssl": {"cert_reqs": ssl.CERT_NONE}}, {}, "always checks"),
+        ({"broker_url": "ritornello://127.0.0.1:1/0"}, {}, "such as /shop"),
+        ({"broker_url": "ritornello://127.0.0.1:1/a;127.0.0.1:1/b"}, {}, "different paths"),
+        ({"broker_url": "ritornello://127.0.0.1:1;redis://127.0.0.1:1"}, {}, "one Ritornello"),
+    ],
+    ids=range(16),
+)
+def test_what_cannot_be_kept_is_refused(client, url, make_app, settings, call, cause):
+    with pytest.raises(OperationalError, match=cause):
+        make_app(url, **settings).send_task("a", **call)
+    assert not list(client.list(THEME))
+
+
+def test_tls_and_a_token_that_is_limited_to_themes(tmp_path, make_app):
+    authority = trustme.CA()
+    authority.cert_pem.write_to_path(tmp_path / "ca.pem")
+    themes = ["celery", "_bindings", "_notices.celery.pidbox", "_notices.reply.celery.pidbox"]
+    token = new_token()
+    tokens = entry(token, "shop", '["operate"]', f"themes = {[f'shop.{one}' for one in themes]}")
+    with in_a_thread(server(tmp_path, tokens=tokens, authority=authority)) as node:
+        url = broker_url(node.url) + "/shop"
+        tls = {"ca_certs": str(tmp_path / "ca.pem")}
+        with pytest.raises(OperationalError, match="token"):
+            make_app(url, broker_use_ssl=tls).send_task("a")
+        app = make_app(url.replace("//", f"//:{token}@"), broker_use_ssl=tls)
+        app.send_task("a", task_id="secure", countdown=3600)
+        assert app.control.revoke("secure", reply=True, timeout=0.01) == []
+        with app.connection() as connection:
+            assert token not in connection.as_uri()
+            assert receive(connection, 1)[0].headers["id"] == "secure"
+        with pytest.raises(OperationalError, match=r"not for shop\.other"):
+            app.send_task("a", queue="other")

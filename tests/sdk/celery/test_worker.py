@@ -1,0 +1,118 @@
+"""Celery's own worker, with each of its pools."""
+
+import pytest
+
+from tests.waiting import PATIENCE_S, until_sync
+
+pytestmark = pytest.mark.live
+
+THEME = "celery.celery"
+
+
+def pools(cheap):
+    """CI tries one pool."""
+    names = ("prefork", "threads", "solo", "gevent")
+    cases = [one if one == cheap else pytest.param(one, marks=pytest.mark.dear) for one in names]
+    return pytest.mark.parametrize("pool", cases)
+
+
+def phases(client):
+    return {one.key: one.phase for one in client.list(THEME)}
+
+
+@pools("prefork")
+def test_tasks_commands_and_events(client, url, app, shop, pool):
+    app.send_task("early", ["never"], task_id="next-month", countdown=30 * 86_400)
+    app.control.revoke("next-month")  # no worker hears this
+    with app.connection() as connection:
+        events = []
+        receiver = app.events.Receiver(connection, {"task-succeeded": events.append})
+        with receiver.Consumer() as (listening, _, _):
+            worker = shop.start(url, pool, 2, worker_send_task_events=True, worker_direct=True)
+            app.send_task("early", ["first"], task_id="first")
+            while not events:
+                listening.drain_events(timeout=PATIENCE_S)
+        assert events[0]["uuid"] == "first"
+    until_sync(lambda: app.control.ping(limit=1) == [{"worker-0@shop": {"ok": "pong"}}])
+
+    links = [app.signature("late", [one], immutable=True) for one in ("one", "two")]
+    (links[0] | links[1]).delay()
+    app.send_task("flaky")
+    app.send_task("early", ["broadcast"], exchange="everybody", routing_key="any")
+    app.send_task("early", ["direct"], exchange="C.dq2", routing_key="worker-0@shop")
+    app.send_task("early", ["never"], task_id="expired", expires=0.001, countdown=0.1)
+    app.send_task("rejecting", task_id="rejected")
+    app.send_task("unknown", task_id="unknown")
+    if pool == "prefork":
+        app.send_task("limited")
+        shop.wait_for("limited")
+    shop.wait_for("two", "flaky", "broadcast", "direct", "expired revoked", "next-month revoked")
+    until_sync(lambda: phases(client) == {"rejected": "parked", "unknown": "parked"})
+    assert "never" not in shop.log
+
+    # A warm shutdown ends the running tasks, and gives the others back.
+    names = [f"last-{one}" for one in range(5)]
+    for name in names:
+        app.send_task("late", [name, "gate"], task_id=name)
+    shop.wait_for("last-0")
+    worker.terminate()
+    shop.open_gate()
+    assert worker.wait(PATIENCE_S) == 0
+    left = {one.key for one in client.list(THEME, phase="ready")}
+    assert left == {one for one in names if f"{one} ended" not in shop.log}
+
+
+@pools("threads")
+def test_an_outage_does_not_double_prefetched_tasks(
+    ritornello_server, client, url, app, shop, pool
+):
+    shop.start(url, pool, 2 if pool == "gevent" else 1)  # gevent needs a place for commands
+    names = ["a", "b", "c"]
+    for name in names:
+        app.send_task("early", [name, "gate"], task_id=name)
+    shop.wait_for("a")
+    until_sync(lambda: "ready" not in phases(client).values())
+    with ritornello_server.faults.refuse():
+        ritornello_server.faults.cut()
+        ritornello_server.clock.advance(120, heartbeats=False)
+        shop.open_gate()
+        shop.wait_for("a ended")
+    until_sync(lambda: not phases(client))
+    app.send_task("early", ["last"])
+    shop.wait_for("b ended", "c ended", "last ended")
+    assert [shop.log.count(one) for one in names] == [1, 1, 1]
+
+
+@pools("gevent")
+def test_a_task_without_acks_late_is_removed_before_it_can_block(client, url, app, shop, pool):
+    shop.start(url, pool, 2)
+    app.send_task("early", ["a", "gate"], {"blocks": True})
+    shop.wait_for("a")
+    assert not phases(client)
+
+
+@pytest.mark.dear
+def test_a_task_that_kills_workers_is_parked_alone(ritornello_server, client, url, app, shop):
+    client.set_policy(THEME, max_attempts=4)
+    app.send_task("killer", task_id="killer", priority=0)
+    names = ["a", "b", "c"]
+    for name in names:
+        app.send_task("late", [name], priority=1)
+    for _ in range(4):
+        shop.start(url, "prefork").wait(PATIENCE_S)
+        ritornello_server.clock.advance(300, heartbeats=False)
+    shop.start(url, "prefork", worker_max_tasks_per_child=1)
+    shop.wait_for(*names)
+    until_sync(lambda: phases(client) == {"killer": "parked"})
+
+
+@pytest.mark.dear
+def test_a_task_does_not_overtake_its_revocation(url, app, shop, monkeypatch):
+    monkeypatch.setattr("ritornello.celery.queues._HEAD_START_S", 5)  # for a busy machine
+    shop.start(url, "solo")
+    app.send_task("early", ["first"])
+    app.control.revoke_by_stamped_headers({"order": "7"})
+    app.send_task("early", ["never"], task_id="stamped", stamped_headers=["order"], order="7")
+    app.control.revoke("named")
+    app.send_task("early", ["never"], task_id="named")
+    shop.wait_for("stamped revoked", "named revoked")
