@@ -45,7 +45,8 @@ class MariaDB:
             f"--bind-address={self.host}",
             f"--port={self.port}",
             "--skip-grant-tables",  # so it needs no system tables, which take seconds to make
-            "--character-set-server=utf8mb4",
+            "--character-set-server=latin1",  # the default before MariaDB 11.6 and MySQL 8
+            "--sql-mode=",  # without strict mode, other characters silently become "?"
             "--innodb-log-file-size=16M",
             "--innodb-flush-log-at-trx-commit=2",  # enough for a killed process
             "--innodb-lock-wait-timeout=600",  # a test must not pass because a wait has ended

@@ -32,11 +32,12 @@ def serving(standby_of: Postgres | None = None) -> Iterator[Postgres]:
             server.kill()
 
 
-def new_database(server: Postgres) -> str:
+def new_database(server: Postgres, encoding: str = "UTF8") -> str:
     """Create an empty database, and return its name."""
     import psycopg  # noqa: PLC0415 - it takes time, and few tests need it
 
     name = f"test_{uuid4().hex}"
     with psycopg.connect(server.url("postgres"), autocommit=True) as connection:
-        connection.execute(f"CREATE DATABASE {name}")
+        how = f"ENCODING {encoding} LOCALE 'C' TEMPLATE template0" if encoding != "UTF8" else ""
+        connection.execute(f"CREATE DATABASE {name} {how}")
     return name

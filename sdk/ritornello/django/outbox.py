@@ -6,7 +6,6 @@ from contextlib import closing
 from functools import cache, partial
 from typing import Any, ParamSpec
 
-import msgspec
 from django.apps import apps
 from django.core.exceptions import ImproperlyConfigured
 from django.db import DEFAULT_DB_ALIAS, connections, transaction
@@ -16,7 +15,7 @@ from ritornello.django.nesting import drop_rolled_back, follow
 from ritornello.django.sharing import is_testing
 from ritornello.functions.calling.starter import Startable
 from ritornello.outbox.courier import Courier
-from ritornello.outbox.rows import NAME, TABLE, Row, check_place, row_of, start_in
+from ritornello.outbox.rows import NAME, TABLE, Row, ascii_json, check_place, row_of, start_in
 
 P = ParamSpec("P")
 
@@ -115,7 +114,7 @@ def courier_of(alias: str) -> Courier:
 
 def waiting(function: str, key: str) -> tuple[bytes, str | None] | None:
     """Find a run that is still in an outbox. Returns its first chunk, and why it was refused."""
-    part = msgspec.json.encode(key).decode()
+    part = ascii_json(key)
     for alias in aliases():
         rows = _rows(alias).filter(function=function, start__contains=part)
         connections[alias].ensure_connection()  # or Django may remove a wrapper that this adds

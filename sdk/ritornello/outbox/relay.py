@@ -210,7 +210,8 @@ class Relay:
             error.retryable or not isinstance(error, BadRequest | LimitExceeded)
         )
         retry_ms = max(wall_ms(), self._due_ms) + _ROW_PAUSE_MS  # the clock can go back
-        self._table.refuse(row.uid, why, None if is_general else retry_ms)
+        in_ascii = why.encode("ascii", "backslashreplace").decode()  # for each character set
+        self._table.refuse(row.uid, in_ascii, None if is_general else retry_ms)
         if is_general:
             self._paused[row.function] = now_s() + _FUNCTION_PAUSE_S
         self.complain(

@@ -1,5 +1,7 @@
 """The rows of the outbox, and what a relay needs from their table."""
 
+import json
+import re
 import time
 from collections.abc import Callable, Sequence
 from hashlib import sha256
@@ -19,6 +21,8 @@ NAME = "name"  # the `uid` of the row that names the table. It has no function
 
 _FORMAT, _SEALED_FORMAT = 1, 2  # earlier relays would damage a large sealed call
 _CHUNK_BYTES = 1 << 20  # the cluster's limit
+_NOT_ASCII = re.compile(r"[^\x00-\x7f]+")
+_ESCAPES = re.compile(r"\\\\|((?:\\u(?!00[0-7])[0-9a-f]{4})+)")  # skips an escaped backslash
 
 
 class Row(NamedTuple):
@@ -28,7 +32,7 @@ class Row(NamedTuple):
     function: str
     lane: str  # rows with the same lane must start in the order of their ids
     created_ms: int
-    start: str  # a `Start` as JSON
+    start: str  # a `Start` as JSON. Format 3 is 1 or 2 in ASCII, so earlier relays can read it
 
 
 class Start(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -119,7 +123,13 @@ def row_of(
     lane = uid = uuid4().hex
     if definition.defaults.get("in_order"):
         lane = sha256(f"{definition.name}/{start.group}".encode()).hexdigest()[:32]
-    return Row(uid, definition.name, lane, wall_ms(), msgspec.json.encode(written).decode())
+    return Row(uid, definition.name, lane, wall_ms(), ascii_json(written))
+
+
+def ascii_json(value: object) -> str:
+    """JSON that fits each character set. MySQL may silently replace other characters with `?`."""
+    text = msgspec.json.encode(value).decode()
+    return _NOT_ASCII.sub(lambda found: json.dumps(found[0])[1:-1], text)
 
 
 def name_row() -> Row:
@@ -129,6 +139,8 @@ def name_row() -> Row:
 
 def start_in(text: str) -> Start:
     """Decode the column `start`. Raises ValueError."""
+    # With the escapes of `ascii_json`, the call could be too large for a chunk.
+    text = _ESCAPES.sub(lambda one: json.loads(f'"{one[1]}"') if one[1] else one[0], text)
     found = msgspec.json.decode(text, type=Start)
     if found.format not in {_FORMAT, _SEALED_FORMAT}:
         raise ValueError(f"it has format {found.format}: upgrade ritornello in this program")

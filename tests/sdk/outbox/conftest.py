@@ -43,7 +43,7 @@ def database(request, tmp_path):
             path = tmp_path / f"shop-{next(numbers)}.db"
             return f"sqlite:///{path}", sqlite(path)
         server = request.getfixturevalue(kind)
-        name = new_database(server) if kind == "postgres" else server.new_database()
+        name = new_database(server, "LATIN1") if kind == "postgres" else server.new_database()
         if kind == "mariadb":
             return server.url(name), postgresql(server, name, ENGINE="django.db.backends.mysql")
         return server.url(name, "postgresql+psycopg"), postgresql(server, name)

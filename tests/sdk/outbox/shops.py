@@ -26,7 +26,7 @@ def each(*kinds):
 
 
 class Shop:
-    """Subclasses have `transaction`, which can be nested, `start` and `sql`."""
+    """Subclasses have `transaction`, which can be nested, `start`, `insert` and `sql`."""
 
     def __init__(self, app):
         self.app = app
@@ -83,6 +83,10 @@ class AlchemyShop(Shop):
     def start(self, function, *args):
         self.outbox.start_on_commit(self.session, function, *args)
 
+    def insert(self, row):
+        with self.engine.begin() as connection:
+            connection.execute(self.metadata.tables["ritornello_outbox"].insert(), row)
+
     def sql(self, query):
         with self.engine.begin() as connection:
             result = connection.exec_driver_sql(query)
@@ -104,6 +108,11 @@ class DjangoShop(Shop):
         from ritornello.django import start_on_commit
 
         start_on_commit(function, *args)
+
+    def insert(self, row):
+        from ritornello.django.models import OutboxRow
+
+        OutboxRow.objects.create(**row)
 
     def sql(self, query):
         from django.db import connection

@@ -18,6 +18,7 @@ pytestmark = pytest.mark.live
 
 
 TRACE = Trace(f"00-{'a' * 32}-{'b' * 16}-01")
+TEXT = "\0 \x7f Łódź 🎻 \\u00fc \\ü"
 
 
 @pytest.fixture
@@ -40,14 +41,15 @@ def test_a_run_starts_if_and_only_if_its_transaction_commits(shop):
             shop.start(shop.pay, "in a released savepoint")
         raise RolledBack
     with shop.transaction():
-        shop.start(shop.pay, "first")
+        shop.start(shop.pay.options(key="東京"), "first")
         with suppress(RolledBack), shop.transaction():
             shop.start(shop.pay, "in a savepoint")
             raise RolledBack
-        shop.start(shop.pay, "\0 ü 🎻")
+        shop.start(shop.pay.options(key="大阪"), TEXT)
         assert shop.runs() == []
 
-    assert shop.settled() == ["first", "\0 ü 🎻"]
+    assert shop.settled() == ["first", TEXT]
+    assert "Łódź 🎻".encode() in shop.client.get(("pay", "大阪")).chunks[0]  # escapes are larger
 
 
 def test_a_commit_does_not_wait_for_the_cluster(shop, ritornello_server):
@@ -170,7 +172,7 @@ def test_a_full_function_delays_only_its_own_runs(shop, caplog, monkeypatch):
 
 def test_a_failing_store_delays_only_the_run_and_its_group(opened, tmp_path, caplog, monkeypatch):
     monkeypatch.setattr(relay, "_ROW_PAUSE_MS", 1)  # as if each query took longer
-    folder = tmp_path / "large"
+    folder = tmp_path / "Łódź"  # the row gets an error with this name
     folder.mkdir()
     (folder / "post").touch()  # where the store needs a folder
     with opened(large_values=folder) as shop:
@@ -192,21 +194,20 @@ def test_a_worker_starts_stored_rows_and_names_those_that_it_cannot_start(
     shop, monkeypatch, caplog
 ):
     monkeypatch.setattr(relay, "_STRANDED_MS", 0)
-    for row in json.loads((ROOT / "tests/formats/outbox-1.json").read_text()):
-        values = ", ".join(f"'{one}'" for one in row.values())
-        shop.sql(f"INSERT INTO ritornello_outbox ({', '.join(row)}) VALUES ({values})")  # noqa: S608
+    for number in (1, 3):
+        for row in json.loads((ROOT / f"tests/formats/outbox-{number}.json").read_text()):
+            shop.insert(row)
 
     with relaying(shop):
         until_sync(lambda: "runs of renamed have waited" in caplog.text)
 
-    assert (shop.runs(), shop.rows()) == (["order-1"], ["renamed"])
+    assert (shop.runs(), shop.rows()) == (["order-1", "Łódź 🎻"], ["renamed"])
     assert shop.client.get(("pay", "a")).group == "ann"
 
 
 def test_a_stored_sealed_row_starts_without_its_secret(shop):
     row = json.loads((ROOT / "tests/formats/outbox-2.json").read_text())
-    values = ", ".join(f"'{one}'" for one in row.values())
-    shop.sql(f"INSERT INTO ritornello_outbox ({', '.join(row)}) VALUES ({values})")  # noqa: S608
+    shop.insert(row)
     with relaying(shop):
         until_sync(lambda: not shop.rows())
     assert shop.client.get(("pay", "s")).json() == [json.loads(row["start"])["call"]]
