@@ -44,14 +44,22 @@ class Bucket:
         try:
             import boto3  # noqa: PLC0415 - slow, and optional
             from botocore.config import Config  # noqa: PLC0415
+            from botocore.session import get_session  # noqa: PLC0415
+            from botocore.utils import conditionally_calculate_md5  # noqa: PLC0415
         except ImportError as error:
             raise CommandError("S3 needs boto3: install the server's extra `s3`") from error
         self._name = name
         self._path = path
         self.is_one_backup = path.endswith(".db")
+        session = get_session()
+        # Google and Backblaze refuse boto3's newer checksums, and Object Lock needs one: send MD5.
+        for setting in ("request_checksum_calculation", "response_checksum_validation"):
+            session.set_config_variable(setting, "when_required")
+        for call in ("PutObject", "UploadPart"):
+            session.register(f"before-call.s3.{call}", conditionally_calculate_md5)
         with self._errors("open", path):
             config = Config(connect_timeout=10, retries={"mode": "standard"})
-            self._s3 = boto3.Session().client("s3", config=config)
+            self._s3 = boto3.Session(botocore_session=session).client("s3", config=config)
 
     def url(self, key: str) -> str:
         return f"s3://{self._name}/{key}"

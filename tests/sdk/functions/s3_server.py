@@ -33,6 +33,19 @@ def use(patch: pytest.MonkeyPatch, url: str, user: str) -> None:
         "no_proxy": "*",
     }.items():
         patch.setenv(name, value)
+    if user != "admin":
+        from botocore import handlers  # noqa: PLC0415 - slow
+
+        strict = [*handlers.BUILTIN_HANDLERS, ("before-send.s3", _check_headers)]
+        patch.setattr(handlers, "BUILTIN_HANDLERS", strict)
+
+
+def _check_headers(request, **_) -> None:
+    """Refuse what SeaweedFS accepts, and other services do not."""
+    names = {one.lower() for one in request.headers}
+    assert not [one for one in names if "checksum" in one], "Google and Backblaze refuse these"
+    if request.method == "PUT" and "x-amz-copy-source" not in names:
+        assert "content-md5" in names, "a bucket with Object Lock needs it"
 
 
 @contextmanager

@@ -253,8 +253,13 @@ def _s3_client() -> Any:  # noqa: ANN401 - boto3 has no types
     import boto3  # noqa: PLC0415 - slow, and optional
     import botocore.config  # noqa: PLC0415
     import botocore.session  # noqa: PLC0415
+    from botocore.utils import conditionally_calculate_md5  # noqa: PLC0415
 
     session = botocore.session.get_session()
+    # Google and Backblaze refuse boto3's newer checksums, and Object Lock needs one: send MD5.
+    for setting in ("request_checksum_calculation", "response_checksum_validation"):
+        session.set_config_variable(setting, "when_required")
+    session.register("before-call.s3.PutObject", conditionally_calculate_md5)
     config = botocore.config.Config(
         connect_timeout=CONNECT_S,
         read_timeout=SILENCE_S,
