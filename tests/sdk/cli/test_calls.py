@@ -129,7 +129,17 @@ def test_a_run_gets_a_message_and_returns(shell: Shell) -> None:
     listed = shell.good("runs", "list", "relay", "--open", "--group", "g")
     assert (listed.rows[0][0], "\x1b" in listed.out) == (id, False)
     assert shell("runs", "send", name, "ritornello.cancel").status == 2
-    shell.good("runs", "send", name, "word", "--file", "-", stdin=b'"two\\nlines\\u001b"')
+    send = "runs", "send", name, "word", "--file", "-"
+    for content, said in [
+        (b"", "is empty"),
+        (b"\r\n", "is empty"),
+        (b'{"ok": false,}', "is not JSON"),
+        (b"False\n", "is not JSON"),
+    ]:
+        refused = shell(*send, stdin=content)
+        assert (refused.status, said in refused.errors) == (2, True), refused
+    shell.good("runs", "send", name, "photo", "--file", "-", stdin=b"{\xff")
+    shell.good(*send, stdin='"two\\nlines\\u001b"\r\n'.encode("utf-8-sig"))
     assert shell.good("runs", "result", name).out == "two\nlines\N{REPLACEMENT CHARACTER}\n"
     assert shell.good("--json", "runs", "result", id).json["result"] == "two\nlines\x1b"
     assert shell("runs", "send", name, "word", "late").status == 4

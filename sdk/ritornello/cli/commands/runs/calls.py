@@ -199,7 +199,7 @@ def _why_no_result(found: Answer) -> str:
 @click.option(
     "--file",
     type=click.Path(exists=True, dir_okay=False, allow_dash=True),
-    help="A file with the message, which is sent unchanged; - is standard input.",
+    help="A file with the value, or with binary data; - is standard input.",
 )
 @with_routes
 def send(
@@ -218,6 +218,11 @@ def send(
         body = bytes(value_of("true" if word is None else word))
     elif word is None:
         body = sys.stdin.buffer.read() if file == "-" else Path(file).read_bytes()
+        with suppress(UnicodeDecodeError):  # the function gets other data as bytes
+            text = body.decode("utf-8-sig")
+            if not text.strip():
+                raise click.UsageError("the file is empty; to send true, leave out --file")
+            value_of(text)  # refuses broken JSON
     else:
         raise click.UsageError("give a VALUE or --file, not both")
     with about(routes, name) as id:
