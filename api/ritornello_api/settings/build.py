@@ -2,6 +2,7 @@
 
 import ssl
 import stat
+from codecs import BOM_UTF8, BOM_UTF16_LE
 from collections.abc import Callable, Mapping
 from copy import deepcopy
 from dataclasses import dataclass, field
@@ -194,6 +195,11 @@ class _Builder:
         self._check_together(names, self._peers_security_problem)
         path = self._value(_SECRET)
         secret = self._use((_SECRET,), _read_secret, f"is {path}, which cannot be used")
+        if secret and (secret != secret.strip() or secret.startswith((BOM_UTF8, BOM_UTF16_LE))):
+            self._warnings.append(  # running clusters depend on these bytes, so they stay
+                f"{_SECRET} is {path}, which begins or ends with white space or a byte order mark. "
+                "That counts as part of the secret: give all nodes exactly the same file"
+            )
         return Security(tls, secret, self._value("node.insecure"))
 
     def _peers_security_problem(

@@ -145,6 +145,15 @@ def test_a_secret_that_others_can_read_causes_a_warning(secret: str) -> None:
     assert "every user of this machine" in warning
 
 
+@pytest.mark.parametrize("form", [b"%s ", b"\t%s", b"\xef\xbb\xbf%s", b"\xff\xfe%s"])
+def test_invisible_bytes_stay_in_a_secret_and_cause_a_warning(secret: str, form: bytes) -> None:
+    Path(secret).write_bytes(form % SECRET + b"\r\n")
+    settings = built(node_id="a", node_peers=DISTANT, node_cluster_secret_file=secret)
+    (warning,) = settings.warnings
+    assert "white space or a byte order mark" in warning
+    assert settings.node.security.secret == form % SECRET
+
+
 # Files
 
 
