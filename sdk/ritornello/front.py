@@ -2,10 +2,10 @@
 
 import asyncio
 import contextlib
+import queue  # not its names: gevent may replace them after this import
 import threading
 from collections.abc import Callable, Coroutine
 from concurrent.futures import Future
-from queue import Empty, SimpleQueue
 from typing import Any, TypeVar
 
 from ritornello.core.conversation import Conversation
@@ -109,13 +109,13 @@ class ThreadFront:
 
     async def ask(self, request: Request, home: Conversation | None = None) -> Message:
         """Send a request, and return the answer. Raises `RitornelloError`."""
-        answer: SimpleQueue[Message | RitornelloError] = SimpleQueue()
+        answer: queue.SimpleQueue[Message | RitornelloError] = queue.SimpleQueue()
         request.done = answer.put
         try:
             self.core.ask(request, home)
             try:
                 found = answer.get(timeout=LOOK_S)
-            except Empty:
+            except queue.Empty:
                 self.core.wake()  # this may be a signal handler, inside another request
                 found = _get(answer)
         except BaseException:
@@ -144,10 +144,10 @@ class ThreadFront:
 Front = LoopFront | ThreadFront
 
 
-def _get(answer: SimpleQueue[T]) -> T:
+def _get(answer: queue.SimpleQueue[T]) -> T:
     """Wait for a slow answer. Only the main thread wakes up in between, to handle interrupts."""
     while threading.current_thread() is threading.main_thread():
-        with contextlib.suppress(Empty):
+        with contextlib.suppress(queue.Empty):
             return answer.get(timeout=LOOK_S)
     return answer.get()
 

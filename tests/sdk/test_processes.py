@@ -77,16 +77,25 @@ with Client(sys.argv[1]) as client:
     assert [os.waitpid(one, 0)[1] for one in children] == [0, 0, 0]
 """
 
+# As under `gunicorn --preload -k gevent`, the patches come after the imports.
 GEVENT = """
-import gevent.monkey
-gevent.monkey.patch_all()
-import sys
+import sys, threading, warnings
+from django.utils.asyncio import async_unsafe
 from ritornello import Remove
 from ritornello.sync import Client, Worker
 
-with Client(sys.argv[1]) as client:
-    jobs = [gevent.spawn(client.new, 7, after=0) for _ in range(5)]
-    gevent.joinall(jobs, raise_error=True)
+client = Client(sys.argv[1])
+import gevent.monkey
+warnings.simplefilter("ignore", gevent.monkey.MonkeyPatchWarning)
+gevent.monkey.patch_all()
+query = async_unsafe(lambda: None)  # the check before each query of Django
+
+jobs = [gevent.spawn(client.new, 7, after=0) for _ in range(5)]
+gevent.joinall(jobs, raise_error=True)
+assert threading.active_count() == 2, threading.enumerate()  # the client has opened once
+
+with client:
+    query()
     worker, seen = Worker(client, concurrency=2), []
 
     @worker.handler(7)
@@ -98,12 +107,10 @@ with Client(sys.argv[1]) as client:
 
     worker.run()
     assert len(seen) == len(jobs)
-    try:
-        Client(sys.argv[1]).__enter__()
-    except RuntimeError as error:
-        assert "share it" in str(error)
-    else:
-        raise AssertionError
+    with Client(sys.argv[1]) as another:
+        gevent.joinall([gevent.spawn(one.theme, 7) for one in (client, another)], raise_error=True)
+    client.theme(7)
+    query()
 """
 
 

@@ -45,7 +45,7 @@ class Process:
 
     def __init__(self) -> None:
         self.forks = 0  # number of forks between the first process and this one
-        self.opening = threading.RLock()
+        self._locks: dict[type, threading.RLock] = {}
         self.cores: set[Core] = set()
         # Called with a link's number, the addresses of its cluster, and the name of its new
         # connection, or "" when it is closed. Not called after a fork, because that is another
@@ -58,9 +58,15 @@ class Process:
             os.register_at_fork(after_in_child=self._forked)
         atexit.register(self._end)
 
+    @property
+    def opening(self) -> "threading.RLock":
+        """Held while a client opens. After gevent's patches, only its own kind of lock works."""
+        lock = threading.RLock()
+        return self._locks.setdefault(type(lock), lock)
+
     def _forked(self) -> None:
         self.forks += 1
-        self.opening = threading.RLock()  # a thread of the parent process may hold the old lock
+        self._locks = {}  # a thread of the parent process may hold the old lock
         self.cores = set()
         self.on_connected = None
         self._has_finalizer = False

@@ -6,10 +6,12 @@ import logging
 import signal
 import sys
 import threading
+from asyncio import _get_running_loop, _set_running_loop
 from collections.abc import Awaitable, Callable, Coroutine, Iterator
 from concurrent.futures import Future, InvalidStateError
-from functools import partial
+from functools import cache, partial
 from typing import Any, TypeVar
+from weakref import WeakKeyDictionary
 
 from ritornello.core.mailbox import Mailbox
 from ritornello.errors import ClientClosed
@@ -32,15 +34,36 @@ def new_loop() -> asyncio.AbstractEventLoop:
         running = asyncio.get_running_loop()
     except RuntimeError:
         return asyncio.new_event_loop()
-    gevent = sys.modules.get("gevent.monkey")
-    if gevent is not None and gevent.is_module_patched("threading"):
+    if _is_gevent():
         # gevent runs all threads in one OS thread, where asyncio allows only one running loop.
-        raise RuntimeError("under gevent, only one client can be open at a time: share it")
+        raise RuntimeError("under gevent, a client cannot open inside asyncio: use ritornello.sync")
     if type(running).__module__.partition(".")[0] != "uvloop":
         return asyncio.new_event_loop()
     import uvloop  # noqa: PLC0415 - it is imported already
 
     return uvloop.new_event_loop()
+
+
+def _is_gevent() -> bool:
+    gevent = sys.modules.get("gevent.monkey")
+    return gevent is not None and gevent.is_module_patched("threading")
+
+
+@cache
+def _hidden_loops(_hub: object) -> WeakKeyDictionary[object, asyncio.AbstractEventLoop | None]:
+    """The greenlets whose running loop no other greenlet of this hub of gevent can see."""
+    hidden = WeakKeyDictionary[object, asyncio.AbstractEventLoop | None]()
+
+    def switched(event: str, greenlets: tuple[object, object]) -> None:
+        for one in greenlets:
+            if one in hidden:
+                shown, hidden[one] = hidden[one], _get_running_loop()
+                _set_running_loop(shown)
+        if earlier is not None:
+            earlier(event, greenlets)
+
+    earlier = sys.modules["greenlet"].settrace(switched)
+    return hidden
 
 
 @contextlib.contextmanager
@@ -103,6 +126,9 @@ class CoreThread:
         self._thread.start()
 
     def _run(self) -> None:
+        if _is_gevent():  # Django refuses all queries while it sees a running loop
+            gevent = sys.modules["gevent"]
+            _hidden_loops(gevent.get_hub())[gevent.getcurrent()] = None
         asyncio.set_event_loop(self.loop)
         try:
             self.loop.run_forever()
