@@ -168,7 +168,9 @@ def test_attempts_and_steps_have_spans_that_link_to_the_start(run_job, exporter)
         tracer.start_span(f"query {current_run().key}").end()
         fails_once()
 
-    with tracer.start_as_current_span("request") as request:
+    # In production, most requests are not sampled.
+    request = trace.SpanContext(trace_id=1, span_id=2, is_remote=True)
+    with trace.use_span(trace.NonRecordingSpan(request)):
         run_job(work, "a", "b", hooks=[otel.Tracing()], name="for Ada")
     spans = sorted(exporter.get_finished_spans(), key=lambda one: one.start_time)
 
@@ -186,7 +188,7 @@ def test_attempts_and_steps_have_spans_that_link_to_the_start(run_job, exporter)
             ("process job", None, ("step work", None, query)),
             ("process job", None),  # after the sleep
         ]
-        assert {one.links[0].context.span_id for one in attempts} == {request.context.span_id}
+        assert {one.links[0].context.span_id for one in attempts} == {request.span_id}
         assert own[2].attributes["ritornello.step"] == "for Ada"
     assert not any("secret" in one.to_json() for one in spans)
 
@@ -288,6 +290,7 @@ def events(request):
         integrations=[] if request.param == "plain" else from_log,
         default_integrations=False,
         release="test",
+        traces_sample_rate=1.0,  # as in the set-up that Sentry proposes
     )
     sentry_sdk.get_global_scope().set_client(client)
     yield transport.events

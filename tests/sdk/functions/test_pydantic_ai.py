@@ -85,7 +85,8 @@ async def test_each_request_and_tool_call_is_done_once(ritornello_server, app):
         done.append("model")
         calls = [("price", {"item": "tee"}), ("price", {"item": "tea"})]
         calls.append((info.output_tools[0].name, {"cents": messages[-1].parts[0].content}))
-        return ModelResponse([ToolCallPart(*calls[len(messages) // 2])])
+        # Some providers give each call the same id.
+        return ModelResponse([ToolCallPart(*calls[len(messages) // 2], tool_call_id="call_0")])
 
     agent = agent_of(app, FunctionModel(model), output_type=Answer)
 
