@@ -198,7 +198,7 @@ class _Builder:
         if secret and (secret != secret.strip() or secret.startswith((BOM_UTF8, BOM_UTF16_LE))):
             self._warnings.append(  # running clusters depend on these bytes, so they stay
                 f"{_SECRET} is {path}, which begins or ends with white space or a byte order mark. "
-                "That counts as part of the secret: give all nodes exactly the same file"
+                "These bytes are part of the secret: give all nodes exactly the same file"
             )
         return Security(tls, secret, self._value("node.insecure"))
 
