@@ -1,11 +1,11 @@
 """The leader's clock: the only source of the replicated time.
 
 The clock starts from the median of the members' wall clocks, or from the replicated time if that is
-later. Then the replicated time follows the monotonic clock. So time never goes back, and correcting
-a wall clock moves no deadline. If the median stays ahead, the clock steps forward to the median.
-This happens if the machines started with clocks that were behind, or were suspended. One wrong
-clock of three has no effect. With an even number of clocks, the lower median counts, so that
-sessions do not fall due early.
+later. Then the replicated time follows the time since the machine's boot, suspends included, as the
+client's leases do. So time never goes back, and correcting a wall clock moves no deadline. If the
+median stays ahead, the clock steps forward to the median. This happens if the machines started with
+clocks that were behind. One wrong clock of three has no effect. With an even number of clocks, the
+lower median counts, so that sessions do not fall due early.
 
 Members send each other their wall clocks when they connect, and every `COMPARE_S`. All members get
 all clocks, so that a new leader knows them at once.
@@ -15,8 +15,6 @@ import logging
 from collections.abc import Callable, Collection
 from dataclasses import dataclass
 from statistics import median_high, median_low
-
-from ritornello_cluster.consensus.host import Host
 
 _log = logging.getLogger(__name__)
 
@@ -31,7 +29,7 @@ class Clock:
 
     node_id: str
     others: Callable[[], Collection[str]]  # the other members whose clocks are part of the median
-    host: Host
+    time: Callable[[], float]  # in seconds; never goes back, and runs during a suspend
     wall_ms: Callable[[], int]
     period_ms: int  # the minimum time between two Ticks
 
@@ -43,18 +41,18 @@ class Clock:
         self._ticked_s = float("-inf")
         # Whether the replicated time was behind the median when last compared.
         self._is_behind = False
-        # By peer: what the peer's wall clock showed (in ms) when this host's monotonic clock was 0,
+        # By peer: what the peer's wall clock showed (in ms) when `time` was 0,
         # and when the peer's clock was last read.
         self._readings: dict[str, tuple[float, float]] = {}
 
     def add_reading(self, peer: str, wall_ms: int) -> None:
         """Record another member's current wall clock."""
-        now_s = self.host.time()
+        now_s = self.time()
         self._readings[peer] = (wall_ms - now_s * 1000, now_s)
 
     def _read(self, age_s: float = float("inf")) -> dict[str, int]:
         """The members' current wall clocks, computed from readings of the last `age_s` seconds."""
-        now_s = self.host.time()
+        now_s = self.time()
         clocks = {self.node_id: self.wall_ms()}
         for peer in self.others():
             ahead_ms, read_s = self._readings.get(peer, (0.0, float("-inf")))
@@ -112,18 +110,18 @@ class Clock:
 
     def _set(self, now_ms: int) -> None:
         self.start_ms = now_ms
-        self._start_s = self.host.time()
+        self._start_s = self.time()
         self._ticked_s = float("-inf")
 
     @property
     def now_ms(self) -> int:
         """The current replicated time."""
-        return self.start_ms + int((self.host.time() - self._start_s) * 1000)
+        return self.start_ms + int((self.time() - self._start_s) * 1000)
 
     @property
     def is_late(self) -> bool:
         """Whether a new Tick is due."""
-        return self.host.time() - self._ticked_s >= self._period_s
+        return self.time() - self._ticked_s >= self._period_s
 
     def hurry(self) -> None:
         """Make the next Tick due now."""
@@ -131,5 +129,5 @@ class Clock:
 
     def next_tick_ms(self) -> int:
         """The replicated time for a Tick. Call this only when the Tick is sent."""
-        self._ticked_s = self.host.time()
+        self._ticked_s = self.time()
         return self.now_ms

@@ -207,6 +207,7 @@ class Node(Greeter):
             host=loop,
             random=random.Random(),  # noqa: S311 - election timeouts are not secret
             wall_ms=_wall_ms,
+            boot_s=_boot_s,
             network=network,
             write=journal.write,
             store=checkpoint,
@@ -846,6 +847,11 @@ def _is_ending(operation: Operation) -> bool:
     if isinstance(operation, Idempotent | Signed):
         return _is_ending(operation.operation)
     return operation.ends or operation.renews
+
+
+def _boot_s() -> float:
+    # macOS has no CLOCK_BOOTTIME. Its CLOCK_MONOTONIC runs during a suspend.
+    return time.clock_gettime(getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC))
 
 
 def _wall_ms() -> int:

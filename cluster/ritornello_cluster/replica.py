@@ -138,6 +138,7 @@ class Replica:
         host: Host,
         random: Random,
         wall_ms: Callable[[], int],
+        boot_s: Callable[[], float],
         network: Network,
         write: Write,
         store: Store,
@@ -208,7 +209,7 @@ class Replica:
             window_bytes=settings.consensus.window_bytes,
             on_cancel=self.queue.restart,
         )
-        self.clock = Clock(node_id, lambda: self.member.others, host, wall_ms, settings.pulse_ms)
+        self.clock = Clock(node_id, lambda: self.member.others, boot_s, wall_ms, settings.pulse_ms)
         self.reaper = Reaper(
             host.time,
             self._submit_ending,
@@ -238,7 +239,7 @@ class Replica:
         self.is_leader = False  # whether this node is the leader, and is ready
         self._streams: dict[str, tuple[int, int]] = {}  # by peer: stream, next position
         self._pulse_timer: Timer | None = None
-        self._pulse_s = 0.0
+        self._pulse_s = self._pulse_boot_s = 0.0
         self._ticked_ms = machine.now_ms  # time of the last applied Tick
         self._tick_is_due = False  # whether `_tick_early` is scheduled
         self._late_ms, self._late_s = 0.0, 0.0  # the usual delay of Ticks, and when it was updated
@@ -275,7 +276,7 @@ class Replica:
     # For `Node`
 
     def start(self) -> None:
-        self._pulse_s = self._host.time()
+        self._pulse_s, self._pulse_boot_s = self._host.time(), self.clock.time()
         self._arm_pulse()
         self.queue.term = self.member.term
         self.member.start()
@@ -792,8 +793,11 @@ class Replica:
         self.queue.expire(is_lagging=self.applied_index < self.member.leader_commit_index)
         if late_ms > self._settings.stall_ms:
             self.stalls += 1
-            if self.is_leader:
-                self.reaper.give_grace(late_ms)
+        # Unlike `late_ms`, this always includes a suspend of the machine.
+        before_s, self._pulse_boot_s = self._pulse_boot_s, self.clock.time()
+        away_ms = int((self._pulse_boot_s - before_s) * 1000) - self._settings.pulse_ms
+        if away_ms > self._settings.stall_ms and self.is_leader:
+            self.reaper.give_grace(away_ms)
         if not self._has_caught_up:
             self._schedule_apply()  # `_apply` checks whether the node has caught up
         if self.is_leader:

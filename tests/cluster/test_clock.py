@@ -14,7 +14,7 @@ class Members:
         self.heard = set(self.wall_ms)
         self.world = World(1)
         others = list(self.wall_ms)[1:]
-        self.clock = Clock("a", lambda: others, VirtualHost(self.world), self.read, 100)
+        self.clock = Clock("a", lambda: others, VirtualHost(self.world).time, self.read, 100)
         self.begin_s = self.world.now_s
         self.exchange_readings()
 

@@ -53,6 +53,7 @@ from ritornello_state.operations import (
 )
 from tests.cluster.storage.test_journal import slow_upkeep
 from tests.state.driver import add_defect
+from tests.suspends import suspend
 from tests.waiting import until
 
 pytestmark = pytest.mark.live
@@ -129,6 +130,23 @@ def data_of(node: Node, key: bytes) -> bytes:
 
 
 # A cluster of one
+
+
+async def test_after_a_suspend_nothing_is_early_and_no_lease_ends(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    hour_ms = 3_600_000
+    async with ready_node(single_node(tmp_path)) as node:
+        await node.submit(New(7, b"held", consumer=node.consumer(b"worker")))
+        await asyncio.sleep(FAST.lease_grace_ms / 1000)  # that of the new leader
+        before_ms = node.now_ms
+        suspend(monkeypatch, 8 * 3600)
+        await node.submit(New(7, b"later", repeat_after_ms=hour_ms))
+        later = node.machine.session((7, b"later"))
+        assert later is not None
+        assert later.due_ms >= before_ms + 9 * hour_ms
+        await asyncio.sleep(3 * FAST.pulse_ms / 1000)
+        assert node.replica.reaper.reaped == 0
 
 
 async def test_a_single_node_is_a_durable_cluster(

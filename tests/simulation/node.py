@@ -152,6 +152,7 @@ class SimNode:
             host=host,
             random=Random(self.world.random.random()),
             wall_ms=lambda: host.wall_ms(self.skew_ms),
+            boot_s=host.time,
             network=self,
             write=self._write,
             store=VirtualStore(self.world, host, self.checkpoint_disk),
