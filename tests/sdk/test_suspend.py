@@ -1,23 +1,23 @@
-"""Leases that expire while the machine of the client is suspended."""
+"""Leases, timeouts and runs while the machine is suspended."""
 
+import asyncio
+import threading
 import time
 
 import pytest
 
 import ritornello
+import ritornello.sync
 from ritornello.errors import LeaseLost
 from ritornello.testing import LocalServer
+from tests.suspends import suspend
+from tests.waiting import PATIENCE_S, until_sync
 
 pytestmark = pytest.mark.live
 
 
 LEASE_S = 30.0
-
-
-def suspend(monkeypatch: pytest.MonkeyPatch, seconds: float) -> None:
-    """Move the clock that runs during a suspend. `time.monotonic` stands still."""
-    clock = time.clock_gettime
-    monkeypatch.setattr(time, "clock_gettime", lambda number: clock(number) + seconds)
+NIGHT_S = 8 * 3600
 
 
 @pytest.mark.parametrize("has_asked", [False, True])
@@ -64,3 +64,80 @@ async def test_a_worker_does_not_end_a_session_that_expired_during_a_suspend(
         created = await client.new("pack", after=0)
         await worker.run()
         assert (await reader.get(created.id)).attempts == 1
+
+
+@pytest.mark.parametrize("is_async", [False, True])
+async def test_a_step_spans_a_suspend(
+    is_async: bool, ritornello_server: LocalServer, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    app, done = ritornello.sync.App(ritornello_server.url), []
+    loop = asyncio.get_running_loop()
+
+    def sleep_over() -> None:
+        done.append("slept")
+        suspend(monkeypatch, NIGHT_S)
+
+    async def sleep_over_with_timers() -> None:
+        sleep_over()
+        with monkeypatch.context() as patch:  # as on Windows
+            patch.setattr(loop, "time", lambda: time.monotonic() + 601)
+            await asyncio.sleep(0.01)
+
+    @app.function(attempts=1, timeout="1h")
+    def blocking() -> None:
+        app.step(sleep_over)
+        app.step(done.append, "next")
+
+    @app.aio.function(attempts=1, timeout="1h")
+    async def waiting() -> None:
+        await app.aio.step.options(timeout=600)(sleep_over_with_timers)
+        await app.aio.step(done.append, "next")
+
+    async with app.aio.working():
+        run = await (waiting if is_async else blocking.aio).start()
+        await run.result()
+    assert done == ["slept", "next"]
+
+
+def test_no_step_begins_if_the_cluster_has_taken_the_run_during_a_suspend(
+    ritornello_server: LocalServer, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    app, done, has_ended = ritornello.sync.App(ritornello_server.url), [], threading.Event()
+
+    @app.function(attempts=1)
+    def pay() -> None:
+        ritornello_server.faults.withhold(of="lease_lost")
+        ritornello_server.clock.advance(LEASE_S + 2, heartbeats=False)
+        suspend(monkeypatch, NIGHT_S)
+        try:
+            app.step(done.append, "paid")
+        finally:
+            has_ended.set()
+
+    with app.working():
+        pay.start()
+        assert has_ended.wait(PATIENCE_S)
+    assert not done
+
+
+def test_an_answer_that_is_lost_in_a_suspend_is_no_failure(
+    ritornello_server: LocalServer, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    app, done = ritornello.sync.App(ritornello_server.url), []
+
+    @app.function
+    def child() -> None:
+        app.step(done.append, "child")
+
+    @app.function(attempts=1)
+    def parent() -> None:
+        child.start().result()
+
+    with app.working():
+        fault = ritornello_server.faults.withhold(of="txn")
+        run = parent.start()
+        until_sync(lambda: fault.is_over and done)
+        suspend(monkeypatch, NIGHT_S)
+        ritornello_server.faults.cut()
+        run.result(timeout=PATIENCE_S)
+    assert done == ["child"]

@@ -17,7 +17,7 @@ pytestmark = pytest.mark.live
 WINDOWS = """
 import asyncio, functools, os, select, signal, socket, subprocess, sys, threading, time
 import aiohttp, click, cronsim, importlib.metadata, msgspec, rich.live, rich.progress, rich.table
-import pathlib, selectors, ssl, tempfile, urllib.request, zoneinfo
+import ctypes, pathlib, selectors, ssl, tempfile, types, urllib.request, zoneinfo
 
 MODULES = "fcntl grp posix pty pwd readline resource syslog termios tty uvloop"
 NAMES = {
@@ -60,6 +60,14 @@ sys.platform = "win32"
 # Before Python 3.13, the clock of Windows moves in steps of 16 ms.
 exact = time.monotonic
 time.monotonic = lambda: exact() // 0.015625 * 0.015625
+
+@ctypes.CFUNCTYPE(None, ctypes.POINTER(ctypes.c_ulonglong))
+def unbiased(ticks):
+    ticks[0] = int(time.monotonic() * 1e7)
+
+ctypes.windll = types.SimpleNamespace(
+    kernel32=types.SimpleNamespace(QueryUnbiasedInterruptTime=unbiased)
+)
 
 def press_ctrl_c():
     # Windows calls signal handlers in another thread, which does not interrupt the main one. The

@@ -21,6 +21,7 @@ from typing import Any
 
 from ritornello import limits
 from ritornello.core import frames, levels, naming
+from ritornello.core.clock import SUSPEND_S
 from ritornello.core.credit import Credit
 from ritornello.core.frames import Message, Result
 from ritornello.core.leases import Leases
@@ -66,6 +67,7 @@ class Conversation:
     now: Callable[[], float]  # a clock in seconds, which never goes back
     chance: random.Random
     wake: Callable[[], None]  # called when there may be work
+    suspended: Callable[[], float] = float  # how much of `now` the machine was suspended
 
     held: dict[str, Held] = field(default_factory=dict)
     stays: dict[str, tuple[Held, Stay]] = field(default_factory=dict)  # the oldest first
@@ -99,6 +101,10 @@ class Conversation:
     _soonest_s: float = FOREVER  # deadline
     _expiring_s: float = FOREVER  # end of a lease
     _bounding_s: float = FOREVER  # time limit of a session
+    _noted_s: float = field(init=False)  # when `_note_suspend` last looked
+    _suspended_s: float = field(init=False)  # the suspends that it has seen
+    _woke_s: float = -FOREVER  # the earliest time at which the last one may have ended
+    _away_s: float = 0.0  # its length
     _is_closed: bool = False
     _turns: Turns = field(init=False)
     leases: Leases = field(init=False)
@@ -106,6 +112,7 @@ class Conversation:
     _naming: naming.Naming = field(init=False)
 
     def __post_init__(self) -> None:
+        self._noted_s, self._suspended_s = self.now(), self.suspended()
         self._turns = Turns(self)
         self.leases = Leases(self.held, self._send_first, self.now)
         self.credit = Credit(self._send_first, self.try_later)
@@ -116,8 +123,11 @@ class Conversation:
     def ask(self, request: Request) -> None:
         """Send a request. `request.done` gets the answer, or an error at the deadline."""
         request.is_asked = True
+        now_s = self._note_suspend()
+        if request.deadline_s < self._woke_s:  # its thread has made it before the suspend
+            request.deadline_s += self._away_s
         if request.held:
-            self._check_leases(self.now())
+            self._check_leases(now_s)
         error = self._refusal(request)
         if error is None:
             self._open.add(request)
@@ -243,7 +253,7 @@ class Conversation:
         is blocked.
         """
         held.progress_s, held.total_s = progress_s, total_s
-        held.begun_s = held.moved_s = self.now()
+        held.begun_s = held.moved_s = self._note_suspend()
         self._bounding_s = min(self._bounding_s, held.bound_s)
         self.wake()
 
@@ -456,7 +466,7 @@ class Conversation:
 
     def tick(self) -> float:
         """Do everything that is due. Returns the time by which to call `tick` again."""
-        now_s = self.now()
+        now_s = self._note_suspend()
         while self._later and self._later[0][0] <= now_s:
             heapq.heappop(self._later)[2]()
         if now_s >= self._soonest_s:
@@ -468,6 +478,33 @@ class Conversation:
         beat_s = self.leases.beat()
         later_s = self._later[0][0] if self._later else FOREVER
         return min(later_s, self._soonest_s, self._expiring_s, self._bounding_s, beat_s)
+
+    def _note_suspend(self) -> float:
+        """Extend timeouts by the time that the machine was suspended. Returns the current time."""
+        now_s = self.now()
+        if now_s - self._noted_s > SUSPEND_S:
+            away_s = self.suspended() - self._suspended_s
+            if away_s > SUSPEND_S:
+                self._woke_s, self._away_s = self._noted_s + away_s, away_s
+                self._suspended_s += away_s  # after `_woke_s`: other threads read `is_waking`
+                for request in self._open:
+                    request.deadline_s += away_s
+                for held in self.held.values():
+                    held.begun_s += away_s
+                    held.moved_s += away_s
+            self._noted_s = now_s
+        return now_s
+
+    @property
+    def is_waking(self) -> bool:
+        """Whether runs with an expired lease are resumed, not given up. Any thread can read this.
+
+        The cluster has kept them if it was suspended too. They begin no step until it answers.
+        """
+        return bool(self.worker_id) and (
+            self.suspended() - self._suspended_s > SUSPEND_S
+            or self.now() < self._woke_s + limits.RECONNECT_S
+        )
 
     # Sending
 
@@ -779,6 +816,11 @@ class Conversation:
                 next_s = min(next_s, held.expires_s)
             elif verdict is not None and verdict.is_verdict:
                 next_s = min(next_s, now_s + _LOOK_AGAIN_S)
+            elif self.is_waking and held.presumed_loss is None:
+                next_s = min(next_s, now_s + _LOOK_AGAIN_S)
+                if held.is_resumed:
+                    held.is_resumed = False
+                    self._resume([held])
             else:
                 detail = "the lease expired, because no heartbeat was answered in time"
                 presumed = held.presumed_loss

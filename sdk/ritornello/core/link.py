@@ -122,7 +122,11 @@ class Link:
         self._loop = asyncio.get_running_loop()
         self._changed = asyncio.Event()  # set when there may be requests to send
         self.conversation = Conversation(
-            rest.options, now=clock.now_s, chance=rest.chance, wake=self._changed.set
+            rest.options,
+            now=clock.now_s,
+            suspended=clock.suspended_s,
+            chance=rest.chance,
+            wake=self._changed.set,
         )
         self._timer: asyncio.TimerHandle | None = None
         self._timer_s = 0.0

@@ -260,7 +260,7 @@ class Held:
 
         This happens after a suspend of the machine, because timers fire late then.
         """
-        if now_s >= self.expires_s and self.stage is Stage.HELD:
+        if now_s >= self.expires_s and self.stage is Stage.HELD and not self.home.is_waking:
             self.is_expired = True
         return self.is_gone or self.is_expired
 

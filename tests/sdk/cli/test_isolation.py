@@ -152,6 +152,26 @@ def rest_of(process: Popen[str]) -> str:
     return process.stdout.read()
 
 
+SUSPENDABLE = """
+import os, time
+clock = time.clock_gettime
+time.clock_gettime = lambda number: clock(number) + 3600 * (
+    number != time.CLOCK_MONOTONIC and os.path.exists("woken")
+)
+"""
+
+
+def test_a_kill_after_a_suspend_is_no_failure(shop: Shop, monkeypatch: pytest.MonkeyPatch) -> None:
+    (shop.folder / "sitecustomize.py").write_text(SUSPENDABLE)
+    monkeypatch.setenv("PYTHONPATH", str(shop.folder), prepend=os.pathsep)
+    run = shop.start("slow", "gil", 60)
+    with shop.run("--isolate") as process:
+        wait_for_line(process, "begun.*")
+        (shop.folder / "woken").touch()
+        assert wait_for_line(process, ".*killed run.*")[0].endswith("its machine was suspended")
+        assert shop.when(run, lambda view: view.history).history[0].cause == "shutdown"
+
+
 # Choosing
 
 

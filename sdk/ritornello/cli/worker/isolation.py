@@ -19,7 +19,7 @@ from typing import Any, NamedTuple
 
 import msgspec
 
-from ritornello.core.clock import now_s
+from ritornello.core.clock import awake_s, now_s
 from ritornello.core.requests import Held, Stage
 from ritornello.fields import StoreCause
 from ritornello.handlers import AnyWorker
@@ -101,7 +101,7 @@ class Isolation:
             if seconds is None:
                 limits.pop(key, None)
             else:
-                limits[key] = Kill(now_s() + seconds, reason)
+                limits[key] = Kill(awake_s() + seconds, reason)  # `_explained` converts the time
             self._report()
 
     def _end(self) -> None:
@@ -148,7 +148,7 @@ class Isolation:
 
 def _explained(held: Held, key: Hashable, kill: Kill) -> Kill:
     """The kill for a time limit. Only a process that is blocked as a whole needs the extra time."""
-    if now_s() < kill.at_s:
-        return kill._replace(at_s=kill.at_s + _EXPLAIN_S)
+    if (left_s := kill.at_s - awake_s()) > 0:
+        return kill._replace(at_s=now_s() + left_s + _EXPLAIN_S)
     explain = held.explain
     return kill._replace(at_s=0, reason=explain(kill.reason, key) if explain else kill.reason)

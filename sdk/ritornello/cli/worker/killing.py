@@ -16,7 +16,7 @@ import msgspec
 
 from ritornello import rest
 from ritornello.cli.worker.isolation import CANCELLED, LOOK_S, Busy, Kill
-from ritornello.core.clock import now_s
+from ritornello.core.clock import SUSPEND_S, WAS_SUSPENDED, now_s, suspended_s
 from ritornello.errors import RitornelloError, SessionNotFound
 from ritornello.functions.core.allowance import kind_of
 from ritornello.functions.working.dead_workers import Loss, store_loss
@@ -26,6 +26,7 @@ from ritornello.held import TOLD_TO_STOP
 _LINE_BYTES = 16 << 20  # a line may have all certificate authorities of the system
 _SILENT_S = 1.0  # a worker that is silent for so long cannot hear of a cancellation either
 _CLUSTER_S = 5.0
+_SUSPENDED = Kill(0, WAS_SUSPENDED, "shutdown")
 
 
 class Killer:
@@ -35,6 +36,7 @@ class Killer:
         self._pid = pid
         self._known: dict[str, Any] = {}
         self._heard_s = 0.0
+        self._suspended_s = 0.0  # before the current run
         self.busy: Busy | None = None
         self.stop_s = inf  # when a run must be returned, because the command stops
         self.is_killed = False  # because of `busy.kill`
@@ -54,6 +56,8 @@ class Killer:
                 self._known |= fields
                 self._heard_s = now_s()
                 if "busy" in fields:
+                    if self.busy is None:
+                        self._suspended_s = suspended_s()
                     self.busy = msgspec.convert(fields["busy"], Busy | None)
                     if self.busy is None:
                         writer.write(b"\n")  # the next run may begin
@@ -105,6 +109,8 @@ class Killer:
         if not loss.consumers:
             return None
         if self.busy is not None and self.is_killed:
+            if suspended_s() - self._suspended_s > SUSPEND_S:  # that has used up its time
+                self.busy = self.busy._replace(kill=_SUSPENDED)
             loss = Loss(loss.consumers, self.busy.kill.reason, self.busy.id, self.busy.kill.cause)
         if self.busy is not None:
             loss.is_last = kind_of(loss.cause, loss.reason) in self._known.get("last_ones", ())

@@ -23,7 +23,8 @@ from zlib import crc32
 import msgspec
 from msgspec.structs import replace
 
-from ritornello.errors import RitornelloError
+from ritornello.core.clock import SUSPEND_S, WAS_SUSPENDED, awake_s, awake_timeout
+from ritornello.errors import NotConnected, RitornelloError
 from ritornello.functions.core.allowance import TIMEOUT
 from ritornello.functions.core.fitting import HAND_BACK
 from ritornello.functions.core.interruptions import Later, follows_cancel
@@ -94,6 +95,7 @@ _UNORDERED = (
     "results: give it a list, as in as_completed([work(one) for one in items])"
 )
 _STOPPING = Store(0, "its worker is stopping", "shutdown")
+_WAS_SUSPENDED = Store(0, WAS_SUSPENDED, "shutdown")
 
 C = TypeVar("C", bound=Coroutine[Any, Any, Any])
 
@@ -254,7 +256,7 @@ class Activation(ABC):
         if definition.deadline_s is not None:
             begun_ms = view.created_ms if journal.call.at is None else journal.call.at
             self.deadline_ms = begun_ms + round(1000 * definition.deadline_s)
-        self._begun_ms = world.now_ms
+        self._begun_ms = self._timed_ms = world.now_ms  # `timeout` counts from `_timed_ms`
         self._order: Order | None = None  # made when needed, as many functions have no operation
         self._children: Children | None = None
         self.thread = threading.get_ident()
@@ -423,6 +425,7 @@ class Activation(ABC):
         """Go on with the definition for this run. Its `timeout` begins now."""
         self.definition = definition
         self._begun_ms = self.world.now_ms
+        self._timed_ms = self._begun_ms - self.world.suspended_ms
 
     def know(self, call: Call) -> None:
         """Tell steps apart by the ids and times in a call, but not by those in its context."""
@@ -468,6 +471,10 @@ class Activation(ABC):
         """The time for `Order`, which also runs in a test."""
         world = self.world
         return world.now_ms + world.ahead_ms if world.is_test else world.now_ms
+
+    @property
+    def _awake_ms(self) -> int:
+        return self.clock_ms - self.world.suspended_ms
 
     def stop(self, end: End) -> NoReturn:
         """End the activation before its function returns."""
@@ -549,7 +556,7 @@ class Activation(ABC):
         timeout_s = self.definition.timeout_s
         if self.world.is_stopping:
             self.order.must_leave(_STOPPING)
-        elif timeout_s is not None and self.clock_ms - self._begun_ms >= 1000 * timeout_s:
+        elif timeout_s is not None and self._awake_ms - self._timed_ms >= 1000 * timeout_s:
             after = 0 if TIMEOUT in self.world.allowance.last_ones(self.world.failures) else None
             self._hang = self._hang or self._find_hang(None)
             reason = self.world.placed(f"not done within {timeout_s:g} s", self._hang)
@@ -591,7 +598,7 @@ class Activation(ABC):
             if view is None:
                 self.order.stop(asleep)
         if view is not None:
-            self._begun_ms = self.clock_ms  # the wait does not count for the function's `timeout`
+            self._timed_ms = self._awake_ms  # the wait does not count for the function's `timeout`
             self._results.used_bytes = view.size_bytes
             await self._add_messages(view.messages)
 
@@ -650,7 +657,7 @@ class Activation(ABC):
         token = doing.set(work)
         try:
             self.world.step_begins(step, self._report_slow)
-            self.check_hold()
+            await self.check_hold()
             try:
                 if work.tries is ONCE and self.around_step is None:
                     found = self._call_step(step, begun_s)
@@ -716,14 +723,14 @@ class Activation(ABC):
     async def _once(self, step: Wait) -> Any:  # noqa: ANN401 - of any function
         """Try a step once. Its hooks are outside of its timeout, so that they get the error."""
         with self._hooks_of(step), self._limited(step) as cancel_s:
-            async with nullcontext() if cancel_s is None else asyncio.timeout(cancel_s):
+            async with nullcontext() if cancel_s is None else awake_timeout(cancel_s):
                 found = self._call_step(step, time.monotonic())
                 return await found if isawaitable(found) else found
 
     @contextmanager
     def _limited(self, step: Wait) -> Iterator[float | None]:
         """Keep the timeout of a step that blocks. Yields the time after which to cancel it."""
-        timeout_s, begun_s = step.work.tries.timeout_s, time.monotonic()
+        timeout_s, begun_s = step.work.tries.timeout_s, awake_s()
         if timeout_s is None:
             yield None
             return
@@ -733,7 +740,7 @@ class Activation(ABC):
             yield timeout_s if can_cancel else None
         finally:
             self.world.limit_step(step, None)
-            if time.monotonic() - begun_s > timeout_s + CANCEL_S:
+            if awake_s() - begun_s > timeout_s + CANCEL_S:
                 log.warning("%s went on after its timeout; --isolate would stop it", step.record)
 
     def _hooks_of(self, step: Wait) -> Around | nullcontext[None]:
@@ -746,6 +753,8 @@ class Activation(ABC):
         failure = error
         if isinstance(error, Interrupted):
             self.order.stop(error.verdict)
+        elif isinstance(error, NotConnected) and self.world.suspended_ms > 1000 * SUSPEND_S:
+            self.order.stop(_WAS_SUSPENDED)  # the request's idempotency key has expired meanwhile
         elif isinstance(error, SystemExit):
             failure = exit_error(error)
         elif isinstance(error, KeyboardInterrupt):
@@ -760,8 +769,10 @@ class Activation(ABC):
             failure.__cause__ = error
         return failure
 
-    def check_hold(self) -> None:
+    async def check_hold(self) -> None:
         """Before an effect: make sure that the worker still has the run, and will keep it."""
+        while self.world.is_in_doubt:
+            await self.pause(_LOOK_S)
         if (loss := self.world.loss) is not None:
             self.order.stop(loss, at_once=True)
             raise PutOff
@@ -779,7 +790,7 @@ class Activation(ABC):
             now_ms = self.clock_ms
             if not self.order.may_repeat(step, now_ms):
                 raise PutOff
-            self.check_hold()
+            await self.check_hold()
             if now_ms >= end_ms:
                 return
             await self.pause(min((end_ms - now_ms) / 1000, _LOOK_S))

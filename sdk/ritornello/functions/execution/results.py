@@ -33,7 +33,7 @@ _FIRST_PAUSE_S = 0.25  # after an error of the store
 class Owner(Protocol):
     """The activation. `Results` keeps no reference to it, so that both are freed at once."""
 
-    def check_hold(self) -> None: ...
+    async def check_hold(self) -> None: ...
     async def pause(self, seconds: float) -> None: ...
     def park_later(self, reason: str) -> None: ...
 
@@ -87,7 +87,7 @@ class Results:
         while True:
             begun_s = time.monotonic()
             try:
-                owner.check_hold()
+                await owner.check_hold()
                 return await self._stored(record)
             except PutOff:
                 return record

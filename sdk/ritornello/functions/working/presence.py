@@ -12,11 +12,13 @@ from concurrent.futures import Future
 from contextlib import suppress
 from functools import cache, partial
 from importlib import metadata
+from math import inf
 from typing import Any
 
 from msgspec import Struct
 
 from ritornello import rest
+from ritornello.core.clock import now_s
 from ritornello.core.core import Core
 from ritornello.core.levels import DECLARATIONS_LEVEL
 from ritornello.core.rest import Ask
@@ -33,6 +35,7 @@ from ritornello.runs.lines import one_line
 
 _TEXT_CHARS = 200
 _AGAIN_S = 0.5  # after a request without an answer
+_LOOK_S = 1.0  # a longer timer would be late after a suspend, during which the record expires
 _LEAVE_S = 2.0
 _NO_WORKERS = ("unknown_operation", "limit_exceeded")  # a worker goes on without its record
 _UNFIT = ("bad_request", "too_large")  # refusals that a schema may have caused
@@ -103,11 +106,11 @@ class Presence:
 
     async def _keep(self, *, is_due: bool, has_timer: bool) -> None:
         while True:
-            with suppress(TimeoutError):
-                async with asyncio.timeout(
-                    _AGAIN_S if is_due else self._renew_s if has_timer else None
-                ):
-                    await self._changed.wait()
+            end_s = now_s() + (_AGAIN_S if is_due else self._renew_s if has_timer else inf)
+            while not self._changed.is_set() and (left_s := end_s - now_s()) > 0:
+                with suppress(TimeoutError):
+                    async with asyncio.timeout(min(left_s, _LOOK_S)):
+                        await self._changed.wait()
             self._changed.clear()
             was_connected = self._worker.intake is not None and self._worker.intake.node
             try:

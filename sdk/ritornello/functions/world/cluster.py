@@ -8,7 +8,7 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from ritornello.core.clock import now_s
+from ritornello.core.clock import now_s, suspended_s
 from ritornello.core.frames import Linked
 from ritornello.core.requests import Request, Stay
 from ritornello.errors import BadRequest, Forbidden, LeaseLost, LimitExceeded, RitornelloError
@@ -54,6 +54,7 @@ class ClusterWorld(World):
         self._held = session.core_held
         self.level = self._held.home.level
         self._behind_ms = self.view.updated_ms - now_s() * 1000
+        self._suspended_s = suspended_s()
         self._is_older = False  # whether the server lacks what level 6 has brought
         self._can_link = self._can_reset = True
         self._emitter: Emitter | None = None  # made for the first chunk
@@ -61,6 +62,14 @@ class ClusterWorld(World):
     @property
     def now_ms(self) -> int:
         return round(self._behind_ms + now_s() * 1000)
+
+    @property
+    def suspended_ms(self) -> int:
+        return round((suspended_s() - self._suspended_s) * 1000)
+
+    @property
+    def is_in_doubt(self) -> bool:
+        return now_s() >= self._held.expires_s and not self._held.is_gone
 
     def _has_passed(self, time_ms: int) -> None:
         """Move the clock forward if the cluster's is ahead."""

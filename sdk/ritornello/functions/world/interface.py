@@ -123,6 +123,16 @@ class World(ABC):
         """The real time that has passed in this activation without moving `now_ms`."""
         return 0
 
+    @property
+    def suspended_ms(self) -> int:
+        """The time in this activation during which the machine was suspended."""
+        return 0
+
+    @property
+    def is_in_doubt(self) -> bool:
+        """Whether the lease has expired, and the worker will soon renew it or lose the run."""
+        return False
+
     @abstractmethod
     async def pause(self, seconds: float) -> None:
         """For functions without an event loop: let time pass, or less if a message comes."""
