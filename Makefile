@@ -134,7 +134,7 @@ check-vendor: $(TOOLS) ## Compare the console's libraries with those in npm's re
 
 # Check the client's types for Windows too, except for modules that are not used there.
 ON_WINDOWS := --platform win32 --cache-dir .mypy_cache/windows --no-warn-unreachable \
-	--follow-imports silent --exclude 'cli/(commands/demo|worker/(first_process|isolation|killing|main_thread|processes|reloading))|core/folder|testing/cluster'
+	--follow-imports silent --exclude 'cli/(commands/demo|worker/(first_process|isolation|killing|main_thread|process_table|processes|reloading))|core/folder|testing/cluster'
 .PHONY: lint lint-types lint-others
 lint: lint-types lint-others ## Check style, formatting, types, imports and complexity
 

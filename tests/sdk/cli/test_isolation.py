@@ -38,7 +38,8 @@ def block(how, seconds):
             fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
         except OSError:
             say("overlap")
-        with subprocess.Popen(["sleep", str(seconds)], pass_fds=[lock.fileno()]):
+        command = ["timeout", "99", "sleep", str(seconds)]  # makes its own process group
+        with subprocess.Popen(command, pass_fds=[lock.fileno()]):
             say("begun")
             ctypes.PyDLL(None).sleep(seconds) if how == "gil" else time.sleep(seconds)
     say("effect")

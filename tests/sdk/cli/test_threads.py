@@ -142,7 +142,7 @@ def test_a_blocked_worker_finishes_its_runs_and_restarts(worker, start, tmp_path
 
 @pytest.mark.dear
 def test_a_restart_waits_for_a_long_run_and_ends_subprocesses(worker, start, tmp_path):
-    hangs = "subprocess.run(['sh', '-c', f'echo $$ >> {folder}/pids; exec sleep 300'])"
+    hangs = "subprocess.run(f'echo $$ >> {folder}/pids; exec timeout 300 sleep 300', shell=True)"
     text = "serving.LONG_S = 0\n" + HANGS.replace("time.sleep(300)", hangs)
     with worker(text, "--concurrency", 2, "--grace", 0) as process:
         patient = start("patient")

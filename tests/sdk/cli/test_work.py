@@ -14,6 +14,7 @@ from ritornello.cli import UNREAD
 from ritornello.cli.commands import work
 from ritornello.sync import Client
 from ritornello_api.security.tokens import new_token
+from tests.api.process_table import is_alive
 from tests.api.security.files import entry
 from tests.api.servers import in_a_thread, server
 from tests.sdk.cli.commands import LONG_S, Result, Shell
@@ -223,21 +224,14 @@ class SlowCommand:
         self.pids = directory / "pids"
         self.go_on = directory / "go on"
         self.script = (
-            f"sleep 1000 & echo $$ $! > '{self.pids}.new'; mv '{self.pids}.new' '{self.pids}';"
+            "timeout 300 sleep 300 &"  # makes its own process group
+            f" echo $$ $! > '{self.pids}.new'; mv '{self.pids}.new' '{self.pids}';"
             f" until [ -e '{self.go_on}' ]; do sleep 0.02; done; kill $!; echo finished; exit 100"
         )
 
     @property
     def runs(self) -> bool:
-        return any(map(is_alive, self.pids.read_text().split()))
-
-
-def is_alive(pid: str) -> bool:
-    try:
-        with Path(f"/proc/{pid}/stat").open() as stat:
-            return stat.read().rpartition(")")[2].split()[0] != "Z"
-    except OSError:
-        return False
+        return any(is_alive(int(one)) for one in self.pids.read_text().split())
 
 
 @pytest.fixture

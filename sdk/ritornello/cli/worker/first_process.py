@@ -27,7 +27,7 @@ def work_in_a_child() -> None:
     # If the parent process ignores SIGCHLD, this process inherits that, and would lose the exit
     # statuses of its children.
     signal.signal(signal.SIGCHLD, signal.SIG_DFL)
-    if os.getpid() != _FIRST:
+    if sys.platform == "darwin" or os.getpid() != _FIRST:
         return
     signals = signal.valid_signals()
     before = signal.pthread_sigmask(signal.SIG_BLOCK, signals)  # so that no signal is lost

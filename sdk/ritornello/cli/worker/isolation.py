@@ -7,7 +7,6 @@ run, the worker waits until the parent has read that. So no kill meets the next 
 """
 
 import os
-import signal
 import socket
 import threading
 import time
@@ -19,6 +18,7 @@ from typing import Any, NamedTuple
 
 import msgspec
 
+from ritornello.cli.worker.process_table import kill_session
 from ritornello.core.clock import awake_s, now_s
 from ritornello.core.requests import Held, Stage
 from ritornello.fields import StoreCause
@@ -138,7 +138,7 @@ class Isolation:
         self.tell({"busy": Busy(session.id, label, kill), "last_ones": held.last_ones})
         if kill.at_s <= now_s():
             time.sleep(SPARE_S)
-            os.killpg(0, signal.SIGKILL)
+            kill_session(os.getpgrp())  # the worker's session has the same id
 
     def tell(self, fields: dict[str, Any]) -> None:
         """Change what the parent knows."""

@@ -5,7 +5,6 @@ worker then gets the run. A lost connection does not. The worker's side is in `i
 """
 
 import asyncio
-import os
 import signal
 import socket
 from contextlib import closing, suppress
@@ -16,6 +15,7 @@ import msgspec
 
 from ritornello import rest
 from ritornello.cli.worker.isolation import CANCELLED, LOOK_S, Busy, Kill
+from ritornello.cli.worker.process_table import kill_session, signal_groups
 from ritornello.core.clock import SUSPEND_S, WAS_SUSPENDED, now_s, suspended_s
 from ritornello.errors import RitornelloError, SessionNotFound
 from ritornello.functions.core.allowance import kind_of
@@ -88,18 +88,14 @@ class Killer:
     def _kill(self, kill: Kill) -> None:
         if self.busy is not None and not self.is_killed:
             self.busy, self.is_killed = self.busy._replace(kill=kill), True
-            self._kill_group()
-
-    def _kill_group(self) -> None:
-        with suppress(ProcessLookupError, PermissionError):  # only zombies are left
-            os.killpg(self._pid, signal.SIGKILL)
+            signal_groups([self._pid], signal.SIGKILL)  # `clean_up` kills the other groups
 
     async def clean_up(self, reason: str) -> Loss | None:
         """After the process has ended: end its subprocesses, and store its run.
 
         `reason` counts unless it was killed here. Returns what is left for other workers to store.
         """
-        self._kill_group()
+        kill_session(self._pid)
         await asyncio.wait(self._tasks[:1], timeout=LOOK_S)  # its last lines
         for task in self._tasks:
             task.cancel()

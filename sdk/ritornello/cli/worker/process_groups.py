@@ -2,14 +2,14 @@
 
 import asyncio
 import contextlib
-import os
 import signal
 import subprocess
 import sys
 from asyncio.subprocess import DEVNULL, Process
 from collections.abc import Mapping
-from pathlib import Path
 from typing import Any
+
+from ritornello.cli.worker.process_table import groups_of, kill_session, signal_groups
 
 OWN_GROUP: Mapping[str, Any]
 """Arguments that start a command in a process group of its own, which Ctrl-C does not reach."""
@@ -34,38 +34,14 @@ else:
 
     async def end_group(process: Process) -> None:
         """End a command and its child processes."""
-        _signal(process, signal.SIGTERM)
+        signal_groups(groups_of(process.pid) | {process.pid}, signal.SIGTERM)
         try:
             async with asyncio.timeout(_KILL_AFTER_S):
                 # Without a return code, closing the pipes would take it from asyncio, which warns.
-                while process.returncode is None or _is_there(process.pid):  # noqa: ASYNC110
+                while process.returncode is None or groups_of(process.pid):  # noqa: ASYNC110
                     await asyncio.sleep(_LOOK_S)
         except TimeoutError:
-            _signal(process, signal.SIGKILL)
+            kill_session(process.pid)
         except BaseException:  # cancelled again: do not wait
-            _signal(process, signal.SIGKILL)
+            kill_session(process.pid)
             raise
-
-    def _signal(process: Process, number: signal.Signals) -> None:
-        with contextlib.suppress(ProcessLookupError, PermissionError):
-            os.killpg(process.pid, number)
-
-    def _is_there(group: int) -> bool:
-        """Whether any process of a group is running."""
-        try:
-            os.killpg(group, 0)
-        except ProcessLookupError:
-            return False
-        except PermissionError:  # the group belongs to another user now
-            return True
-        # `killpg` also finds zombies, and in a container these may stay for ever. So check /proc,
-        # if it exists.
-        stats = list(Path("/proc").glob("[0-9]*/stat"))
-        for one in stats:
-            try:
-                state, _, its_group = one.read_bytes().rpartition(b")")[2].split()[:3]
-            except (OSError, ValueError):  # the process has just ended
-                continue
-            if int(its_group) == group and state not in {b"Z", b"X"}:
-                return True
-        return not stats

@@ -9,6 +9,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import NoReturn
 
+from ritornello.cli.worker.process_table import Member, members_of
 from ritornello.cli.worker.processes import begin_again
 
 
@@ -32,8 +33,8 @@ class Restart:
 
     def now(self) -> NoReturn:
         self.before()
-        if self.has_hung():
-            _kill_children(os.getpid())
+        if sys.platform != "win32" and self.has_hung():
+            _kill_children(os.getpid(), list(members_of(os.getsid(0))))
         self._restore_terminal()
         with suppress(OSError):  # the new process says what is missing
             os.chdir(self.folder)
@@ -43,23 +44,17 @@ class Restart:
         begin_again()
 
 
-def _kill_children(parent: int) -> None:
-    """End the subprocesses that hung code waits for. Only Linux lists them.
+def _kill_children(parent: int, members: list[Member]) -> None:
+    """End the subprocesses that hung code waits for.
 
-    A subprocess with its own process group stays, such as the server of a folder.
+    A subprocess with its own Unix session is no member, so the server of a folder stays.
     """
-    for path in Path(f"/proc/{parent}/task").glob("*/children"):
-        with suppress(OSError):  # the thread has ended
-            for child in map(int, path.read_text().split()):
-                _kill(child)
-
-
-def _kill(process: int) -> None:
-    with suppress(OSError):  # it has ended, or is no child of this process
-        if sys.platform != "win32" and os.getpgid(process) == os.getpgrp():
-            _kill_children(process)
-            os.kill(process, signal.SIGKILL)
-            os.waitpid(process, 0)
+    for one in members:
+        if sys.platform != "win32" and one.parent == parent:
+            with suppress(OSError):  # it has ended, or is no child of this process
+                os.kill(one.id, signal.SIGKILL)
+                os.waitpid(one.id, 0)
+            _kill_children(one.id, members)
 
 
 def _inheritable() -> set[int]:
