@@ -2,12 +2,15 @@
 
 import atexit
 import gc
+import sys
 
 from ritornello_api.process import startup
 
 
 def main() -> None:
     """Run the command."""
+    if sys.platform == "win32":
+        sys.exit("ritornello-server does not work on Windows: run it in WSL")
     # Modules stay until the end of the process, so do not look for garbage among them.
     gc.disable()
     atexit.register(gc.freeze)

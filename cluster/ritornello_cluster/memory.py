@@ -16,6 +16,7 @@ from ritornello_state.limits import LIMIT_RANGES, LIMITS, MIB
 # The limit is this part of the memory: a member that loads a snapshot has two states in memory, and
 # each state needs more than its counted size.
 _SHARE = 3
+_SMALL_MAC_BYTES = 8 << 30
 
 
 def derived_limit() -> int:
@@ -31,7 +32,10 @@ def may_replace(state_bytes: int, *, is_new: bool) -> bool:
 
 def memory_bytes(root: Path = Path("/")) -> int:
     """The memory of the machine, or the lowest cgroup limit of this process if that is less."""
-    found = [os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE")]
+    try:
+        found = [os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE")]
+    except ValueError:  # some builds of Python for macOS lack the name
+        found = [_SMALL_MAC_BYTES]
     for folder in cgroup_folders(root, "memory"):
         for name in ("memory.max", "memory.limit_in_bytes"):  # versions 2 and 1
             with suppress(OSError, ValueError):  # missing, or `max`

@@ -38,6 +38,7 @@ MISSING = {
     time: "CLOCK_BOOTTIME CLOCK_TAI pthread_getcpuclockid",
 }
 QUEUE_SIZES = {0x5411, 0x894B}  # TIOCOUTQ and SIOCOUTQNSD, which only Linux answers for sockets
+FAR_AHEAD = 11  # CLOCK_TAI
 SOCKET_PATH_BYTES = 104  # with the zero at its end
 
 
@@ -57,6 +58,12 @@ def ioctl(descriptor, request, *arguments, real=fcntl.ioctl):
     if request in QUEUE_SIZES:
         raise OSError(errno.ENOTSUP, "Operation not supported on socket")
     return real(descriptor, request, *arguments)
+
+
+def sysconf(name, real=os.sysconf):
+    if name == "SC_PHYS_PAGES":  # as in conda's Python for Intel
+        raise ValueError("unrecognized configuration name")
+    return real(name)
 
 
 def with_short_path(real):
@@ -82,7 +89,11 @@ def imitate():
                 module.__all__.remove(name)
     if hasattr(os, "process_cpu_count"):
         os.process_cpu_count = os.cpu_count
+    del os.preadv, os.pwritev  # as in a Python that is built for old versions of macOS
+    os.sysconf = sysconf
+    # Only the first is `time.monotonic`. The others have gone on while the machine has slept.
     time.CLOCK_UPTIME_RAW = time.CLOCK_MONOTONIC
+    time.CLOCK_MONOTONIC = time.CLOCK_MONOTONIC_RAW = FAR_AHEAD
     fcntl.F_FULLFSYNC = 51
     fcntl.fcntl, fcntl.ioctl, os.fsync = full_fcntl, ioctl, weak_fsync
     for name in ("bind", "connect", "connect_ex"):

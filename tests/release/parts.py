@@ -99,6 +99,25 @@ _SEEDS = f"""
 {_PYTHON} -m tests.sdk.functions.generator --first 0 --seeds 3000
 {_PYTHON} -m tests.simulation --first 0 --seeds 500
 """
+_ON_A_LAPTOP = (
+    "tests/cluster/storage tests/sdk/functions/test_stores.py tests/sdk/testing "
+    "tests/sdk/test_{folder,processes,worker}.py tests/examples/test_webhooks.py "
+    "tests/sdk/cli/test_{dead_workers,health,isolation,rough_steps,run,threads,work}.py "
+    "tests/sdk/docs/test_tutorial.py"
+)
+# pysyncobj has no wheel for any system, but it needs no compiler.
+_MACOS = f"""
+{_PYTHON} -m mypy --platform darwin --cache-dir .mypy_cache/macos --no-warn-unreachable \\
+    api cluster examples sdk state
+for system in {{aarch64,x86_64}}-apple-darwin x86_64-pc-windows-msvc; do
+    for version in {" ".join(VERSIONS)}; do
+        {_PYTHON} -m uv pip compile --quiet pyproject.toml sdk/pyproject.toml --extra cli \\
+            --python-platform $system --python-version $version \\
+            --only-binary :all: --no-binary pysyncobj > /dev/null
+    done
+done
+tests/macos/run {_PYTHON} {_SUITE} --tier=quick --tier=rest {_ON_A_LAPTOP}
+"""
 # The tests on Kubernetes use Helm 4.
 _HELM_3 = """
 helm=$(from_conda helm kubernetes-helm=3)
@@ -118,6 +137,7 @@ _OTHER_SETUPS = {
     "lowest-live": _lowest(f"{_SUITE} -m live"),
     "python-3.15-live": _newest(f"{_SUITE} -m live"),
     "earlier": _EARLIER,
+    "macos": _MACOS,
 }
 # These check delays and backlogs, so they fail if they get too little CPU time.
 _UNDISTURBED = {

@@ -113,6 +113,17 @@ for words in ((), *((one,) for one in COMMANDS)):
 for option in ("--reload", "--processes=2"):
     done = CliRunner().invoke(ritornello, ["run", "shop", option])
     assert done.exit_code == 2 and "do not work on Windows" in done.stderr, done
+done = CliRunner().invoke(ritornello, ["demo"])
+assert done.exit_code == 1 and "in WSL" in done.stderr, done
+
+from ritornello.testing import LocalServer, ServerMissing
+from ritornello_api.__main__ import main
+
+for call in (LocalServer, main):
+    try:
+        call()
+    except (ServerMissing, SystemExit) as error:
+        print(error)
 """
 
 SHOP = """
@@ -181,7 +192,7 @@ def test_clients(url: str) -> None:
 
 
 def test_the_command_explains_what_does_not_work(url: str) -> None:
-    run(HELP, url)
+    assert run(HELP, url).count("in WSL") == 2
 
 
 def test_workers_stop_on_ctrl_c(url: str) -> None:

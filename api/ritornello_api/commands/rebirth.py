@@ -80,7 +80,7 @@ REASON = "restored from a backup"
 
 _STORES_A_BATCH = 256
 _UNFINISHED = "journal.restoring"
-_IGNORED_NAMES = frozenset(("lost+found",))  # exists on new volumes
+_IGNORED_NAMES = frozenset(("lost+found", ".DS_Store"))  # of a new volume, and of macOS' Finder
 
 _FORGOTTEN = frozenset((CONSUMER, WINDOW, ANSWERS, WORKER, PULSE, DELETION, CHECK))
 _COUNTERS = {

@@ -5,10 +5,12 @@ It answers like a real server. The docstring of `ritornello_api.memory` lists th
 
 import asyncio
 from collections.abc import Collection
+from dataclasses import replace
 from pathlib import Path
 
 from ritornello_api.memory.gateway import MemoryGateway
 from ritornello_api.memory.node import NODE_ID
+from ritornello_api.process.descriptors import connections_of
 from ritornello_api.process.statuses import ExitStatus
 from ritornello_api.server import Server
 from ritornello_api.settings.build import HttpSettings, ServerSettings
@@ -26,7 +28,9 @@ class MemoryServer:
     def __init__(self) -> None:
         self._gateway = MemoryGateway()
         # `Server` also creates a real node, which is never started, and touches no files.
-        self._server = Server(ServerSettings(NodeSettings(_NOWHERE, node_id=NODE_ID), _HTTP))
+        # A shell of macOS allows only 256 open files. That is no reason to warn in each test.
+        http = replace(_HTTP, connections=connections_of(_HTTP.connections, warns=False))
+        self._server = Server(ServerSettings(NodeSettings(_NOWHERE, node_id=NODE_ID), http))
         self._server.gateway = self._gateway
         self._running: asyncio.Task[ExitStatus] | None = None
 

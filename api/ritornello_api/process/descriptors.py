@@ -27,13 +27,14 @@ def raise_limit() -> None:
             return
 
 
-def connections_of(wanted: int) -> int:
+def connections_of(wanted: int, *, warns: bool = True) -> int:
     """The number of client connections that the limit allows, up to `wanted`."""
     limit, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
     left = max(limit - KEPT, _CLIENTS_MIN)
     if limit == resource.RLIM_INFINITY or left >= wanted:
         return wanted
-    _log.warning(
+    _log.log(
+        logging.WARNING if warns else logging.DEBUG,
         "only %d clients can connect at once, not %d (http.connections): the process can open %d "
         "files, and reserves %d of them for its disk, its peers and health checks; for more "
         "clients, raise the limit (ulimit -n, or LimitNOFILE= of systemd)",

@@ -324,8 +324,12 @@ def _write(descriptor: int, offset: int, buffers: Sequence[Buffer]) -> None:
     """Write all buffers. Repeats `pwritev` if the kernel wrote only a part."""
     done = 0  # number of buffers that are written
     while done < len(buffers):
-        written = os.pwritev(descriptor, buffers[done : done + _BUFFERS_MAX], offset)
-        if not written and any(map(len, buffers[done : done + _BUFFERS_MAX])):
+        some = buffers[done : done + _BUFFERS_MAX]
+        if sys.platform == "darwin":  # not each Python has `pwritev` there
+            written = os.pwrite(descriptor, b"".join(some), offset)
+        else:
+            written = os.pwritev(descriptor, some, offset)
+        if not written and any(map(len, some)):
             raise OSError(errno.EIO, "Nothing was written")
         offset += written
         while done < len(buffers) and written >= len(buffers[done]):

@@ -10,18 +10,17 @@ GROUP = "ritornello.testing"
 
 
 class ServerMissing(Exception):
-    """The package `ritornello-server` is not installed."""
+    """The package `ritornello-server` is not installed, or this is Windows."""
 
     def __init__(self) -> None:
-        advice = (
+        problem = (
+            "is not installed: "
             'run `pip install "ritornello-server @ git+URL"`, with the URL of the repository of '
             "Ritornello and the same Python"
         )
-        if sys.platform in {"darwin", "win32"}:
-            advice = "it needs Linux, so use a container or a virtual machine"
-        super().__init__(
-            "this needs the package `ritornello-server`, which is not installed: " + advice
-        )
+        if sys.platform == "win32":
+            problem = "does not work on Windows: run this in WSL"
+        super().__init__(f"this needs the package `ritornello-server`, which {problem}")
 
 
 @cache  # each search reads a file of every installed package
@@ -31,6 +30,8 @@ def _entry_points(name: str) -> EntryPoints:
 
 def load(name: str) -> Any:  # noqa: ANN401 - the type is in another package
     """Load an entry point of the server. Raises `ServerMissing`."""
+    if sys.platform == "win32":
+        raise ServerMissing
     for one in _entry_points(name):
         with warnings.catch_warnings():
             # Compiled modules notice the classes of freezegun.

@@ -16,8 +16,10 @@ _LOOP: Any = asyncio.SelectorEventLoop
 
 
 def _real_s(_loop: object) -> float:
-    if sys.platform == "win32":  # for mypy: the server needs Linux
+    if sys.platform == "win32":  # for mypy: Windows has no server
         raise NotImplementedError
+    if sys.platform == "darwin":  # the clock of `time.monotonic`, or waiting timers would jump
+        return time.clock_gettime(time.CLOCK_UPTIME_RAW)
     return time.clock_gettime(time.CLOCK_MONOTONIC)
 
 

@@ -257,6 +257,7 @@ def test_any_state_is_kept(tmp_path_factory: pytest.TempPathFactory, seed: int, 
 
 async def test_a_new_volume_counts_as_empty(tmp_path: Path, backup: Path) -> None:
     (tmp_path / "volume" / "lost+found").mkdir(parents=True)
+    (tmp_path / "volume" / ".DS_Store").touch()
     restored(run("restore", "--from", backup, "--data-directory", tmp_path / "volume"))
 
 

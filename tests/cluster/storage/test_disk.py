@@ -1,10 +1,12 @@
 """The real disk implements the storage protocols."""
 
 import errno
+import fcntl
 import os
 import subprocess
 import sys
 from collections.abc import Iterator
+from contextlib import nullcontext
 from pathlib import Path
 
 import pytest
@@ -12,10 +14,11 @@ import pytest
 from ritornello_cluster.storage import disk
 from ritornello_cluster.storage.disk import OsDirectory, make_directory
 from ritornello_cluster.storage.errors import ClosedError, DiskError, DiskFullError, LockedError
-from tests.macos import DATA_SYNC
+from tests.macos import DATA_SYNC, WRITE
 
 HOLD = """
 import sys
+from contextlib import nullcontext
 from ritornello_cluster.storage.disk import OsDirectory
 directory = OsDirectory(sys.argv[1])
 print("held", flush=True)
@@ -81,13 +84,14 @@ def test_a_write_can_have_more_buffers_than_a_system_call_takes(directory: OsDir
 def test_short_writes_are_continued(
     directory: OsDirectory, monkeypatch: pytest.MonkeyPatch, most: int
 ) -> None:
-    pwritev = os.pwritev
+    pwrite = os.pwrite
 
-    def short(descriptor: int, buffers: list[bytes], offset: int) -> int:
-        return pwritev(descriptor, [b"".join(map(bytes, buffers))[:most]], offset)
+    def short(descriptor: int, data: list[bytes] | bytes, offset: int) -> int:
+        joined = data if isinstance(data, bytes) else b"".join(data)
+        return pwrite(descriptor, joined[:most], offset)
 
     file = directory.create("file", 4096)
-    monkeypatch.setattr(os, "pwritev", short)
+    monkeypatch.setattr(os, WRITE, short)
     file.write(3, (b"ab", b"", b"cdef", b"", b"g"))
     assert file.read(2, 9) == b"\0abcdefg\0"
     file.close()
@@ -97,7 +101,7 @@ def test_a_write_that_makes_no_progress_fails(
     directory: OsDirectory, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     file = directory.create("file", 4096)
-    monkeypatch.setattr(os, "pwritev", lambda *_: 0)
+    monkeypatch.setattr(os, WRITE, lambda *_: 0)
     file.write(0, (b"",))
     with pytest.raises(DiskError) as refused:
         file.write(0, (b"", b"x"))
@@ -174,13 +178,31 @@ def test_a_closed_file_refuses_all_operations(directory: OsDirectory) -> None:
             use()
 
 
+@pytest.mark.parametrize("code", [errno.EIO, errno.EINVAL, errno.ENOTSUP, errno.ENOTTY])
+def test_macos_uses_a_plain_sync_only_if_the_file_system_has_no_full_one(
+    directory: OsDirectory, monkeypatch: pytest.MonkeyPatch, code: int
+) -> None:
+    def refuse(*_: object) -> None:
+        raise OSError(code, os.strerror(code))
+
+    plain: list[int] = []
+    with monkeypatch.context() as patch:
+        patch.setattr(sys, "platform", "darwin")
+        patch.setattr(fcntl, "F_FULLFSYNC", 51, raising=False)
+        patch.setattr(fcntl, "fcntl", refuse)
+        patch.setattr(os, "fsync", plain.append)
+        with pytest.raises(DiskError) if code == errno.EIO else nullcontext():
+            directory.sync()
+    assert len(plain) == (code != errno.EIO)
+
+
 def test_a_file_that_does_not_fit_on_the_disk_is_removed(
     directory: OsDirectory, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def refuse(*_: object) -> None:
         raise OSError(errno.ENOSPC, "No space left on device")
 
-    monkeypatch.setattr(os, "posix_fallocate" if sys.platform == "linux" else "pwritev", refuse)
+    monkeypatch.setattr(os, "posix_fallocate" if sys.platform == "linux" else WRITE, refuse)
     with pytest.raises(DiskFullError, match="No space left"):
         directory.create("new", 4096)
     assert directory.names() == []

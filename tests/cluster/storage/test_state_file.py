@@ -75,6 +75,7 @@ from tests.cluster.storage.state_files import (
     torn_copy,
     verify,
 )
+from tests.macos import only_linux
 from tests.profiles import IS_LONG
 from tests.state.disk import whole
 from tests.state.driver import LEVEL_5, Driver, rich_batches
@@ -903,6 +904,7 @@ def test_a_full_database_is_reported_as_a_full_disk(file: StateFile) -> None:
     assert listing_of(file) == listing(whole(driver.machine))
 
 
+@only_linux
 @pytest.mark.needs("root")
 def test_a_full_disk_keeps_the_last_checkpoint(tmp_path: Path) -> None:
     mount = f"mount -t tmpfs -o size=3M tmpfs {tmp_path}"

@@ -17,6 +17,7 @@ from ritornello.sync import Client
 from ritornello_api.security.tokens import new_token
 from tests.api.security.files import entry
 from tests.api.servers import in_a_thread, server
+from tests.macos import only_linux
 from tests.sdk.cli.commands import LONG_S
 from tests.sdk.cli.test_run import Program, wait_for_line
 from tests.waiting import until_sync
@@ -144,6 +145,7 @@ def test_a_living_worker_keeps_its_runs_if_python_is_started_by_a_script(program
 
 
 @both
+@only_linux
 @pytest.mark.skipif(platform.libc_ver()[0] != "glibc", reason="measures what glibc keeps")
 def test_the_memory_of_failed_steps_is_freed(program, client, kind):
     def used_mb():

@@ -12,6 +12,7 @@ import pytest
 
 import ritornello.sync
 from ritornello.testing import Cluster, NodeFailed
+from tests.api.process_table import PROC
 from tests.waiting import until_sync
 
 pytestmark = pytest.mark.live
@@ -38,7 +39,7 @@ def client(cluster: Cluster) -> Iterator[ritornello.sync.Client]:
 def processes(directory: Path) -> list[int]:
     """Return the processes that have a directory in their command line."""
     found: list[int] = []
-    for one in Path("/proc").glob("[0-9]*"):
+    for one in PROC.glob("[0-9]*"):
         try:
             if os.fsencode(directory) in (one / "cmdline").read_bytes():
                 found.append(int(one.name))
