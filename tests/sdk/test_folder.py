@@ -2,6 +2,7 @@
 
 import asyncio
 import fcntl
+import json
 import os
 import random
 import shutil
@@ -126,14 +127,19 @@ def works(program: Program, number: int) -> bool:
 def test_the_server_is_private_and_ends_with_its_last_program(python: Python) -> None:
     DATA.mkdir(0o755)
     (DATA / "server.toml").touch(0o600)
-    (DATA / "server.toml").write_text('http.bind = "127.0.0.1:0"\nhttp.idle_timeout_ms = 500')
+    (DATA / "server.toml").write_text("http.idle_timeout_ms = 500")
     hostile = {f"RITORNELLO_{name}": "127.0.0.1:9" for name in ("URL", "TOKEN", "CONFIG", "TYPO")}
-    first = python(stderr=subprocess.PIPE, umask=0, env=os.environ | hostile)
+    # As in uWSGI
+    embedded = (
+        "import sys; sys.executable = 'false'; sys.orig_argv = []; import shop; shop.answer()"
+    )
+    first = python("-c", embedded, stderr=subprocess.PIPE, umask=0, env=os.environ | hostile)
     assert works(first, 1)
     started = server()
 
     assert [one for one in DATA.rglob("*") if one.stat().st_mode & 0o077] == []
     url, token = ((DATA / f"console.{one}").read_text().strip() for one in ("url", "token"))
+    assert not url.endswith(":7601")  # the defaults of a folder stay
     for headers, status in (({}, 401), ({"Authorization": f"Bearer {token}"}, 200)):
         assert requests.get(f"{url}/v1/runs", headers=headers, timeout=LONG_S).status_code == status
 
@@ -277,12 +283,53 @@ async def test_a_server_says_why_it_cannot_start_and_ends_with_its_folder() -> N
 def test_the_page_leads_to_three_nodes() -> None:
     ports = zip((7611, 7612, 7613, 7621, 7622, 7623), free_ports(6), strict=True)
     changes = {f":{shown}": f":{free}" for shown, free in ports}
-    changes["--folder"] = f"--timeout {LONG_S} --folder"
+    changes["ritornello --folder"] = f"ritornello --timeout {LONG_S} --folder"
     run_shell([one for part in sections(PAGES / "folder.md") for one in part.blocks], changes)
 
 
-def refusal() -> str:
-    client = ritornello.sync.Client(DATA.absolute().as_uri())
+def mount_with_fs_group() -> None:
+    for one in (DATA, *DATA.rglob("*")):
+        one.chmod(one.stat().st_mode | (0o2770 if one.is_dir() else 0o660))
+
+
+@pytest.mark.dear
+def test_console_backup_and_restore(python: Python) -> None:
+    def command(*words: str) -> None:
+        assert python("-m", "ritornello_api", *words).wait() == 0
+
+    DATA.mkdir(0o700)
+    (DATA / "server.toml").write_text("operation.backup_age_max_ms = 93600000")
+    program = python()
+    assert works(program, 1)
+    program.communicate()
+    console = python(*COMMAND, "--folder", "data", "--json", "console")
+    assert console.stdout is not None
+    console.stdout.readline()
+    dying = server()
+    assert dying
+    os.kill(dying, signal.SIGKILL)
+    shown = json.loads(console.stdout.readline())
+    time.sleep(3)  # an unused server would end
+    headers = {"Authorization": f"Bearer {shown['token']}"}
+    assert requests.get(f"{shown['url']}/v1/runs", headers=headers, timeout=LONG_S).ok
+    command("backup", "--url", DATA.absolute().as_uri(), "--history", "--output", "running.db")
+    until_sync((DATA / "last-backup").exists)
+    console.send_signal(signal.SIGINT)
+    until_sync(lambda: not server())
+    command("backup", "--folder", "data", "--history", "--output", "stopped.db")
+
+    for backup in ("running.db", "stopped.db"):
+        shutil.rmtree(DATA)
+        command("restore", "--from", backup, "--folder", "data")
+        mount_with_fs_group()
+        result = python("-c", "import shop; print(shop.double.get('1').result())")
+        assert answer(result) == 2
+        assert DATA.stat().st_mode & 0o077 == 0
+        until_sync(lambda: not server())
+
+
+def refusal(folder: Path = DATA) -> str:
+    client = ritornello.sync.Client(folder.absolute().as_uri())
     with client, pytest.raises(FolderError) as caught:
         client.new("pack", "")
     return str(caught.value)
@@ -291,6 +338,8 @@ def refusal() -> str:
 def test_an_unsafe_folder_is_refused_untouched(monkeypatch: pytest.MonkeyPatch) -> None:
     DATA.mkdir()
     DATA.chmod(0o775)
+    assert "chmod 700" in refusal()
+    DATA.chmod(0o2770)  # a team's directory
     assert "chmod 700" in refusal()
     monkeypatch.setattr(os, "geteuid", lambda: os.getuid() + 1)
     assert "belongs to user" in refusal()
@@ -317,6 +366,23 @@ def test_a_users_database_is_refused_untouched() -> None:
     with client, pytest.raises(FolderError, match=r"history\.db does not belong to this node"):
         client.new("pack", "")
     assert (DATA / "history.db").read_bytes() == before
+
+
+def test_a_path_that_is_too_long_is_refused_untouched() -> None:
+    assert "too long for SQLite" in refusal(DATA / ("é" * 100) / ("é" * 100))
+    assert not DATA.exists()
+
+
+def test_after_fs_group_only_our_own_files_are_trusted(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setitem(sys.modules, "ritornello_api", None)
+    refusal()
+    mount_with_fs_group()
+    assert "the extra `server`" in refusal()
+    assert DATA.stat().st_mode & 0o077 == 0
+    if os.geteuid() == 0:
+        mount_with_fs_group()
+        os.chown(DATA / "server.log", 1, 1)
+        assert "chmod 700" in refusal()
 
 
 def test_a_file_is_no_folder() -> None:

@@ -12,7 +12,7 @@ from collections import Counter
 from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import NamedTuple
-from urllib.parse import urlsplit
+from urllib.parse import unquote, urlsplit
 
 import click
 
@@ -20,6 +20,7 @@ from ritornello_api.commands.backup_file import add_history, read_backup
 from ritornello_api.commands.bucket import Bucket, FileOrBucket, temporary_file
 from ritornello_api.commands.disk import read_node
 from ritornello_api.commands.download import Source, report_backup
+from ritornello_api.commands.folder import inside
 from ritornello_api.commands.history import (
     History,
     pages_of,
@@ -58,6 +59,12 @@ class Checked(NamedTuple):
 
 @click.command("backup")
 @click.option("--url", metavar="URL", help="A running node, such as http://127.0.0.1:7601.")
+@click.option(
+    "--folder",
+    type=click.Path(file_okay=False, path_type=Path),
+    metavar="DIR",
+    help="Instead of --url: the folder of `App(folder=...)`, in use or not.",
+)
 @click.option(
     "--token-file",
     type=_FILE,
@@ -106,6 +113,7 @@ class Checked(NamedTuple):
 @click.option("--force", is_flag=True, help="Replace the file if it exists.")
 def backup(
     url: str | None,
+    folder: Path | None,
     token_file: Path | None,
     authority_file: Path | None,
     directory: Path | None,
@@ -123,26 +131,37 @@ def backup(
 
     S3 uses the settings of AWS, such as AWS_ACCESS_KEY_ID and AWS_ENDPOINT_URL.
     """
-    if (url is None) == (directory is None):
+    if sum(one is not None for one in (url, directory, folder)) != 1:
         raise click.UsageError(
-            "use either --url for a running node, or --data-directory for a stopped one"
+            "use either --url for a running node, --data-directory for a stopped one, or --folder"
         )
-    if directory is not None and (token_file or authority_file):
+    if url is not None and url.startswith("file:///"):
+        folder = Path(unquote(url.removeprefix("file://"), errors="surrogateescape"))
+        url = None
+    if url is None and (token_file or authority_file):
         raise click.UsageError("--token-file and --authority-file require --url")
-    if url is not None and uncommitted:
+    if directory is None and uncommitted:
         raise click.UsageError("--uncommitted requires --data-directory")
     if url is not None:
         _check_url(url, has_authority=authority_file is not None)
     _check_output(output, keep, force=force)
+    if folder is not None:
+        folder = folder.expanduser().resolve()
+        url = folder.as_uri()
+
+    def node() -> contextlib.AbstractContextManager[bool]:
+        return contextlib.nullcontext(url is not None) if folder is None else inside(folder)
 
     def take(file: Path) -> Checked:
-        with disk_errors(os.fspath(file), "write"), replacing(file) as part:
-            if url is None:
-                copy(directory or Path(), part, has_all=uncommitted, has_history=history)
-            elif history:
-                asyncio.run(download_all(Source(url, token_file, authority_file), part))
-            else:
-                asyncio.run(Source(url, token_file, authority_file).fetch_state(part))
+        with disk_errors(os.fspath(file), "write"), replacing(file.absolute()) as part:
+            with node() as is_running:
+                if url is None or not is_running:
+                    has_all = uncommitted or folder is not None  # a folder is a cluster of one
+                    copy(folder or directory or Path(), part, has_all=has_all, has_history=history)
+                elif history:
+                    asyncio.run(download_all(Source(url, token_file, authority_file), part))
+                else:
+                    asyncio.run(Source(url, token_file, authority_file).fetch_state(part))
             return _check(part)
 
     with refusals():
@@ -150,8 +169,9 @@ def backup(
             _to_bucket(take, output, keep)
         else:
             _describe(str(output), take(output))
-    if url is not None:
-        asyncio.run(report_backup(url, token_file, authority_file))
+        with node() as is_running:
+            if url is not None and is_running:
+                asyncio.run(report_backup(url, token_file, authority_file))
 
 
 def _check_output(output: Path | Bucket, keep: int | None, *, force: bool) -> None:

@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING
 import click
 
 from ritornello_api.commands.bucket import progress
+from ritornello_api.commands.folder import SOCKET
 from ritornello_api.commands.refusals import BackupError
 from ritornello_api.words.files import text_in
 from ritornello_cluster.history.file import HistoryFile
@@ -22,7 +23,7 @@ from ritornello_cluster.reasons import reason_of
 from ritornello_cluster.storage.state_file import create_private, remove_all
 
 if TYPE_CHECKING:
-    from aiohttp import ClientResponse
+    from aiohttp import ClientResponse, UnixConnector
 
 SNAPSHOT = "/v1/cluster/snapshot"
 HISTORY = "/v1/cluster/history"
@@ -125,14 +126,15 @@ class Source:
         import aiohttp  # noqa: PLC0415 - no other command needs it
 
         url = self._url
+        base, connector = _way_to(url)
         timeout = aiohttp.ClientTimeout(
             total=None, sock_connect=_CONNECT_TIMEOUT_S, sock_read=READ_TIMEOUT_S
         )
         try:
             async with (
-                aiohttp.ClientSession(timeout=timeout) as client,
+                aiohttp.ClientSession(connector=connector, timeout=timeout) as client,
                 client.get(
-                    url.rstrip("/") + path,
+                    base + path,
                     params=query,
                     headers=self._headers,
                     ssl=self._context,
@@ -156,6 +158,15 @@ class Source:
             raise BackupError(f"the download from {url} failed: {reason_of(error)}") from error
         except ValueError as error:  # aiohttp raises it for some URLs
             raise BackupError(f"{url!a} is not a valid URL: {error}") from error
+
+
+def _way_to(url: str) -> "tuple[str, UnixConnector | None]":
+    """The base of requests, and their connector. The caller must be `inside` a URL's folder."""
+    import aiohttp  # noqa: PLC0415 - no other command needs it
+
+    if url.startswith("file:"):
+        return "http://localhost", aiohttp.UnixConnector(SOCKET)
+    return url.rstrip("/"), None
 
 
 def _headers(path: Path | None) -> dict[str, str]:
@@ -200,10 +211,13 @@ async def report_backup(url: str, token_file: Path | None, authority_file: Path 
     """Tell the cluster that it has a good backup. A download alone does not prove that."""
     import aiohttp  # noqa: PLC0415 - no other command needs it
 
+    base, connector = _way_to(url)
     try:
-        async with aiohttp.ClientSession(headers=_headers(token_file)) as client:
+        async with aiohttp.ClientSession(
+            connector=connector, headers=_headers(token_file)
+        ) as client:
             response = await client.post(
-                url.rstrip("/") + _CHECKED,
+                base + _CHECKED,
                 ssl=_context(authority_file),
                 timeout=aiohttp.ClientTimeout(total=_CONNECT_TIMEOUT_S),
                 allow_redirects=False,

@@ -200,7 +200,7 @@ def check_empty(directory: Path) -> None:
             OsDirectory(os.fspath(directory / JOURNAL), is_read_only=True).close()
         shown = ", ".join(names[:3]) + (", ..." if len(names) > 3 else "")  # noqa: PLR2004
         raise CommandError(
-            f"{directory} is not empty (it has {shown}); use another --data-directory, or move "
+            f"{directory} is not empty (it has {shown}); use another directory, or move "
             "these files away"
         )
 

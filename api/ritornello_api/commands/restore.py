@@ -8,6 +8,7 @@ from pathlib import Path
 
 import click
 
+from ritornello_api.commands.backup import replacing
 from ritornello_api.commands.backup_file import read_backup
 from ritornello_api.commands.bucket import Bucket, FileOrBucket
 from ritornello_api.commands.phrases import moment, sessions
@@ -15,6 +16,7 @@ from ritornello_api.commands.rebirth import check_empty, make_member, release_al
 from ritornello_api.commands.refusals import CommandError, refusals
 from ritornello_api.settings.table import CLUSTER_ID, NODE_ID, SETTINGS
 from ritornello_cluster.network.settings import CLUSTER_CHARS_MAX
+from ritornello_cluster.storage.errors import disk_errors
 from ritornello_cluster.storage.records import Identity
 
 _RESTORED = re.compile(r"-r[0-9a-f]{8}$")
@@ -57,10 +59,15 @@ def identity_or_refuse(old: str, cluster_id: str | None, node_id: str) -> Identi
 @click.option(
     "--data-directory",
     "directory",
-    required=True,
     type=click.Path(path_type=Path),
     metavar="DIR",
     help="The data directory of the new member. It must be empty, or not exist.",
+)
+@click.option(
+    "--folder",
+    type=click.Path(file_okay=False, path_type=Path),
+    metavar="DIR",
+    help="Instead of --data-directory: a new or empty folder for `App(folder=...)`.",
 )
 @click.option(
     "--cluster-id",
@@ -74,12 +81,22 @@ def identity_or_refuse(old: str, cluster_id: str | None, node_id: str) -> Identi
     metavar="TEXT",
     help="The id of the member.",
 )
-def restore(backup: Path | Bucket, directory: Path, cluster_id: str | None, node_id: str) -> None:
+def restore(
+    backup: Path | Bucket,
+    directory: Path | None,
+    folder: Path | None,
+    cluster_id: str | None,
+    node_id: str,
+) -> None:
     """Create a member of a NEW cluster from a backup, with its history if it has one.
 
     The member cannot join the cluster of the backup. For a cluster of three, start the other two
     members with empty data directories: they copy the data from this one.
     """
+    if folder is not None and directory is None:
+        directory = folder.expanduser()
+    elif folder is not None or directory is None:
+        raise click.UsageError("use either --data-directory for a node, or --folder for an app")
     with refusals(), contextlib.ExitStack() as stack:
         check_empty(directory)  # first, because the other steps can take long
         machine, summary, history = read_backup(stack.enter_context(_file_of(backup)))
@@ -88,11 +105,26 @@ def restore(backup: Path | Bucket, directory: Path, cluster_id: str | None, node
         made = make_member(
             directory, identity, machine, summary.applied_term, summary.applied_index, history
         )
+        if folder is not None:
+            _make_folder(directory, identity)
     what = f"entry {summary.applied_index} of cluster {summary.cluster_id}"
     click.echo(f"restored {sessions(made.session_count)} as of {what}, {moment(now_ms)}")
     if history is not None:
         history.report()
-    click.echo(next_steps(directory, identity, released))
+    if folder is None:
+        click.echo(next_steps(directory, identity, released))
+    else:
+        click.echo(f"use it with App(folder={str(folder)!r})")
+
+
+def _make_folder(folder: Path, identity: Identity) -> None:
+    """The server of a folder has no flags, so its new ids go into its settings."""
+    with disk_errors(str(folder), "write"), replacing(folder / "server.toml") as part:
+        folder.chmod(0o700)
+        (folder / "server.lock").touch(0o600)  # marks the folder
+        part.write_text(
+            f'node.cluster_id = "{identity.cluster_id}"\nnode.id = "{identity.node_id}"\n'
+        )
 
 
 @contextlib.contextmanager

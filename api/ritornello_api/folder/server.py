@@ -10,7 +10,9 @@ from ritornello_api.main import settings_or_exit
 from ritornello_api.process.statuses import ExitStatus
 from ritornello_api.security.tokens import hash_token, new_token
 from ritornello_api.server import Server, serve
-from ritornello_api.settings.sources import read_sources
+from ritornello_api.settings.kinds import to_toml
+from ritornello_api.settings.sources import DEFAULT, read_sources
+from ritornello_api.settings.table import SETTINGS
 from ritornello_api.telemetry import logs
 from ritornello_cluster import Address
 
@@ -18,9 +20,11 @@ _SOCKET = Path("server.sock")  # relative, because the path of a socket has at m
 _SETTINGS = Path("server.toml")
 _TOKEN = Path("console.token")
 _HASHES = Path("console.hash")
-_FIRST_SETTINGS = (
-    'http.bind = "127.0.0.1:0"\nhttp.drain_ms = 500\noperation.log_format = "console"\n'
-)
+_DEFAULTS: dict[str, str | int] = {
+    "http.bind": "127.0.0.1:0",
+    "http.drain_ms": 500,
+    "operation.log_format": "console",
+}
 _LOOK_S = 0.25
 _IDLE_LOOKS = 8  # so that commands in a row, or a program that restarts, keep their server
 
@@ -28,7 +32,9 @@ _IDLE_LOOKS = 8  # so that commands in a row, or a program that restarts, keep t
 def main() -> int:
     """Run the server. Returns the exit status."""
     if not _SETTINGS.exists():
-        _SETTINGS.write_text(_FIRST_SETTINGS)
+        _SETTINGS.write_text(
+            "".join(f"{name} = {to_toml(one)}\n" for name, one in _DEFAULTS.items())
+        )
     token = new_token()  # each time, because another user may listen at an old console's port
     _TOKEN.unlink(missing_ok=True)  # in a copy of the folder, others may be able to read it
     _TOKEN.write_text(f"{token}\n")
@@ -37,7 +43,11 @@ def main() -> int:
     # Relative, so that the server of a moved folder never writes into a new one at the old path.
     flags = {"node_data_directory": ".", "http_tokens_file": str(_HASHES)}
     # Without variables, because it is chance which program has started the server.
-    settings = settings_or_exit(read_sources(flags, {}, _SETTINGS))
+    reading = read_sources(flags, {}, _SETTINGS)
+    for name, value in _DEFAULTS.items():
+        if reading.values[name].origin == DEFAULT:
+            reading.set(SETTINGS[name], "the default of a folder", value, is_typed=True)
+    settings = settings_or_exit(reading)
     operation = settings.operation
     logs.configure(operation.log_format, operation.log_level, settings.node.node_id)
     return serve(settings, FolderServer)

@@ -48,6 +48,7 @@ COMMANDS = (
     "check",
     "tail",
     "top",
+    "console",
     "work",
     "bench",
     "demo",

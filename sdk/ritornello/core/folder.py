@@ -9,6 +9,7 @@ import atexit
 import logging
 import os
 import socket
+import stat
 import subprocess
 import sys
 import weakref
@@ -23,6 +24,7 @@ from threading import Thread
 import aiohttp
 from aiohttp.client_proto import ResponseHandler
 
+from ritornello.core.interpreter import python
 from ritornello.errors import FolderError
 from ritornello.runs.lines import one_line
 
@@ -39,6 +41,8 @@ _WRITTEN = (
 _LOOK_S = 0.05
 _STARTS = 2  # the first server may be killed, or give way to a server that is ending
 _ADDRESS_BYTES_MAX = 103  # of a socket on macOS, without the final zero
+# SQLite opens no path above 504 bytes. A new folder leaves room for the names of temporary files.
+_PATH_BYTES_MAX, _NEW_PATH_BYTES_MAX = 495, 450
 
 _idle: dict[Path, socket.socket] = {}
 _sockets: weakref.WeakSet[socket.socket] = weakref.WeakSet()
@@ -106,6 +110,11 @@ def _keep_server(folder: Path) -> None:
 
 def _connect(folder: Path) -> socket.socket | None:
     """Connect, if a server listens. Raises `FolderError` if it could be another user's."""
+    limit = _PATH_BYTES_MAX if os.path.lexists(folder / "state.db") else _NEW_PATH_BYTES_MAX
+    if len(bytes(folder)) > limit:
+        raise FolderError(
+            f"the path {folder} is too long for SQLite: use at most {_NEW_PATH_BYTES_MAX} bytes"
+        )
     folder.mkdir(0o700, parents=True, exist_ok=True)
     _require_private(folder)
     with socket.socket(socket.AF_UNIX) as made, _address(folder / "server.sock") as address:
@@ -121,9 +130,23 @@ def _connect(folder: Path) -> socket.socket | None:
 def _require_private(folder: Path) -> None:
     found = folder.stat()
     if found.st_uid != os.geteuid():
-        raise FolderError(f"{folder} belongs to user {found.st_uid}: run this as that user")
-    if found.st_mode & 0o022:
+        raise FolderError(
+            f"{folder} belongs to user {found.st_uid}: run this as that user, or name a new folder"
+        )
+    if _is_opened_by_kubernetes(folder, found.st_mode):
+        folder.chmod(0o700)
+    elif found.st_mode & 0o022:
         raise FolderError(f"other users can write to {folder}: protect it with `chmod 700`")
+
+
+def _is_opened_by_kubernetes(folder: Path, mode: int) -> bool:
+    """With `fsGroup`, each start of a pod lets a group write to all files, even to our lock."""
+    lock, marks = folder / "server.lock", stat.S_ISGID | stat.S_IWGRP
+    if mode & (marks | stat.S_IWOTH) != marks or not lock.exists():
+        return False
+    paths = (folder / name for name in (*_WRITTEN, "server.toml", "journal", "state.db"))
+    owners = {one.lstat().st_uid for one in paths if os.path.lexists(one)}
+    return owners == {os.geteuid()} and bool(lock.stat().st_mode & stat.S_IWGRP)
 
 
 @contextmanager
@@ -198,7 +221,7 @@ def _spawn(folder: Path, log: int) -> Thread:
             "clone of Ritornello, run pip install . './sdk[server]'"
         )
     child = subprocess.Popen(  # noqa: S603 - our own module
-        (sys.executable, "-P", "-m", "ritornello_api.folder", folder),
+        (python(), "-P", "-m", "ritornello_api.folder", folder),
         stdin=subprocess.DEVNULL,
         stdout=log,
         stderr=log,

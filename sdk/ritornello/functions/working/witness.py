@@ -38,10 +38,12 @@ class Witness:
         """Start the process. Raises OSError."""
         import subprocess  # noqa: PLC0415 - the script does not need it
 
+        from ritornello.core.interpreter import python  # noqa: PLC0415
+
         self._socket, theirs = socket.socketpair()
         with theirs:
             self._process = subprocess.Popen(  # noqa: S603 - this file
-                (sys.executable, "-P", __file__, str(os.getpid())),
+                (python(), "-P", __file__, str(os.getpid())),
                 stdin=theirs.fileno(),
                 stdout=subprocess.DEVNULL,
                 start_new_session=True,  # signals to the worker's group must not reach it

@@ -1,0 +1,38 @@
+"""Opens the console of a folder."""
+
+import sys
+import time
+import webbrowser
+
+import click
+
+from ritornello.cli import output
+from ritornello.cli.calling import with_client
+from ritornello.core.nodes import folder_of
+from ritornello.sync import Client
+
+
+@click.command()
+@with_client
+def console(client: Client, *, is_json: bool) -> None:
+    """Open the console of a folder, and keep its server running until Ctrl-C.
+
+    \b
+    Example:
+      ritornello --folder runs console
+    """
+    if (folder := folder_of(client.addresses)) is None:
+        raise click.UsageError("name a --folder; for a cluster, open a node's URL in a browser")
+    shown = None
+    while True:
+        client.cluster()  # replaces a server that has died; the next has a new address and token
+        url, token = ((folder / f"console.{one}").read_text().strip() for one in ("url", "token"))
+        if (url, token) != shown:
+            shown = url, token
+            if is_json:
+                output.say_json({"url": url, "token": token})
+            else:
+                output.say(f"The console is at {url} until Ctrl-C. Sign in with {token}")
+            if sys.stdout.isatty():
+                webbrowser.open(url)  # without the token, because all users can see arguments
+        time.sleep(1)
