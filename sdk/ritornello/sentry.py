@@ -49,6 +49,8 @@ class Reporting(Hooks):
         with sentry_sdk.isolation_scope() as scope:
             scope.clear_breadcrumbs()
             scope.add_event_processor(events.process)
+            if run.is_sealed:
+                scope.add_event_processor(_without_variables)
             for name, value in logs.fields().items():
                 scope.set_tag(name, value)
             sentry_sdk.get_current_scope().set_transaction_name(run.function, "task")
@@ -83,6 +85,15 @@ class Reporting(Hooks):
             yield
         finally:
             sentry_sdk.flush()  # a worker's process may end without `atexit`
+
+
+def _without_variables(event: Any, _hint: object) -> Any:  # noqa: ANN401 - Sentry's types vary
+    """Remove the local variables from an event, because Sentry would store them in clear."""
+    for part in ("exception", "threads"):
+        for one in event.get(part, {}).get("values", ()):
+            for frame in (one.get("stacktrace") or {}).get("frames", ()):
+                frame.pop("vars", None)
+    return event
 
 
 class _Events:

@@ -350,3 +350,18 @@ async def test_sentry_gets_an_event_for_a_timeout(run_to_end, events):
     # The next attempt may park the run while the first one is still being cancelled.
     kinds = sorted(one["exception"]["values"][0]["type"] for one in events)
     assert kinds == ["Park", "TimeoutError"]
+
+
+@pytest.mark.parametrize("sealed", [False, True])
+def test_sentry_gets_no_variables_of_a_sealed_run(ritornello_server, events, sealed):
+    app = ritornello.sync.App(hooks=[sentry.Reporting()], secrets=bytes(range(32)).hex())
+
+    @app.function(sealed=sealed, attempts=1)
+    def pay(card: str) -> None:
+        log.error("declined", stack_info=True)
+        raise ValueError(len(card))
+
+    with ritornello_server.run(app), pytest.raises(RunParked):
+        pay.start("4111" * 4).result()
+    assert events
+    assert ("4111" * 4 in str(events)) is not sealed

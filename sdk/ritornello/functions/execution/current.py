@@ -46,6 +46,11 @@ class CurrentRun:
         return self._activation.world.view.trace
 
     @property
+    def is_sealed(self) -> bool:
+        """Not for users: whether the run or its function is sealed."""
+        return self._activation.world.seal is not None or self._activation.definition.is_sealed
+
+    @property
     def attempt(self) -> int:
         """1, plus the number of failures in a row. It changes, so let only steps depend on it."""
         return self._activation.world.failures
