@@ -55,7 +55,7 @@ class Broker:
 
 @cache
 def _client(urls: tuple[str, ...], token: str | None, tls: _Tls) -> Client:
-    """All connections of a process share a client, because gevent allows only one."""
+    """All connections of a process share a client, because each has a thread and a socket."""
     context = None
     if tls is not None:
         authority, certificate, key = tls
@@ -65,6 +65,9 @@ def _client(urls: tuple[str, ...], token: str | None, tls: _Tls) -> Client:
                 context.load_cert_chain(certificate, key)
         except OSError as error:
             raise OperationalError(f"cannot read a file of broker_use_ssl: {error}") from error
+        if authority:  # accept the same authorities as `ritornello --ca-file`
+            context.verify_flags &= ~ssl.VERIFY_X509_STRICT
+            context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
     return Client(urls, token=token, tls=context, options=_OPTIONS)
 
 
