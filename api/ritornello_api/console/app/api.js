@@ -2,7 +2,7 @@
 
 import { remember, remembered, store } from "./store.js";
 import { learnTime } from "./time.js";
-import { sentence } from "./words.js";
+import { isOfBroker, sentence } from "./words.js";
 
 // The root of the server's paths. A proxy may serve them under a prefix.
 export const ROOT = new URL("../../", import.meta.url);
@@ -171,10 +171,10 @@ export async function learnWho() {
   if (found.wants_token && found.scope && !found.is_person) await keepCookie();
 }
 
-// The first themes, without those in which functions keep the values of their steps.
+// The first themes, without those for the values of steps, and the broker's own.
 export async function readThemes() {
   const page = await get("v1/themes", { limit: THEMES });
-  const themes = page.themes.filter((one) => !one.theme_name?.startsWith("steps."));
+  const themes = page.themes.filter((one) => !one.theme_name?.startsWith("steps.") && !isOfBroker(one));
   hasOnlyFunctions.set(themes.length > 0 && themes.every((one) => one.is_function));
   return { themes, isAll: !page.cursor };
 }

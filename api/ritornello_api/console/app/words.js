@@ -84,6 +84,10 @@ export const themeOf = (one) => one.theme_name ?? String(one.theme);
 /** @param {{ key?: string | null, id: string }} one */
 export const titleOf = (one) => one.key ?? one.id;
 
+// Whether the broker for Celery keeps its routes, commands or events in this theme. They are no work.
+/** @param {{ theme_name?: string }} one */
+export const isOfBroker = (one) => /^[^.]+\._(bindings$|notices\.)/.test(one.theme_name ?? "");
+
 // The newest entry of a session's history, if it has one.
 /** @param {Api.SessionView} session */
 export const lastCause = (session) => session.history.at(-1);

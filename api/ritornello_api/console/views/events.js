@@ -7,7 +7,7 @@ import { Empty, Failure, Field, NoPage } from "../app/parts.js";
 import { href, refine, route } from "../app/routing.js";
 import { useStore } from "../app/store.js";
 import { exact, now, timeOfDay } from "../app/time.js";
-import { themeOf } from "../app/words.js";
+import { isOfBroker, themeOf } from "../app/words.js";
 
 const KEPT = 200;
 const TOGETHER_MS = 250; // time between updates of the page
@@ -104,7 +104,8 @@ function useEvents({ theme, kind }, isPaused) {
     const hear = ({ id, event, data }) => {
       last.current = id ?? last.current;
       if (event === "resync") news.push({ isGap: true, place: `${id} gap`, ms: now() });
-      if (event in KINDS) news.push({ ...JSON.parse(data), kind: event, place: id, ms: now() });
+      const one = event in KINDS && { ...JSON.parse(data), kind: event, place: id, ms: now() };
+      if (one && (theme || !isOfBroker(one))) news.push(one);
       setState((before) => (before.isConnected ? before : { ...before, isConnected: true }));
     };
     const listen = async () => {

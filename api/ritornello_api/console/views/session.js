@@ -19,6 +19,7 @@ import {
   themeOf,
   titleOf,
 } from "../app/words.js";
+import { callOf } from "./celery.js";
 import { Messages, Send } from "./messages.js";
 import { Output } from "./output.js";
 import { Queue } from "./queue.js";
@@ -69,6 +70,7 @@ function Found({ session, isRun, reload }) {
     () => (session.chunks ?? []).map(decoded),
     [session.revision, session.chunks?.length],
   );
+  const call = useMemo(() => callOf(session), [session.id, chunks]);
   const theme = themeOf(session);
   const title = titleOf(session);
   useEffect(() => {
@@ -87,10 +89,18 @@ function Found({ session, isRun, reload }) {
     <div class="columns">
       <div>
         <${Output} id=${session.id} isParked=${session.phase === "parked"} />
-        <section>
-          <h2>${session.phase === "done" ? "Result" : "Data"}</h2>
-          <${Data} chunks=${chunks} label=${session.phase === "done" ? "The result" : "The data"} />
-        </section>
+        ${
+          call
+            ? html`<section>
+              <h2>Task</h2>
+              <div class="data"><pre tabindex="0" aria-label="The task">${call}</pre></div>
+              <details><summary>The whole message</summary><${Data} chunks=${chunks} label="The data" /></details>
+            </section>`
+            : html`<section>
+              <h2>${session.phase === "done" ? "Result" : "Data"}</h2>
+              <${Data} chunks=${chunks} label=${session.phase === "done" ? "The result" : "The data"} />
+            </section>`
+        }
         <${Messages} messages=${session.messages ?? []} />
       </div>
       <div>

@@ -8,7 +8,8 @@ import { Command, Empty, Failure, Field, Final, Key, Loaded, NoPage, Phase, Time
 import { href, refine, route } from "../app/routing.js";
 import { readRuns } from "../app/runs.js";
 import { useStore } from "../app/store.js";
-import { PHASES, lastCause, reasonOf, themeOf, titleOf } from "../app/words.js";
+import { PHASES, isOfBroker, lastCause, reasonOf, themeOf, titleOf } from "../app/words.js";
+import { ListedCall, mayBeTask } from "./celery.js";
 import { RunTable, WithArgument } from "./lists.js";
 import { Session } from "./session.js";
 
@@ -52,10 +53,12 @@ export default function Sessions() {
   return html`<${Found} query=${query} />`;
 }
 
-// A page of the sessions that match the filters.
-function list({ theme, ...filters }, cursor, limit) {
+// A page of the sessions that match the filters. The broker's own match only if their theme is named,
+// so that "Remove all" does not remove Celery's routes.
+async function list({ theme, ...filters }, cursor, limit) {
   const where = theme ? path`v1/themes/${theme}/sessions` : "v1/sessions";
-  return get(where, { ...filters, cursor, limit });
+  const page = await get(where, { ...filters, cursor, limit });
+  return theme ? page : { ...page, sessions: page.sessions.filter((one) => !isOfBroker(one)) };
 }
 
 function Found({ query }) {
@@ -240,6 +243,7 @@ function Table({ sessions, hasTheme }) {
         ${sessions.map(
           (one) => html`<tr key=${one.id}>
             <th scope="row"><a href=${href(["sessions", one.id])}><${Key} text=${titleOf(one)} /></a>
+              ${mayBeTask(one) && html`<${ListedCall} session=${one} />`}
               <div class="narrow note">${lastReason(one) || themeOf(one)}</div>
             </th>
             ${

@@ -6,7 +6,7 @@ import { useLive } from "../app/live.js";
 import { Choice, Command, Empty, Loaded, NoPage, Time } from "../app/parts.js";
 import { go, href, refine, route } from "../app/routing.js";
 import { useStore } from "../app/store.js";
-import { short, themeOf } from "../app/words.js";
+import { isOfBroker, short, themeOf } from "../app/words.js";
 import { Session } from "./session.js";
 import { State, Theme } from "./theme.js";
 
@@ -80,6 +80,8 @@ const COLUMNS = [
 
 /** @param {{ themes: Api.ThemeAnswer[] }} props */
 function Table({ themes }) {
+  const links = themes.filter(isOfBroker).map(themeOf)
+    .map((name, at) => html`${at > 0 && ", "}<a href=${href(["themes", name])}>${name}</a>`);
   return html`<div class="scroll">
     <table>
       <thead>
@@ -92,7 +94,7 @@ function Table({ themes }) {
         </tr>
       </thead>
       <tbody>
-        ${themes.map(
+        ${themes.filter((one) => !isOfBroker(one)).map(
           (one) => html`<tr key=${one.theme}>
             <th scope="row">
               <a href=${href(["themes", themeOf(one)])}>${themeOf(one)}</a>
@@ -106,5 +108,6 @@ function Table({ themes }) {
         )}
       </tbody>
     </table>
-  </div>`;
+  </div>
+  ${links.length > 0 && html`<p class="note">Celery's routes, commands and events are in ${links}.</p>`}`;
 }
