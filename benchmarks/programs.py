@@ -9,7 +9,7 @@ from contextlib import asynccontextmanager, suppress
 from pathlib import Path
 from typing import IO, Any, TypeVar
 
-START_TIMEOUT_S = 30.0
+START_TIMEOUT_S = 120.0  # for RabbitMQ on a busy machine
 STOP_TIMEOUT_S = 15.0
 
 _POLL_S = 0.05

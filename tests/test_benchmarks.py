@@ -9,7 +9,7 @@ from urllib.parse import urlsplit
 
 import pytest
 
-from benchmarks import run_costs
+from benchmarks import brokers, run_costs
 from benchmarks.function_peers import loads, report
 from benchmarks.function_peers.measuring import Plan, started
 from benchmarks.function_peers.serve_ritornello import ritornello
@@ -58,6 +58,28 @@ def test_ritornello_completes_all_loads_of_functions(tmp_path: Path) -> None:
     figures = re.findall(r"\| [\d,.]+ (?:m?s )?(?=\|)", done.stdout)
     tables = {"plain": 2, "stepped": 3}
     assert len(figures) == sum(tables.get(one.command, 1) for one in loads.LOADS), done.stdout
+
+
+@pytest.mark.dear
+def test_ritornello_completes_all_loads_of_brokers(tmp_path: Path) -> None:
+    tiny = ["--rounds=1", "--seconds=0.05", "--limit=0.1", f"--directory={tmp_path}"]
+    command = [sys.executable, "-m", "benchmarks.brokers", "--only=Ritornello", *tiny]
+    done = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=False)  # noqa: S603
+    assert done.returncode == 0, done.stderr
+    assert len(re.findall(r"\| Ritornello (?:\| [\d,.]+ ){5}ms", done.stdout)) == 2, done.stdout
+    assert "| not within 0.1 s | 40 s | unknown |" in done.stdout
+
+
+@pytest.mark.parametrize(
+    ("rate", "return_s", "is_met"),
+    [(75, 40, True), (74, 40, False), (75, 41, False), (75, None, False)],
+)
+def test_the_goals_of_brokers(rate, return_s, is_met) -> None:
+    found = {
+        name: [brokers.Round(loads.Rate(one, loads.Cpu(1, 1, 1), 0), 0)]
+        for name, one in (("Ritornello", rate), ("Redis", 100))
+    }
+    assert brokers.print_goals({"late": found}, {"Ritornello": return_s}, 45) == is_met
 
 
 @pytest.mark.needs("cc")

@@ -41,7 +41,7 @@ class Bench(NamedTuple):
 
     async def measure(self, load: Load) -> Result:
         if load.is_rate:
-            return await self._rate(load)
+            return await self.rate(load)
         match load.command:
             case "starts":
                 # A start must fall at a random moment between two polls of a worker.
@@ -52,7 +52,7 @@ class Bench(NamedTuple):
             case _:
                 return await self._single_run(load)
 
-    async def ask(self, do: str, **arguments: float) -> Any:  # noqa: ANN401 - JSON
+    async def ask(self, do: str, **arguments: float | str) -> Any:  # noqa: ANN401 - JSON
         """Send a command to the starter, and return its answer."""
         commands, answers = self.starter.stdin, self.starter.stdout
         assert commands is not None and answers is not None  # noqa: S101, PT018 - for mypy
@@ -75,7 +75,7 @@ class Bench(NamedTuple):
             answer["cpu_s"],
         )
 
-    async def _rate(self, load: Load) -> Rate:
+    async def rate(self, load: Load) -> Rate:
         seconds = self.plan.seconds
         await self.ask(load.command, seconds=min(WARM_UP_S, seconds), at_a_time=load.at_a_time)
         await asyncio.sleep(_SETTLE_S)

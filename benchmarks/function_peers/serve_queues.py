@@ -22,7 +22,7 @@ async def _done(command: list[str], log: Path) -> None:
             raise SystemFailed(f"{command[0]} failed:\n{last_words(log)}")
 
 
-def _redis(fsync: str) -> Serve:
+def redis(fsync: str) -> Serve:
     @asynccontextmanager
     async def serve(directory: Path, _round: int, _open_runs: int) -> AsyncIterator[Server]:
         (port,), log = free_ports(1), directory / "redis.log"
@@ -66,7 +66,7 @@ def _on_redis(name: str, fsync: str, workers: Workers) -> System:
     return System(
         f"{name}, Redis {fsync}",
         f"{PEERS}.on_{package}",
-        _redis(fsync),
+        redis(fsync),
         workers,
         (package,),
         ("redis-server",),

@@ -49,6 +49,10 @@ class Starter:
         self._numbers = itertools.count()
         self._key = ""  # of the run that waits for a message
 
+    def choose(self, *, start: str) -> None:
+        """From now on, use this function of the system's module instead of `start`."""
+        self._start = getattr(self._system, start)
+
     def plain(self, *, seconds: float, at_a_time: int) -> dict[str, float]:
         return self._many(steps=False, seconds=seconds, at_a_time=at_a_time)
 
@@ -112,6 +116,15 @@ class Starter:
                 self._runner.run(starting)
             found.append(_wait_for(1, before)[0][1] - begin_s)
         return found
+
+    def kill(self, *, limit_s: float) -> float | None:
+        """Measure the time until a killed worker's task runs again. None if over the limit."""
+        before = marks.count()
+        self._system.start_killer()
+        killed_s = _wait_for(1, before)[0][1]
+        while marks.count() == before + 1 and time.monotonic() - killed_s < limit_s:
+            time.sleep(_RUN_POLL_S)
+        return next((time_s - killed_s for _, time_s in marks.read(before + 1)), None)
 
     def long(self, *, count: int) -> dict[str, float]:
         """Measure the time from a start until the run has the results of all its steps."""

@@ -18,6 +18,7 @@ PEERS = "benchmarks.function_peers"
 _ALL_LOADS = tuple(one.name for one in LOADS)
 _SOURCES = {
     "redis-server": "apt-get install redis-server",
+    "rabbitmq-server": "conda install -c conda-forge rabbitmq-server",
     "initdb": "apt-get install postgresql",
     "postgres": "apt-get install postgresql",
     "restate-server": "npm install --global @restatedev/restate-server",
