@@ -48,7 +48,7 @@ $(TOOLS): $(PROJECTS) $(VENV)/.created
 
 # For the tests with browsers, generated clients and Wagtail. That has a folder of its own, so that
 # other tests do not see its packages.
-NODE_MODULES := $(if $(shell command -v npm),$(patsubst %,%/node_modules/.installed,api sdk/typescript tests/clients))
+NODE_MODULES := $(if $(shell command -v npm || true),$(patsubst %,%/node_modules/.installed,api sdk/typescript tests/clients))
 $(EXTRAS): $(TOOLS) tests/sdk/django/wagtail.txt $(NODE_MODULES)
 	$(call install,$(VENV),-e '.[browser]' -e '.[clients]')
 	rm -rf $(VENV)/wagtail
