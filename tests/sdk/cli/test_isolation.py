@@ -157,7 +157,7 @@ SUSPENDABLE = """
 import os, time
 clock = time.clock_gettime
 time.clock_gettime = lambda number: clock(number) + 3600 * (
-    number != time.CLOCK_MONOTONIC and os.path.exists("woken")
+    number != getattr(time, "CLOCK_UPTIME_RAW", time.CLOCK_MONOTONIC) and os.path.exists("woken")
 )
 """
 

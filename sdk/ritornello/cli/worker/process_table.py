@@ -43,7 +43,7 @@ def signal_groups(groups: Iterable[int], number: signal.Signals) -> None:
 
 
 def kill_session(session: int) -> None:
-    """Kill all processes of a Unix session, also those that begin meanwhile."""
+    """Kill all processes of a Unix session, even if they start others meanwhile."""
     killed: set[int] = set()
     while groups := (groups_of(session) | {session}) - killed:
         signal_groups(groups, signal.SIGKILL)
