@@ -24,6 +24,7 @@ from ritornello.calls import (
     stored_of,
     view_of_new,
 )
+from ritornello.core import forks
 from ritornello.core.core import Core, Token, process
 from ritornello.core.frames import Message
 from ritornello.core.nodes import node_urls
@@ -143,6 +144,7 @@ class ClientBase(Generic[S]):
     @property
     def front(self) -> Front:
         """Passes requests to the core. Opened at first use, and after a fork. Not for users."""
+        forks.notice()
         front = self._front
         return self._open() if front is None or front.core.is_in_parent else front
 
@@ -160,6 +162,7 @@ class ClientBase(Generic[S]):
 
     @property
     def _used_core(self) -> Core | None:
+        forks.notice()
         front = (self._owner or self)._front  # noqa: SLF001
         return None if front is None else front.core
 

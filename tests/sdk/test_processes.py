@@ -77,6 +77,21 @@ with Client(sys.argv[1]) as client:
     assert [os.waitpid(one, 0)[1] for one in children] == [0, 0, 0]
 """
 
+# By default, uWSGI forks without Python's hooks.
+UWSGI = """
+import ctypes, os, sys
+from ritornello.sync import Client
+
+client = Client(sys.argv[1])
+for _ in range(2):
+    child = ctypes.PyDLL(None).fork()
+    if not child:
+        client.new(7, after=0)
+        os._exit(0)
+    assert os.waitpid(child, 0)[1] == 0
+assert client.theme(7).ready == 2
+"""
+
 # As under `gunicorn --preload -k gevent`, the patches come after the imports.
 GEVENT = """
 import sys, threading, warnings
@@ -114,7 +129,7 @@ with client:
 """
 
 
-@pytest.mark.parametrize("program", [FORKS, GEVENT], ids=["forks", "gevent"])
+@pytest.mark.parametrize("program", [FORKS, UWSGI, GEVENT], ids=["forks", "uwsgi", "gevent"])
 def test_a_client_works_with_forks_and_gevent(sync_node: Running, program: str) -> None:
     run(sync_node, program)
 

@@ -4,7 +4,6 @@ import asyncio
 import atexit
 import contextlib
 import itertools
-import os
 import random
 import ssl
 import sys
@@ -16,7 +15,7 @@ from typing import Any, TypeVar
 
 import aiohttp
 
-from ritornello.core import redirects
+from ritornello.core import forks, redirects
 from ritornello.core.clock import now_s
 from ritornello.core.conversation import Conversation, OnSession
 from ritornello.core.folder import FolderConnector
@@ -54,8 +53,7 @@ class Process:
         self.links = itertools.count()  # numbers for new links
         self.after_end: list[Callable[[], object]] = []  # called after all requests have ended
         self._has_finalizer = False
-        if sys.platform != "win32":
-            os.register_at_fork(after_in_child=self._forked)
+        forks.resets.append(self._forked)
         atexit.register(self._end)
 
     @property
@@ -87,6 +85,7 @@ class Process:
 
     def _end(self) -> None:
         """Close all open cores, so that their sessions need not wait until the leases expire."""
+        forks.notice()
         cores, closing = list(self.cores), list[Future[None]]()
         for core in cores:
             with contextlib.suppress(ClientClosed):  # the core has just ended

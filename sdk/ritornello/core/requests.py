@@ -1,9 +1,7 @@
 """Requests and held sessions, as objects of the core's thread."""
 
 import itertools
-import os
 import secrets
-import sys
 from collections import deque
 from collections.abc import Callable
 from concurrent.futures import Future
@@ -11,6 +9,7 @@ from dataclasses import KW_ONLY, dataclass, field
 from enum import Enum, auto
 from typing import TYPE_CHECKING, Any, cast
 
+from ritornello.core import forks
 from ritornello.core.frames import Message, Result
 from ritornello.errors import (
     LeaseLost,
@@ -295,14 +294,14 @@ class _Keys:
 
     def __init__(self) -> None:
         self.begin()
-        if sys.platform != "win32":
-            os.register_at_fork(after_in_child=self.begin)
+        forks.resets.append(self.begin)
 
     def begin(self) -> None:
         self._prefix = secrets.token_urlsafe(12)
         self._numbers = itertools.count()
 
     def make(self) -> str:
+        forks.notice()
         return f"{self._prefix}-{next(self._numbers):x}"
 
 

@@ -1,12 +1,12 @@
 """Decides when a relay works: after each commit, and in a worker once a second."""
 
-import os
 import threading
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from contextvars import Context
 from weakref import WeakSet
 
+from ritornello.core import forks
 from ritornello.core.clock import now_s
 from ritornello.core.core import process
 from ritornello.errors import ClientClosed, Forbidden
@@ -72,6 +72,7 @@ class Courier(Hooks):
 
     def wake(self, *, is_early: bool = False) -> None:
         """Relay soon. With `is_early`, the commit has only begun, so look several times."""
+        forks.notice()
         with self._changed:
             self._is_woken, self._is_stopped = True, False
             self._is_early |= is_early
@@ -177,5 +178,4 @@ def _at_exit() -> None:
 
 _couriers: WeakSet[Courier] = WeakSet()
 process.after_end.append(_at_exit)
-if hasattr(os, "register_at_fork"):
-    os.register_at_fork(after_in_child=_after_fork)
+forks.resets.append(_after_fork)
