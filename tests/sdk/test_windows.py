@@ -79,9 +79,11 @@ CLIENTS = """
 import importlib, pkgutil
 import ritornello, ritornello.sync, ritornello_pytest
 
+EXTRAS = "celery", "django", "otel", "pydantic_ai", "sentry", "sqlalchemy"
+
 def import_all(package):
     for one in pkgutil.iter_modules(package.__path__):
-        if one.name not in {"__main__", "django", "otel", "pydantic_ai", "sentry", "sqlalchemy"}:
+        if one.name not in {"__main__", *EXTRAS}:
             module = importlib.import_module(f"{package.__name__}.{one.name}")
             if one.ispkg:
                 import_all(module)
