@@ -58,5 +58,5 @@ def test_the_table_of_levels_agrees_with_the_code() -> None:
         layout = version_at(level)
         state = state_schema.BY_LAYOUT.get(layout, state_schema.MEMBERS_VERSION)
         rows.append((level, layout, state, segments.VERSION, markers.get(level, rows[-1][-1])))
-    written = found("docs/operations.md", r"^\| (\d+) \|[^|]+\|" + r" (\w+) \|" * 4 + "$")
+    written = found("docs/compatibility.md", r"^\| (\d+) \|[^|]+\|" + r" (\w+) \|" * 4 + "$")
     assert written == [tuple(map(str, row)) for row in rows]

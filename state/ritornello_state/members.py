@@ -15,7 +15,7 @@ from ritornello_state import codec
 from ritornello_state.errors import Malformed, Refused
 from ritornello_state.limits import COUNTER_MAX
 
-# "Levels" in docs/operations.md has the layout and the formats of each level.
+# "Levels" in docs/compatibility.md has the layout and the formats of each level.
 LEVEL: Final = 11  # highest level that this release supports; clusters without a list have level 1
 FUNCTIONS_LEVEL: Final = 3  # adds messages, results and names of themes
 # Adds groups, paces and more to clusters that lack them: see `Tables.level`.

@@ -1,4 +1,4 @@
-"""The levels of a cluster that matter to clients: see "Levels" in docs/operations.md."""
+"""The levels of a cluster that matter to clients: see "Levels" in docs/compatibility.md."""
 
 from ritornello.core.frames import Message
 
