@@ -136,7 +136,7 @@ WORKER_VALUES: tuple[Value, ...] = (
     Value(
         "image",
         "",
-        "Your image, with its tag. It has a client that is newer than 0.6.0.",
+        "Your image, with its tag.",
         _REQUIRED,
     ),
     Value("app", "", "Your app, as in `ritornello run`: `shop:app`.", _REQUIRED),
@@ -600,12 +600,11 @@ def _object(properties: dict[str, Any]) -> dict[str, Any]:
 
 
 def chart_readme() -> str:
-    """Return the chart's README with the current table."""
+    """Return the chart's README with the values of an app, which `values.yaml` cannot show."""
     text = (CHART / "README.md").read_text(encoding="utf-8")
     before, _, rest = text.partition(_BEGIN)
     _, _, after = rest.partition(_END)
-    tables = f"{_table(VALUES)}\n\n### Values of an app\n\n{_table(WORKER_VALUES)}"
-    return f"{before}{_BEGIN}\n{tables}\n\n{_END}{after}"
+    return f"{before}{_BEGIN}\n{_table(WORKER_VALUES)}\n\n{_END}{after}"
 
 
 def _table(values: tuple[Value, ...]) -> str:
