@@ -135,5 +135,5 @@ def test_each_exception_has_a_reason_and_a_release() -> None:
 def test_the_manual_lists_the_same_changes() -> None:
     page = (ROOT / "docs" / "compatibility.md").read_text(encoding="utf-8")
     section = page.partition("\n## Changes\n")[2].partition("\n## ")[0]
-    _, _, *rows = re.findall(r"^\| (.*?) \|", section, re.MULTILINE)
+    rows = re.findall(r"^\| (?!What \||--- )(.*?) \|", section, re.MULTILINE)
     assert sorted(rows) == sorted(entry["change"] for entry in exceptions()["changed"])
