@@ -8,10 +8,8 @@
 """
 
 from ritornello.celery import internals, starting
-from ritornello.celery.transport import SecureTransport, Transport
 
-__all__ = ["SecureTransport", "Transport"]
-
-internals.add_scheme("ritornello", f"{__name__}:Transport")
-internals.add_scheme("ritornellos", f"{__name__}:SecureTransport")
+internals.add_scheme("ritornello", "ritornello.celery.transport:Transport")
+internals.add_scheme("ritornellos", "ritornello.celery.transport:SecureTransport")
+internals.allow_mingle()
 internals.check_before_tasks(starting.check_for)

@@ -85,12 +85,15 @@ def broker_of(connection: Connection, *, is_secure: bool) -> Broker:
     current = connection.info()
     places = [current, *nodes]
     token = _only("tokens", [one["password"] or one["userid"] for one in places])
-    prefix = _only("paths", [one["virtual_host"] for one in places]) or "celery"
+    prefix = _only("paths", [_path(one) for one in places]) or "celery"
     if not _PREFIX.fullmatch(prefix):
         raise OperationalError(
             f"the path of the broker's URL is {prefix!r}, but must be a name such as /shop: up to "
             "30 letters, digits, _ and -, with a letter first"
         )
+    if any(_path(one) for one in nodes) and not _path(nodes[0]):
+        # kombu shares connections by their first URL, so two apps could get the same path.
+        raise OperationalError("put the path into the first of the broker's URLs")
     settings = next((one["ssl"] for one in places if one.get("ssl")), None)
     is_secure |= bool(settings) or any(one["transport"] == "ritornellos" for one in nodes)
     scheme = "https" if is_secure else "http"
@@ -113,8 +116,12 @@ def _parsed(url: str) -> dict[str, Any]:
     return node
 
 
+def _path(node: Mapping[str, Any]) -> str:
+    return str(node["virtual_host"] or "").strip("/ ")
+
+
 def _only(what: str, values: list[str | None]) -> str:
-    found = {one.strip("/ \r\n") for one in values if one} - {""}
+    found = {one.strip() for one in values if one} - {""}
     if len(found) > 1:
         raise OperationalError(f"the broker's URLs have different {what}: keep only the first")
     return found.pop() if found else ""

@@ -72,6 +72,8 @@ class Channel(virtual.Channel):
         elif binding.kind == "fanout":
             self._listen(exchange, binding)
             bindings.change(self.broker, exchange, BROADCAST, is_bound=True)
+        elif binding.kind == "topic" and queue in self._temporary:
+            raise refusal(f"auto_delete for {queue!r}", "the queue would fill up. Use Broadcast")
         elif exchange != internals.WORKER_EXCHANGE:  # it would grow with each new host name
             bindings.change(self.broker, exchange, binding, is_bound=True)
         self.state.binding_declare(queue, exchange, routing_key, None)
@@ -118,24 +120,29 @@ class Channel(virtual.Channel):
     # Sending
 
     @sending()
-    def basic_publish(self, message: Envelope, exchange: str, routing_key: str, **_: Any) -> None:
+    def basic_publish(
+        self, message: Envelope, exchange: str, routing_key: str, **options: Any
+    ) -> None:
         exchange = exchange or ""
+        timeout_s = options.get("timeout") or options.get("confirm_timeout")
         revoked = internals.revoked_by(exchange, message)
         self._inplace_augment_message(message, exchange, routing_key)
         if not exchange:
-            self._put(routing_key, message)
+            self._put(routing_key, message, timeout_s)
         elif exchange == internals.WORKER_EXCHANGE:
-            self._put(internals.worker_queue(routing_key), message)
+            self._put(internals.worker_queue(routing_key), message, timeout_s)
         elif internals.is_control(exchange):
             notices.send(self.broker, exchange, message)
         elif internals.is_events(exchange):
             notices.send_soon(self.broker, exchange, message)
         else:
-            self._route(message, exchange, routing_key or "")
+            self._route(message, exchange, routing_key or "", timeout_s)
         if revoked is not None:
             queues.revoke(self.broker, revoked)
 
-    def _route(self, message: Envelope, exchange: str, routing_key: str) -> None:
+    def _route(
+        self, message: Envelope, exchange: str, routing_key: str, timeout_s: float | None
+    ) -> None:
         found = bindings.matching(self.broker, exchange, routing_key)
         if not found:
             raise OperationalError(
@@ -144,16 +151,18 @@ class Channel(virtual.Channel):
             )
         if BROADCAST in found:
             notices.send(self.broker, exchange, message)
-        for queue in sorted({one.queue for one in found if one != BROADCAST}):
-            self._put(queue, message)
+        names = sorted({one.queue for one in found if one != BROADCAST})
+        for count, queue in enumerate(names):
+            with sending(is_partly_stored=count > 0):
+                self._put(queue, message, timeout_s)
 
-    def _put(self, queue: str, message: Envelope, **_: Any) -> None:
+    def _put(self, queue: str, message: Envelope, timeout_s: float | None = None) -> None:
         if not queue:
             raise OperationalError("the message names no queue: give it a queue or a routing key")
         if message["properties"].get("expiration") and not message["headers"].get("expires"):
             raise refusal("the expiration of a message", "use `expires`, with task_protocol 2")
         is_high_first = refusals.first_priority(self._options) == "high"
-        queues.put(self.broker, queue, message, is_high_first=is_high_first)
+        queues.put(self.broker, queue, message, timeout_s, is_high_first=is_high_first)
 
     # Receiving
 
@@ -181,6 +190,8 @@ class Channel(virtual.Channel):
         for queue, consumer in list(self._consumers_of.items()):
             if consumer.tag == consumer_tag:
                 del self._consumers_of[queue]
+                for one in self._listeners_of(queue):
+                    one.consume(None)
         self._subscribe()
 
     @repeatable()

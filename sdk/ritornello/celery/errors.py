@@ -23,13 +23,16 @@ def repeatable() -> Iterator[None]:
 
 
 @contextmanager
-def sending() -> Iterator[None]:
+def sending(*, is_partly_stored: bool = False) -> Iterator[None]:
     """For new messages. The client has retried already; a retry by kombu could store two copies."""
     try:
         yield
     except RitornelloError as error:
-        result = "may have been" if error.outcome is Outcome.UNKNOWN else "was not"
+        is_unknown = is_partly_stored or error.outcome is Outcome.UNKNOWN
+        result = "may have been" if is_unknown else "was not"
         text = f"the message {result} stored in Ritornello: {error}"
         if error.code == "too_large" or getattr(error, "limit", "") == "chunk_bytes":
             text += ". Store large arguments elsewhere, and pass their address"
+        elif "repeat_after" in text:
+            text += ". A delay can be up to ten years"
         raise OperationalError(text) from error

@@ -2,19 +2,24 @@
 
 from collections.abc import Callable
 from functools import partial
-from typing import Any
+from math import inf
+from typing import Any, NamedTuple
 
 from billiard.einfo import ExceptionInfo
 from celery import signals
 from celery._state import _get_active_apps
 from celery.exceptions import Ignore
-from kombu import Message, serialization
+from kombu import serialization
 from kombu.transport import TRANSPORT_ALIASES
+
+from ritornello.errors import Outcome
 
 WORKER_EXCHANGE = "C.dq2"  # that of `worker_direct`
 
-# Says whether a task may begin. It is pickled, and called in the process of the task.
-Check = Callable[[], bool]
+
+class Check(NamedTuple):
+    why_not: Callable[[], Outcome | None]  # pickled, and called in the process of the task
+    on_refused: Callable[[Outcome], None]  # called in the worker if the task has not begun
 
 
 def add_scheme(scheme: str, transport: str) -> None:
@@ -66,37 +71,49 @@ def revoke_here(task_id: str) -> None:
     state.revoked.add(task_id)
 
 
-def check_before_tasks(check_for: Callable[[Message], Check | None]) -> None:
-    """Put a check before each task without `acks_late`. No signal of Celery can stop a task."""
+def allow_mingle() -> None:
+    """Let a new worker ask the others for their revocations, as it does with Redis."""
 
-    def wrap_pool(sender: Any, **_: object) -> None:  # noqa: ANN401 - Celery has no types
+    def allow(**_: object) -> None:
+        from celery.worker.consumer import Mingle  # noqa: PLC0415 - as above
+
+        Mingle.compatible_transports.add("ritornello")
+
+    signals.worker_init.connect(allow, weak=False)
+
+
+def check_before_tasks(check_for: Callable[..., Check | None]) -> None:
+    """Put a check before each task of a worker's pool. No signal of Celery can stop a task."""
+
+    def wrap_pool(sender: Any, **_: object) -> None:
         pool = sender.pool
-        is_wrapped = getattr(pool.on_apply, "func", None) is _apply
+        is_wrapped = getattr(pool.on_apply, "func", None) is apply
         if not is_wrapped and sender.conninfo.transport.driver_type == "ritornello":
-            pool.on_apply = partial(_apply, pool.on_apply, check_for)
+            pool.on_apply = partial(apply, pool.on_apply, pool.options)
+
+    def apply(original: Any, defaults: Any, target: Any, *args: Any, **options: Any) -> object:
+        request: Any = getattr(options.get("accept_callback"), "__self__", None)
+        if hasattr(request, "message"):
+            limits = (options.get(one) or defaults.get(one) for one in ("timeout", "soft_timeout"))
+            limit_s = min(filter(None, limits), default=inf)
+            check = check_for(request.message, acks_late=request.task.acks_late, limit_s=limit_s)
+            if check is not None:
+                target = partial(_begin, check.why_not, target)
+                options["callback"] = partial(_end, check, options["callback"])
+        return original(target, *args, **options)
 
     signals.task_received.connect(wrap_pool, weak=False)
 
 
-def _apply(
-    apply: Callable[..., object],
-    check_for: Callable[[Message], Check | None],
-    target: Callable[..., object],
-    *args: object,
-    **options: object,
-) -> object:
-    request: Any = getattr(options.get("accept_callback"), "__self__", None)
-    if hasattr(request, "message") and not request.task.acks_late:
-        check = check_for(request.message)
-        if check is not None:
-            target = partial(_checked, check, target)
-    return apply(target, *args, **options)
+def _begin(why_not: Callable[[], Outcome | None], target: Any, *args: Any, **more: Any) -> object:
+    return why_not() or target(*args, **more)
 
 
-def _checked(check: Check, target: Callable[..., object], *args: object, **more: object) -> object:
-    if check():
-        return target(*args, **more)
-    try:
-        raise Ignore  # noqa: TRY301 - `ExceptionInfo` needs a traceback
-    except Ignore:
-        return 1, ExceptionInfo(internal=True), 0  # what Celery returns for an ignored task
+def _end(check: Check, callback: Callable[[object], object], result: object) -> object:
+    if isinstance(result, Outcome):
+        check.on_refused(result)
+        try:
+            raise Ignore  # noqa: TRY301 - `ExceptionInfo` needs a traceback
+        except Ignore:
+            result = 1, ExceptionInfo(internal=True), 0  # what Celery returns for an ignored task
+    return callback(result)

@@ -124,8 +124,9 @@ class Listener:
         core.run(self._stream.begin).result()
         core.run(self._listen)
 
-    def consume(self, deliver: Callable[[Envelope], object]) -> None:
-        self._deliver = deliver
+    def consume(self, deliver: Callable[[Envelope], object] | None) -> None:
+        with self._lock:
+            self._deliver = deliver
         self._pass_on()
 
     def close(self) -> None:

@@ -18,6 +18,7 @@ from ritornello.errors import SessionNotFound, WrongPhase
 from ritornello.front import run
 
 Envelope = dict[str, Any]
+Headers = dict[str, Any]
 
 REVOKED = "revoked"  # the name of the message that marks a session
 
@@ -27,24 +28,38 @@ _GROUP_CHARS_MAX = 100
 _HEAD_START_S = 1.0
 
 
-def put(broker: Broker, queue: str, envelope: Envelope, *, is_high_first: bool) -> None:
+def put(
+    broker: Broker, queue: str, envelope: Envelope, timeout_s: float | None, *, is_high_first: bool
+) -> None:
     """Store a message, and wait for its commit."""
     headers = envelope["headers"]
-    task = headers.get("task")
-    if task:
-        _revocations.wait_if_affected(headers)
+    _revocations.wait_if_affected(headers)
     priority = min(max(int(envelope["properties"]["priority"] or 0), 0), _PRIORITY_MAX)
-    data = json.dumps(envelope)
+    if is_high_first:
+        priority = _PRIORITY_MAX - priority
+    create(broker, broker.queue_theme(queue), json.dumps(envelope), headers, priority, timeout_s)
+
+
+def create(
+    broker: Broker,
+    theme: say.Theme,
+    data: say.Data,
+    headers: Headers,
+    priority: int,
+    timeout_s: float | None = None,
+) -> None:
+    task = headers.get("task")
     for key in (*_keys_of(headers.get("id")), None):
         session = broker.client.new(
-            broker.queue_theme(queue),
+            theme,
             data,
             key=key,
             after=_delay_s(headers.get("eta")) if task else 0,
-            priority=_PRIORITY_MAX - priority if is_high_first else priority,
+            priority=priority,
             group=str(task)[:_GROUP_CHARS_MAX] if task else None,
             # Unlike a refusal, this answer is remembered, so a late copy of the request adds none.
             on_conflict="return_existing" if key else "reject",
+            timeout=timeout_s,
         )
         if session.created:
             return
@@ -103,7 +118,7 @@ class _Revocations:
         self._ids.update(task_ids)
         self._until_s = now_s + _HEAD_START_S
 
-    def wait_if_affected(self, headers: dict[str, Any]) -> None:
+    def wait_if_affected(self, headers: Headers) -> None:
         left_s = self._until_s - time.monotonic()
         if left_s > 0 and (headers.get("stamps") or str(headers.get("id")) in self._ids):
             time.sleep(left_s)

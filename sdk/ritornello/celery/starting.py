@@ -1,42 +1,85 @@
-"""Keeps a task without `acks_late` from running twice.
+"""The last check before a task begins, which keeps it from running twice.
 
-Celery acknowledges such a task while it already runs. If the worker dies before that is committed,
-the task comes back. So the process that will run the task removes its session first. The epoch lets
-only one process succeed.
+Celery acknowledges a task without `acks_late` while it already runs. If the worker dies before that
+is committed, the task comes back. So the process that will run the task removes its session first.
+The epoch lets only one process succeed.
 """
 
 import logging
+import threading
 from functools import partial
+from weakref import WeakValueDictionary
 
 from kombu import Message
 
+from ritornello.calls import Calls
+from ritornello.celery import queues
 from ritornello.celery.broker import Broker
 from ritornello.celery.internals import Check
-from ritornello.errors import Outcome
+from ritornello.celery.receiving import Delivery
+from ritornello.errors import LeaseLost, Outcome, RitornelloError, SessionNotFound
+from ritornello.front import run
+from ritornello.limits import REMEMBER_SLACK_S
 
 _log = logging.getLogger("ritornello.celery")
 
-# How long a removal is repeated in an outage. The cluster must remember each one for that long.
-_PATIENCE_S = 120.0
+# The wait for a removal counts in the task's time limit, so it must be short.
+_WAIT_S = 5.0
+_WAIT_PER_LIMIT = 0.2
+_DOUBT_S = 120.0  # how long the worker then tries to learn its outcome
+
+_late: WeakValueDictionary[str, Delivery] = WeakValueDictionary()  # by tag
 
 
-def check_for(message: Message) -> Check | None:
-    """Leave the removal of a task's session to the returned function. A broadcast has none."""
-    delivery = getattr(message, "delivery", None)
-    if delivery is None:
+def check_for(message: Message, *, acks_late: bool, limit_s: float) -> Check | None:
+    delivery: Delivery | None = getattr(message, "delivery", None)
+    if delivery is None:  # a broadcast
         return None
+    broker, held = message.channel.broker, delivery.held
+    if acks_late:
+        _late[delivery.tag] = delivery
+        return Check(partial(_is_lost, delivery.tag), lambda _: None)
     delivery.is_handed_over = True
-    held = delivery.held
-    return partial(_remove, message.channel.broker, held.id, held.epoch, delivery.name)
+    wait_s = min(_WAIT_S, limit_s * _WAIT_PER_LIMIT)
+    remove = partial(_try_to_remove, broker, held.id, held.epoch, wait_s)
+    return Check(remove, partial(_give_back, broker, delivery, message.headers))
 
 
-def _remove(broker: Broker, id: str, epoch: int, name: str) -> bool:
+def _is_lost(tag: str) -> Outcome | None:
+    """The pool `threads` keeps its waiting tasks when the worker connects again."""
+    delivery = _late.get(tag)
+    return Outcome.NOT_APPLIED if delivery and delivery.held.is_gone else None
+
+
+def _try_to_remove(broker: Broker, id: str, epoch: int, wait_s: float) -> Outcome | None:
     try:
-        broker.client.remove(id, epoch=epoch, timeout=_PATIENCE_S)
+        _remove(broker, id, epoch, wait_s)
     except Exception as error:  # noqa: BLE001 - also the task's soft time limit
-        if getattr(error, "outcome", None) is Outcome.NOT_APPLIED:
-            _log.warning("%s does not begin, because this worker has lost it: %s", name, error)
-        else:
-            _log.error("%s does not begin, and may be lost without acks_late: %r", name, error)
-        return False
-    return True
+        return getattr(error, "outcome", Outcome.UNKNOWN)
+    return None
+
+
+def _remove(broker: Broker, id: str, epoch: int, wait_s: float) -> None:
+    front = broker.client.front
+    fields = {"op": "remove", "id": id, "epoch": epoch, "remember_for": _DOUBT_S + REMEMBER_SLACK_S}
+    run(front.ask(Calls(front.core.options).once(fields, f"begin-{id}.{epoch}", wait_s)))
+
+
+def _give_back(broker: Broker, delivery: Delivery, headers: queues.Headers, why: Outcome) -> None:
+    _log.warning("%s does not begin now: the cluster has not confirmed it", delivery.name)
+    if why is Outcome.UNKNOWN:
+        threading.Thread(target=_send_again, args=(broker, delivery, headers), daemon=False).start()
+    elif not delivery.held.is_gone:
+        delivery.give_back()
+
+
+def _send_again(broker: Broker, delivery: Delivery, headers: queues.Headers) -> None:
+    """Repeat a removal to learn its outcome. If it succeeds, only this worker has the task."""
+    view = delivery.view
+    try:
+        _remove(broker, view.id, delivery.held.epoch, _DOUBT_S)
+        queues.create(broker, view.theme, view.data, headers, view.priority)
+    except (LeaseLost, SessionNotFound):
+        pass  # the task has returned to its queue by itself
+    except RitornelloError as error:
+        _log.error("%s has not begun, and may be lost: %s", delivery.name, error)

@@ -18,7 +18,7 @@ from ritornello.front import run
 
 
 class Transport(virtual.Transport):
-    """The transport of `ritornello://`. You can name it in `broker_transport` instead."""
+    """The transport of `ritornello://`."""
 
     Channel = Channel
     driver_type = driver_name = "ritornello"

@@ -67,7 +67,7 @@ def test_queues_with_similar_names_stay_apart(app):
         ("ritornello://{}//", "celery"),
         ("Ritornello://{}/shop/", "shop"),
         ("ritornello://127.0.0.1:1/shop; ritornello://{};", "shop"),
-        ("ritornello://127.0.0.1:1;{}/shop", "shop"),
+        ("ritornello://127.0.0.1:1/shop;{}/shop", "shop"),
     ],
 )
 def test_urls_as_people_write_them(client, url, make_app, form, prefix):
@@ -144,14 +144,11 @@ def test_a_lost_answer_does_not_double_a_task(ritornello_server, client, app):
     assert [one.group for one in client.list(THEME)] == ["first", "second"]
 
 
-def test_kombu_does_not_repeat_a_task_whose_outcome_is_unknown(
-    ritornello_server, client, app, monkeypatch
-):
+def test_kombu_does_not_repeat_a_task_whose_outcome_is_unknown(ritornello_server, client, app):
     app.send_task("first")
-    with monkeypatch.context() as patch, ritornello_server.faults.withhold(100, of="new"):
-        patch.setattr("ritornello.calls.Calls.timeout_s", lambda *_: 2)
-        with pytest.raises(OperationalError, match="may have been stored"):
-            app.send_task("second")
+    ritornello_server.faults.withhold(100, of="new")
+    with pytest.raises(OperationalError, match="may have been stored"):
+        app.send_task("second", timeout=2)
     assert [one.group for one in client.list(THEME)] == ["first", "second"]
 
 
@@ -210,8 +207,11 @@ def transport(**options):
         ({"broker_url": "ritornello://127.0.0.1:1/0"}, {}, "such as /shop"),
         ({"broker_url": "ritornello://127.0.0.1:1/a;127.0.0.1:1/b"}, {}, "different paths"),
         ({"broker_url": "ritornello://127.0.0.1:1;redis://127.0.0.1:1"}, {}, "one Ritornello"),
+        ({"broker_url": "ritornello://127.0.0.1:1;127.0.0.1:1/b"}, {}, "first of the"),
+        (queue(exchange=Exchange("all", "topic"), auto_delete=True), {}, "would fill up"),
+        ({}, {"countdown": 20 * 365 * 86_400}, "ten years"),
     ],
-    ids=range(16),
+    ids=range(19),
 )
 def test_what_cannot_be_kept_is_refused(client, url, make_app, settings, call, cause):
     with pytest.raises(OperationalError, match=cause):

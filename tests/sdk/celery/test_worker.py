@@ -51,14 +51,15 @@ def test_tasks_commands_and_events(client, url, app, shop, pool):
     assert "never" not in shop.log
 
     # A warm shutdown ends the running tasks, and gives the others back.
-    names = [f"last-{one}" for one in range(5)]
+    names = [f"last-{one}" for one in range(30)]
     for name in names:
-        app.send_task("late", [name, "gate"], task_id=name)
+        app.send_task("late", [name, "gate"], {"seconds": 0.3}, task_id=name)
     shop.wait_for("last-0")
     worker.terminate()
     shop.open_gate()
     assert worker.wait(PATIENCE_S) == 0
     left = {one.key for one in client.list(THEME, phase="ready")}
+    assert left
     assert left == {one for one in names if f"{one} ended" not in shop.log}
 
 
@@ -69,14 +70,14 @@ def test_an_outage_does_not_double_prefetched_tasks(
     shop.start(url, pool, 2 if pool == "gevent" else 1)  # gevent needs a place for commands
     names = ["a", "b", "c"]
     for name in names:
-        app.send_task("early", [name, "gate"], task_id=name)
+        is_late = name == "c" and pool != "gevent"  # there, it may begin before the loss is known
+        app.send_task("late" if is_late else "early", [name, "gate"], task_id=name)
     shop.wait_for("a")
     until_sync(lambda: "ready" not in phases(client).values())
-    with ritornello_server.faults.refuse():
-        ritornello_server.faults.cut()
-        ritornello_server.clock.advance(120, heartbeats=False)
-        shop.open_gate()
-        shop.wait_for("a ended")
+    ritornello_server.clock.advance(120, heartbeats=False)
+    if pool in {"prefork", "threads"}:  # the others receive nothing while their places are busy
+        until_sync(lambda: shop.log.count("c received") > 1)
+    shop.open_gate()
     until_sync(lambda: not phases(client))
     app.send_task("early", ["last"])
     shop.wait_for("b ended", "c ended", "last ended")
@@ -89,6 +90,30 @@ def test_a_task_without_acks_late_is_removed_before_it_can_block(client, url, ap
     app.send_task("early", ["a", "gate"], {"blocks": True})
     shop.wait_for("a")
     assert not phases(client)
+
+
+@pools("prefork")
+def test_a_task_whose_removal_has_no_answer_runs_once(
+    ritornello_server, client, url, app, shop, pool
+):
+    shop.start(url, pool, 2)
+    ritornello_server.faults.withhold(of="remove")
+    app.send_task("early", ["a"], task_id="a", time_limit=5)
+    shop.wait_for("a ended")
+    assert shop.log.count("a received") > 1  # so it has got its whole time limit
+    assert shop.log.count("a") == 1
+    assert not phases(client)
+
+
+@pytest.mark.dear
+def test_a_new_worker_learns_revocations_from_the_others(url, app, shop):
+    first = shop.start(url, "solo")
+    until_sync(lambda: app.control.revoke("link", reply=True, limit=1))
+    shop.start(url, "solo")
+    first.terminate()
+    first.wait(PATIENCE_S)
+    app.send_task("early", ["never"], task_id="link")
+    shop.wait_for("link revoked")
 
 
 @pytest.mark.dear
