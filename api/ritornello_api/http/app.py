@@ -219,7 +219,7 @@ class Http:
         finally:
             if outcome != Outcome.NOT_APPLIED:
                 details = {**call.parameters, **to_builtins(call.fields_given)}
-                if "theme" in details:
+                if "theme" in call.parameters:
                     details["theme"] = self._front.gateway.theme_label(call.theme)
                 self._front.audit.write(call.actor, route.name, outcome, details)
         return response

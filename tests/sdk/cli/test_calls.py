@@ -119,7 +119,7 @@ def test_wrong_arguments_start_nothing(shell: Shell, words: list[str], said: str
     assert shell.good("runs", "list", "--key", "wrong").out == ""
 
 
-def test_a_run_gets_a_message_and_returns(shell: Shell) -> None:
+def test_a_run_gets_a_message_and_returns(shell: Shell, tmp_path) -> None:
     key = "../steps?\x1b[2J"
     name = f"relay/{key}"
     (id,) = shell.good("runs", "start", "relay", "--key", key, "--group", "g").rows[0]
@@ -134,12 +134,15 @@ def test_a_run_gets_a_message_and_returns(shell: Shell) -> None:
         (b"", "is empty"),
         (b"\r\n", "is empty"),
         (b'{"ok": false,}', "is not JSON"),
-        (b"False\n", "is not JSON"),
+        ("False\n".encode("utf-8-sig"), "is not JSON"),
     ]:
         refused = shell(*send, stdin=content)
         assert (refused.status, said in refused.errors) == (2, True), refused
-    shell.good("runs", "send", name, "photo", "--file", "-", stdin=b"{\xff")
-    shell.good(*send, stdin='"two\\nlines\\u001b"\r\n'.encode("utf-8-sig"))
+    (tmp_path / "quoted.json").write_text("'false'")
+    assert "is not JSON" in shell(*send[:-1], str(tmp_path / "quoted.json")).errors
+    photo = shell("runs", "send", name, "photo", "--file", "-", stdin=b"{\xff")
+    assert (photo.status, "gets bytes" in photo.errors) == (0, True)
+    shell.good(*send, stdin='"two\\nlines\\u001b"\r\n'.encode("utf-16"))
     assert shell.good("runs", "result", name).out == "two\nlines\N{REPLACEMENT CHARACTER}\n"
     assert shell.good("--json", "runs", "result", id).json["result"] == "two\nlines\x1b"
     assert shell("runs", "send", name, "word", "late").status == 4

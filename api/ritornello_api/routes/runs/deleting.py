@@ -36,7 +36,8 @@ async def delete(call: Call) -> web.Response:
     run_id = ask.session_of(id)
     if not isinstance(target, int) and gateway.knows_declarations:
         await _refuse_shared_key(call, *target, run_id)
-    answer = call.fields_given = RunDeletedAnswer(id=id)
+    answer = RunDeletedAnswer(id=id)
+    call.fields_given = {"theme": function, "id": id}
     # The history goes last, so that a repeated request finds the run.
     for one in [*reversed(_kept_steps(call, function, id)), run_id]:
         try:

@@ -14,7 +14,7 @@ from msgspec import Raw
 from ritornello import errors
 from ritornello.cli import output
 from ritornello.cli.calling import Seconds, function_name, say_done, utf8
-from ritornello.cli.commands.runs.values import arguments_of, value_of
+from ritornello.cli.commands.runs.values import arguments_of, message_in, value_of
 from ritornello.cli.routes import about, in_one_line, tell, with_routes
 from ritornello.front import run
 from ritornello.functions.values.sealing import Seal
@@ -217,12 +217,8 @@ def send(
     if file is None:
         body = bytes(value_of("true" if word is None else word))
     elif word is None:
-        body = sys.stdin.buffer.read() if file == "-" else Path(file).read_bytes()
-        with suppress(UnicodeDecodeError):  # the function gets other data as bytes
-            text = body.decode("utf-8-sig")
-            if not text.strip():
-                raise click.UsageError("the file is empty; to send true, leave out --file")
-            value_of(text)  # refuses broken JSON
+        data = sys.stdin.buffer.read() if file == "-" else Path(file).read_bytes()
+        body = message_in(data, must_be_json=file.lower().endswith(".json"))
     else:
         raise click.UsageError("give a VALUE or --file, not both")
     with about(routes, name) as id:

@@ -1,5 +1,6 @@
 """Arguments and messages as people type them: JSON, or else text."""
 
+from codecs import BOM_UTF16_BE, BOM_UTF16_LE
 from collections.abc import Collection, Mapping, Sequence
 from typing import Any
 
@@ -38,6 +39,24 @@ def value_of(text: str, types: Collection[str] = ()) -> Raw:
         bare.startswith('"') or "string" not in types or _TYPES.get(bare[0], "number") in types
     )
     return found if is_meant else as_text
+
+
+def message_in(data: bytes, *, must_be_json: bool) -> bytes:
+    """Check the content of a file, by the rule of `value_of`. Raises `click.UsageError`."""
+    is_utf16 = data.startswith((BOM_UTF16_LE, BOM_UTF16_BE))  # as PowerShell saves it
+    try:
+        text = data.decode("utf-16" if is_utf16 else "utf-8-sig")
+        if not text.strip():
+            raise click.UsageError("the file is empty; to send true, leave out --file")
+        value_of(text)  # refuses what looks like JSON, but is not
+        msgspec.json.decode(text, type=Raw)
+    except (UnicodeDecodeError, msgspec.DecodeError, RecursionError) as error:
+        if must_be_json:
+            raise click.UsageError(f"the file is not JSON in UTF-8 or UTF-16: {error}") from None
+        if is_utf16 or isinstance(error, UnicodeDecodeError):
+            output.note("the file is not UTF-8, so the function gets bytes")
+        return data
+    return text.encode()
 
 
 def _types(schema: object, definitions: Mapping[str, Any]) -> set[str]:
