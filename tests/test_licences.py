@@ -49,7 +49,8 @@ def licences_of(package: Distribution) -> set[str]:
     about = package.metadata
     classifiers = [one for one in about.get_all("Classifier", ()) if one.startswith("License ::")]
     said = about.get("License-Expression") or about.get("License")
-    said = said or " AND ".join(one.rpartition(" :: ")[2] for one in classifiers)
+    if not said or said == "Dual License":  # the python-dateutil that Celery asks for
+        said = " AND ".join(one.rpartition(" :: ")[2] for one in classifiers)
     return {SPDX.get(one, one) for one in names(said)}
 
 
