@@ -181,3 +181,26 @@ async def test_ids_in_large_arguments_tell_steps_apart(
     first, other, again = keys
     assert first == again
     assert other[1] != first[1]
+
+
+def test_a_clean_up_keeps_the_values_of_a_name_in_another_case(
+    ritornello_server: LocalServer, tmp_path: Path
+) -> None:
+    app = ritornello.sync.App(large_values=tmp_path)
+
+    @app.function
+    def export() -> str:
+        return LARGE
+
+    @app.function(name="Export")
+    def other() -> str:
+        return LARGE + "2"
+
+    with ritornello_server.run(app):
+        first = export.start()
+        first.result()
+        (tmp_path / "Export").symlink_to("export")  # as on a disk that ignores case
+        second = other.start()
+        second.result()
+        assert app.clean_large_values(keep=0).unused == 0
+        assert (first.result(), second.result()) == (LARGE, LARGE + "2")

@@ -160,8 +160,11 @@ class LargeValues:
     async def _used(self, client: Client) -> set[str]:
         """Read all runs and results of the function, and return the hashes in them."""
         used: set[str] = set()
-        async for view in each_session(client, self._function):
-            used |= hashes_in([*view.chunks, *(one.data for one in view.messages)])
+        # On a disk that ignores case, `Ship` has its values in the folder of `ship`.
+        names = {self._function, *(one.theme_name for one in await client.themes())}
+        for name in (one for one in names if one.casefold() == self._function.casefold()):
+            async for view in each_session(client, name):
+                used |= hashes_in([*view.chunks, *(one.data for one in view.messages)])
         return used
 
 
