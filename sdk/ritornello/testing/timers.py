@@ -5,10 +5,10 @@ the test and in the threads of servers and clients. uvloop has a clock of its ow
 """
 
 import asyncio
-import sys
 import threading
-import time
 from typing import Any
+
+from ritornello.core.clock import awake_s
 
 _lock = threading.Lock()
 _servers: set[object] = set()  # the running ones
@@ -16,11 +16,7 @@ _LOOP: Any = asyncio.SelectorEventLoop
 
 
 def _real_s(_loop: object) -> float:
-    if sys.platform == "win32":  # for mypy: Windows has no server
-        raise NotImplementedError
-    if sys.platform == "darwin":  # the clock of `time.monotonic`, or waiting timers would jump
-        return time.clock_gettime(time.CLOCK_UPTIME_RAW)
-    return time.clock_gettime(time.CLOCK_MONOTONIC)
+    return awake_s()  # the clock of `time.monotonic`, or waiting timers would jump
 
 
 def keep_real(server: object) -> None:
