@@ -152,7 +152,7 @@ async def test_a_node_is_restarted_until_its_directory_is_free(tmp_path: Path) -
     assert any(re.fullmatch(pattern, line) for line in logged), logged
 
 
-async def test_a_peer_port_in_use_is_replaced(tmp_path: Path) -> None:
+async def test_a_peer_port_in_use_is_replaced(tmp_path: Path, monkeypatch) -> None:
     cluster = cluster_in(tmp_path, nodes=3)
     cluster.prepare()
     await cluster.stop()
@@ -160,6 +160,10 @@ async def test_a_peer_port_in_use_is_replaced(tmp_path: Path) -> None:
     with socket.socket() as taken:
         taken.bind((HOST, port))
         taken.listen()
+        create = socket.create_server  # on macOS, it can succeed although the port is in use
+        monkeypatch.setattr(
+            socket, "create_server", lambda at: socket.socket() if at[1] == port else create(at)
+        )
         again = cluster_in(tmp_path, nodes=None)
         again.prepare()
         await again.stop()

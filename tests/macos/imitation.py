@@ -79,6 +79,22 @@ def with_short_path(real):
     return call
 
 
+def without_dontwait(real):
+    return lambda self, data, flags=0: real(self, data, flags & ~socket.MSG_DONTWAIT)
+
+
+def poll(real=select.poll):
+    watched = real()
+
+    def register(descriptor, mask=select.POLLIN | select.POLLPRI | select.POLLOUT):
+        if mask:
+            watched.register(descriptor, mask)
+
+    return SimpleNamespace(
+        register=register, modify=watched.modify, unregister=watched.unregister, poll=watched.poll
+    )
+
+
 def imitate():
     sysconfig.get_config_vars()  # the name of their file has the platform
     sys.platform = "darwin"
@@ -98,6 +114,9 @@ def imitate():
     fcntl.fcntl, fcntl.ioctl, os.fsync = full_fcntl, ioctl, weak_fsync
     for name in ("bind", "connect", "connect_ex"):
         setattr(socket.socket, name, with_short_path(getattr(socket.socket, name)))
+    for name in ("send", "sendall"):
+        setattr(socket.socket, name, without_dontwait(getattr(socket.socket, name)))
+    select.poll = staticmethod(poll)  # `selectors` keeps it in a class
     sys.modules["_scproxy"] = SimpleNamespace(  # for `urllib`
         _get_proxies=dict, _get_proxy_settings=lambda: {"exclude_simple": False}
     )

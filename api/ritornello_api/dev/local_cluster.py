@@ -458,13 +458,23 @@ def _reserve_port(held: contextlib.ExitStack, node: str, port: int, *, is_wanted
             # The UDP port tells parallel tests that the port is taken, also while its node is down.
             with contextlib.suppress(OSError) if is_wanted else contextlib.nullcontext():
                 held.enter_context(socket.socket(type=socket.SOCK_DGRAM)).bind((HOST, candidate))
-            socket.create_server((HOST, candidate)).close()
+            _check_free(candidate)
         except OSError as error:
             if is_wanted:
                 raise PortInUseError(node, candidate) from error
         else:
             return candidate
     raise DevError(f"there is no free port on {HOST}")
+
+
+def _check_free(port: int) -> None:
+    """Raise OSError if a port is in use."""
+    socket.create_server((HOST, port)).close()
+    # macOS allows that even if another program listens on all addresses.
+    with socket.socket() as probe:
+        probe.settimeout(_ASK_TIMEOUT_S)
+        if probe.connect_ex((HOST, port)) == 0:
+            raise OSError(f"another program listens on port {port}")
 
 
 async def _is_ready(port: int) -> bool:

@@ -101,6 +101,8 @@ class HttpListener:
                 if listening.family == socket.AF_UNIX:
                     self._on_owner()
                     self._start(accepted, OWNER)
+                elif address is None:  # on macOS, after a reset
+                    accepted.close()
                 else:
                     self._start(accepted, address_key(address[0]))
 
@@ -144,6 +146,7 @@ async def _shake_hands(
     accepted.settimeout(0)
     if accepted.family != socket.AF_UNIX:
         accepted.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+        accepted.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
     await asyncio.get_running_loop().connect_accepted_socket(
         lambda: protocol,
         accepted,

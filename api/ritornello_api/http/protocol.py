@@ -139,7 +139,8 @@ class Protocol(web.RequestHandler):
     def __init__(self, server: Server, host: str, **given: Any) -> None:  # noqa: ANN401 - arguments of aiohttp
         if host == OWNER:
             given["keepalive_timeout"] = _OWNER_IDLE_S
-        super().__init__(server, **given)
+        # The listener sets SO_KEEPALIVE, because that fails on macOS if the client has left.
+        super().__init__(server, tcp_keepalive=False, **given)
         self._server = server
         self.host = host  # the key under which connections are counted, see `address_key`
         self.has_place = False  # False for an extra connection above the limits

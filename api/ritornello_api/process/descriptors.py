@@ -15,13 +15,14 @@ EXTRA_CONNECTIONS = 32  # connections that are accepted above the limit
 # unknown connections to the peer port need some more.
 KEPT = 128 + EXTRA_CONNECTIONS
 _CLIENTS_MIN = 16
-_MACOS_MAX = 10_240  # macOS says that there is no limit, but accepts no more than this
+_MACOS_MAX = 10_240  # macOS says that there is no limit, but may open no more than this
 
 
 def raise_limit() -> None:
     """Raise the limit as far as the system allows: the default of a shell is too low."""
-    _, most = resource.getrlimit(resource.RLIMIT_NOFILE)
-    for wanted in (most, _MACOS_MAX):
+    limit, most = resource.getrlimit(resource.RLIMIT_NOFILE)
+    finite = [one for one in (limit, _MACOS_MAX) if one != resource.RLIM_INFINITY]
+    for wanted in (max(finite) if most == resource.RLIM_INFINITY else most, _MACOS_MAX):
         with contextlib.suppress(OSError, ValueError):
             resource.setrlimit(resource.RLIMIT_NOFILE, (wanted, most))
             return

@@ -472,6 +472,9 @@ class Transport:
             self.loop.remove_reader(listening)
             self.loop.call_later(_ACCEPT_PAUSE_S, self._begin_to_accept, listening)
             return
+        if address is None:  # on macOS, after a reset
+            one.close()
+            return
         self.counters.accepted += 1
         if len(self._strangers) >= self.settings.unauthenticated_connections:
             self._crowd_out()

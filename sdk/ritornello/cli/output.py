@@ -43,7 +43,7 @@ def when_unread(call: Callable[[], object] = lambda: os._exit(0)) -> None:
     if sys.platform == "win32":
         return  # it cannot watch a pipe, so the next output fails
     readers = select.poll()
-    readers.register(1, 0)  # 0: wait only for errors, such as a pipe that has lost its reader
+    readers.register(1, select.POLLHUP)  # with 0, macOS would watch nothing
 
     def watch() -> None:
         # macOS cannot watch terminals and other devices, and reports another event at once.

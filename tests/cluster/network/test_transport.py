@@ -676,6 +676,16 @@ async def test_arbitrary_bytes_at_any_stage_do_no_harm(stage: str, pieces: list[
     assert b.counters["internal_errors"] == b.counters["listener_errors"] == 0
 
 
+async def test_a_connection_without_an_address_is_closed(monkeypatch: pytest.MonkeyPatch) -> None:
+    accept = socket.socket.accept  # macOS gives no address after a reset
+    monkeypatch.setattr(socket.socket, "accept", lambda self: (accept(self)[0], None))
+    async with Node("b", {"a": NOWHERE}) as b, asyncio.timeout(10):
+        reader, writer = await asyncio.open_connection(*b.address)
+        assert await reader.read() == b""
+        writer.close()
+        assert b.counters["accepted"] == 0
+
+
 def descriptors() -> list[int]:
     return [int(path.name) for path in Path("/dev/fd").iterdir()]
 

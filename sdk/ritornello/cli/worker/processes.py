@@ -39,6 +39,7 @@ from ritornello.cli.worker.stopping import announce, soon, tell, when_told_to_en
 from ritornello.core.clock import now_s
 from ritornello.core.core import process as this_process
 from ritornello.functions.working.dead_workers import Loss
+from ritornello.functions.working.witness import limit_send_wait
 from ritornello.limits import Options, pause_s
 from ritornello.runs.lines import one_line
 
@@ -72,6 +73,7 @@ class Place:
     def __init__(self, number: int, parent: socket.socket) -> None:
         self.number = number
         self._parent = parent
+        limit_send_wait(parent)
         this_process.on_connected = self._connected
 
     def loaded(self, on_loss: Callable[[Loss], object], exit_s: float) -> None:
@@ -94,7 +96,7 @@ class Place:
 
     def _tell(self, line: bytes) -> None:
         with suppress(OSError):  # the parent has gone, or does not read
-            self._parent.send(line, socket.MSG_DONTWAIT)
+            self._parent.send(line)
 
     def _follow(self, on_loss: Callable[[Loss], object]) -> None:
         try:

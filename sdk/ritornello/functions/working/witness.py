@@ -12,6 +12,7 @@ import os
 import select
 import signal
 import socket
+import struct
 import sys
 import threading
 from contextlib import suppress
@@ -26,6 +27,8 @@ if TYPE_CHECKING:
 STORE_S = 10  # time for storing the sessions, after which they wait for their leases
 _LOOK_S = 0.2
 _TOKEN_S = 60.0  # interval for passing on a token that a function returns
+_SEND_WAIT = struct.pack("ll", 0, 50_000)  # seconds and microseconds
+_SEND_BYTES = 256 * 1024  # the default of macOS is 8 KiB
 _REASON = "the worker's process died"
 
 _Known = dict[str, Any]  # `urls`, `token`, `trust`, and the connection of each link's number
@@ -49,6 +52,7 @@ class Witness:
                 start_new_session=True,  # signals to the worker's group must not reach it
             )
         self._stop_renewing = tell_cluster(backend, self._tell)
+        limit_send_wait(self._socket)  # only now, because the first line can be long
 
     def dismiss(self) -> None:
         """End the process, because the worker ends or starts again."""
@@ -58,12 +62,15 @@ class Witness:
         self._socket.close()
 
     def _tell(self, fields: _Known) -> None:
-        is_of_link = next(iter(fields)).isdigit()  # the client's thread must not wait
-        flags = 0
-        if sys.platform != "win32" and is_of_link:
-            flags = socket.MSG_DONTWAIT
         with suppress(OSError):  # the witness has gone, or does not read
-            self._socket.sendall(json.dumps(fields).encode() + b"\n", flags)
+            self._socket.sendall(json.dumps(fields).encode() + b"\n")
+
+
+def limit_send_wait(sender: socket.socket) -> None:
+    """Make sending fail soon if the other process does not read. macOS ignores MSG_DONTWAIT."""
+    with suppress(OSError):  # on macOS, if the other process has gone
+        sender.setsockopt(socket.SOL_SOCKET, socket.SO_SNDTIMEO, _SEND_WAIT)
+        sender.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, _SEND_BYTES)
 
 
 def tell_cluster(backend: "Backend", tell: "Callable[[_Known], None]") -> "Callable[[], None]":
