@@ -81,6 +81,20 @@ make_with 3.11 venv
 .venv-3.11/bin/python -m tests.earlier
 {_PYTHON} -m tests.earlier -k django/test_tasks.py
 """
+_UPSTREAM = f"""
+find_program redis-server redis-server || lacks Redis
+{_PYTHON} -m tests.upstream
+"""
+# The first and the last release of the previous minor version. Workers inherit PYTHONPATH.
+_PREVIOUS_CELERY = f"""
+folder=$PWD/.venv-3.13/previous-celery
+for version in 5.6.0 '5.6.*'; do
+    rm -rf "$folder"
+    {_PYTHON} -m pip install --quiet --target "$folder" "celery==$version" "kombu==$version"
+    PYTHONPATH=$folder {_PYTHON} -m celery --version | grep '^5[.]6[.]'
+    PYTHONPATH=$folder {_PYTHON} {_SUITE} --tier=quick --tier=rest --tier=dear tests/sdk/celery
+done
+"""
 _DEAR_AND_LONG = "--tier=dear --tier=long --ignore=tests/crash --ignore=tests/release"
 _PROFILED = (
     "tests/cluster/storage/test_state_file.py tests/sdk/core/test_conversation.py "
@@ -138,12 +152,14 @@ _OTHER_SETUPS = {
     "python-3.15-live": _newest(f"{_SUITE} -m live"),
     "earlier": _EARLIER,
     "macos": _MACOS,
+    "celery-previous": _PREVIOUS_CELERY,
 }
 # These check delays and backlogs, so they fail if they get too little CPU time.
 _UNDISTURBED = {
     "kubernetes": f"{_PYTHON} {_SUITE} --verbose --durations=0 -rfEP tests/kubernetes",
     # A node's memory levels off only after about twelve minutes.
     "soak": f"{_PYTHON} -m tests.soak --seed 0 --minutes 30 --rate 50",
+    "celery-upstream": _UPSTREAM,
 }
 # These depend on no real time, so they can use the CPU time that others leave.
 _PURE_PARTS = {
