@@ -313,7 +313,7 @@ def test_the_command_works_with_an_older_server(
         said = shell(*words)
         assert said.status
         assert "the server is too old" in said.errors
-    # `run` is tested as `app.worker`, and `demo` starts its own server.
-    others = {"members", "functions", "context", "completion", "demo", "run"}
+    # `run` is tested as `app.worker`. `demo` and `console` start their own server.
+    others = {"members", "functions", "context", "completion", "console", "demo", "run"}
     left = set(COMMANDS) - {words[0] for words in tried} - others
     assert not left, "a command was not tried with an older server"

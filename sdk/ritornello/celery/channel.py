@@ -82,7 +82,7 @@ class Channel(virtual.Channel):
         if binding.queue not in self._temporary:
             raise refusal(
                 f"the lasting queue {binding.queue!r} on the exchange {exchange!r}",
-                "a broadcast reaches only those who listen. Use kombu's Broadcast, or a topic "
+                "a broadcast reaches only running workers. Use kombu's Broadcast, or a topic "
                 "exchange with the key # for queues that keep their tasks",
             )
         if (exchange, binding) not in self._listeners:

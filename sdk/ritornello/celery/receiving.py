@@ -112,7 +112,7 @@ class Receiver:
         self._inbox = inbox
         self._deliver = deliver
         self._core = broker.client.core
-        self._queues: dict[int, str] = {}  # by theme; also those that are no longer consumed
+        self._queues: dict[int, str] = {}  # by theme; cancelled queues stay
         self._suspect: Held | None = None
         self._is_over = False
         self._intake = self._core.intake(self._arrived, self._refused)
