@@ -37,7 +37,7 @@ async def test_held_sessions_are_given_up_at_another_cluster(tmp_path, caplog):
 
 @asynccontextmanager
 async def stranger_at(place, count):
-    """Hold some sessions, which nobody else may change."""
+    """Hold some sessions. Other clients must leave them unchanged."""
     async with Client(place.url, options=OPTIONS) as stranger:
         others = [await stranger.new("pack", "other") for _ in range(count)]
         yield

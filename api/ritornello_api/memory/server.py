@@ -27,9 +27,9 @@ class MemoryServer:
 
     def __init__(self) -> None:
         self._gateway = MemoryGateway()
-        # `Server` also creates a real node, which is never started, and touches no files.
-        # A shell of macOS allows only 256 open files. That is no reason to warn in each test.
+        # A shell of macOS allows only 256 open files, so each test would log the warning.
         http = replace(_HTTP, connections=connections_of(_HTTP.connections, warns=False))
+        # `Server` also creates a real node, which is never started, and touches no files.
         self._server = Server(ServerSettings(NodeSettings(_NOWHERE, node_id=NODE_ID), http))
         self._server.gateway = self._gateway
         self._running: asyncio.Task[ExitStatus] | None = None

@@ -1,4 +1,4 @@
-"""All uses of the inner parts of Celery and kombu. Read this file for each new version of them."""
+"""All uses of Celery's inner parts. Read this file for each new version of Celery."""
 
 from collections.abc import Callable
 from functools import partial

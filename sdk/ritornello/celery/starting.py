@@ -17,6 +17,7 @@ from ritornello.celery import queues
 from ritornello.celery.broker import Broker
 from ritornello.celery.internals import Check
 from ritornello.celery.receiving import Delivery
+from ritornello.core.clock import now_s
 from ritornello.errors import LeaseLost, Outcome, RitornelloError, SessionNotFound
 from ritornello.front import run
 from ritornello.limits import REMEMBER_SLACK_S
@@ -38,14 +39,14 @@ def check_for(message: Message, *, acks_late: bool, limit_s: float) -> Check | N
     broker, held = message.channel.broker, delivery.held
     if acks_late:
         _late[delivery.tag] = delivery
-        return Check(partial(_is_lost, delivery.tag), lambda _: None)
+        return Check(partial(_refuse_if_lost, delivery.tag), lambda _: None)
     delivery.is_handed_over = True
     wait_s = min(_WAIT_S, limit_s * _WAIT_PER_LIMIT)
     remove = partial(_try_to_remove, broker, held.id, held.epoch, wait_s)
-    return Check(remove, partial(_give_back, broker, delivery, message.headers))
+    return Check(remove, partial(_give_back, broker, delivery, message.headers, now_s()))
 
 
-def _is_lost(tag: str) -> Outcome | None:
+def _refuse_if_lost(tag: str) -> Outcome | None:
     """The pool `threads` keeps its waiting tasks when the worker connects again."""
     delivery = _late.get(tag)
     return Outcome.NOT_APPLIED if delivery and delivery.held.is_gone else None
@@ -65,21 +66,29 @@ def _remove(broker: Broker, id: str, epoch: int, wait_s: float) -> None:
     run(front.ask(Calls(front.core.options).once(fields, f"begin-{id}.{epoch}", wait_s)))
 
 
-def _give_back(broker: Broker, delivery: Delivery, headers: queues.Headers, why: Outcome) -> None:
+def _give_back(
+    broker: Broker, delivery: Delivery, headers: queues.Headers, since_s: float, why: Outcome
+) -> None:
     _log.warning("%s does not begin now: the cluster has not confirmed it", delivery.name)
     if why is Outcome.UNKNOWN:
-        threading.Thread(target=_send_again, args=(broker, delivery, headers), daemon=False).start()
+        send_again = partial(_send_again, broker, delivery, headers, since_s)
+        threading.Thread(target=send_again, daemon=False).start()
     elif not delivery.held.is_gone:
         delivery.give_back()
 
 
-def _send_again(broker: Broker, delivery: Delivery, headers: queues.Headers) -> None:
+def _send_again(
+    broker: Broker, delivery: Delivery, headers: queues.Headers, since_s: float
+) -> None:
     """Repeat a removal to learn its outcome. If it succeeds, only this worker has the task."""
     view = delivery.view
     try:
         _remove(broker, view.id, delivery.held.epoch, _DOUBT_S)
         queues.create(broker, view.theme, view.data, headers, view.priority)
-    except (LeaseLost, SessionNotFound):
+    except LeaseLost:
         pass  # the task has returned to its queue by itself
     except RitornelloError as error:
+        # After a long freeze of this worker, the cluster has forgotten who removed the session.
+        if isinstance(error, SessionNotFound) and now_s() - since_s < _DOUBT_S:
+            return  # another worker has done the task
         _log.error("%s has not begun, and may be lost: %s", delivery.name, error)
