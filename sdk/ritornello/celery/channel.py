@@ -102,7 +102,11 @@ class Channel(virtual.Channel):
         for one in (binding._replace(kind="direct"), binding._replace(kind="topic")):
             bindings.change(self.broker, exchange, one, is_bound=False)
 
-    def queue_delete(self, queue: str, *, if_empty: bool = False, **_: Any) -> None:
+    def queue_delete(
+        self, queue: str, if_unused: bool = False, if_empty: bool = False, **_: Any
+    ) -> None:
+        if if_unused and not if_empty and self._size(queue):
+            raise refusal(f"if_unused for {queue!r}, which has messages", "use if_empty")
         if if_empty and self._size(queue):
             return
         self._purge(queue)

@@ -117,6 +117,10 @@ def test_verdicts(ritornello_server, client, app):
         "left": ["shutdown"],
     }
     app.send_task("a", task_id="delayed", countdown=3600)
+    with app.connection() as connection:
+        Queue("celery")(connection).delete(if_empty=True)
+        with pytest.raises(OperationalError, match="if_unused"):
+            Queue("celery")(connection).delete(if_unused=True)
     assert app.control.purge() == 3
     assert {one.key for one in client.list(THEME)} == {"foreign", "rejected", "delayed"}
 
