@@ -32,7 +32,7 @@ STATUSES: tuple[tuple[type[BaseException], int], ...] = (
     (ValueError, 2),
 )
 
-_ACCESS_ADVICE = " (pass --token-file, or set RITORNELLO_TOKEN)"
+_ACCESS_ADVICE = " (pass --token-file, or set RITORNELLO_TOKEN; an App with a URL needs token=)"
 
 # Each is in the module of `commands` with its name, which is imported when it is needed.
 COMMANDS = (

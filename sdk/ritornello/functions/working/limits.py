@@ -1,6 +1,7 @@
 """At the start of a worker: sends the limits of its functions, and logs what does not fit."""
 
 import asyncio
+import re
 import time
 from collections.abc import Callable
 from concurrent.futures import Future
@@ -22,6 +23,7 @@ from ritornello.names import OUTBOX_THEME, theme_number
 _TELL_S = 60.0
 _AGAIN_S = 0.5
 _AT_ONCE = 32  # requests for limits; they must leave connections for other requests
+_OF_CELERY = re.compile(r"\._(bindings$|notices\.)")  # themes that need no worker
 TOO_OLD = frozenset(("not_found", "unknown_operation"))  # errors until the cluster is upgraded
 
 
@@ -37,6 +39,7 @@ def log_unserved_runs(client: Client, definitions: list[Definition]) -> None:
         if answer.cancelled() or answer.exception() is not None:
             return  # for example, the worker's token does not allow it to list themes
         others = [one for one in answer.result().themes if one.theme_name and one.theme not in own]
+        others = [one for one in others if not _OF_CELERY.search(one.theme_name)]
         asleep = [
             f"{one.theme_name} ({one.stored})"
             for one in others
