@@ -19,13 +19,12 @@ class Origin:
         # the `__spec__`, so they count as two functions.
         is_main = self.name[0] == "__main__"
         self.execution = code if is_main else getattr(found, "__globals__", {}).get("__spec__")
-        self._place = (
-            one_line(repr(call)) if code is None else f"{code.co_filename}:{code.co_firstlineno}"
-        )
+        self.file: str = one_line(repr(call)) if code is None else code.co_filename
+        self.line: int = 0 if code is None else code.co_firstlineno
 
     def __str__(self) -> str:
         """The file and line, for errors."""
-        return self._place
+        return f"{self.file}:{self.line}" if self.line else self.file
 
     def is_again(self, before: "Origin") -> bool:
         """Whether this is the same function again, from a reloaded module or a repeated cell."""

@@ -3,17 +3,22 @@
 import inspect
 from collections import Counter
 from collections.abc import Awaitable, Callable
+from contextlib import suppress
 from functools import cached_property
 from typing import Any, Literal, get_args
+
+from msgspec import Raw
 
 from ritornello.errors import InvalidMessage, StepFailed
 from ritornello.fields import Seconds
 from ritornello.functions.core.allowance import Allowance
 from ritornello.functions.hooks import Hooks
+from ritornello.functions.log import warn_once
 from ritornello.functions.options import defaults_of, timeout_of
 from ritornello.functions.schedules.times import Schedule
 from ritornello.functions.values.encoding import decode, encode, types_of
 from ritornello.functions.values.final import Final, checked
+from ritornello.functions.values.losses import loss_in
 from ritornello.functions.values.sealing import Seal
 from ritornello.functions.views import GivenUp
 from ritornello.functions.world.access import Access
@@ -26,6 +31,8 @@ from ritornello.runs.records import Call
 from ritornello.times import duration_of
 
 HistoryPolicy = Literal["summary", "keep", "full", "minimal"]
+
+LOOKS_MAX = 20  # of the guard; a look at each step would slow down a loop by a third
 
 _MANY = (inspect.Parameter.VAR_POSITIONAL, inspect.Parameter.VAR_KEYWORD)
 
@@ -81,7 +88,7 @@ class Definition:
         self.name = found
         self.call = call
         self.package = str(getattr(call, "__module__", "")).partition(".")[0]
-        self.looks: Counter[object] = Counter()  # of the guard in this process, by step
+        self.looks: Counter[object] = Counter()  # of the guard in this process, by step or value
         self.is_async = inspect.iscoroutinefunction(call)
         self.attempts = attempts
         self.allowance = Allowance(attempts, attempts, attempts)
@@ -217,7 +224,8 @@ class Definition:
         return (
             f"{parked}was cancelled, or its result has expired: {self.name} has "
             f'keep="{time_text(self.keep_s)}"'
-            " in this program. To keep results longer, set a longer `keep` in @app.function"
+            " in this program. To keep results longer, set a longer `keep` in @app.function. "
+            "A cluster that was made from a backup or a standby also lacks the latest runs"
         )
 
     @property
@@ -232,9 +240,22 @@ class Definition:
     def _types(self) -> dict[str, Any]:
         return types_of(self.call)  # read late: annotations may name classes that are defined later
 
+    def encode(self, value: Any, kind: Any, what: str) -> Raw:  # noqa: ANN401 - of any type
+        """Encode an argument or a result. Raises `NotKept`, and warns of smaller losses."""
+        found = encode(value, kind, what)
+        backend = self.access.backend
+        is_test = backend.rehearsal is not None
+        if kind is not Any and backend.has_guard and (is_test or self.looks[what] < LOOKS_MAX):
+            self.looks[what] += 1
+            with suppress(Exception):  # of any class
+                if loss := loss_in(value, decode(found, kind, what)):
+                    text = f"{what}: {loss}"
+                    warn_once(text, text, self.origin.file, self.origin.line, is_test=is_test)
+        return found
+
     def call_with(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Call:
         """Encode the arguments of a call. Raises TypeError for wrong arguments."""
-        args, kwargs = self._converted(args, kwargs, encode)
+        args, kwargs = self._converted(args, kwargs, self.encode)
         return Call(self.name, list(args), kwargs)
 
     def arguments(self, call: Call) -> tuple[tuple[Any, ...], dict[str, Any]]:

@@ -27,6 +27,7 @@ _ESCAPE = b"\\"  # can hide any letter
 _REFERENCE = b'"ritornello:'  # begins sealed calls and large values
 _JSON_TEXT = re.compile(r'"(?:[^"\\]|\\.)*+"')
 _UUID = re.compile(r"[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}", re.IGNORECASE)
+_NUMBER = re.compile(r"-?[0-9]+(\.[0-9]+)?")
 _LEADING_ZEROS = re.compile("^0+(?=[0-9])")
 
 
@@ -74,28 +75,28 @@ class Argument:
 
     def __init__(self, typed: str) -> None:
         self._text = _plain(typed)
-        self._integer = _LEADING_ZEROS.sub("", self._text)
+        self._number = _shortest(self._text)
         self._part = self._lasting_part().encode(errors="surrogatepass")
         self.clues = (self._part, _ESCAPE, _REFERENCE)  # without these, the value is absent
         # Most calls have a digit such as 7, but only as a part of a longer number.
         self._as_a_whole = None
-        if re.fullmatch("[0-9]+", self._integer):
-            digits = self._integer.encode()
+        if re.fullmatch("[0-9]+", self._number):
+            digits = self._number.encode()
             self._as_a_whole = re.compile(rb"%s(?<![1-9]%s)(?![0-9])" % (digits, digits))
-        self._decode = json.JSONDecoder(parse_int=self._as_typed, parse_float=str).decode
+        self._decode = json.JSONDecoder(parse_int=self._as_typed, parse_float=self._as_typed).decode
 
     def _lasting_part(self) -> str:
         """The longest part that all spellings of the value have."""
         if _UUID.fullmatch(self._text):
             parts = re.split("[a-f]", self._text)
         elif is_normalized("NFD", self._text):
-            parts = [self._integer]
+            parts = [self._number]
         else:
             parts = re.split("[^ -~]", self._text)
         return max(parts, key=len)
 
     def _as_typed(self, digits: str) -> str | None:
-        return self._text if digits == self._integer else None
+        return self._text if _shortest(digits) == self._number else None
 
     def may_be_in(self, chunk: bytes) -> bool:
         """A quick test of a run's first chunk. False only if the value is absent."""
@@ -128,6 +129,13 @@ class Argument:
             elif isinstance(value, str) and _plain(value) == self._text:
                 return "found"
         return "absent"
+
+
+def _shortest(text: str) -> str:
+    """A number without the zeros that do not change its value. Other texts stay as they are."""
+    if not _NUMBER.fullmatch(text):
+        return text
+    return _LEADING_ZEROS.sub("", text.rstrip("0").rstrip(".") if "." in text else text)
 
 
 def _plain(text: str) -> str:

@@ -15,7 +15,6 @@ from ritornello.functions.attempts import asking
 from ritornello.functions.attempts.giving_up import give_up
 from ritornello.functions.execution.activation import Activation
 from ritornello.functions.log import log
-from ritornello.functions.values.encoding import encode
 from ritornello.functions.world.kept_steps import keep_steps
 from ritornello.functions.world.large import ADVICE, LARGE_BYTES
 from ritornello.runs import questions
@@ -39,7 +38,7 @@ async def finish(activation: Activation, seen: int | None) -> Store | Park | Non
     definition, world = activation.definition, activation.world
     what = f"{definition.name}: its result"
     try:
-        result = encode(activation.answer, definition.result_type, what)
+        result = definition.encode(activation.answer, definition.result_type, what)
     except TypeError as error:  # another attempt would not help
         return Park(str(error))
     if definition.keeps_steps and definition.keep_s:

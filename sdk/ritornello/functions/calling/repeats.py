@@ -8,9 +8,9 @@ from contextlib import suppress
 from inspect import BoundArguments
 
 from ritornello.core.rest import Ask
-from ritornello.functions.definition import Definition
+from ritornello.functions.definition import LOOKS_MAX, Definition
 from ritornello.functions.execution.activation import current
-from ritornello.functions.execution.guard.watching import LOOKS_MAX, warn
+from ritornello.functions.execution.guard.watching import warn
 from ritornello.functions.execution.operations import calling_line
 from ritornello.functions.log import warn_once
 from ritornello.functions.world.access import Access

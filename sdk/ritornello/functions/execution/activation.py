@@ -50,7 +50,7 @@ from ritornello.functions.definition import Definition
 from ritornello.functions.execution.children import Children
 from ritornello.functions.execution.frames import callers, line_of, stack_of_thread
 from ritornello.functions.execution.places import hang_in
-from ritornello.functions.execution.results import Results, with_value
+from ritornello.functions.execution.results import Results
 from ritornello.functions.execution.tries import ONCE, PutOff, Tries
 from ritornello.functions.hooks import Around
 from ritornello.functions.log import log
@@ -674,7 +674,7 @@ class Activation(ABC):
                 raised = with_shapes(raised_of(error), error)
                 event = replace(work.record, error=raised, took=_ms_since(begun_s))
             else:
-                event = with_value(work.record, found, work.kind, _ms_since(begun_s))
+                event = self._results.with_value(work.record, found, work.kind, _ms_since(begun_s))
                 if self._results.is_large(event):
                     event = await self._results.fitted(self, event)
             if work.before:

@@ -15,7 +15,7 @@ from ritornello.functions.core.waits import Wait
 from ritornello.functions.definition import Definition
 from ritornello.functions.execution.tries import PutOff
 from ritornello.functions.log import log
-from ritornello.functions.values.encoding import NotKept, encode
+from ritornello.functions.values.encoding import NotKept
 from ritornello.functions.values.final import summary_of
 from ritornello.functions.values.secrets import Kind
 from ritornello.functions.world.interface import Refusal, World
@@ -58,9 +58,18 @@ class Results:
                 except Exception as error:  # noqa: BLE001 - of any store
                     self.loaded[one] = error
 
+    def with_value(self, record: Record, found: Any, kind: Any, took_ms: int) -> Record:  # noqa: ANN401 - of any function
+        """Add a result to the record of a step, or why the result cannot be stored."""
+        try:
+            value = self._definition.encode(found, kind, f"the result of the step {record.step}")
+        except NotKept as error:
+            value = error.written or NO_VALUE
+            record = replace(record, lost=str(error), kind=str(kind))
+        return replace(record, value=value, took=took_ms)
+
     async def with_result(self, record: Record, found: Any, kind: Any, took_ms: int) -> Record:  # noqa: ANN401 - of any function
         """Add the result of a wait for other runs to its record."""
-        event = with_value(record, found, kind, took_ms)
+        event = self.with_value(record, found, kind, took_ms)
         return await self._stored(event) if self.is_large(event) else event
 
     def is_large(self, record: Record) -> bool:
@@ -129,16 +138,6 @@ class Results:
             refusal = await self._world.append(records)
             if refusal is None or refusal.count:
                 owner.park_later(not_stored(records[0]))
-
-
-def with_value(record: Record, found: Any, kind: Any, took_ms: int) -> Record:  # noqa: ANN401 - of any function
-    """Add a result to the record of a step, or why the result cannot be stored."""
-    try:
-        value = encode(found, kind, f"the result of the step {record.step}")
-    except NotKept as error:
-        value = error.written or NO_VALUE
-        record = replace(record, lost=str(error), kind=str(kind))
-    return replace(record, value=value, took=took_ms)
 
 
 def not_stored(record: Record) -> str:

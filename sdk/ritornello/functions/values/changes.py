@@ -108,7 +108,7 @@ def _pairs(value: Any, back: Any) -> _Pairs | None:  # noqa: ANN401
             both = enumerate(zip(value, back, strict=True))
             return ((f"[{n}]", n, one, other) for n, (one, other) in both)
     elif type(value) is type(back):
-        names = _fields(value)
+        names = field_names(value)
         if names or hasattr(value, "model_dump"):
             return (
                 (f".{one}", one, getattr(value, one, None), getattr(back, one, None))
@@ -139,12 +139,12 @@ def _parts(value: Any, where: str) -> Iterator[tuple[str, Any]]:  # noqa: ANN401
         for number, one in enumerate(value):
             yield from _parts(one, f"{where}[{number}]")
     elif not hasattr(value, "model_dump"):  # Pydantic can write types that msgspec cannot
-        for name in _fields(value):
+        for name in field_names(value):
             yield from _parts(getattr(value, name, None), f"{where}.{name}")
     yield where, value
 
 
-def _fields(value: Any) -> list[str]:  # noqa: ANN401
+def field_names(value: Any) -> list[str]:  # noqa: ANN401
     kind = type(value)
     if not hasattr(kind, "model_fields"):
         return [*getattr(kind, "__struct_fields__", ()), *(one.name for one in fields_of(kind))]
@@ -152,12 +152,12 @@ def _fields(value: Any) -> list[str]:  # noqa: ANN401
     names = [
         name
         for name, one in kind.model_fields.items()
-        if not one.exclude or _is_data(getattr(value, name, None))
+        if not one.exclude or is_data(getattr(value, name, None))
     ]
     return [*names, *(value.__pydantic_extra__ or ())]
 
 
-def _is_data(value: Any) -> bool:  # noqa: ANN401
+def is_data(value: Any) -> bool:  # noqa: ANN401
     try:
         write(value)
     except Exception:  # noqa: BLE001 - of any class

@@ -1,9 +1,13 @@
 """Where the guard warns, and that it never does more."""
 
 import asyncio
+import time
 import weakref
+from dataclasses import dataclass
+from datetime import UTC, datetime
 from itertools import count
 from uuid import uuid4
+from zoneinfo import ZoneInfo
 
 import pytest
 
@@ -97,6 +101,45 @@ async def test_a_sealed_run_has_the_warning_but_hides_its_prints(ritornello_serv
         journal = b"".join((await client.get(run.id)).chunks)
     assert b'"warnings"' in journal
     assert b'"variables"' not in journal
+
+
+async def test_clocks_by_default_and_added_values_are_fresh(run_to_end, app, shown):
+    @app.function
+    async def report():
+        year, epoch, years = time.strftime("%Y"), time.strftime("%Y", time.gmtime(0)), []
+        years.append(time.gmtime().tm_year)
+        await app.step(int)
+        return year, epoch, years
+
+    await run_to_end(app, report)
+    assert sorted(str(one.message).split()[2] for one in shown) == ["year", "years"]
+
+
+@dataclass
+class Cart:
+    due: datetime
+    paid = False
+
+    def __post_init__(self):
+        self.year = self.due.year
+
+
+async def test_an_equal_value_that_loses_its_zone_or_an_attribute(run_to_end, app, shown):
+    def pay() -> list[Cart]:
+        cart = Cart(datetime(2027, 3, 27, tzinfo=UTC))
+        cart.paid = True
+        return [cart]
+
+    @app.function
+    async def buy(berlin: Cart, tokyo: Cart):
+        await app.step(pay)
+        return berlin.year + tokyo.year
+
+    zones = map(ZoneInfo, ("Europe/Berlin", "Asia/Tokyo"))
+    await run_to_end(app, buy, *(Cart(datetime(2027, 3, 27, tzinfo=one)) for one in zones))
+    zone, attribute = (str(one.message) for one in shown)
+    assert zone.startswith("buy: argument berlin: a datetime keeps its offset, but loses")
+    assert attribute.startswith("the result of the step pay: Cart.paid is not a field")
 
 
 async def test_it_can_be_turned_off(run_to_end, shown):

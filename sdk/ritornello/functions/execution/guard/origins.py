@@ -25,6 +25,13 @@ _FRESH = {
     r"secrets\.(token_.*|choice|rand.*)|tempfile\.mk.*|os\.urandom": "Let a step return the value",
     r"os\.(environ|environ\.get|getenv|getpid)|socket\.gethostname": "Read it in a step",
 }
+# These read the clock if they get only this number of arguments.
+_NOW_BY_DEFAULT = {
+    **dict.fromkeys(("time.gmtime", "time.localtime", "time.ctime", "time.asctime"), 0),
+    **dict.fromkeys(("django.utils.timezone.localdate", "django.utils.timezone.localtime"), 0),
+    "time.strftime": 1,
+}
+_ADDING = {"append", "extend", "insert", "add", "update"}
 _FUNCTIONS = (ast.FunctionDef, ast.AsyncFunctionDef)
 _ASSIGNMENTS = (ast.Assign, ast.AnnAssign, ast.AugAssign, ast.NamedExpr)
 
@@ -96,6 +103,9 @@ class _Reader:
                 self._assign(node.target, value)
             case ast.AugAssign(value=value) if self._fresh_in(value):
                 self._assign(node.target, value)
+            case ast.Expr(value=ast.Call(func=ast.Attribute(value=owner, attr=method), args=args)):
+                if method in _ADDING and args and self._fresh_in(args[-1]):
+                    self._assign(owner, args[-1])
             case _:
                 pass
 
@@ -120,6 +130,8 @@ class _Reader:
                 return None
             case ast.Name(id=name) if name in self.origins and self.origins[name].source:
                 return self.origins[name]
+            case ast.Call(func=used, args=args, keywords=[]) if self._is_now(used, len(args)):
+                return Origin(node.lineno, self._full_name(used), "Use app.now()")
             case ast.Call(func=used) | ast.Subscript(value=used):
                 name = self._full_name(used)
                 for pattern, cure in _FRESH.items():
@@ -130,6 +142,9 @@ class _Reader:
             case _:
                 pass
         return next(filter(None, map(self._fresh_in, ast.iter_child_nodes(node))), None)
+
+    def _is_now(self, function: ast.expr, arguments: int) -> bool:
+        return _NOW_BY_DEFAULT.get(self._full_name(function)) == arguments
 
     def _full_name(self, node: ast.expr) -> str:
         """Such as "datetime.date.today". A part that is not known is empty."""

@@ -21,7 +21,7 @@ from msgspec.structs import replace
 
 from ritornello.functions.core.journal import Journal
 from ritornello.functions.core.waits import For, Wait
-from ritornello.functions.definition import Definition
+from ritornello.functions.definition import LOOKS_MAX, Definition
 from ritornello.functions.execution.frames import Line, callers
 from ritornello.functions.execution.guard.checksums import checksum_of, is_plain
 from ritornello.functions.execution.guard.variables import Variable, variables_in
@@ -29,7 +29,6 @@ from ritornello.functions.log import log, warn_once
 from ritornello.functions.values.mutations import values_of
 from ritornello.functions.world.interface import World
 
-LOOKS_MAX = 20  # a look at each step would slow down a loop by a third
 _RECORDED_MAX = 5  # warnings in one run
 _CODE_BYTES = 4
 _NO_PRINT = 0, ""
