@@ -7,7 +7,7 @@ from typing import Any, NamedTuple
 
 from billiard.einfo import ExceptionInfo
 from celery import signals
-from celery._state import _get_active_apps
+from celery._state import _get_active_apps, get_current_worker_task
 from celery.exceptions import Ignore
 from kombu import serialization
 from kombu.transport import TRANSPORT_ALIASES
@@ -15,6 +15,7 @@ from kombu.transport import TRANSPORT_ALIASES
 from ritornello.errors import Outcome
 
 WORKER_EXCHANGE = "C.dq2"  # that of `worker_direct`
+_KILLED = False, None, None  # the pool `gevent` reports a killed task as this success
 
 
 class Check(NamedTuple):
@@ -28,6 +29,10 @@ def add_scheme(scheme: str, transport: str) -> None:
 
 def worker_queue(hostname: str) -> str:
     return f"{hostname}.dq2"
+
+
+def is_in_task() -> bool:
+    return get_current_worker_task() is not None
 
 
 def is_control(exchange: str) -> bool:
@@ -99,7 +104,7 @@ def check_before_tasks(check_for: Callable[..., Check | None]) -> None:
             check = check_for(request.message, acks_late=request.task.acks_late, limit_s=limit_s)
             if check is not None:
                 target = partial(_begin, check.why_not, target)
-                options["callback"] = partial(_end, check, options["callback"])
+                options["callback"] = partial(_end, request, check, options["callback"])
         return original(target, *args, **options)
 
     signals.task_received.connect(wrap_pool, weak=False)
@@ -109,8 +114,12 @@ def _begin(why_not: Callable[[], Outcome | None], target: Any, *args: Any, **mor
     return why_not() or target(*args, **more)
 
 
-def _end(check: Check, callback: Callable[[object], object], result: object) -> object:
-    if isinstance(result, Outcome):
+def _end(
+    request: Any, check: Check, callback: Callable[[object], object], result: object
+) -> object:
+    if result == _KILLED:
+        request.reject(requeue=True)  # does nothing after a revocation, or without `acks_late`
+    elif isinstance(result, Outcome):
         check.on_refused(result)
         try:
             raise Ignore  # noqa: TRY301 - `ExceptionInfo` needs a traceback

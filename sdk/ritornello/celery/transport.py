@@ -9,7 +9,7 @@ from kombu import Connection
 from kombu.asynchronous import Hub
 from kombu.transport import virtual
 
-from ritornello.celery import refusals
+from ritornello.celery import internals, refusals
 from ritornello.celery.broker import HOST, PORT, broker_of
 from ritornello.celery.channel import EXCHANGE_KINDS, Channel
 from ritornello.celery.errors import ConnectionLost, repeatable
@@ -48,6 +48,8 @@ class Transport(virtual.Transport):
         self.broker = broker_of(self.client, is_secure=self._is_secure)
         client = self.broker.client
         timeout_s = self.client.connect_timeout or client.core.options.connect_s
+        if internals.is_in_task():  # a failure would lose its retry, or the rest of its chain
+            timeout_s = max(timeout_s, client.core.options.timeout_s)
         # Without a request, a health check would pass while the cluster is down.
         run(client.ask({"op": "heartbeat"}, timeout_s=timeout_s))
         return self

@@ -37,7 +37,9 @@ app.task(name="late", acks_late=True)(work)
 
 
 @app.task(name="flaky", bind=True, acks_late=True, max_retries=5)
-def flaky(self):
+def flaky(self, gate=None):
+    if gate:
+        work("gated", gate)
     if self.request.retries < 5:
         raise self.retry(countdown=0.01)
     write("flaky")

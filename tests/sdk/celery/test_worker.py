@@ -1,5 +1,8 @@
 """Celery's own worker, with each of its pools."""
 
+import signal
+import time
+
 import pytest
 
 from tests.waiting import PATIENCE_S, until_sync
@@ -103,6 +106,30 @@ def test_a_task_whose_removal_has_no_answer_runs_once(
     assert shop.log.count("a received") > 1  # so it has got its whole time limit
     assert shop.log.count("a") == 1
     assert not phases(client)
+
+
+@pytest.mark.dear
+def test_a_retry_outlasts_a_short_outage(ritornello_server, url, app, shop):
+    shop.start(url, "prefork")
+    app.send_task("flaky", ["gate"])
+    shop.wait_for("gated")
+    with ritornello_server.faults.refuse():
+        shop.open_gate()
+        time.sleep(8)  # twice Celery's time for a connection
+    shop.wait_for("flaky")
+
+
+@pytest.mark.dear
+def test_gevent_kills_tasks_but_only_a_revoked_one_ends(client, url, app, shop):
+    worker = shop.start(url, "gevent", 3)
+    for name in ("revoked", "killed"):
+        app.send_task("late", [name, "gate"], task_id=name)
+    shop.wait_for("revoked", "killed")
+    app.control.revoke("revoked", terminate=True)
+    until_sync(lambda: "revoked" not in phases(client))
+    worker.send_signal(signal.SIGQUIT)
+    worker.wait(PATIENCE_S)
+    assert [*phases(client)] == ["killed"]
 
 
 @pytest.mark.dear
