@@ -42,6 +42,7 @@ from ritornello.functions.values.mutations import (
     is_argument,
     reachable_by,
 )
+from ritornello.functions.values.shapes import full_name
 from ritornello.runs.checksums import call_key
 from ritornello.runs.records import Call, Record
 from ritornello.times import seconds_of
@@ -52,6 +53,7 @@ _SKIPPED = (
     "%s of run %s raises Cancelled in a clean-up (%s, line %d). For steps that must be done in any "
     "case, write app.step.options(always=True)"
 )
+_NOT_REBUILT = "a replay cannot rebuild. Catch it in the step, and raise an error of your own"
 _LOST = (
     "the attribute {} is missing or has another type after {}. Raise an error with plain values, "
     "enums that the worker imports at its start, or dataclasses that the error's class annotates"
@@ -146,6 +148,14 @@ def _warn_if_clean_up(activation: Activation, operation: Record) -> None:
         log.warning(_SKIPPED, operation, activation.world.view.id, *line_of(frame))
 
 
+def _warn_of_class(activation: Activation, error: Exception, raised: str) -> None:
+    if full_name(type(error)) != raised:
+        text = (
+            f"the function gets {type(error).__name__} instead of {raised}, which {_NOT_REBUILT}"
+        )
+        warn(activation, raised, text, calling_line())
+
+
 def _warn_of_attributes(
     activation: Activation, step: Record, error: Exception, lost: list[str]
 ) -> None:
@@ -183,9 +193,10 @@ def _result_of(
         try:
             error = error_of(record.error, final)
         except LookupError:
-            why = f"raised {record.error.types[0]}, which `final` no longer includes"
-            activation.park(f"the step {record.step} {why}")
+            why = "`final` no longer includes" if wait.error is None else _NOT_REBUILT
+            activation.park(f"the step {record.step} raised {record.error.types[0]}, which {why}")
         if wait.kind is For.STEP:
+            _warn_of_class(activation, error, record.error.types[0])
             _warn_of_attributes(activation, record, error, lost_in(error, record.error, wait.error))
             activation.raises(error)
         raise error.with_traceback(None if wait.error is None else wait.error.__traceback__)

@@ -9,6 +9,7 @@ from itertools import count
 from uuid import uuid4
 from zoneinfo import ZoneInfo
 
+import pydantic
 import pytest
 
 import ritornello
@@ -140,6 +141,19 @@ async def test_an_equal_value_that_loses_its_zone_or_an_attribute(run_to_end, ap
     zone, attribute = (str(one.message) for one in shown)
     assert zone.startswith("buy: argument berlin: a datetime keeps its offset, but loses")
     assert attribute.startswith("the result of the step pay: Cart.paid is not a field")
+
+
+async def test_a_final_error_that_cannot_be_rebuilt(run_to_end, app, shown):
+    async def parse():
+        try:
+            await app.step(pydantic.TypeAdapter(int).validate_python, "x")
+        except ValueError:
+            return "invalid"
+
+    assert await run_to_end(app, app.function(final=ValueError)(parse)) == "invalid"
+    assert "gets ValueError instead of pydantic_core" in str(shown[0].message)
+    with pytest.raises(ritornello.errors.RunParked, match="a replay cannot rebuild"):
+        await run_to_end(app, app.function(name="exact", final=pydantic.ValidationError)(parse))
 
 
 async def test_it_can_be_turned_off(run_to_end, shown):
