@@ -27,14 +27,13 @@ _HEAD = """\
 | parked | was set aside until somebody unparks or removes it |
 | done | has finished; its result is kept for a while |
 
-The table below lists all transitions. Any other operation is refused as `wrong_phase`, or as
+The table lists all transitions. Any other operation is refused as `wrong_phase`, or as
 `lease_lost` if it has an old epoch. *By* says who sends the operation: an *operator* acts for the
 holder and sends the epoch, a *producer* sends no epoch, and the *cluster* acts by itself. When a
 consumer leaves, a `Release` does the `Store` for each session that it held. If a `Send` creates a
 session, it does a `New` first.
 
-`make docs` writes this page from `state/ritornello_state/transitions.py`, which the state machine
-uses too.
+`make docs` writes this page from `state/ritornello_state/transitions.py`.
 """
 
 
@@ -47,6 +46,8 @@ def diagram(rows: tuple[Transition, ...]) -> str:
     """A Mermaid state diagram of the phases and the operations between them."""
     edges: dict[tuple[Phase, Phase], list[str]] = {}
     for row in rows:
+        if row.source is row.target:
+            continue
         acts = edges.setdefault((row.source, row.target), [])
         if row.act not in acts:
             acts.append(row.act)
@@ -59,14 +60,19 @@ def diagram(rows: tuple[Transition, ...]) -> str:
 
 
 def table(rows: tuple[Transition, ...]) -> str:
-    """A Markdown table of all transitions. A row can have several source phases."""
-    sources: dict[str, list[str]] = {}
+    """A Markdown table of all transitions. A row can have several phases and operations."""
+    sources: dict[tuple[str, str], list[str]] = {}
     for row in rows:
         target = "same" if row.target is row.source else name(row.target)
-        rest = f"{row.act} | {row.actor} | {target} | {row.when}"
-        sources.setdefault(rest, []).append(name(row.source))
+        rest = f"{row.actor} | {target} | {row.when}"
+        sources.setdefault((row.act, rest), []).append(name(row.source))
+    acts: dict[tuple[str, str], list[str]] = {}
+    for (act, rest), phases in sources.items():
+        acts.setdefault((", ".join(phases), rest), []).append(act)
     lines = ["| From | Operation | By | To | When |", "| --- | --- | --- | --- | --- |"]
-    lines.extend(f"| {', '.join(phases)} | {rest} |" for rest, phases in sources.items())
+    lines.extend(
+        f"| {source} | {', '.join(some)} | {rest} |" for (source, rest), some in acts.items()
+    )
     return "\n".join(lines)
 
 

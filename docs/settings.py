@@ -8,7 +8,7 @@ from ritornello_api.settings.table import GROUPS, TABLE, VARIABLE_PREFIX, Kind, 
 _HEAD = f"""\
 # Settings
 
-All settings have defaults. Set them in one of three ways; if you use several, the first one wins:
+Each setting has a default, and three ways to set it. The first one wins:
 
 1. a flag of `ritornello-server serve`: `--http-bind 127.0.0.1:7601`
 2. an environment variable: `{VARIABLE_PREFIX}HTTP_BIND=127.0.0.1:7601`
@@ -61,7 +61,7 @@ def _section(group: str) -> str:
         "",
         GROUPS[group],
         "",
-        "| Setting, flag and variable | What it is | Allowed and default |",
+        "| Setting, flag and variable | Meaning | Allowed and default |",
         "| --- | --- | --- |",
     ]
     lines.extend(_row(one) for one in TABLE if one.group == group)
@@ -70,7 +70,7 @@ def _section(group: str) -> str:
 
 def _row(setting: Setting) -> str:
     names = f"`{setting.name}`<br>`{setting.flag}`<br>`{setting.variable}`"
-    secret = " The file's content is secret." if setting.holds_secret else ""
+    secret = " Keep it secret." if setting.holds_secret else ""
     allowed = f"{_allowed(setting)}<br>{default_text(setting)}"
     return f"| {names} | {_escaped(setting.help + secret)} | {_escaped(allowed)} |"
 

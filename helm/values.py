@@ -607,9 +607,18 @@ def chart_readme() -> str:
     return f"{before}{_BEGIN}\n{_table(WORKER_VALUES)}\n\n{_END}{after}"
 
 
+_AS_IN_KUBERNETES = (
+    *("env", "envFrom", "volumes", "volumeMounts"),
+    *("nodeSelector", "tolerations", "podAnnotations", "podLabels"),
+)
+
+
 def _table(values: tuple[Value, ...]) -> str:
     rows = ["| Value | Description | Default |", "| --- | --- | --- |"]
     for one in values:
+        if one.path in _AS_IN_KUBERNETES:
+            continue
         default = "required" if one.schema is _REQUIRED else f"`{json.dumps(one.default)}`"
         rows.append(f"| `{one.path}` | {one.help} | {default} |")
-    return "\n".join(rows)
+    names = ", ".join(f"`{name}`" for name in _AS_IN_KUBERNETES)
+    return "\n".join([*rows, "", f"These work as usual in Kubernetes: {names}."])

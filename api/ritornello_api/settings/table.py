@@ -184,28 +184,26 @@ class Membership:
     peers: Mapping[str, Address] = _setting(
         Kind.PEERS,
         {},
-        "The ids and addresses of all nodes of a new cluster, including this one. Use the same "
-        "list on all nodes. Use three or five nodes; two are no safer than one. Once the cluster "
-        "exists, the list only helps this node to find it. A single node must list itself here if "
-        "other nodes are to join it later.",
+        "The ids and addresses of all nodes of a new cluster, the same on each. Use three or "
+        "five. Once the cluster exists, the list only helps this node to find it. A single node "
+        "must list itself here if other nodes are to join it later.",
         default_says="none: a cluster of one node",
     )
     bind: Bind | None = _setting(
         Kind.ADDRESS,
         None,
-        "The address on which this node listens for other members, in the format of http.bind. A "
-        "node without peers does not listen.",
+        "Where this node listens for other members, in the format of http.bind. A node without "
+        "peers does not listen.",
         default_says="this node's address in node.peers",
     )
     cluster_secret_file: Path | None = _file(
-        "A file with the secret that all nodes share, at least 16 random bytes. The secret proves "
-        "that a peer is a member, but encrypts nothing: use TLS on networks that you do not trust.",
+        "A file with the secret that all nodes share, at least 16 random bytes. It encrypts "
+        "nothing, so use TLS on untrusted networks.",
         holds_secret=True,
     )
     tls_certificate_file: Path | None = _file(
-        "A PEM file with this node's certificate for other members, and its chain. The certificate "
-        "must have the node's id or its host in node.peers as a name, and be valid for both "
-        "servers and clients."
+        "A PEM file with this node's certificate for other members, and its chain. It must name "
+        "the node's id or its host in node.peers, and be valid for both servers and clients."
     )
     tls_key_file: Path | None = _file(
         "A PEM file with the key of that certificate, without a passphrase.", holds_secret=True
@@ -222,8 +220,8 @@ class Membership:
         "member with this setting is enough. New features wait until you remove it."
     )
     standby: bool = _switch(
-        "Join the cluster as a standby: a member that gets all data, never votes, and is never "
-        "waited for. The cluster remembers this until you remove the member."
+        "Join as a standby, which gets all data, never votes, and is never waited for. The "
+        "cluster remembers this until you remove the member."
     )
 
 
@@ -234,13 +232,12 @@ class HttpSettings:
     bind: Bind = _setting(
         Kind.ADDRESS,
         Address("127.0.0.1", 7601),
-        "The address on which the server listens for clients: host:port, or several, separated "
-        "by commas. [::]:7601 means all IPv4 and IPv6 addresses, 0.0.0.0:7601 all IPv4 addresses. "
-        "With port 0, the server chooses a free port and logs it.",
+        "Where the server listens for clients: host:port, or several, separated by commas. "
+        "[::]:7601 means all IPv4 and IPv6 addresses, 0.0.0.0:7601 all IPv4 addresses. With port "
+        "0, the server chooses a free port and logs it.",
     )
     tls_certificate_file: Path | None = _file(
-        "A PEM file with the server's certificate and its chain. The server reloads the file when "
-        "it changes."
+        "A PEM file with the server's certificate and its chain. Changes need no restart."
     )
     tls_key_file: Path | None = _file(
         "A PEM file with the key of that certificate, without a passphrase.", holds_secret=True
@@ -252,7 +249,7 @@ class HttpSettings:
     )
     insecure: bool = _switch(
         "Allow clients on other machines without tokens or without TLS. Use this only behind a "
-        "proxy that adds TLS: without TLS, tokens and data can be read in transit."
+        "proxy that adds TLS, or others can read the traffic."
     )
     metrics_open: bool = _switch(
         "Allow reading /metrics without a token on addresses that are not loopback. Otherwise, a "
@@ -273,8 +270,8 @@ class HttpSettings:
         20 * MIB,
         2 * LIMIT_RANGES["chunk_bytes"].default,
         GIB,
-        "The maximum size of a request body. Must be large enough for the largest chunk, which "
-        "grows by a third in Base64.",
+        "The maximum size of a request body. It must fit the largest chunk, which grows by a "
+        "third in Base64.",
     )
     header_bytes: int = bounded(
         8190,
@@ -293,23 +290,21 @@ class HttpSettings:
         75 * SECOND_MS,
         100,
         DAY_MS,
-        "How long an idle connection stays open between two requests. Choose a longer time than "
-        "the idle timeout of a proxy in front of the server.",
+        "How long an idle connection stays open between two requests. Keep it above your proxy's "
+        "idle timeout.",
     )
     requests_per_second: int = bounded(
         0,
         0,
         1_000_000,
-        "The maximum number of requests per second for each token, or for each client address if "
-        "there are no tokens; 0 means no limit.",
+        "The rate limit for each token or, without tokens, each client address; 0 means no limit.",
     )
     websocket_frame_bytes: int = bounded(*NODE_LIMIT_RANGES["websocket_frame_bytes"])
     websocket_requests_in_flight: int = bounded(
         4096,
         1,
         65_536,
-        "The maximum number of unanswered requests of a WebSocket. At the maximum, the server "
-        "stops reading until it has answered some of them.",
+        "The maximum number of unanswered requests of a WebSocket. Further ones wait unread.",
     )
     websocket_send_buffer_bytes: int = bounded(
         8 * MIB,
@@ -323,7 +318,7 @@ class HttpSettings:
         100,
         HOUR_MS,
         "How often the server pings each WebSocket, and sends a comment on each event stream. "
-        "Choose a shorter time than the idle timeout of proxies.",
+        "Keep it below your proxy's idle timeout.",
     )
     drain_ms: int = bounded(
         5 * SECOND_MS,
@@ -336,16 +331,15 @@ class HttpSettings:
         500,
         0,
         HOUR_MS,
-        "The minimum time for which a stopping server still serves requests while /readyz fails. "
-        "Behind a load balancer, choose a longer time than the balancer needs to notice the "
-        "failure. A second signal ends the wait.",
+        "How long a stopping server at least keeps serving while /readyz fails. Give your load "
+        "balancer time to notice that. A second signal ends the wait.",
     )
     long_poll_max_ms: int = bounded(
         55 * SECOND_MS,
         0,
         HOUR_MS,
-        "The maximum time that a request may wait for a due session. Many proxies close silent "
-        "connections after 60 seconds.",
+        "How long a request may wait for a due session. Many proxies close silent connections "
+        "after 60 seconds.",
     )
 
 
@@ -402,16 +396,14 @@ class OperationSettings:
     log_format: str = _setting(
         Kind.CHOICE,
         "auto",
-        "The format of the log: text for people, or one JSON object per line. With auto, the "
-        "server writes text to a terminal, and JSON elsewhere.",
+        "Text for people, or one JSON object per line. With auto, only a terminal gets text.",
         choices=("auto", "console", "json"),
     )
     ready_lag_entries: int = bounded(
         1000,
         0,
         100_000_000,
-        "The node is not ready (/readyz) while it still has to apply more committed entries than "
-        "this.",
+        "With more unapplied committed entries than this, /readyz fails.",
     )
     error_budget_ms: int = bounded(
         5 * MINUTE_MS,

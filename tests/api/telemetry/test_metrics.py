@@ -521,24 +521,27 @@ def _block_the_loop(seconds: float) -> None:
 _INTERNAL = re.compile(
     r"transport_|intake_|batch|waiter|websocket_|snapshots_|_index|_event|file_reload|answered_"
     r"|journal_(segments|writ|frames|waiting)|apply_|_buffered_|_queued_|clock_steps|releasing_"
+    r"|_term|elections|log_bytes|peer_lag|reads_|spare_|stall|checkpoint_seconds|journal_bytes"
+    r"|operators|reaped_|draining|file_problem|o_operations|history_runs|loop_lag|o_lag_"
+    r"|error_budget|checkpoint_age"
 )
 
 
 def table() -> str:
     """The table of metrics and the list of internal ones, as on the page."""
     internal = [one.name for one in METRICS if _INTERNAL.search(one.name)]
-    lines = ["| Metric | Type | Labels | Meaning |", "| --- | --- | --- | --- |"]
+    lines = ["| Metric | Labels | Meaning |", "| --- | --- | --- |"]
     for one in METRICS:
         if one.name in internal:
             continue
         labels = ", ".join(f"`{label}`" for label in one.labels)
-        lines.append(f"| `{one.name}` | {one.kind} | {labels} | {one.help} |")
+        lines.append(f"| `{one.name}` | {labels} | {one.help} |")
     names = ", ".join(f"`{name}`" for name in internal)
     lines += ["", f"These show the inner work of a node: {names}."]
     return "\n".join(lines)
 
 
-_TABLE = re.compile(r"\| Metric \| Type .*?(?=\n\n## )", re.DOTALL)
+_TABLE = re.compile(r"\| Metric \| .*?(?=\n\n## )", re.DOTALL)
 
 
 def test_the_page_has_all_metrics(rewrite: bool) -> None:

@@ -140,6 +140,7 @@ def test_a_sender_finds_the_bindings_of_other_processes(client, url, app):
     assert [client.theme(f"celery.{one}").ready for one in ("all", "news")] == [2, 1]
 
 
+@pytest.mark.quick
 def test_a_lost_answer_does_not_double_a_task(ritornello_server, client, app):
     app.send_task("first")
     with ritornello_server.faults.drop(of="new") as fault:

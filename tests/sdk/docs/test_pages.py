@@ -50,7 +50,7 @@ NO_SERVER = "http://127.0.0.1:9"
 RECIPES = PAGES / "how-to.md"
 FUNCTION_RECIPES = PAGES / "recipes.md"
 HOOKS = PAGES / "hooks.md"
-STORIES = (PAGES / "delivery.md", ROOT / "sdk" / "README.md")
+STORIES = (ROOT / "sdk" / "README.md",)
 FOLLOWED = (
     ROOT / "README.md",
     PAGES / "functions.md",
@@ -67,7 +67,6 @@ FOLLOWED = (
     PAGES / "clusters.md",
     ROOT / "docs" / "http.md",
     ROOT / "docs" / "runs.md",
-    ROOT / "docs" / "history.md",
     ROOT / "docs" / "incidents.md",
     ROOT / "docs" / "deployments.md",
 )

@@ -19,7 +19,7 @@ GROUPS = {
     "deployments": (ROOT / "docs" / "deployments.md", PAGES / "sealed.md"),
     "sessions": (PAGES / "sessions.md", ROOT / "docs" / "http.md"),
     "people": (PAGES / "people.md", PAGES / "large-values.md", PAGES / "agents.md"),
-    "runs": (ROOT / "docs" / "runs.md", ROOT / "docs" / "history.md"),
+    "runs": (ROOT / "docs" / "runs.md",),
     "incidents": (ROOT / "docs" / "incidents.md",),
     "celery": (PAGES / "celery.md",),
     "django": (PAGES / "django.md",),
