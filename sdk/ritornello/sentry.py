@@ -8,9 +8,10 @@ Install the extra `ritornello[sentry]`.
 
 import logging
 from collections import deque
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager
 from contextvars import ContextVar
+from dataclasses import dataclass
 from typing import Any
 
 import sentry_sdk
@@ -50,7 +51,7 @@ class Reporting(Hooks):
             scope.clear_breadcrumbs()
             scope.add_event_processor(events.process)
             if run.is_sealed:
-                scope.add_event_processor(_without_variables)
+                _hide_variables()
             for name, value in logs.fields().items():
                 scope.set_tag(name, value)
             sentry_sdk.get_current_scope().set_transaction_name(run.function, "task")
@@ -87,13 +88,29 @@ class Reporting(Hooks):
             sentry_sdk.flush()  # a worker's process may end without `atexit`
 
 
-def _without_variables(event: Any, _hint: object) -> Any:  # noqa: ANN401 - Sentry's types vary
-    """Remove the local variables from an event, because Sentry would store them in clear."""
-    for part in ("exception", "threads"):
-        for one in event.get(part, {}).get("values", ()):
-            for frame in (one.get("stacktrace") or {}).get("frames", ()):
-                frame.pop("vars", None)
-    return event
+def _hide_variables() -> None:
+    """Keep local variables out of all later events of the process.
+
+    A scope is not enough: a thread or a forgotten task reports outside of it. Nor is a processor,
+    because Sentry adds the stack to a message after the processors.
+    """
+    client = sentry_sdk.get_client()
+    if client.is_active() and not isinstance(client.options["before_send"], _WithoutVariables):
+        client.options["before_send"] = _WithoutVariables(client.options["before_send"])
+
+
+@dataclass
+class _WithoutVariables:
+    """A `before_send` that removes the local variables, and then calls that of the program."""
+
+    before_send: Callable[[Any, Any], Any] | None
+
+    def __call__(self, event: Any, hint: object) -> Any:  # noqa: ANN401 - Sentry's types vary
+        for part in ("exception", "threads"):
+            for one in event.get(part, {}).get("values", ()):
+                for frame in (one.get("stacktrace") or {}).get("frames", ()):
+                    frame.pop("vars", None)
+        return event if self.before_send is None else self.before_send(event, hint)
 
 
 class _Events:

@@ -290,6 +290,8 @@ def events(request):
         integrations=[] if request.param == "plain" else from_log,
         default_integrations=False,
         release="test",
+        attach_stacktrace=True,
+        before_send=lambda event, _: event | {"dist": "own"},
         traces_sample_rate=1.0,  # as in the set-up that Sentry proposes
     )
     sentry_sdk.get_global_scope().set_client(client)
@@ -356,12 +358,20 @@ async def test_sentry_gets_an_event_for_a_timeout(run_to_end, events):
 def test_sentry_gets_no_variables_of_a_sealed_run(ritornello_server, events, sealed):
     app = ritornello.sync.App(hooks=[sentry.Reporting()], secrets=bytes(range(32)).hex())
 
+    errors = []
+
     @app.function(sealed=sealed, attempts=1)
     def pay(card: str) -> None:
         log.error("declined", stack_info=True)
+        sentry_sdk.capture_message("declined")
+        try:
+            divmod(len(card), 0)
+        except ZeroDivisionError as error:
+            errors.append(error)
         raise ValueError(len(card))
 
     with ritornello_server.run(app), pytest.raises(RunParked):
         pay.start("4111" * 4).result()
-    assert events
+    sentry_sdk.capture_exception(errors[0])  # after the attempt, as for a task that nobody awaits
+    assert {one["dist"] for one in events} == {"own"}
     assert ("4111" * 4 in str(events)) is not sealed
