@@ -86,6 +86,12 @@ def declared(gateway: Gateway, theme: int) -> Declared | None:
     return Declared(without_schema(function.deciding.body), live)
 
 
+def is_declared_sealed(gateway: Gateway, theme: int) -> bool:
+    """Whether new runs of a function must be sealed, which the server cannot do."""
+    known = declared(gateway, theme)
+    return known is not None and any(one.sealed for one in known.live or [known.deciding])
+
+
 def undeclared(gateway: Gateway, user: Principal, name: str) -> str:
     """Say that a function is unknown, and name the nearest function that the caller may use."""
     themes = filter(user.may_theme, gateway.state.functions)

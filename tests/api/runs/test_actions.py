@@ -214,6 +214,7 @@ async def test_a_retry_ends_no_sleep_and_a_rewind_says_what_is_done_again(
         ("function=ship", {"action": "unpark", "force": True}, "only `cancel`"),
         ("function=ship&ended=true", {"action": "unpark"}, "is for open runs"),
         ("step=charge", {"action": "start_again", "dry_run": True}, "only open runs"),
+        ("function=ship", {"action": "start_again", "id": "1f"}, "the action, not a run"),
         ("cause=", {"action": "cancel", "dry_run": True}, "cause must have"),
     ],
 )
@@ -264,7 +265,7 @@ async def test_a_forgotten_cancellation_does_not_count(http: Client) -> None:
     assert len((await http.get(f"/v1/sessions/{id}")).json["messages"]) == 2
 
 
-async def test_a_child_is_not_started_again_beside_its_parent(
+async def test_a_child_is_started_again_only_by_choice_and_keeps_its_parent(
     ritornello_server: LocalServer, http: Client, app: ritornello.App
 ) -> None:
     @app.function
@@ -283,6 +284,33 @@ async def test_a_child_is_not_started_again_beside_its_parent(
         for query, function in (("phase=cancelled", "ship"), ("function=pack", "pack")):
             plan = await act(http, query, "start_again", dry_run=True)
             assert plan["effects"] == {"new runs that do all steps again": {function: 1}}
+        assert (await act(http, "function=pack", "start_again"))["count"] == 1
+        erased = await act(http, f"id={run.id}", "erase")
+        assert erased["effects"]["descendants that are erased too"] == {"pack": 2}
+
+
+async def test_only_sealed_runs_of_a_sealed_function_are_started_again(
+    ritornello_server: LocalServer, http: Client
+) -> None:
+    async def ship() -> None: ...
+
+    for sealed in (False, True):
+        app = ritornello.App(secrets=bytes(range(32)).hex(), sealed=sealed)
+        function = app.function(ship)
+        async with ritornello_server.run(app) as running:
+            await (await function.start(after="1d")).cancel()
+            await running.advance(1)
+    done = await act(http, "function=ship", "start_again")
+    assert (done["found"], done["count"]) == (2, 1)
+    assert "is now sealed" in str(done["skipped"])
+
+
+async def test_an_erasure_says_what_to_do_with_a_plain_session(http: Client) -> None:
+    id = (await http.post("/v1/themes/plain/sessions?repeat_after=0", b"anna")).json["id"]
+    refused = await http.post(f"/v1/runs/{id}/erase")
+    assert (refused.status, "remove it" in refused.json["detail"]) == (404, True)
+    await http.delete(f"/v1/sessions/{id}")
+    assert (await http.post(f"/v1/runs/{id}/erase")).status == 200
 
 
 async def test_a_cause_says_since_when_its_runs_have_failed(

@@ -16,6 +16,7 @@ from typing import get_args
 import msgspec
 from aiohttp import web
 
+from ritornello_api.functions.declarations import is_declared_sealed
 from ritornello_api.http.calls import Call, flag_in
 from ritornello_api.http.cursors import cursor_in, cursor_text
 from ritornello_api.routes.runs import changing, history, lists, shortening
@@ -39,10 +40,15 @@ from ritornello_runs.calls import NO_ACTION_BY_ARGUMENT
 from ritornello_runs.records import CANCEL, SCHEDULE, call_of
 from ritornello_runs.repairs import RefusedError
 from ritornello_runs.status import OpenRun
+from ritornello_runs.values import is_sealed
 
 Change = tuple[Callable[[], Awaitable[object]], Effects]  # the call may raise `RefusedError`
 
 _UNDO_UNKNOWN = "no worker has declared the function, so the action needs `undo` or `force`"
+_NOT_SEALED = (
+    "the function is now sealed, but the run is not: start a new one from Python, or with "
+    "`ritornello runs start`"
+)
 _PERSONAL = ("key", "group", "search", "cause", "reason")  # an erasure does not log these filters
 _REMEMBERED_S = 7 * 86_400  # the maximum
 
@@ -272,7 +278,16 @@ async def _starting(call: Call, filters: lists.Filters, run: Run, began_ms: int)
     is_replaced = newest is not None and newest.summary.id != row.summary.id
     if holder or is_replaced or gateway.state.has_receipt(once.encode()):
         raise RefusedError("the run was started again already, or a newer run has its key")
-    data = records.Call(first.function, first.args, first.kwargs, context=first.context)
+    if is_declared_sealed(gateway, row.summary.theme) and not is_sealed(first.args):
+        raise RefusedError(_NOT_SEALED)
+    data = records.Call(
+        first.function,
+        first.args,
+        first.kwargs,
+        parent=first.parent,  # so that an erasure of the parent finds the new run
+        outlives=first.parent,  # but a cancellation that is still going on does not end it
+        context=first.context,
+    )
     new = ask.New(
         theme=target[0],
         key=key_text(target[1]),

@@ -8,7 +8,7 @@ from aiohttp import web
 from msgspec import UNSET
 from msgspec.structs import asdict
 
-from ritornello_api.functions.declarations import undeclared, without_schema
+from ritornello_api.functions.declarations import is_declared_sealed, undeclared, without_schema
 from ritornello_api.http.calls import Call
 from ritornello_api.routes.runs.answers import RunSentAnswer, StartedRun
 from ritornello_api.routes.runs.finding import (
@@ -120,7 +120,7 @@ def _check(call: Call, function: str, theme: int, fields: StartFields) -> None:
     if known is None:
         return
     bodies = [one.body for one in known.live or [known.deciding]]
-    if any(without_schema(one).sealed for one in bodies):
+    if is_declared_sealed(call.front.gateway, theme):
         raise bad_request(
             f"{function} is sealed, and the server has no secret: start its runs from Python, or "
             "with `ritornello runs start`"

@@ -70,15 +70,14 @@ class Erasure:
         gateway, principal = self._gateway, self._call.principal
         if not id or gateway.is_unused_id(id):
             raise not_found()
-        session = gateway.open_session(id)
-        if session is not None and not is_run(session):
-            raise not_found()
         if (kept := gateway.outline(id)) is not None:
             run = _Run(kept.theme, kept.key == SCHEDULE_KEY)
         else:
             run = (await self._rows(Query(id=id, limit=_PAGE))).get(id, _Run(None))
         if not (principal.may_all_themes if run.theme is None else principal.may_theme(run.theme)):
             raise not_found()
+        if (session := gateway.open_session(id)) is not None and not is_run(session):
+            raise not_found("this session is not a run: remove it, and then repeat the erasure")
         self._select(id, run)
 
     async def select_page(

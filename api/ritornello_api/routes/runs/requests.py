@@ -80,12 +80,17 @@ class ActionFields(CancelFields, kw_only=True, omit_defaults=True):
 
     action: RunAction
     dry_run: bool = False
-    id: Annotated[str, Meta(pattern="^([0-9]{1,15}-){1,2}[0-9a-f]{8}$")] | None = None
+    id: str | None = None
     to: ask.Messages | None = None
     step: Annotated[str, Meta(min_length=1)] | None = None
     keep_ms: Annotated[int, Meta(ge=0, le=TIME_MAX_MS)] | None = None
 
     def __post_init__(self) -> None:
+        if self.id is not None and not re.fullmatch("([0-9]{1,15}-){1,2}[0-9a-f]{8}", self.id):
+            raise ValueError(
+                "`id` names the action, not a run: take it from the answer of a dry run, and "
+                "select runs with a filter such as `key`"
+            )
         if (self.keep_ms is not None) != (self.action == "shorten_keep"):
             raise ValueError("`shorten_keep`, and no other action, needs `keep_ms`")
         if (self.to is not None) + (self.step is not None) != (self.action == "rewind"):
