@@ -359,6 +359,7 @@ def _salvage(report: Report, target: Path, cluster_id: str | None) -> None:
     if is_standby:
         click.echo(
             "  this was a standby: it lacks what the cluster acknowledged after that entry\n"
+            "  runs and children from that time get other step keys when they are started again\n"
             "  remove node.standby from its settings, and list only the new members in node.peers"
         )
     if history is not None:

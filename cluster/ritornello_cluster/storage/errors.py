@@ -68,7 +68,7 @@ class WrongIdentityError(StorageError):
     def __init__(self, path: str, found: object, expected: object) -> None:
         super().__init__(
             f"{path} belongs to {found}, not to {expected}: attach the right disk, or correct "
-            "node.id or node.cluster_id"
+            "node.id or node.cluster_id. `restore --node-id` makes a disk for another name"
         )
         self.path = path
 

@@ -97,8 +97,9 @@ def step_key() -> str:
     Pass the key to a payment provider, for example. Then a customer is not charged twice if the
     worker dies after the charge, but before the result is recorded.
 
-    The key belongs to the run. If a restore from a backup loses a run and you start it again, its
-    steps get other keys. To be safe from that too, use an id of your own, such as the order's.
+    The key belongs to the run. If a backup or a standby lacks a run, and you or its parent start it
+    again, its steps get other keys. To be safe from that too, use an id of your own, such as the
+    order's.
     """
     work = doing.get()
     if work is None:
