@@ -89,6 +89,7 @@ class Definition:
         self.call = call
         self.package = str(getattr(call, "__module__", "")).partition(".")[0]
         self.looks: Counter[object] = Counter()  # of the guard in this process, by step or value
+        self.in_loops: set[object] = set()  # steps that the guard has seen in a `for` loop
         self.is_async = inspect.iscoroutinefunction(call)
         self.attempts = attempts
         self.allowance = Allowance(attempts, attempts, attempts)

@@ -183,6 +183,22 @@ async def test_a_run_with_a_missing_await_is_parked_and_can_continue(app: ritorn
     assert done == ["shipped", "charged"]
 
 
+async def test_no_step_follows_a_dropped_call(app: ritornello.App) -> None:
+    done: list[str] = []
+
+    @app.function
+    async def pay() -> None:
+        try:
+            await asyncio.gather(app.step(int), app.step(int, done[0]))
+        except IndexError:
+            await app.step(done.append, "cleaned up")
+        if bool(app.receive("approved")):
+            await app.step(done.append, "paid")
+
+    assert "`await` is missing before app.receive" in await why_parked(app, pay)
+    assert done == ["cleaned up"]
+
+
 async def test_a_missing_await_is_also_detected_before_other_functions(app: ritornello.App) -> None:
     @app.function
     async def pay() -> None: ...

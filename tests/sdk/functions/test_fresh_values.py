@@ -127,6 +127,7 @@ async def test_steps_and_programs_get_fresh_values(ritornello_server: LocalServe
         assert [one.name for one in await run.steps()] == ["in_thread", "on_loop"]
 
 
+@pytest.mark.usefixtures("shown")
 async def test_wrong_calls_are_refused(app: ritornello.App, ritornello_server: LocalServer) -> None:
     @app.function
     async def no_await() -> str:

@@ -173,6 +173,7 @@ def test_a_run_can_be_cancelled(app: App) -> None:
             run.result(timeout=60)
 
 
+@pytest.mark.usefixtures("shown")
 def test_the_reason_of_a_parked_run_names_the_mistake(app: App) -> None:
     async def label_for() -> str:
         return "label"

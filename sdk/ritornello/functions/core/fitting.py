@@ -87,7 +87,7 @@ def after_uncalled(replay: Stuck, pace: Pace, inspect: Inspect) -> Way:
         return way
     if missing is None:
         return None
-    advice = f"a task waits too long at {line}, or else the code has changed"
+    advice = f"a task waits too long at {line}, or else the code has changed, or a value it reads"
     return Diverged(missing.what, advice) if line else missing
 
 

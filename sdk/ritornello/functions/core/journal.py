@@ -23,8 +23,8 @@ from ritornello.runs.records import (
 
 _NONE = Record()
 _CHANGED = (
-    "the code has changed since the run began. Let a worker with the earlier code finish it, or "
-    "put new steps behind app.patched()"
+    "the code has changed since the run began, or a value read outside of a step. Read it in a "
+    "step, put new steps behind app.patched(), or use the earlier code"
 )
 _MIXED = (
     "if the function loops over a set, sort the set, or name its steps with "

@@ -6,11 +6,13 @@ until the function is at rest before each decision, and each step has a task of 
 """
 
 import asyncio
+import sys
 from collections import Counter
 from collections.abc import Callable, Coroutine, Iterable, Iterator
 from contextlib import suppress
 from contextvars import Context, copy_context
 from functools import partial
+from inspect import CORO_CREATED, getcoroutinestate
 from types import FrameType
 from typing import Any, NoReturn, cast
 from weakref import WeakSet
@@ -53,6 +55,8 @@ from ritornello.verdicts import Park
 _BLOCKED_S = 1.0  # steps that block the event loop for longer get a warning
 _DONE = Record()
 _LEFT_MAX = 100  # a task that catches `CancelledError` more often is in a loop
+_OWN_REFERENCES = 2  # to a call: in `_calls`, and as the argument of `getrefcount`
+_NO_AWAIT = "an `await` is missing before {}(...), so the call had no effect"
 _UNREAD = "this error has ended a task, and the function has not read it"
 _ABANDONED = "run %s leaves its worker, but its function goes on: it must not catch CancelledError"
 
@@ -77,6 +81,7 @@ class TaskActivation(Activation):
     _is_simple = True  # whether the function has had one task, and no timer
     _is_inline = False  # whether that task drives now
     is_stirred = False  # whether a callback of the function was scheduled
+    _caller: str | None = None  # the task of the last call, if that is new and no event came since
     # Few functions need these, so they are made when needed.
     _threads: asyncio.Semaphore | None = None
     _timers: Timers | None = None
@@ -231,7 +236,7 @@ class TaskActivation(Activation):
         name = self._forgotten() if self._calls else None
         if name is None or self.order.end is not None:
             return None
-        return Park(f"an `await` is missing before {name}(...), so the call had no effect")
+        return Park(_NO_AWAIT.format(name))
 
     async def _idle(self, seconds: float | None) -> None:
         alarm = self._loop.create_future()
@@ -348,6 +353,7 @@ class TaskActivation(Activation):
         self._cancellation.told.add(task or asyncio.current_task())
 
     def _give(self, wait: Wait) -> None:
+        self._caller = None
         if wait.kind is For.TIMER and self._timers is not None:
             self._timers.fire(wait)
         elif wait.kind is For.OUTSIDE:
@@ -418,8 +424,22 @@ class TaskActivation(Activation):
         if self._left is not None and self._left[id(asyncio.current_task())] > 2 * _LEFT_MAX:
             call.close()
             return cast("C", _never())
+        task = cast("Task", current.get()).path
+        if task == self._caller and self._has_dropped_call():
+            call.close()
+            self.park(_NO_AWAIT.format(self._calls[-1][1]))
+        self._caller = None if self.journal.unasked else task
         self._calls.append((call, name))
         return call
+
+    def _has_dropped_call(self) -> bool:
+        """Whether the last call can never be awaited. After an error, that may be no mistake."""
+        return (
+            bool(self._calls)
+            and getcoroutinestate(self._calls[-1][0]) == CORO_CREATED
+            and sys.getrefcount(self._calls[-1][0]) == _OWN_REFERENCES
+            and sys.exception() in (None, self.outer_error)
+        )
 
     def leave(self) -> NoReturn:
         self._wake()

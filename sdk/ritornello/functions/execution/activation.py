@@ -48,7 +48,14 @@ from ritornello.functions.core.waits import (
 )
 from ritornello.functions.definition import Definition
 from ritornello.functions.execution.children import Children
-from ritornello.functions.execution.frames import callers, line_of, stack_of_thread
+from ritornello.functions.execution.frames import (
+    Line,
+    callers,
+    is_of_program,
+    line_of,
+    stack_of_thread,
+)
+from ritornello.functions.execution.guard.watching import warn
 from ritornello.functions.execution.places import hang_in
 from ritornello.functions.execution.results import Results
 from ritornello.functions.execution.tries import ONCE, PutOff, Tries
@@ -122,7 +129,7 @@ class Task(Branch):
     def begin(self) -> None:
         """Call this for each operation. Raises RuntimeError in another thread."""
         if threading.get_ident() != self.activation.thread:
-            raise RuntimeError(OWN_THREAD)
+            self.activation.refuse_thread(self.activation.program_line())
         self.has_operations = True
 
     def count(self) -> int:
@@ -244,6 +251,7 @@ class Activation(ABC):
     is_handed_back = False
     own_park: Park | None = None  # set by `park`, but not if a step or a write raises `Park`
     looks = 0  # of the guard, at tasks and at starts of runs
+    seen_steps: frozenset[object] = frozenset()  # that the guard has looked at
     has_read_clock = False  # whether the function has called `loop.time`
     _hang: Hang | None = None  # where the function was when it was first seen over its `timeout`
 
@@ -490,6 +498,17 @@ class Activation(ABC):
         """Like `park`, but the caller goes on."""
         self.own_park = self.own_park or Park(reason)
         self.order.stop(self.own_park)
+
+    def refuse_thread(self, line: Line) -> NoReturn:
+        """Refuse an operation in another thread. Warn too, because the error may stay unread."""
+        name = self.definition.name
+        warn(self, f"thread of {name}", f"a call in a thread of {name} failed: {OWN_THREAD}", line)
+        raise RuntimeError(OWN_THREAD)
+
+    def program_line(self) -> Line:
+        """The innermost line of the program in this thread."""
+        frames = (one for one in callers() if is_of_program(one, self.definition.package))
+        return next(map(line_of, frames), Line("<thread>", 0))
 
     def ask(self, wait: Wait) -> None:
         """Tell `Order` about a wait. Does not return if the function must not go on."""

@@ -13,12 +13,13 @@ from functools import cache, partial, wraps
 from typing import Any
 from weakref import ref
 
-from ritornello.functions.execution.activation import OWN_THREAD, current, doing, within
+from ritornello.functions.execution.activation import OWN_THREAD, Activation, current, doing, within
+from ritornello.functions.execution.frames import Line
 
 _UNSET = object()
 
-# In a thread of a function: tells whether the thread still works for the function.
-_is_elsewhere: ContextVar[Callable[[], bool]] = ContextVar("ritornello_thread", default=bool)
+# In a thread of a function: raises if the thread still works for the function.
+_refuse: ContextVar[Callable[[], object]] = ContextVar("ritornello_thread", default=bool)
 
 blocking: set[object] = set()
 """The activations of `def` functions in this process."""
@@ -26,8 +27,8 @@ blocking: set[object] = set()
 
 def refuse_elsewhere() -> None:
     """Call this outside of a run. Raises RuntimeError if a function has started this thread."""
-    if _is_elsewhere.get()() and doing.get() is None:
-        raise RuntimeError(OWN_THREAD)
+    if doing.get() is None:
+        _refuse.get()()
 
 
 def check_thread() -> None:
@@ -46,28 +47,33 @@ def watch_threads() -> None:
     @wraps(start)
     def start_marked(self: threading.Thread) -> None:
         if (task := current.get()) is not None:
-            # The thread of a library may outlive the function, and then work for other code.
-            activation = ref(task.activation)
-            is_open = lambda: (found := activation()) is not None and found.is_open  # noqa: E731
-            vars(self)["run"] = partial(_marked, is_open, self.run)
+            refuse = partial(_refuse_if_open, ref(task.activation), task.activation.program_line())
+            vars(self)["run"] = partial(_marked, refuse, self.run)
         start(self)
 
     @wraps(submit)
     def submit_marked(self: Any, fn: Any, /, *args: Any, **kwargs: Any) -> Future[Any]:  # noqa: ANN401
-        if current.get() is None:
+        if (task := current.get()) is None:
             return submit(self, fn, *args, **kwargs)
+        refuse = partial(task.activation.refuse_thread, task.activation.program_line())
         with within(None):  # the threads of the pool are not the function's
             if any(one.__name__ == "InterpreterPoolExecutor" for one in type(self).__mro__):
                 return submit(self, fn, *args, **kwargs)  # a mark cannot leave this interpreter
-            return submit(self, _marked, lambda: True, partial(fn, *args, **kwargs))
+            return submit(self, _marked, refuse, partial(fn, *args, **kwargs))
 
     threading.Thread.start = start_marked  # type: ignore[method-assign]
     ThreadPoolExecutor.submit = submit_marked  # type: ignore[method-assign]
 
 
-def _marked(is_elsewhere: Callable[[], bool], call: Callable[[], Any]) -> Any:  # noqa: ANN401 - of any job
-    token = _is_elsewhere.set(is_elsewhere)
+def _refuse_if_open(activation: ref[Activation], line: Line) -> None:
+    """The thread of a library may outlive the function, and then work for other code."""
+    if (found := activation()) is not None and found.is_open:
+        found.refuse_thread(line)
+
+
+def _marked(refuse: Callable[[], None], call: Callable[[], Any]) -> Any:  # noqa: ANN401 - of any job
+    token = _refuse.set(refuse)
     try:
         return call()
     finally:
-        _is_elsewhere.reset(token)
+        _refuse.reset(token)

@@ -3,6 +3,7 @@
 import asyncio
 import time
 import weakref
+from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 from datetime import UTC, datetime
 from itertools import count
@@ -78,6 +79,77 @@ async def test_a_worker_looks_at_20_calls_of_each_step_although_names_repeat(app
         await run.result()
         warnings = (await run.status()).warnings
     assert [one.split("variable ")[1].split(".")[0] for one in warnings] == ["cart", "invoice"]
+
+
+@pytest.mark.parametrize("loop", ["plain", "closure", "stream"])
+async def test_a_loop_over_a_query_warns_also_after_20_calls(app, loop):
+    unsent, failing = [], {"b"}
+
+    def send(row):
+        if row["to"] in failing:
+            raise OSError(failing.pop())
+        unsent.remove(row)
+
+    async def query():
+        for one in unsent.copy():
+            yield one
+
+    @app.function(pause=0.01)
+    async def mail():
+        if loop == "plain":
+            for row in unsent.copy():
+                await app.step(send, row)
+        elif loop == "closure":
+            for _, row in enumerate(unsent.copy()):
+                await app.step(lambda: send(row))  # noqa: B023
+        else:
+            async for row in query():
+                await app.step(send, row)
+
+    async with working(app):
+        for names in (range(20), "abc"):
+            unsent += [{"to": one} for one in names]
+            run = await mail.start()
+            await run.result()
+        (warning,) = (await run.status()).warnings
+    assert warning.startswith("the variable row of mail has another value")
+    assert "may skip" in warning
+
+
+async def test_a_loop_may_change_its_items_or_name_its_steps(run_to_end, app, shown):
+    names = ["a", "b"]
+
+    @app.function
+    async def mail():
+        for row in [{"to": "a"}]:
+            await app.step(row.update, sent=True)
+            await app.sleep("1h")
+        names.reverse()
+        for name in names:
+            await app.step.options(name=name)(len, name)
+            await app.sleep("1h")
+
+    await run_to_end(app, mail)
+    assert not shown
+
+
+async def test_a_refusal_in_a_thread_warns_because_nobody_may_read_it(ritornello_server, app):
+    @app.sync.function
+    def pooled():
+        with ThreadPoolExecutor() as pool:
+            pool.map(app.sync.step, [int])
+
+    @app.function
+    async def threaded():
+        await asyncio.gather(asyncio.to_thread(lambda: app.step(int)), return_exceptions=True)
+
+    async with ritornello_server.run(app):
+        for function in (pooled.aio, threaded):
+            run = await function.start()
+            await run.result()
+            (warning,) = (await run.status()).warnings
+            assert "only in its own thread" in warning
+            assert __file__ in warning
 
 
 def test_the_commands_show_it(ritornello_server, caplog, recwarn):

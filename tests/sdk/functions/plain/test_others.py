@@ -49,6 +49,7 @@ PLACES = {
     ("place", "is_async"),
     [*((one, True) for one in PLACES), ("pool", False), ("thread", False)],
 )
+@pytest.mark.usefixtures("shown")
 async def test_an_operation_in_another_thread_is_refused(app, ritornello_server, place, is_async):
     done, blocking = [], app.sync
 

@@ -5,7 +5,8 @@ This reads the bytecode, which has all paths, also those through `except` and `f
 
 import dis
 from collections import defaultdict
-from itertools import pairwise
+from collections.abc import Iterable
+from itertools import dropwhile, pairwise
 from types import CodeType
 
 _ENDS = (
@@ -39,12 +40,44 @@ def live_after(code: CodeType, offset: int) -> set[str]:
         if isinstance(inner, CodeType) and inner.co_name in live:
             live.update(inner.co_freevars)
     # A handler sees the earlier value of a target, but only if the operation has no result.
+    return live - _targets_in(following) - _owners_of_target(following)
+
+
+def loop_variables_at(code: CodeType, offset: int) -> set[str]:
+    """The variables of the `for` loops around this offset."""
+    instructions = [*dis.get_instructions(code)]
+    sources = _sources_of(code, instructions)
+    after = next(one.offset for one in instructions if one.offset > offset)
+    found: set[str] = set()
+    for place, one in enumerate(instructions):
+        if one.opname in {"FOR_ITER", "GET_ANEXT"} and after in _body_of(one.offset, sources):
+            rest: Iterable[dis.Instruction] = instructions[place + 1 :]
+            if one.opname == "GET_ANEXT":
+                rest = dropwhile(lambda each: each.opname != "YIELD_VALUE", rest)
+            found |= _targets_in(rest)
+    return found
+
+
+def _body_of(head: int, sources: dict[int, list[int]]) -> set[int]:
+    """The offsets that lead back to the head of a loop. Handlers may be far behind it."""
+    found: set[int] = set()
+    left = [head, head - 2]  # a long loop begins with EXTENDED_ARG
+    while left:
+        new = {one for one in sources[left.pop()] if one > head} - found
+        found |= new
+        left += new
+    return found
+
+
+def _targets_in(following: Iterable[dis.Instruction]) -> set[str]:
+    """The variables that get the result of the previous instruction."""
+    found: set[str] = set()
     for one in following:
         reads, writes = _uses_of(one)
-        live -= writes
+        found |= writes
         if reads or not (writes or one.opname.startswith(_PASSES_RESULT)):
             break
-    return live - _owners_of_target(following)
+    return found
 
 
 def _owners_of_target(following: list[dis.Instruction]) -> set[str]:

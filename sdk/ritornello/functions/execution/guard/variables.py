@@ -1,4 +1,4 @@
-"""Lists the live variables in the frames of a function."""
+"""Lists the live variables in the frames of a function, and those of its running loops."""
 
 from collections.abc import Iterable
 from types import CodeType, FrameType
@@ -15,7 +15,7 @@ from ritornello.functions.execution.frames import (
     place_of,
     shares_variables,
 )
-from ritornello.functions.execution.guard.liveness import live_after
+from ritornello.functions.execution.guard.liveness import live_after, loop_variables_at
 from ritornello.functions.execution.guard.origins import Origin, origins_in
 
 _SITES_MAX = 10_000  # a program may compile code for ever
@@ -32,12 +32,16 @@ class Site(Struct):
     cells: tuple[str, ...] = ()  # its own variables that inner functions use
     origins: dict[str, Origin] = {}
     fresh: frozenset[str] = frozenset()  # variables whose origin is a new id, the time or the like
+    is_in_loop: bool = False
+    # Variables of loops that are not read again. They stand for the items that are still to come.
+    items: frozenset[str] = frozenset()
 
 
 class Variable(Struct):
     name: str
     value: Any
     site: Site
+    is_item: bool  # see `Site.items`
 
 
 _sites: dict[tuple[int, int, str], Site] = {}  # by the code's id, because its hash is slow
@@ -62,7 +66,8 @@ def variables_in(frames: Iterable[FrameType], package: str) -> tuple[int, list[V
         if names:
             values = peek_at_variables(frame)
             for one in names:
-                found.append(Variable(one, values.get(one), site))  # noqa: PERF401 - slower on 3.11
+                is_item = one in site.items and one not in free
+                found.append(Variable(one, values.get(one), site, is_item))
     return checksum, found
 
 
@@ -70,7 +75,9 @@ def _new_site(frame: FrameType, package: str) -> Site:
     code, offset = place_of(frame)
     site = Site(code, line_of(frame))
     if is_of_program(frame, package) and not shares_variables(code):
-        live = sorted(one for one in live_after(code, offset) if one[0].isalpha())
+        read, of_loops = live_after(code, offset), loop_variables_at(code, offset)
+        live = sorted(one for one in read | of_loops if one[0].isalpha())
+        site.is_in_loop, site.items = bool(of_loops), frozenset(of_loops - read)
         site.checksum = crc32(repr((_text_of(code), live)).encode()).to_bytes(4)
         site.live = [one for one in live if one not in code.co_freevars]
         site.free = tuple(one for one in live if one in code.co_freevars)
@@ -78,6 +85,7 @@ def _new_site(frame: FrameType, package: str) -> Site:
         if site.live or site.cells:
             site.origins = origins_in(code, site.line.number)
             site.fresh = frozenset(name for name, one in site.origins.items() if one.source)
+            site.fresh -= site.items
     if len(_sites) >= _SITES_MAX:
         _sites.clear()
     _sites[id(code), offset, package] = site

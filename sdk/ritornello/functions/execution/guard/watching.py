@@ -26,6 +26,7 @@ from ritornello.functions.execution.frames import Line, callers
 from ritornello.functions.execution.guard.checksums import checksum_of, is_plain
 from ritornello.functions.execution.guard.variables import Variable, variables_in
 from ritornello.functions.log import log, warn_once
+from ritornello.functions.values.arguments import Known
 from ritornello.functions.values.mutations import values_of
 from ritornello.functions.world.interface import World
 
@@ -45,6 +46,10 @@ _OTHER = (
     "the variable {name} of {function} has another value in this replay than before. Let a step "
     "return the value, and change it in no step"
 )
+_OTHER_ITEM = (
+    "the variable {name} of {function} has another value in this replay than before, so its loop "
+    "may skip or repeat items. Let a step return the list that the loop goes through"
+)
 _HARMLESS = ". If this does no harm, name the variable _{name}"
 
 
@@ -56,6 +61,9 @@ class Watched(Protocol):
     journal: Journal
     warnings: dict[str, str]
     looks: int
+    seen_steps: frozenset[object]
+    known: Known
+    names: set[str]
     has_read_clock: bool
 
     def main_frames(self) -> Iterable[FrameType]: ...
@@ -86,7 +94,8 @@ def look_after(run: Watched, step: Wait, before: Before) -> None:
     try:
         _, variables = variables_in([*callers(), *run.main_frames()], run.definition.package)
         for one in _changed(variables, before):
-            _warn_of(run, one, _LOST, one.site.line.number, step=step.record)
+            if not one.is_item:
+                _warn_of(run, one, _LOST, one.site.line.number, step=step.record)
     except Exception:  # noqa: BLE001 - see `look`
         log.debug("the guard cannot look after %s", step.record, exc_info=True)
 
@@ -100,8 +109,11 @@ def _is_due(run: Watched, wait: Wait) -> bool:
             return False
     elif wait.kind is For.STEP and wait.work.starts is None and not run.world.is_test:
         step = record.step, _owner_of(wait.work.call)
-        if run.definition.looks[step] >= LOOKS_MAX:
+        # A loop over a query goes wrong only in the rare run that fails, so each run needs a print.
+        begins_loop = step in run.definition.in_loops and step not in run.seen_steps
+        if run.definition.looks[step] >= LOOKS_MAX and not begins_loop:
             return False
+        run.seen_steps |= {step}
         run.definition.looks[step] += 1
         return True
     if not record.task and (wait.kind is not For.STEP or run.world.is_test):
@@ -142,6 +154,9 @@ def _look(run: Watched, wait: Wait, frames: list[FrameType]) -> Before | None:
         _add_or_compare(run, wait, variables, printed)
     if wait.kind is not For.STEP:
         return None
+    is_recognised = wait.record.name or (wait.record.args and not wait.record.exact)
+    if not is_recognised and any(one.site.is_in_loop for one in variables):
+        run.definition.in_loops.add((wait.record.step, _owner_of(wait.work.call)))
     if not run.has_other_tasks():
         return Before(checksums, None, with_floats)
     values = values_of(wait.work.call) if type(wait.work.call) is partial else ()
@@ -163,9 +178,20 @@ def _warn_of_others(run: Watched, variables: list[Variable], was: bytes, now: by
     if was[:_CODE_BYTES] != now[:_CODE_BYTES]:
         return
     for place, one in enumerate(variables, _CODE_BYTES):
-        if was[place] != now[place]:
+        if was[place] == now[place]:
+            continue
+        if not one.is_item:
             origin = one.site.origins.get(one.name)
             _warn_of(run, one, _OTHER, origin.line if origin else one.site.line.number)
+        # Named steps may come in any order, and a step may change an item that nobody reads again.
+        elif not run.names and _ids_in(one.value).isdisjoint(run.known.changed):
+            _warn_of(run, one, _OTHER_ITEM, one.site.line.number)
+
+
+def _ids_in(value: object) -> set[int]:
+    found: set[int] = set()
+    checksum_of(value, with_floats=False, ids=found)
+    return found
 
 
 def _changed(variables: list[Variable], before: Before) -> Iterator[Variable]:
@@ -177,9 +203,7 @@ def _changed(variables: list[Variable], before: Before) -> Iterator[Variable]:
     # Other tasks change variables too. So only those count that hold something of the step.
     changed = {id(one) for one, was in before.of_given if checksum(one) != was}
     for one in variables if changed else ():
-        held: set[int] = set()
-        checksum(one.value, ids=held)
-        if held & changed:
+        if _ids_in(one.value) & changed:
             yield one
 
 
