@@ -89,7 +89,13 @@ for _ in range(2):
         client.new(7, after=0)
         os._exit(0)
     assert os.waitpid(child, 0)[1] == 0
+
+import logging.handlers, types
+log = logging.handlers.BufferingHandler(100)
+logging.getLogger("ritornello").addHandler(log)
+sys.modules["uwsgi"] = types.SimpleNamespace(worker_id=lambda: 0, masterpid=os.getpid, opt={})
 assert client.theme(7).ready == 2
+assert "set lazy-apps" in log.buffer[0].getMessage()
 """
 
 # As under `gunicorn --preload -k gevent`, the patches come after the imports.

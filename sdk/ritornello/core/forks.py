@@ -4,10 +4,13 @@ Python's own hooks are not enough, because uWSGI forks without them by default. 
 before you use such state.
 """
 
+import logging
 import os
 import sys
 import threading
 from collections.abc import Callable
+from contextlib import suppress
+from functools import cache
 
 resets: list[Callable[[], object]] = []  # called once in each child
 
@@ -22,6 +25,26 @@ def notice() -> None:
         with _locks.setdefault(pid, threading.RLock()):
             if pid != _pid:
                 _reset()
+
+
+@cache
+def warn_in_master() -> None:
+    """Call this before a thread starts. If uWSGI forks while it has the GIL, the child hangs."""
+    uwsgi = sys.modules.get("uwsgi")
+    if uwsgi is None or not hasattr(uwsgi, "worker_id") or uwsgi.worker_id():
+        return
+    will_fork = uwsgi.masterpid() == os.getpid() if uwsgi.masterpid() else uwsgi.numproc > 1
+    if will_fork and "py-call-uwsgi-fork-hooks" not in uwsgi.opt:
+        logging.getLogger("ritornello").warning(
+            "ritornello starts a thread before uWSGI forks, so uWSGI's workers can hang: set "
+            "lazy-apps, or do not use the client or the outbox at import"
+        )
+
+
+def join(thread: threading.Thread, timeout_s: float) -> None:
+    """After a fork without hooks, Python may fail to join a thread that has ended."""
+    with suppress(RuntimeError):
+        thread.join(timeout_s)
 
 
 def _reset() -> None:

@@ -13,6 +13,7 @@ from functools import cache, partial
 from typing import Any, TypeVar
 from weakref import WeakKeyDictionary
 
+from ritornello.core import forks
 from ritornello.core.mailbox import Mailbox
 from ritornello.errors import ClientClosed
 
@@ -120,6 +121,7 @@ class CoreThread:
 
     def start(self) -> None:
         """Create the loop just before the thread, so that no fork can share the loop."""
+        forks.warn_in_master()
         with _same_wakeup():
             self.loop = new_loop()
         self.mailbox = Mailbox(self.loop)
@@ -223,4 +225,4 @@ class CoreThread:
     def stop(self) -> None:
         """End the thread, and wait for it. Call this from another thread."""
         self.end()
-        self._thread.join(_STOP_S)
+        forks.join(self._thread, _STOP_S)
