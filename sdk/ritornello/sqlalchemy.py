@@ -115,6 +115,9 @@ class Outbox:
                 f"the transaction is in {here}, but workers look for runs in {there}: make an "
                 "Outbox for each database and schema"
             )
+        if not is_test and not _schema_of(self._table, used):
+            database = self._engine.url.database
+            self._courier.schemas.check(used.dialect.name, database, partial(_scalar, used))
         session.execute(insert, row._asdict())
         # A session that was given a connection may leave the commit to it. In SQLAlchemy's recipe
         # for tests, that commit never comes.
@@ -150,10 +153,19 @@ class Outbox:
             self._courier.wake(is_early=True)
 
 
+def _scalar(connection: Connection, query: str) -> str | None:
+    return connection.exec_driver_sql(query).scalar()
+
+
+def _schema_of(table: sql.Table, bind: Engine | Connection) -> str | None:
+    """The schema that queries name."""
+    translated = bind.get_execution_options().get("schema_translate_map") or {}
+    return translated.get(table.schema, table.schema)
+
+
 def _place_of(table: sql.Table, bind: Engine | Connection) -> str:
     """Where the table is, whatever the driver and the user are."""
-    url, schema = bind.engine.url, table.schema
-    schema = (bind.get_execution_options().get("schema_translate_map") or {}).get(schema, schema)
+    url, schema = bind.engine.url, _schema_of(table, bind)
     place = sql.URL.create(bind.dialect.name, None, None, url.host, url.port, url.database)
     return f"{place} (schema {schema})" if schema else str(place)
 
@@ -203,6 +215,10 @@ class _Table:
 
     def rest(self, *, has_failed: bool) -> None:
         """The pool replaces broken connections."""
+
+    def scalar(self, query: str) -> str | None:
+        with self._transaction() as connection:
+            return _scalar(connection, query)
 
     def due(self, functions: Sequence[str], now_ms: int, count: int) -> list[Row]:
         rows, others = self._table.c, self._table.alias().c

@@ -1,8 +1,8 @@
 """The outbox in a Django project: runs that start if and only if a transaction commits."""
 
 import logging
-from collections.abc import Callable, Sequence
-from contextlib import closing
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import closing, contextmanager
 from functools import cache, partial
 from typing import Any, ParamSpec
 
@@ -82,6 +82,10 @@ def _write(
             f'add {alias!r} to the list RITORNELLO["OUTBOXES"], and migrate that database'
         )
     row = row_of(project_app(), function, args, kwargs)
+    courier, connection = courier_of(alias), connections[alias]
+    if not courier.is_test and not is_testing():  # tests relay through their own connection
+        database = connection.settings_dict["NAME"]
+        courier.schemas.check(connection.vendor, database, _Table(alias).scalar)
     _rows(alias).create(**row._asdict())
     return row.uid
 
@@ -188,6 +192,23 @@ def _prefix_reads(prefix: str, execute: Callable[..., object], query: str, *more
     return execute(query, *more)
 
 
+@contextmanager
+def _own_pool(connection: Any) -> Iterator[None]:  # noqa: ANN401 - Django has no types
+    """Do not open the program's pool again: it may be closed, so that forks do not share it."""
+    options = connection.settings_dict["OPTIONS"]
+    if connection.vendor != "postgresql" or not options.get("pool"):
+        yield
+        return
+    given = {} if options["pool"] is True else options["pool"]  # it may say how to log in
+    pool = given | {"min_size": 1, "max_size": 1, "num_workers": 1}
+    connection.settings_dict["OPTIONS"] = options | {"pool": pool}
+    connection._connection_pools = {}  # noqa: SLF001 - hides those of its class
+    try:
+        yield
+    finally:
+        connection.close_pool()
+
+
 class _Table:
     """The outbox, through the connection of the calling thread."""
 
@@ -202,13 +223,18 @@ class _Table:
         if str(options.get("isolation_level")).lower() == "read uncommitted":  # MySQL obeys it
             connection.settings_dict["OPTIONS"] = options | {"isolation_level": "read committed"}
         on_the_primary = partial(_prefix_reads, _ON_THE_PRIMARY)
-        with closing(connection), connection.execute_wrapper(on_the_primary):
+        with _own_pool(connection), closing(connection), connection.execute_wrapper(on_the_primary):
             work()
 
     def rest(self, *, has_failed: bool) -> None:
         connection = connections[self._alias]
         if has_failed or getattr(connection, "pool", None):
             connection.close()
+
+    def scalar(self, query: str) -> str | None:
+        with connections[self._alias].cursor() as cursor:
+            cursor.execute(query)
+            return next(iter(cursor.fetchone() or ()), None)
 
     def due(self, functions: Sequence[str], now_ms: int, count: int) -> list[Row]:
         held = _rows(self._alias).filter(retry_ms__gt=now_ms).values("lane")

@@ -15,6 +15,7 @@ from ritornello.functions.hooks import Hooks
 from ritornello.names import OUTBOX_THEME
 from ritornello.outbox.relay import Relay, text_of
 from ritornello.outbox.rows import TABLE, Row, Table
+from ritornello.outbox.schemas import Schemas
 
 _LOOK_S = 1.0
 _SOON_S = 0.004  # the first pause if a commit is about to happen, or after an error
@@ -33,6 +34,7 @@ class Courier(Hooks):
         """`table` makes the table for a new thread."""
         self._app = app
         self._table = table
+        self.schemas = Schemas(table)
         self._workers = 0
         self.forget_thread()
         _couriers.add(self)
@@ -77,6 +79,7 @@ class Courier(Hooks):
             self._is_woken, self._is_stopped = True, False
             self._is_early |= is_early
             if self._thread is None:
+                forks.warn_in_master()
                 thread = threading.Thread(
                     target=Context().run, args=(self._serve,), name="ritornello-outbox", daemon=True
                 )
@@ -107,7 +110,7 @@ class Courier(Hooks):
             thread, self._is_stopped = self._thread, True
             self._changed.notify()
         if thread is not None:
-            thread.join(_STOP_S)
+            forks.join(thread, _STOP_S)
 
     def _serve(self) -> None:
         with self._changed:

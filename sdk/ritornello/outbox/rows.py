@@ -62,6 +62,9 @@ class Table(Protocol):
     def rest(self, *, has_failed: bool) -> None:
         """Give up the connection, if it may be broken or others need it."""
 
+    def scalar(self, query: str) -> str | None:
+        """The first value of a query's result."""
+
     def due(self, functions: Sequence[str], now_ms: int, count: int) -> list[Row]:
         """The first rows of these functions by id, except lanes with a `retry_ms` in the future."""
 

@@ -7,7 +7,7 @@ from contextlib import ExitStack, contextmanager, suppress
 import pytest
 
 from ritornello.names import OUTBOX_THEME
-from ritornello.outbox import relay
+from ritornello.outbox import relay, schemas
 from ritornello.outbox.rows import name_row
 from tests.sdk.django.projects import ROOT
 from tests.sdk.outbox.shops import RolledBack, each, with_django, with_sqlalchemy
@@ -95,6 +95,56 @@ def test_an_open_transaction_delays_no_other_start(library, level, database, rit
             until_sync(lambda: not slow.rows())
             assert shop.runs() == [*range(done)]
         raise RolledBack
+
+
+@pytest.mark.parametrize("where", each("postgres", "mariadb"))
+def test_a_tenants_table_that_no_relay_reads_is_refused(
+    where, database, ritornello_server, caplog, monkeypatch
+):
+    monkeypatch.setattr(schemas, "_ASK_S", 60)
+    library, kind = where
+    url, entry = database(kind)
+    tenant, table = f"{entry['NAME']}_tenant", "ritornello_outbox"
+    switch = "SET LOCAL search_path = {}, public" if kind == "postgres" else "USE {}"
+
+    def start_in(schema):
+        with shop.transaction():
+            sql = shop.sql if library == "django" else shop.session.connection().exec_driver_sql
+            sql(switch.format(schema))
+            shop.start(shop.pay, schema)
+
+    with (
+        with_django(ritornello_server.url, {"default": entry})
+        if library == "django"
+        else with_sqlalchemy(ritornello_server.url, url) as shop
+    ):
+        shop.sql(f"CREATE SCHEMA {tenant}")
+        shop.sql(f"CREATE TABLE {tenant}.{table} AS SELECT * FROM {table}")  # noqa: S608
+        with pytest.raises(ValueError, match=f"do not look for runs in {tenant}.{table}"):
+            start_in(tenant)
+        shop.sql(f"CREATE SCHEMA IF NOT EXISTS {entry['NAME']}")  # it sees the shared table
+        start_in(entry["NAME"])
+        assert shop.settled() == [entry["NAME"]]
+        assert "look for runs" not in caplog.text
+
+        # A table with a name may have its own workers.
+        shop.sql(f"INSERT INTO {tenant}.{table} SELECT * FROM {table}")  # noqa: S608
+        start_in(tenant)
+        assert f"may not look for runs in {tenant}.{table}" in caplog.text
+
+
+@pytest.mark.needs("postgres")
+def test_a_relay_does_not_open_a_pool_that_was_closed_for_a_fork(database, ritornello_server):
+    entry = database("postgres")[1] | {"OPTIONS": {"pool": True}}
+    with with_django(ritornello_server.url, {"default": entry}) as shop:
+        from django.db import connection
+
+        write(shop, "a")
+        connection.close()
+        connection.close_pool()
+        drain(shop)
+
+        assert (shop.runs(), connection.pool.closed) == (["a"], True)
 
 
 @contextmanager

@@ -1,0 +1,72 @@
+"""Refuses a row that `search_path` or `USE` would put into a table which no relay reads."""
+
+import logging
+from collections.abc import Callable
+from contextlib import suppress
+from contextvars import Context
+from threading import Thread
+
+from ritornello.outbox.rows import NAME, TABLE, Table
+
+_ASK_S = 2.0  # a proxy may have no second connection until the caller's transaction ends
+
+# The schema of the table that a connection sees. PostgreSQL names it only if there is a choice.
+_QUERIES = {
+    "postgresql": (
+        "/*NO LOAD BALANCE*/ SELECT seen.relnamespace::regnamespace::text "  # noqa: S608
+        "FROM pg_class seen JOIN pg_class other USING (relname) "
+        f"WHERE seen.oid = to_regclass('{TABLE}') AND other.oid <> seen.oid LIMIT 1"
+    ),
+    "mysql": "SELECT DATABASE()",
+    "mariadb": "SELECT DATABASE()",
+}
+_WAS_RELAYED = f"SELECT uid FROM {TABLE} WHERE uid = '{NAME}'"  # noqa: S608
+
+_log = logging.getLogger("ritornello.outbox")
+
+
+class Schemas:
+    """Compares the schema of a transaction's table with that of the relay's."""
+
+    def __init__(self, table: Callable[[], Table]) -> None:
+        self._table = table
+        self._accepted: set[str | None] = {None}
+
+    def check(self, vendor: str, database: str | None, scalar: Callable[[str], str | None]) -> None:
+        """Raises ValueError. `scalar` runs a query in the caller's transaction."""
+        if vendor not in _QUERIES:
+            return
+        here = scalar(_QUERIES[vendor])
+        if here in self._accepted or (vendor != "postgresql" and here == database):
+            return
+        there = self._ask_as_relay(_QUERIES[vendor])
+        if here not in there:
+            cure = (
+                "keep this table only in the schema that a new connection uses. With "
+                "django-tenants, list ritornello.django only in SHARED_APPS. Move waiting rows "
+                "before you drop a tenant's table"
+                if vendor == "postgresql"
+                else "switch back with USE before the start"
+            )
+            # A tenant may have its own workers.
+            if there and not scalar(_WAS_RELAYED):
+                raise ValueError(f"workers do not look for runs in {here}.{TABLE}: {cure}")
+            _log.warning(
+                "workers may not look for runs in %s.%s. If rows stay there, %s", here, TABLE, cure
+            )
+        self._accepted.add(here)
+
+    def _ask_as_relay(self, query: str) -> list[str | None]:
+        """The answer, if one comes. Threads and contexts may have a tenant, so both are new."""
+        found: list[str | None] = []
+
+        def ask() -> None:
+            with suppress(Exception):  # the relay logs why it cannot connect
+                table = self._table()
+                table.serve(lambda: found.append(table.scalar(query)))
+
+        thread = Thread(target=Context().run, args=(ask,), name="ritornello-schema", daemon=True)
+        with suppress(RuntimeError):  # the program ends
+            thread.start()
+            thread.join(_ASK_S)
+        return found.copy()
