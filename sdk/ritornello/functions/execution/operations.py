@@ -150,9 +150,7 @@ def _warn_if_clean_up(activation: Activation, operation: Record) -> None:
 
 def _warn_of_class(activation: Activation, error: Exception, raised: str) -> None:
     if full_name(type(error)) != raised:
-        text = (
-            f"the function gets {type(error).__name__} instead of {raised}, which {_NOT_REBUILT}"
-        )
+        text = f"the function gets {type(error).__name__} instead of {raised}, which {_NOT_REBUILT}"
         warn(activation, raised, text, calling_line())
 
 

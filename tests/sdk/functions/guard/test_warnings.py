@@ -1,9 +1,12 @@
 """Where the guard warns, and that it never does more."""
 
 import asyncio
+import io
+import sqlite3
 import time
 import weakref
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing
 from dataclasses import dataclass
 from datetime import UTC, datetime
 from itertools import count
@@ -186,6 +189,24 @@ async def test_clocks_by_default_and_added_values_are_fresh(run_to_end, app, sho
 
     await run_to_end(app, report)
     assert sorted(str(one.message).split()[2] for one in shown) == ["year", "years"]
+
+
+async def test_a_step_writes_to_what_a_replay_opens_again(run_to_end, app, shown, tmp_path):
+    @app.function
+    async def export():
+        with (
+            (tmp_path / "new").open("w") as new,
+            (tmp_path / "log").open("a") as appended,
+            closing(sqlite3.connect(":memory:", check_same_thread=False)) as database,
+        ):
+            buffer = io.StringIO()
+            await app.step(lambda: [one.write("a") for one in (new, appended, buffer)])
+            await app.step(lambda: database.execute("BEGIN").rowcount)
+            return all((new, appended, buffer, database))
+
+    await run_to_end(app, export)
+    names = {str(one.message).rpartition(" _")[2] for one in shown}
+    assert names == {"new", "buffer", "database"}
 
 
 @dataclass

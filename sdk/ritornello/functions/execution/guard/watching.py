@@ -24,6 +24,7 @@ from ritornello.functions.core.waits import For, Wait
 from ritornello.functions.definition import LOOKS_MAX, Definition
 from ritornello.functions.execution.frames import Line, callers
 from ritornello.functions.execution.guard.checksums import checksum_of, is_plain
+from ritornello.functions.execution.guard.handles import written_to
 from ritornello.functions.execution.guard.variables import Variable, variables_in
 from ritornello.functions.log import log, warn_once
 from ritornello.functions.values.arguments import Known
@@ -76,6 +77,7 @@ class Before(Struct):
     of_variables: list[int]
     of_given: list[tuple[object, int]] | None  # of what the step gets, if other tasks run too
     with_floats: bool
+    written: list[int] = []  # to each variable, if no other tasks run
 
 
 def look(run: Watched, wait: Wait) -> Before | None:
@@ -158,7 +160,7 @@ def _look(run: Watched, wait: Wait, frames: list[FrameType]) -> Before | None:
     if not is_recognised and any(one.site.is_in_loop for one in variables):
         run.definition.in_loops.add((wait.record.step, _owner_of(wait.work.call)))
     if not run.has_other_tasks():
-        return Before(checksums, None, with_floats)
+        return Before(checksums, None, with_floats, [written_to(one.value) for one in variables])
     values = values_of(wait.work.call) if type(wait.work.call) is partial else ()
     given = [(one, checksum_of(one, with_floats=with_floats)) for _, one in values]
     return Before(checksums, given, with_floats)
@@ -197,8 +199,10 @@ def _ids_in(value: object) -> set[int]:
 def _changed(variables: list[Variable], before: Before) -> Iterator[Variable]:
     checksum = partial(checksum_of, with_floats=before.with_floats)
     if before.of_given is None:
-        pairs = [*zip(variables, before.of_variables, strict=True)]
-        yield from (one for one, was in pairs if checksum(one.value) != was)
+        rows = [*zip(variables, before.of_variables, before.written, strict=True)]
+        for one, was, written in rows:
+            if checksum(one.value) != was or written_to(one.value) > written:
+                yield one
         return
     # Other tasks change variables too. So only those count that hold something of the step.
     changed = {id(one) for one, was in before.of_given if checksum(one) != was}
