@@ -150,6 +150,7 @@ class Deps:
     ],
     ids=["prompt", "instructions", "deps"],
 )
+@pytest.mark.usefixtures("shown")
 async def test_calls_in_another_order_fail_the_run(run_to_end, app, options):
     agent, names = agent_of(app), ["ann", "bob"]
 
