@@ -1,4 +1,4 @@
-"""Refuses a row that `search_path` or `USE` would put into a table which no relay reads."""
+"""Warns if `search_path` or `USE` puts a row into a table which no relay reads."""
 
 import logging
 from collections.abc import Callable
@@ -6,7 +6,7 @@ from contextlib import suppress
 from contextvars import Context
 from threading import Thread
 
-from ritornello.outbox.rows import NAME, TABLE, Table
+from ritornello.outbox.rows import TABLE, Table
 
 _ASK_S = 2.0  # a proxy may have no second connection until the caller's transaction ends
 
@@ -20,7 +20,6 @@ _QUERIES = {
     "mysql": "SELECT DATABASE()",
     "mariadb": "SELECT DATABASE()",
 }
-_WAS_RELAYED = f"SELECT uid FROM {TABLE} WHERE uid = '{NAME}'"  # noqa: S608
 
 _log = logging.getLogger("ritornello.outbox")
 
@@ -30,17 +29,16 @@ class Schemas:
 
     def __init__(self, table: Callable[[], Table]) -> None:
         self._table = table
-        self._accepted: set[str | None] = {None}
+        self._checked: set[str | None] = {None}
 
     def check(self, vendor: str, database: str | None, scalar: Callable[[str], str | None]) -> None:
-        """Raises ValueError. `scalar` runs a query in the caller's transaction."""
+        """`scalar` runs a query in the caller's transaction."""
         if vendor not in _QUERIES:
             return
         here = scalar(_QUERIES[vendor])
-        if here in self._accepted or (vendor != "postgresql" and here == database):
+        if here in self._checked or (vendor != "postgresql" and here == database):
             return
-        there = self._ask_as_relay(_QUERIES[vendor])
-        if here not in there:
+        if here not in self._ask_as_relay(_QUERIES[vendor]):
             cure = (
                 "keep this table only in the schema that a new connection uses. With "
                 "django-tenants, list ritornello.django only in SHARED_APPS. Move waiting rows "
@@ -48,13 +46,11 @@ class Schemas:
                 if vendor == "postgresql"
                 else "switch back with USE before the start"
             )
-            # A tenant may have its own workers.
-            if there and not scalar(_WAS_RELAYED):
-                raise ValueError(f"workers do not look for runs in {here}.{TABLE}: {cure}")
-            _log.warning(
+            # No refusal, because a tenant may have its own workers.
+            _log.error(
                 "workers may not look for runs in %s.%s. If rows stay there, %s", here, TABLE, cure
             )
-        self._accepted.add(here)
+        self._checked.add(here)
 
     def _ask_as_relay(self, query: str) -> list[str | None]:
         """The answer, if one comes. Threads and contexts may have a tenant, so both are new."""

@@ -98,7 +98,7 @@ def test_an_open_transaction_delays_no_other_start(library, level, database, rit
 
 
 @pytest.mark.parametrize("where", each("postgres", "mariadb"))
-def test_a_tenants_table_that_no_relay_reads_is_refused(
+def test_a_tenants_table_that_no_relay_reads_is_logged(
     where, database, ritornello_server, caplog, monkeypatch
 ):
     monkeypatch.setattr(schemas, "_ASK_S", 60)
@@ -120,15 +120,11 @@ def test_a_tenants_table_that_no_relay_reads_is_refused(
     ):
         shop.sql(f"CREATE SCHEMA {tenant}")
         shop.sql(f"CREATE TABLE {tenant}.{table} AS SELECT * FROM {table}")  # noqa: S608
-        with pytest.raises(ValueError, match=f"do not look for runs in {tenant}.{table}"):
-            start_in(tenant)
         shop.sql(f"CREATE SCHEMA IF NOT EXISTS {entry['NAME']}")  # it sees the shared table
         start_in(entry["NAME"])
         assert shop.settled() == [entry["NAME"]]
         assert "look for runs" not in caplog.text
 
-        # A table with a name may have its own workers.
-        shop.sql(f"INSERT INTO {tenant}.{table} SELECT * FROM {table}")  # noqa: S608
         start_in(tenant)
         assert f"may not look for runs in {tenant}.{table}" in caplog.text
 
