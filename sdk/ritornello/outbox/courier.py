@@ -163,7 +163,7 @@ def _complain(relay: Relay, error: Exception) -> None:
     if isinstance(error, Forbidden):
         cure = f". The token needs the scope operate, and the theme {OUTBOX_THEME}"
     elif TABLE in text_of(error):
-        cure = ". Has the migration for this table run?"
+        cure = ". Has the migration for this table run? May this user read and change it?"
     text = f"cannot start the runs in {TABLE} for now: {text_of(error)}{cure}"
     relay.complain(repr(type(error)), text)
 

@@ -57,6 +57,10 @@ _ROW_PAUSE_MS = 30_000  # after a refusal that concerns one row
 _FUNCTION_PAUSE_S = 1.0  # after a refusal that concerns all rows of a function
 _STRANDED_MS = 600_000  # longer than most deployments
 _REPEAT_S = 60.0  # between log lines about the same trouble
+_NOT_DELETED = (
+    "deleted rows are still there. Turn off row-level security for the table, and read it from the "
+    "primary"
+)
 
 _log = logging.getLogger("ritornello.outbox")
 
@@ -75,6 +79,7 @@ class Relay:
     def drain(self) -> None:
         """Start the runs of all rows that are due. Raises errors of database and cluster."""
         count = _PAGE_ROWS
+        deleted: set[str] = set()
         self._end_pauses()
         while self._due(1):
             client = self._app.sync.client()
@@ -87,7 +92,10 @@ class Relay:
             kept = _of_others(listed, self._place)
             self._table.delete(sorted({*listed} - {*kept}))
             rows = self._due(count)
-            if started := {row.uid for row in rows}.intersection(kept):
+            if started := {row.uid for row in rows}.intersection(listed):
+                if started & deleted:
+                    raise RitornelloError(_NOT_DELETED)
+                deleted = started
                 self._table.delete(sorted(started))
             elif page := self._page(rows):
                 count = self._send(client, receipt, kept, page)

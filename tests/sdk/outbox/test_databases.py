@@ -6,6 +6,7 @@ from contextlib import ExitStack, contextmanager, suppress
 
 import pytest
 
+from ritornello.errors import RitornelloError
 from ritornello.names import OUTBOX_THEME
 from ritornello.outbox import relay, schemas
 from ritornello.outbox.rows import name_row
@@ -95,6 +96,18 @@ def test_an_open_transaction_delays_no_other_start(library, level, database, rit
             until_sync(lambda: not slow.rows())
             assert shop.runs() == [*range(done)]
         raise RolledBack
+
+
+@pytest.mark.parametrize("opened", each("sqlite"), indirect=True)
+def test_a_row_that_the_database_does_not_delete_starts_once(opened):
+    with opened() as shop:
+        shop.sql(  # as under row-level security
+            "CREATE TRIGGER keep BEFORE DELETE ON ritornello_outbox BEGIN SELECT RAISE(IGNORE); END"
+        )
+        write(shop, "a")
+        with pytest.raises(RitornelloError, match="row-level security"):
+            drain(shop)
+        assert shop.runs() == ["a"]
 
 
 @pytest.mark.parametrize("where", each("postgres", "mariadb"))
