@@ -87,6 +87,27 @@ async def test_steps_in_progress_end_first_and_no_other_begins(
         assert await run.result() == ["CAR", "HOTEL"]
 
 
+async def test_a_message_for_a_run_that_undoes_its_steps_is_logged(app, ritornello_server, caplog):
+    @app.function(undo=True)
+    async def chat():
+        try:
+            await app.sleep("1d")
+        except Cancelled:
+            await app.receive("refunded")
+            raise
+
+    async with ritornello_server.run(app) as running:
+        run = await chat.start(key="a")
+        await run.send("early")
+        await running.advance(0)
+        await run.cancel()
+        await running.advance(0)
+        await chat.send("a", "said", start=())
+        await run.send("refunded")
+        await running.advance(0)
+    assert "ends without receiving said, which came after" in caplog.text
+
+
 def test_a_function_without_an_event_loop_undoes_its_steps(ritornello_server: LocalServer) -> None:
     app = ritornello.sync.App()
     done: list[str] = []

@@ -66,6 +66,10 @@ _TRACE_CHARS = 8_000
 
 _NOT_SEALED = "%s is not sealed, because it was started by code without sealed=True"
 _ABANDONED = "%s was cancelled without undoing its steps, because it stops before its next one: %s"
+_TOO_LATE = (
+    "%s ends without receiving %s, which came after its cancellation. Wait for the end of a "
+    "cancelled run before you use its key again"
+)
 _NO_SCHEDULE = "ended the schedule of %s, because no worker has had it for %s"
 _NO_TASK = "no live worker has code that fits %s. Such tasks wait %s for one, and then fail"
 _AFTER_FAILURE = {
@@ -388,7 +392,7 @@ class Attempt:
                 await activation.cancel_others([])
                 log.warning(_ABANDONED, self._run, one_line(ending.reason))
             case Next.REMOVE, _:
-                log.info("%s was cancelled", self._run)
+                await self._log_cancelled()
             case Next.END_SCHEDULE, _:
                 log.warning(_NO_SCHEDULE, self._definition.name, time_text(HAND_BACK_S))
             case Next.PUT_OFF, _:
@@ -398,6 +402,11 @@ class Attempt:
         if isinstance(verdict, Store) and verdict.pause_group:
             return await self._pause_group(verdict)
         return verdict
+
+    async def _log_cancelled(self) -> None:
+        log.info("%s was cancelled", self._run)
+        if self.activation and (names := await facts.sent_after_cancel(self.activation)):
+            log.warning(_TOO_LATE, self._run, one_line(", ".join(names)))
 
     async def _decide_again(self, verdict: Store | Park) -> Verdict | None:
         """End a run that is still open, after trying to store its result or its new call."""

@@ -1,6 +1,7 @@
 """Finds out what `core.admission` and `core.ending` must know. Most of it can cost a request."""
 
 from contextlib import suppress
+from itertools import dropwhile
 
 from ritornello.errors import (
     RitornelloError,
@@ -12,9 +13,10 @@ from ritornello.functions.core.reports import Misfit, Report
 from ritornello.functions.definition import Definition, time_text
 from ritornello.functions.execution.activation import Activation
 from ritornello.functions.world.interface import World
-from ritornello.models import Policy
+from ritornello.models import Policy, SessionMessage
 from ritornello.runs.records import (
     CANCEL,
+    ENDED,
 )
 
 _UNKNOWN_PATCH = "the run has the patch {!r}. Start a worker with the code that has this patch"
@@ -40,11 +42,25 @@ async def others_for(report: Report, world: World, activation: Activation | None
 
 async def has_cancel(activation: Activation) -> bool:
     """Whether a message asks the function to undo its steps."""
-    world = activation.world
-    if not activation.definition.can_undo or world.loss is not None:
+    if not activation.definition.can_undo or activation.world.loss is not None:
         return False
+    return is_cancel_in(await _messages_of(activation), activation.journal.taken)
+
+
+async def sent_after_cancel(activation: Activation) -> list[str]:
+    """The names of the messages that came after the cancellation, and were not received."""
+    with suppress(RitornelloError):
+        messages = sorted(await _messages_of(activation), key=lambda one: one.number)
+        later = dropwhile(lambda one: one.name != CANCEL, messages)
+        names = {one.name for one in later if one.number not in activation.journal.taken}
+        return sorted(names - {CANCEL, ENDED})
+    return []
+
+
+async def _messages_of(activation: Activation) -> tuple[SessionMessage, ...]:
+    world = activation.world
     messages = await activation.read_messages() if world.has_mail else activation.messages
-    return is_cancel_in((*world.view.messages, *messages), activation.journal.taken)
+    return *world.view.messages, *messages
 
 
 async def has_missed_cancel(activation: Activation | None) -> bool:
