@@ -38,6 +38,7 @@ async def operate(call: Call) -> web.StreamResponse:
     headers = call.request.headers
     if headers.get("Upgrade", "").strip().lower() != "websocket":
         detail = "this route requires a WebSocket (RFC 6455): send Upgrade: websocket"
+        detail += ". A proxy must pass that header on"
         raise refusal("upgrade_required", detail, headers=_UPGRADE)
     if headers.get("Sec-WebSocket-Version") not in _VERSIONS:
         detail = f"use version {_VERSIONS[0]} of the WebSocket protocol"
