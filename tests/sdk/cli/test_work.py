@@ -12,7 +12,7 @@ import pytest
 
 from ritornello.cli import UNREAD
 from ritornello.cli.commands import work
-from ritornello.sync import Client
+from ritornello.sync import App, Client
 from ritornello_api.security.tokens import new_token
 from tests.api.process_table import is_alive
 from tests.api.security.files import entry
@@ -56,6 +56,19 @@ def test_the_exit_status_is_the_verdict(shell: Shell, client: Client, theme: int
         causes = {"stored": "requested", "parked": "parked", "failed": "failed"}
         assert (cause.cause, cause.reason) == (causes[became], reason)
         assert (view.phase == "parked") == (became == "parked")
+
+
+def test_the_runs_of_a_function_are_left_alone(shell: Shell) -> None:
+    app = App(shell.url)
+    with app.client():
+        pack = app.function(name="pack")(lambda: "packed")
+        with app.working():
+            until_sync(lambda: "pack" in shell.good("functions").out)
+        started = pack.start()
+        refused = finished(shell, "work", "pack", "--count", 1, "--", "cat")
+        assert (refused.status, "use `ritornello run`" in refused.errors) == (2, True)
+        with app.working():
+            assert started.result(timeout=LONG_S) == "packed"
 
 
 def test_data_is_the_input_and_the_output_is_appended(

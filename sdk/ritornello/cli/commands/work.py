@@ -11,7 +11,18 @@ from dataclasses import dataclass
 
 import click
 
-from ritornello import Finish, Handled, Park, Remove, Session, Store, Verdict, Worker, WorkerOptions
+from ritornello import (
+    Client,
+    Finish,
+    Handled,
+    Park,
+    Remove,
+    Session,
+    Store,
+    Verdict,
+    Worker,
+    WorkerOptions,
+)
 from ritornello.cli import INTERRUPTED, UNREAD, output
 from ritornello.cli.calling import THEME, Given, Seconds
 from ritornello.cli.worker.first_process import work_in_a_child
@@ -19,6 +30,8 @@ from ritornello.cli.worker.health import Watch
 from ritornello.cli.worker.probes import Address, health_bind, serve
 from ritornello.cli.worker.process_groups import OWN_GROUP, end_group
 from ritornello.cli.worker.stopping import grace, soon, tell, when_told_to_end
+from ritornello.functions.world.declared import declared_functions
+from ritornello.runs.records import call_of
 
 _STORE_STATUS = 75  # EX_TEMPFAIL of sysexits.h
 _PARK_STATUS = 100  # has no other meaning: sysexits.h ends at 78, and shells use 126 and above
@@ -26,6 +39,7 @@ _SAID_BYTES = 1 << 20  # the limit for a chunk
 _LAST_WORDS_S = 1.0  # time for output of child processes after the command's end
 _STREAM_BYTES = 1 << 16
 
+_IS_FUNCTION = "{} is a durable function, and `work` would destroy its runs: use `ritornello run`"
 # Appended output can break the next attempt, for example if the command reads JSON.
 _ADVICE = (
     "the input of a command also contains what was appended to the session, such as its own output "
@@ -121,12 +135,15 @@ async def _work(
         await client.theme(theme)  # fails if no node answers; a worker would wait
         worker = watch.worker = Worker(client, options=options)
         done = 0
-        unsaid: OSError | None = None
+        failure: Exception | None = None
         is_advised = False
 
         @worker.handler(theme)
         async def handle(session: Session) -> Verdict:
             nonlocal is_advised
+            if await _is_run(client, session):
+                leave(click.UsageError(_IS_FUNCTION.format(session.theme_name)))
+                return Store(0, "it is a run of a function", "shutdown")
             is_longer = len(session.chunks) > 1
             verdict = await run(session, command)
             has_failed = isinstance(verdict, Store) and verdict.cause == "failed"
@@ -146,9 +163,9 @@ async def _work(
             if done == count:
                 worker.stop()
 
-        def leave(error: OSError) -> None:
-            nonlocal unsaid
-            unsaid = error
+        def leave(error: Exception) -> None:
+            nonlocal failure
+            failure = error
             worker.stop()
 
         running = asyncio.ensure_future(worker.run())
@@ -167,12 +184,19 @@ async def _work(
             await running
         except asyncio.CancelledError:
             return INTERRUPTED
-    if isinstance(unsaid, BrokenPipeError):
+    if isinstance(failure, BrokenPipeError):
         output.discard_output()
         return UNREAD
-    if unsaid is not None:
-        raise unsaid
+    if failure is not None:
+        raise failure
     return 0
+
+
+async def _is_run(client: Client, session: Session) -> bool:
+    call = call_of(session.chunks[0]) if session.chunks else None
+    if call is None or call.function != session.theme_name:
+        return False
+    return call.function in await declared_functions(client)
 
 
 def _say(handled: Handled, *, is_json: bool) -> None:
