@@ -140,6 +140,13 @@ def test_a_run_gets_a_message_and_returns(shell: Shell, tmp_path) -> None:
         assert (refused.status, said in refused.errors) == (2, True), refused
     (tmp_path / "quoted.json").write_text("'false'")
     assert "is not JSON" in shell(*send[:-1], str(tmp_path / "quoted.json")).errors
+    for text in (b"[INFO] ok", b'{"a":1}\n{"a":2}', b"[shop]\nopen=yes"):
+        shell.good("runs", "send", name, "log", "--file", "-", stdin=text)
+    with (
+        (tmp_path / "quoted.json").open() as piped,
+        shell.begin("runs", "send", name, "log", stdin=piped) as process,
+    ):
+        assert "add --file -" in process.communicate()[1]
     photo = shell("runs", "send", name, "photo", "--file", "-", stdin=b"{\xff")
     assert (photo.status, "gets bytes" in photo.errors) == (0, True)
     shell.good(*send, stdin='"two\\nlines\\u001b"\r\n'.encode("utf-16"))

@@ -10,6 +10,7 @@ import click
 from ritornello.cli import output
 from ritornello.cli.calling import THEME, Seconds, utf8, with_client
 from ritornello.cli.commands.sessions import about
+from ritornello.cli.piped import note_unread_input
 from ritornello.names import theme_name
 from ritornello.sync import Client
 
@@ -64,6 +65,8 @@ def new(
     chunk = os.fsencode(data or "")  # the original bytes from the shell
     if file is not None:
         chunk = sys.stdin.buffer.read() if file == "-" else Path(file).read_bytes()
+    elif data is None:
+        note_unread_input()
     name = str(theme_name(theme) or theme)
     with about(name if key is None else f"{name}/{key}"):
         created = client.new(theme, chunk, key=key, **options)

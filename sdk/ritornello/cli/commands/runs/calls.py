@@ -15,6 +15,7 @@ from ritornello import errors
 from ritornello.cli import output
 from ritornello.cli.calling import Seconds, function_name, say_done, utf8
 from ritornello.cli.commands.runs.values import arguments_of, message_in, value_of
+from ritornello.cli.piped import note_unread_input
 from ritornello.cli.routes import about, in_one_line, tell, with_routes
 from ritornello.front import run
 from ritornello.functions.values.sealing import Seal
@@ -208,6 +209,7 @@ def send(
     """Send a message to a run, for its `app.receive(NAME)`.
 
     The value is read as JSON if it is JSON, and otherwise as text. Without a value, it is true.
+    Broken JSON is refused.
 
     \b
     Examples:
@@ -215,6 +217,8 @@ def send(
       ritornello runs send ship/order-1 paid --file payment.json
     """
     if file is None:
+        if word in {None, "-"}:
+            note_unread_input()
         body = bytes(value_of("true" if word is None else word))
     elif word is None:
         data = sys.stdin.buffer.read() if file == "-" else Path(file).read_bytes()

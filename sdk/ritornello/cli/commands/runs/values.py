@@ -1,5 +1,6 @@
 """Arguments and messages as people type them: JSON, or else text."""
 
+import re
 from codecs import BOM_UTF16_BE, BOM_UTF16_LE
 from collections.abc import Collection, Mapping, Sequence
 from typing import Any
@@ -14,6 +15,8 @@ from ritornello.cli import output
 _TYPES = {"{": "object", "[": "array", "t": "boolean", "f": "boolean", "n": "null"}
 _PYTHON = frozenset(("True", "False", "None"))
 _SHOWN_CHARS = 60
+# Files that only begin like JSON: a log or an INI file, and JSON Lines.
+_TEXT_FILE = re.compile(r'\[[^][{"\n]*\]\s*[^\s,\]]|[{[].*[]}]\r?\n[{[]')
 
 
 def value_of(text: str, types: Collection[str] = ()) -> Raw:
@@ -48,7 +51,8 @@ def message_in(data: bytes, *, must_be_json: bool) -> bytes:
         text = data.decode("utf-16" if is_utf16 else "utf-8-sig")
         if not text.strip():
             raise click.UsageError("the file is empty; to send true, leave out --file")
-        value_of(text)  # refuses what looks like JSON, but is not
+        if not _TEXT_FILE.match(text):
+            value_of(text)  # refuses what looks like JSON, but is not
         msgspec.json.decode(text, type=Raw)
     except (UnicodeDecodeError, msgspec.DecodeError, RecursionError) as error:
         if must_be_json:
