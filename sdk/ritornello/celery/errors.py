@@ -19,7 +19,8 @@ def repeatable() -> Iterator[None]:
         yield
     except RitornelloError as error:
         kind = ConnectionLost if error.retryable else OperationalError
-        raise kind(f"Ritornello: {error}") from error
+        text = str(error).replace("token='rit_...'", "ritornello://:TOKEN@HOST")
+        raise kind(f"Ritornello: {text}") from error
 
 
 @contextmanager

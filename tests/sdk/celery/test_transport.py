@@ -233,7 +233,7 @@ def test_tls_and_a_token_that_is_limited_to_themes(tmp_path, make_app):
     with in_a_thread(server(tmp_path, tokens=tokens, authority=authority)) as node:
         url = broker_url(node.url) + "/shop"
         tls = {"ca_certs": str(tmp_path / "ca.pem")}
-        with pytest.raises(OperationalError, match="token"):
+        with pytest.raises(OperationalError, match="ritornello://:TOKEN@HOST"):
             make_app(url, broker_use_ssl=tls).send_task("a")
         app = make_app(url.replace("//", f"//:{token}@"), broker_use_ssl=tls)
         app.send_task("a", task_id="secure", countdown=3600)

@@ -37,7 +37,7 @@ class ListedMember(Struct, kw_only=True):
     disk_free_bytes: int | None  # free space of the file system with the member's data
     disk_bytes: int | None
     state_bytes: int | None  # the size to which the limit `state_bytes` applies
-    standby: bool  # a learner that never gets a vote
+    standby: bool = False  # a learner that never gets a vote
 
 
 class MembersAnswer(Struct, kw_only=True):

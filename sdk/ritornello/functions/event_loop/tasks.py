@@ -56,7 +56,10 @@ _BLOCKED_S = 1.0  # steps that block the event loop for longer get a warning
 _DONE = Record()
 _LEFT_MAX = 100  # a task that catches `CancelledError` more often is in a loop
 _OWN_REFERENCES = 2  # to a call: in `_calls`, and as the argument of `getrefcount`
-_NO_AWAIT = "an `await` is missing before {}(...), so the call had no effect"
+_NO_AWAIT = (
+    "an `await` is missing before {}(...), so the call had no effect. If a wrapper may be "
+    "cancelled before it awaits a call, make the call inside the wrapper"
+)
 _UNREAD = "this error has ended a task, and the function has not read it"
 _ABANDONED = "run %s leaves its worker, but its function goes on: it must not catch CancelledError"
 
