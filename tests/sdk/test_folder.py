@@ -28,6 +28,7 @@ from ritornello.testing import LocalServer
 from ritornello.testing.ports import free_ports
 from tests.archives import unpack_commit
 from tests.markers import files_in, marker, places_in
+from tests.sdk.cli.commands import Shell
 from tests.sdk.docs.pages import PAGES, run_shell, sections
 from tests.waiting import until_sync
 
@@ -383,6 +384,13 @@ def test_after_fs_group_only_our_own_files_are_trusted(monkeypatch: pytest.Monke
         mount_with_fs_group()
         os.chown(DATA / "server.log", 1, 1)
         assert "chmod 700" in refusal()
+
+
+def test_a_command_says_that_a_directory_has_no_runs(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setitem(sys.modules, "ritornello_api", None)
+    assert "has no runs" in Shell("")("--folder", ".", "runs", "list").errors
+    Path("state.db").touch()
+    assert "has no runs" not in Shell("")("--folder", ".", "runs", "list").errors
 
 
 def test_a_file_is_no_folder() -> None:

@@ -3,6 +3,7 @@
 import os
 import sys
 from collections.abc import Callable
+from contextlib import suppress
 from dataclasses import dataclass, replace
 from functools import reduce, wraps
 from pathlib import Path
@@ -35,6 +36,17 @@ class Given:
     timeout_s: float
     is_json: bool
     path: Path | None  # path of the contexts file
+    is_explicit: bool = False  # whether an option selects the cluster, rather than a default
+
+    def warn_if_ignored(self, used: tuple[str, ...]) -> None:
+        """Warn if an app names another cluster. Other addresses may still be of the same one."""
+        with suppress(ValueError):  # an invalid address is not the app's either
+            if not self.is_explicit or set(used) & set(node_urls(self.cluster().urls)):
+                return
+        output.note(
+            f"ritornello: the app names {', '.join(used)}, so --folder, --url and --context are "
+            "ignored. To use them, remove the folder or URL from `App(...)`"
+        )
 
     def cluster(self) -> contexts.Context:
         """The selected cluster. Raises `ContextError`."""

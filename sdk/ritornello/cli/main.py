@@ -176,12 +176,24 @@ def ritornello(ctx: click.Context, /, urls: tuple[str, ...], **options: Any) -> 
     if (folder := options.pop("folder")) is not None:
         named = [options[one] for one in ("context", "token_file", "ca_file")]
         urls = (folder_url(folder, *named, *(() if is_from_variable else urls)),)
-        if not Path(folder).expanduser().exists():
-            output.note(f"ritornello: the folder {folder!r} is new, so it has no runs yet")
+        _note_if_new(folder)
     logging.getLogger("ritornello.folder").addHandler(logging.NullHandler())  # only workers log
     nodes = tuple(part for one in urls for part in one.split(",") if part)
     if urls and not nodes:
         # An empty --url may come from an empty shell variable. Refuse it, because the default
         # cluster could be the wrong one.
         raise click.UsageError("--url is empty; name a node, such as http://127.0.0.1:7601")
-    ctx.obj = Given(nodes, path=contexts.default_path(), **options)
+    is_explicit = bool(folder or options["context"] or (urls and not is_from_variable))
+    ctx.obj = Given(nodes, path=contexts.default_path(), is_explicit=is_explicit, **options)
+
+
+def _note_if_new(folder: str) -> None:
+    """This is no error, because a script may prepare a folder and then use it."""
+    path = Path(folder).expanduser()
+    if not path.exists():
+        output.note(f"ritornello: the folder {folder!r} is new, so it has no runs yet")
+    elif not any(path.glob("journal/segment-*")) and not any(path.glob("state.db")):
+        output.note(
+            f"ritornello: the folder {folder!r} has no runs, so a new server puts its files there. "
+            "For existing runs, name the folder of `App(folder=...)`"
+        )

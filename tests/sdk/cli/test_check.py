@@ -324,3 +324,18 @@ def test_after_three_slow_runs_no_other_slow_run_is_tried(
     _, slow, untried = result.out.splitlines()
     assert " and 2 more  unknown: the code between its steps" in slow
     assert " and 5 more  unknown: not tried" in untried
+
+
+def test_an_ignored_option_is_reported(
+    shell: Shell, client: Client, theme: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    shop = Shop(shell, client, theme, is_sync=False)
+    shop.change_to(EARLIER, PROGRAM.replace("App()", f"App({shell.url!r})"))
+    same = shop.check()
+    words = "check", shop.name, "--function", shop.name
+    monkeypatch.setenv("RITORNELLO_URL", f"{shell.url}/other")
+    assert same.errors == shell(*words, url="").errors == ""
+    for option in ("--folder=other", f"--url={shell.url}/other"):
+        other = shell(option, *words, url="")
+        assert (other.status, other.out) == (0, same.out)
+        assert f"the app names {shell.url}, so --folder" in other.errors

@@ -120,6 +120,7 @@ def _client(app: AppBase, given: Given) -> sync.Client:
     """A client for the cluster that the app uses."""
     cluster = given.cluster()
     urls = app.join(cluster.urls, given.token(cluster), cluster.tls())
+    given.warn_if_ignored(urls)
     warn_if_unreachable(urls, given.timeout_s)
     options = replace(app.parts.options, timeout_s=given.timeout_s)
     return sync.Client(urls, token=app.parts.token, tls=app.parts.tls, options=options)

@@ -166,6 +166,7 @@ def run(
     if place is None or place.number == 1:
         served = ", ".join(one.name for one in app.parts.served)
         tell(f"{name} runs {served}; cluster: {', '.join(urls)}")
+        given.warn_if_ignored(urls)
         warn_of_untaken(app.parts)
     show_log(label)
     fit_collector(concurrency)
