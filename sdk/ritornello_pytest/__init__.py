@@ -43,7 +43,8 @@ def ritornello_server(request: "pytest.FixtureRequest") -> "Iterator[LocalServer
     `run(app)` runs the durable functions of your app. `client()` and `sync_client()` create
     clients.
     """
-    from ritornello.testing.found import ServerMissing  # noqa: PLC0415 - only if it is used
+    from ritornello.functions.log import test_urls  # noqa: PLC0415 - only if it is used
+    from ritornello.testing.found import ServerMissing  # noqa: PLC0415
     from ritornello.testing.local import LocalServer  # noqa: PLC0415
 
     try:
@@ -52,7 +53,10 @@ def ritornello_server(request: "pytest.FixtureRequest") -> "Iterator[LocalServer
         pytest.fail(str(error), pytrace=False)
     vars(request.node)[_SERVER] = made
     with made as server:
+        if "ritornello_cluster" not in request.fixturenames:  # such a test has other servers too
+            test_urls.add(server.url)
         yield server
+        test_urls.clear()
 
 
 @pytest.fixture
@@ -131,7 +135,8 @@ def _add_warnings(item: pytest.Item, report: "pytest.TestReport") -> None:
     """Show the warnings about replays in pytest's summary, or fail the test with them."""
     shown = getattr(sys.modules.get("ritornello.functions.log"), "shown", [])
     found = [shown.pop(0) for _ in range(len(shown))]  # a worker's thread may add more
-    if found and report.passed and item.config.getoption("--ritornello-strict"):
+    is_wrong = any(one.category is RuntimeWarning for one in found)
+    if is_wrong and report.passed and item.config.getoption("--ritornello-strict"):
         report.outcome = "failed"
         report.longrepr = "\n".join(f"{one.filename}:{one.lineno}: {one.message}" for one in found)
         return

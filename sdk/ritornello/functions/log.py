@@ -11,21 +11,33 @@ log = logging.getLogger("ritornello.functions")
 shown: list[warnings.WarningMessage] = []
 """The warnings of the current test. The pytest plugin takes them from here."""
 
+test_urls: set[str] = set()
+"""The pytest plugin puts the address of the current test's server here."""
+
 _warned: set[Hashable] = set()
 
 
-def warn_once(subject: Hashable, text: str, file: str, line: int, *, is_test: bool) -> None:
+def warn_once(
+    subject: Hashable,
+    text: str,
+    file: str,
+    line: int,
+    *,
+    is_test: bool,
+    kind: type[Warning] = RuntimeWarning,
+) -> None:
     """Warn of a likely mistake in a line of code: once in each process, or in each test.
 
     A test must still pass. So it gets no line in its log, and nothing for `-W error` or `recwarn`.
+    Only a `RuntimeWarning` fails it under `--ritornello-strict`.
     """
     test = os.environ.get("PYTEST_CURRENT_TEST") if "ritornello_pytest" in sys.modules else None
     if (subject, test) in _warned:
         return
     _warned.add((subject, test))
     if test:
-        shown.append(warnings.WarningMessage(RuntimeWarning(text), RuntimeWarning, file, line))
+        shown.append(warnings.WarningMessage(kind(text), kind, file, line))
     elif is_test:
-        warnings.showwarning(RuntimeWarning(text), RuntimeWarning, file, line)
+        warnings.showwarning(kind(text), kind, file, line)
     else:
         log.warning("%s (%s, line %d)", text, file, line)

@@ -128,6 +128,36 @@ def test_it(ritornello_server, ritornello_sync_client, then):
         list(ritornello_sync_client.list("pay"))
 """
 
+RISKY = """
+from ritornello.sync import App
+from ritornello.testing import LocalServer
+
+def test_lambdas(ritornello_server):
+    app = App()
+
+    @app.function
+    def sell():
+        app.step(lambda: 1)
+        app.step(lambda: 2)
+
+    @app.function
+    def clear():
+        for _ in range(2):
+            app.step(lambda: 1)
+        app.step.options(name="two")(lambda: 2)
+
+    with ritornello_server.run(app):
+        sell.start().result()
+        clear.start().result()
+
+def test_elsewhere(ritornello_server):
+    def ship(): ...
+
+    with LocalServer() as other:
+        for server in (other, ritornello_server):
+            App(server.url).function(ship).start()
+"""
+
 # Makes pytest behave as if the server were not installed.
 WITHOUT_SERVER = """
 import pytest
@@ -155,6 +185,13 @@ def test_a_warning_fails_tests_only_in_the_strict_mode(pytester: pytest.Pytester
     strict = run(pytester, "--ritornello-strict")
     strict.assert_outcomes(passed=1, failed=1)
     strict.stdout.fnmatch_lines(["*test_functions.py:15: the variable id of wrong comes from*"])
+
+
+def test_risks_are_shown_and_fail_no_test(pytester: pytest.Pytester) -> None:
+    pytester.makepyfile(RISKY)
+    result = run(pytester, "--ritornello-strict", "-W", "error")
+    result.assert_outcomes(passed=2, warnings=2)
+    result.stdout.fnmatch_lines(["*:10: *the lambda steps of sell*", "*:27: *starts ship at http*"])
 
 
 def test_parked_runs_are_listed_unless_the_test_has_looked(pytester: pytest.Pytester) -> None:

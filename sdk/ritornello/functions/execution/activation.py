@@ -16,7 +16,7 @@ from contextvars import ContextVar
 from functools import partial
 from hashlib import blake2b
 from inspect import CORO_CREATED, getcoroutinestate, isawaitable, iscoroutinefunction
-from types import CoroutineType, FrameType
+from types import CodeType, CoroutineType, FrameType
 from typing import Any, NoReturn, TypeVar
 from zlib import crc32
 
@@ -252,6 +252,7 @@ class Activation(ABC):
     own_park: Park | None = None  # set by `park`, but not if a step or a write raises `Park`
     looks = 0  # of the guard, at tasks and at starts of runs
     seen_steps: frozenset[object] = frozenset()  # that the guard has looked at
+    first_lambda: CodeType | None = None  # of the steps without a name
     has_read_clock = False  # whether the function has called `loop.time`
     _hang: Hang | None = None  # where the function was when it was first seen over its `timeout`
 

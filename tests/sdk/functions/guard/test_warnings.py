@@ -201,7 +201,7 @@ async def test_a_step_writes_to_what_a_replay_opens_again(run_to_end, app, shown
         ):
             buffer = io.StringIO()
             await app.step(lambda: [one.write("a") for one in (new, appended, buffer)])
-            await app.step(lambda: database.execute("BEGIN").rowcount)
+            await app.step.options(name="begin")(lambda: database.execute("BEGIN").rowcount)
             return all((new, appended, buffer, database))
 
     await run_to_end(app, export)

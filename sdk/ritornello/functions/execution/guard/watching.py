@@ -13,7 +13,7 @@ The guard only warns: it changes no key, and its own errors never reach the func
 
 from collections.abc import Iterable, Iterator
 from functools import partial
-from types import FrameType, FunctionType, MethodType
+from types import CodeType, FrameType, FunctionType, MethodType
 from typing import Protocol
 
 from msgspec import Struct
@@ -51,6 +51,11 @@ _OTHER_ITEM = (
     "the variable {name} of {function} has another value in this replay than before, so its loop "
     "may skip or repeat items. Let a step return the list that the loop goes through"
 )
+_LAMBDAS = (
+    "a replay cannot tell the lambda steps of {} apart, so a new one can take the result of "
+    "another, which is then done twice. Name each with app.step.options(name=...). While runs "
+    "without these names are open, put new steps behind app.patched()"
+)
 _HARMLESS = ". If this does no harm, name the variable _{name}"
 
 
@@ -63,6 +68,7 @@ class Watched(Protocol):
     warnings: dict[str, str]
     looks: int
     seen_steps: frozenset[object]
+    first_lambda: CodeType | None
     known: Known
     names: set[str]
     has_read_clock: bool
@@ -82,7 +88,11 @@ class Before(Struct):
 
 def look(run: Watched, wait: Wait) -> Before | None:
     """Look before an operation, if that is due. Call this in the task that awaits it."""
-    if not run.definition.access.backend.has_guard or not _is_due(run, wait):
+    if not run.definition.access.backend.has_guard:
+        return None
+    if wait.record.step == "<lambda>" and wait.record.name is None:
+        _warn_if_second_lambda(run, wait.work.call)
+    if not _is_due(run, wait):
         return None
     try:
         return _look(run, wait, callers())
@@ -100,6 +110,17 @@ def look_after(run: Watched, step: Wait, before: Before) -> None:
                 _warn_of(run, one, _LOST, one.site.line.number, step=step.record)
     except Exception:  # noqa: BLE001 - see `look`
         log.debug("the guard cannot look after %s", step.record, exc_info=True)
+
+
+def _warn_if_second_lambda(run: Watched, call: object) -> None:
+    """The code is right until it changes. So the run and the verdict of a check get no warning."""
+    if type(call) is not partial or type(call.func) is not FunctionType:
+        return
+    code = call.func.__code__
+    run.first_lambda = run.first_lambda or code
+    if code is not run.first_lambda:
+        text, line = _LAMBDAS.format(run.definition.name), code.co_firstlineno
+        warn_once(text, text, code.co_filename, line, is_test=run.world.is_test, kind=UserWarning)
 
 
 def _is_due(run: Watched, wait: Wait) -> bool:
