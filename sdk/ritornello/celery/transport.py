@@ -34,6 +34,8 @@ class Transport(virtual.Transport):
         self.inbox = Inbox()
         self._hub: Hub | None = None
         self._pid = os.getpid()
+        if client.userid and not client.password:  # Celery's banner and log hide only a password
+            client.userid, client.password = None, client.userid
 
     @property
     def default_connection_params(self) -> dict[str, object]:

@@ -2,6 +2,7 @@
 
 import os
 import random
+import re
 import sys
 from collections.abc import Iterable
 from pathlib import Path
@@ -54,7 +55,8 @@ def node_urls(given: str | Iterable[str]) -> tuple[str, ...]:
         scheme = _SCHEMES.get(url.scheme)
         is_plain = scheme is not None and url.hostname and not url.query and not url.fragment
         if not is_plain or url.netloc.endswith(":") or not _is_sound(url):
-            raise ValueError(f"{part!r} is not a valid address, such as http://127.0.0.1:7601")
+            shown = re.sub(r"[^/@]+(?=@)|(?<=token=)[^&]+", "***", part)
+            raise ValueError(f"{shown!r} is not a valid address, such as http://127.0.0.1:7601")
         if url.username is not None:
             raise ValueError("an address must not contain a user or password; use a token instead")
         found[f"{scheme}://{url.netloc}{url.path}"] = None

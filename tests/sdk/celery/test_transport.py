@@ -8,6 +8,7 @@ import trustme
 from kombu import Connection, Exchange, Queue
 from kombu.exceptions import OperationalError
 
+from ritornello.sync import Client
 from ritornello_api.security.tokens import new_token
 from tests.api.security.files import entry
 from tests.api.servers import in_a_thread, server
@@ -236,6 +237,12 @@ def test_tls_and_a_token_that_is_limited_to_themes(tmp_path, make_app):
         with pytest.raises(OperationalError, match="ritornello://:TOKEN@HOST"):
             make_app(url, broker_use_ssl=tls).send_task("a")
         app = make_app(url.replace("//", f"//:{token}@"), broker_use_ssl=tls)
+        assert token not in Connection(url.replace("//", f"//{token}@")).as_uri()
+        with pytest.raises(ValueError, match=r"//\*\*\*@"):
+            Client(app.conf.broker_url)
+        trust = ssl.create_default_context(cafile=tls["ca_certs"])
+        with Client(node.url, token=f"{token}\n", tls=trust) as from_a_file:
+            assert not from_a_file.theme("shop.celery").stored
         app.send_task("a", task_id="secure", countdown=3600)
         assert app.control.revoke("secure", reply=True, timeout=0.01) == []
         with app.connection() as connection:
