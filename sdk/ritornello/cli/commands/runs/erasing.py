@@ -6,9 +6,14 @@ import click
 
 from ritornello.cli.calling import utf8
 from ritornello.cli.commands.runs.many import change_many, is_many, of_many
-from ritornello.cli.routes import with_routes
+from ritornello.cli.routes import tell, with_routes
 from ritornello.functions.calling.run import run_not_found
 from ritornello.functions.world.routes import Routes
+
+_STAYS = (
+    "not included: backups, large values, plain sessions, and runs without a parent, such as "
+    'enqueued tasks. See "What stays" in docs/erasure.md'
+)
 
 
 @click.command()
@@ -33,3 +38,4 @@ def erase(routes: Routes, *, name: str | None, is_json: bool, **options: Any) ->
     plan = change_many(routes, {"action": "erase"}, is_json=is_json, **options)
     if name and not plan.found:
         raise run_not_found("there is no such run, or it was erased already")
+    tell(_STAYS)
