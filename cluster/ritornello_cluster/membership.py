@@ -225,6 +225,8 @@ class Membership:
         listed = members.get(self._member.node_id)
         if listed is None or listed.disk != self._member.disk:
             others = [one for one in self.places if one != self._member.node_id]
+            if listed is not None and not others:
+                return "journal/disk is missing or has changed: use `recover --salvage`"
             away = "" if self._peers else f", but {self.unreached(others)}"
             return f"the node waits for the cluster to add it{away}"
         is_done = listed.is_voter or listed.is_standby

@@ -188,3 +188,15 @@ async def test_a_node_stops_if_its_journal_is_deleted(tmp_path, pattern):
         with pytest.raises(OperationError):
             await node.submit(New(7))
         assert "was deleted" in str(await node.failure())
+
+
+async def test_a_node_stops_if_a_copy_replaces_its_journal(tmp_path):
+    async with Node(single_node(tmp_path)) as node:
+        await node.wait_until_ready()
+        await node.submit(New(7))
+        for path in list(tmp_path.glob("journal/segment-*")):
+            shutil.copy(path, tmp_path / "copy").replace(path)
+        await asyncio.sleep(journal.PRESENCE_S)
+        with pytest.raises(OperationError):
+            await node.submit(New(7))
+        assert "was replaced" in str(await node.failure())

@@ -120,6 +120,9 @@ class VirtualFile:
             raise self._directory.crash()
         self._content.write(offset, data)
 
+    def is_replaced_at(self, _path: str) -> bool:
+        return False
+
     def sync(self) -> None:
         try:
             is_crash = self._begin(Operation.SYNC)

@@ -62,6 +62,9 @@ class File(Protocol):
     def sync(self) -> None:
         """Make all written data durable."""
 
+    def is_replaced_at(self, path: str) -> bool:
+        """Whether the path leads to another file."""
+
     def close(self) -> None:
         """Close the file. Closing twice does nothing."""
 
@@ -125,6 +128,12 @@ class OsFile:
             _sync(self._descriptor, only_data=True)
         except OSError as error:
             raise DiskError.of(self.path, "sync", error) from error
+
+    def is_replaced_at(self, path: str) -> bool:
+        try:
+            return Path(path).stat().st_ino != os.fstat(self._descriptor).st_ino
+        except OSError:  # its directory may have been moved, which loses nothing
+            return False
 
     def close(self) -> None:
         descriptor, self._descriptor = self._descriptor, -1

@@ -257,13 +257,16 @@ class JournalFiles:
         return any(name.startswith(_SEGMENT) for name in directory.names())
 
     def check_presence(self) -> None:
-        """Raise `StorageError` if the current segment was deleted. Writes do not notice that."""
+        """Raise `StorageError` if the current segment is gone. Writes do not notice that."""
         try:
             names = self._directory.names()
         except DiskError:
             return  # such as a lack of descriptors, which does not harm the journal
-        if _segment_name(self._current.header.number) not in names:
-            raise StorageError(f"{self._current.file.path} was deleted while the node was running")
+        file, name = self._current.file, _segment_name(self._current.header.number)
+        if name not in names:
+            raise StorageError(f"{file.path} was deleted while the node was running")
+        if file.is_replaced_at(f"{self._directory.path}/{name}"):
+            raise StorageError(f"{file.path} was replaced while the node was running")
 
     @property
     def size_bytes(self) -> int:
