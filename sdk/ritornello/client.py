@@ -32,6 +32,7 @@ from ritornello.core.requests import Done, Request
 from ritornello.core.rest import Ask, EventStream
 from ritornello.errors import (
     ClientClosed,
+    DeadlineExceeded,
     RevisionMismatch,
     RitornelloError,
     SessionNotFound,
@@ -68,6 +69,7 @@ T = TypeVar("T")
 Page = TypeVar("Page", bound=SessionPage | ThemePage | QuestionPage)
 
 DEFAULT_URL = "http://127.0.0.1:7601"
+_STOPPED_S = 2.0
 
 
 def token_in(text: str, place: str) -> str:
@@ -209,6 +211,13 @@ class ClientBase(Generic[S]):
         """Send a request that is safe to repeat, and may wait for `wait_s`. Not for users."""
         if timeout_s is None:
             timeout_s = self._calls.timeout_s(None) + wait_s
+            end_s = self.core.now_s() + timeout_s
+            try:
+                return await self.ask(fields, wait_s, timeout_s)
+            except DeadlineExceeded:
+                # An error this late means that the process was stopped, as by Ctrl-Z.
+                if self.core.now_s() < end_s + _STOPPED_S:
+                    raise
         if wait_s:
             fields = {**fields, "wait": wait_s}
         request = Request(fields, self.core.now_s() + timeout_s, weight=0 if wait_s else 1)

@@ -11,7 +11,7 @@ import ritornello.sync
 from ritornello.errors import LeaseLost
 from ritornello.testing import LocalServer
 from tests.suspends import suspend
-from tests.waiting import PATIENCE_S, until_sync
+from tests.waiting import PATIENCE_S, until, until_sync
 
 pytestmark = pytest.mark.live
 
@@ -141,3 +141,21 @@ def test_an_answer_that_is_lost_in_a_suspend_is_no_failure(
         ritornello_server.faults.cut()
         run.result(timeout=PATIENCE_S)
     assert done == ["child"]
+
+
+async def test_a_result_outlasts_a_stop_of_its_process(ritornello_server, monkeypatch):
+    app = ritornello.App(ritornello_server.url)
+
+    @app.function
+    async def ship():
+        return "shipped"
+
+    async with app.working():
+        run = await ship.start()
+        await run.result()
+    fault = ritornello_server.faults.withhold(of="get")
+    result = asyncio.ensure_future(run.result())
+    await until(lambda: fault.is_over)
+    clock_gettime = time.clock_gettime  # unlike in a suspend, all clocks go on
+    monkeypatch.setattr(time, "clock_gettime", lambda number: clock_gettime(number) + 100)
+    assert await result == "shipped"
