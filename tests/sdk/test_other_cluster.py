@@ -1,6 +1,7 @@
 """A client never takes something of another cluster for its own."""
 
-from contextlib import asynccontextmanager, suppress
+import asyncio
+from contextlib import aclosing, asynccontextmanager, suppress
 from random import Random
 
 import pytest
@@ -33,6 +34,26 @@ async def test_held_sessions_are_given_up_at_another_cluster(tmp_path, caplog):
             assert (await stranger.get(other.id)).data == b"other still"
         for node in (one, two):
             assert node.front.gateway.cluster_id in caplog.text
+
+
+async def test_events_of_another_cluster_begin_with_a_resync(tmp_path):
+    async with (
+        server(tmp_path / "one") as one,
+        server(tmp_path / "two") as two,
+        proxy(one.port) as balancer,
+        Client(two.url) as stranger,
+        Client(f"127.0.0.1:{balancer.port}", options=OPTIONS) as client,
+        aclosing(client.events(kinds=["created"])) as events,
+    ):
+        first = asyncio.ensure_future(anext(events))
+        while not first.done():
+            await client.new("pack", after=0)
+        for _ in range(first.result().log_index + 20):  # that log has the stream's place too
+            await stranger.new("other", after=0)
+        balancer.target = two.port
+        balancer.drop()
+        later = (one async for one in events if one.theme != first.result().theme)
+        assert (await anext(later)).kind == "resync"
 
 
 @asynccontextmanager

@@ -17,7 +17,7 @@ from ritornello.core import clock, frames
 from ritornello.core.conversation import Conversation
 from ritornello.core.nodes import Nodes, http_url
 from ritornello.core.outage import cause_of
-from ritornello.core.rest import Rest
+from ritornello.core.rest import CLUSTER_HEADER, Rest
 from ritornello.errors import (
     NotConnected,
     ProtocolError,
@@ -40,7 +40,6 @@ _LEAVE_S = 1.0  # timeout for sending the close frame, and for the answer
 _CANCELS_MAX = 5
 _CANCEL_S = 1.0  # how long a cancelled task may take to end
 
-CLUSTER_HEADER = "Ritornello-Cluster"
 
 _CLOSED = "the client was closed"
 _UNHEARD = "the node renews no leases"

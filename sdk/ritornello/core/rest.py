@@ -33,6 +33,9 @@ from ritornello.errors import (
 from ritornello.limits import Options
 from ritornello.models import Event
 
+CLUSTER_HEADER = "Ritornello-Cluster"
+
+_RESYNC = b"event: resync\ndata: {}\n\n"
 T = TypeVar("T")
 
 _JSON, _MSGPACK = "application/json", "application/msgpack"
@@ -224,6 +227,7 @@ class EventStream:
         self._query = query
         self.place = place
         self.url = ""  # address of the current or last node
+        self._cluster = ""  # the id of that node's cluster
         self._response: aiohttp.ClientResponse | None = None
         self._buffer = b""
         self._begun_s = 0.0  # when the current connection was opened
@@ -279,7 +283,10 @@ class EventStream:
                 failures += 1
             else:
                 rest.outage.over(self, url)
-                self._buffer = b""
+                cluster = self._response.headers.get(CLUSTER_HEADER, self._cluster)
+                # Another cluster may have the same place in its log.
+                self._buffer = b"" if self._cluster in {"", cluster} else _RESYNC
+                self._cluster = cluster
                 self._begun_s = time.monotonic()
                 return
 

@@ -17,7 +17,8 @@ import msgspec
 from aiohttp import WSCloseCode, WSMessage, WSMsgType, web
 
 from ritornello.core.clock import now_s
-from ritornello.core.link import CLUSTER_HEADER, cluster_of
+from ritornello.core.link import cluster_of
+from ritornello.core.rest import CLUSTER_HEADER
 from ritornello.testing.faults import DELAY, DROP, DUPLICATE, WITHHOLD, Fault, Faults
 from ritornello.testing.looking import Seen
 

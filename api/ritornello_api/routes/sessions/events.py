@@ -90,6 +90,8 @@ async def follow(call: Call) -> web.StreamResponse:
     response = web.StreamResponse(
         headers={**STREAM_HEADERS, APPLIED_INDEX: str(recent.end.log_index)}
     )
+    if cluster_id := call.front.gateway.cluster_id:
+        response.headers["Ritornello-Cluster"] = cluster_id
     if call.request.method == "HEAD":
         return response
     call.request.need_client()
