@@ -1,5 +1,6 @@
 """System checks, for `manage.py check`."""
 
+import os
 import sys
 from collections.abc import Iterator
 
@@ -10,10 +11,12 @@ from django.core.checks import Warning as Doubt
 from ritornello.django.conf import MODULE, imports, project_app
 from ritornello.functions.base import AppBase
 
+_OF_BACKEND = {"BACKEND", "QUEUES", "OPTIONS", "ENQUEUE_ON_COMMIT"}
+
 
 def check(**_: object) -> list[Doubt]:
     """Find what would silently lose runs or writes."""
-    return [*_other_apps(), *_without_autocommit()]
+    return [*_other_apps(), *_without_autocommit(), *_misplaced_settings()]
 
 
 def _other_apps() -> Iterator[Doubt]:
@@ -40,3 +43,21 @@ def _without_autocommit() -> Iterator[Doubt]:
                 hint="Remove the setting, or end each step with `transaction.commit()`.",
                 id="ritornello.W002",
             )
+
+
+def _misplaced_settings() -> Iterator[Doubt]:
+    names = [
+        f"TASKS[{alias!r}][{key!r}]"
+        for alias, entry in getattr(settings, "TASKS", {}).items()
+        for key in entry
+        if str(entry.get("BACKEND")).startswith("ritornello.") and key not in _OF_BACKEND
+    ]
+    url = getattr(settings, "RITORNELLO_URL", None)
+    if url and url != os.environ.get("RITORNELLO_URL") and not hasattr(settings, "RITORNELLO"):
+        names.append("RITORNELLO_URL")
+    for name in names:
+        yield Doubt(
+            f"The setting {name} has no effect.",
+            hint='Name the cluster in RITORNELLO = {"URL": ...}, and options of tasks in OPTIONS.',
+            id="ritornello.W003",
+        )

@@ -68,6 +68,9 @@ def test_system_checks_find_another_app_and_a_database_without_autocommit(shop, 
     assert run_checks(tags=["ritornello"]) == []
     monkeypatch.setattr(shop.durable, "own", OWN, raising=False)
     monkeypatch.setitem(settings.DATABASES["other"], "AUTOCOMMIT", value=False)
-    other_app, manual = run_checks(tags=["ritornello"])
+    entry = {"BACKEND": "ritornello.django.tasks.Backend", "URL": "a"}
+    monkeypatch.setattr(settings, "TASKS", {"default": entry}, raising=False)
+    other_app, manual, misplaced = run_checks(tags=["ritornello"])
+    assert "TASKS['default']['URL'] has no effect" in misplaced.msg
     assert '{"APP": "tests.sdk.django.project.shop.durable.own"}' in other_app.hint
     assert "'other' has AUTOCOMMIT off" in manual.msg
