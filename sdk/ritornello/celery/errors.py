@@ -20,6 +20,7 @@ def repeatable() -> Iterator[None]:
     except RitornelloError as error:
         kind = ConnectionLost if error.retryable else OperationalError
         text = str(error).replace("token='rit_...'", "ritornello://:TOKEN@HOST")
+        text = text.replace("use http", "use ritornello")  # also with the s of TLS
         raise kind(f"Ritornello: {text}") from error
 
 

@@ -244,15 +244,28 @@ class Definition:
     def encode(self, value: Any, kind: Any, what: str) -> Raw:  # noqa: ANN401 - of any type
         """Encode an argument or a result. Raises `NotKept`, and warns of smaller losses."""
         found = encode(value, kind, what)
-        backend = self.access.backend
-        is_test = backend.rehearsal is not None
-        if kind is not Any and backend.has_guard and (is_test or self.looks[what] < LOOKS_MAX):
-            self.looks[what] += 1
-            with suppress(Exception):  # of any class
-                if loss := loss_in(value, decode(found, kind, what)):
-                    text = f"{what}: {loss}"
-                    warn_once(text, text, self.origin.file, self.origin.line, is_test=is_test)
+        if kind is not Any and self._is_look_due(what):
+            with suppress(TypeError):  # of a validator that has just accepted it
+                self._warn_of_loss(value, decode(found, kind, what), what)
         return found
+
+    def _decode(self, found: Raw, kind: Any, what: str) -> Any:  # noqa: ANN401 - of any type
+        value = decode(found, kind, what)
+        if kind is not Any and self._is_look_due(what):
+            with suppress(TypeError):  # such as for a number that only `Decimal` can hold
+                self._warn_of_loss(decode(found, Any, what), value, what)
+        return value
+
+    def _is_look_due(self, what: str) -> bool:
+        backend = self.access.backend
+        return backend.has_guard and (self.looks[what] < LOOKS_MAX or backend.rehearsal is not None)
+
+    def _warn_of_loss(self, value: object, back: object, what: str) -> None:
+        self.looks[what] += 1
+        with suppress(Exception):  # of any class
+            if loss := loss_in(value, back):
+                text, is_test = f"{what}: {loss}", self.access.backend.rehearsal is not None
+                warn_once(text, text, self.origin.file, self.origin.line, is_test=is_test)
 
     def call_with(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Call:
         """Encode the arguments of a call. Raises TypeError for wrong arguments."""
@@ -263,7 +276,7 @@ class Definition:
         """Decode the arguments of a call. Raises TypeError for wrong arguments."""
         if call.function != self.name or isinstance(call.args, str):
             raise TypeError(f"this run belongs to {call.function}, not to {self.name}")
-        return self._converted(tuple(call.args), call.kwargs, decode)
+        return self._converted(tuple(call.args), call.kwargs, self._decode)
 
     def _converted(
         self,

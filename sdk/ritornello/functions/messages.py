@@ -19,6 +19,8 @@ from ritornello.runs.questions import belongs_to_question
 from ritornello.runs.records import Record
 from ritornello.runs.values import is_sealed, is_too_deep, reference_in
 
+_SEEM_FALSE = ((b"False", Any), (b"None", Any), (b"", bool))  # with the type of their `receive`
+_NO_JSON = "the message {} contains {}, which counts as true. Send true or false, as in JSON"
 _IS_TRUE = (
     "the message {} came as text/plain, so it is the text {!r}, which counts as true. Give "
     "`receive` a type, such as type=bool or type=str, or send it as application/json"
@@ -89,6 +91,9 @@ async def _receive(
     if word is not None and kinds[found.name] is Any and not read_message(word):
         text = _IS_TRUE.format(found.name, data)
         warn_always(activation, "text/plain", text, operations.calling_line())
+    elif (json.strip(), kinds[found.name]) in _SEEM_FALSE:
+        text = _NO_JSON.format(found.name, json.strip().decode() or "nothing")
+        warn_always(activation, f"message {found.name}", text, operations.calling_line())
     return data if has_one else Message(found.name, data)
 
 

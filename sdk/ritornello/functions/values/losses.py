@@ -1,9 +1,11 @@
-"""Finds what a value loses in JSON although it stays equal.
+"""Finds what a value loses in JSON although it fits its annotation.
 
 Most programs do not miss these parts, so they cause a warning and no refusal.
 """
 
+from dataclasses import is_dataclass
 from datetime import datetime
+from difflib import get_close_matches
 from itertools import islice
 from typing import Any
 
@@ -15,6 +17,7 @@ _ZONE = (
     "Pass it in UTC, and call astimezone() where you compute with it"
 )
 _ATTRIBUTE = "{}.{} is not a field, so its value is lost. Give it an annotation in the class"
+_MISSPELT = "{}.{} gets its default, and a key with a similar name is dropped. Check its spelling"
 
 
 def loss_in(value: object, back: object) -> str | None:
@@ -25,7 +28,12 @@ def loss_in(value: object, back: object) -> str | None:
             return _ZONE
         if type(one) is type(other) and (name := _lost_attribute(one, other)):
             return _ATTRIBUTE.format(type(one).__name__, name)
-        pairs += zip(_parts(one), _parts(other), strict=False)
+        if isinstance(one, dict) and is_dataclass(other):
+            if name := _misspelt_field(one, other):
+                return _MISSPELT.format(type(other).__name__, name)
+            pairs += ((one.get(name), getattr(other, name)) for name in field_names(other))
+        else:
+            pairs += zip(_parts(one), _parts(other), strict=False)
     return None
 
 
@@ -44,6 +52,14 @@ def _lost_attribute(value: object, back: object) -> str | None:
         if is_data(one) and one != getattr(back, name, None):
             return str(name)
     return None
+
+
+def _misspelt_field(given: dict[str, object], back: object) -> str | None:
+    """Other keys are dropped on purpose, as those of a webhook."""
+    fields = field_names(back)
+    others = [one.lower() for one in islice(given, _PARTS_MAX) if one not in fields]
+    missing = (one for one in fields if one not in given)
+    return next((one for one in missing if get_close_matches(one.lower(), others, 1, 0.85)), None)
 
 
 def _parts(value: Any) -> list[object]:  # noqa: ANN401 - any value
