@@ -1,3 +1,4 @@
+import sqlite3
 from collections import OrderedDict, deque
 from dataclasses import dataclass
 from datetime import UTC, datetime, tzinfo
@@ -8,6 +9,7 @@ from pathlib import PurePosixPath
 from uuid import UUID
 
 import pytest
+import sqlalchemy
 
 from ritornello.functions.execution.guard import checksums
 
@@ -49,3 +51,14 @@ def test_a_checksum_is_the_same_in_each_process_and_release():
     value = [plain, {*"abcdef"}, dict.fromkeys({*"abcdef"}), {str(one) for one in range(300)}]
     value += [datetime(2030, 1, 1, tzinfo=UTC), Line(Decimal("9.99")), value]
     assert checksum_of(value) == 2929883192
+
+
+def test_rows_of_queries_count_by_their_values():
+    query = "SELECT 1 UNION ALL SELECT 1 UNION ALL SELECT 2"
+    with sqlalchemy.create_engine("sqlite://", poolclass=sqlalchemy.NullPool).connect() as database:
+        cursor = database.connection.cursor()
+        cursor.row_factory = sqlite3.Row
+        execute = database.exec_driver_sql
+        for rows in (cursor.execute(query), execute(query), execute(query).mappings()):
+            first, same, other = (checksum_of(one, with_floats=True) for one in rows)
+            assert first == same != other

@@ -37,6 +37,7 @@ _IGNORED = {
 }
 # So do sessions, queries and the contexts of tasks. But subclasses count, such as models.
 _IGNORED_MODULES = ("sqlalchemy.", "django.tasks.", "django_tasks.")
+_ROWS = {("sqlite3", "Row"), ("sqlalchemy", "BaseRow")}  # like tuples, but no subclasses of them
 _MARKS_OF_DATA = ("__dataclass_fields__", "__attrs_attrs__", "__struct_fields__", "model_fields")
 
 
@@ -181,6 +182,9 @@ def _new_reader(kind: Any) -> _Reader:  # noqa: ANN401 - any class
         if issubclass(kind, base):
             return reader
     bases = kind.__mro__[-2::-1]  # without `object`
+    for base in bases:
+        if (base.__module__.partition(".")[0], base.__name__) in _ROWS:
+            return _Reader(items=partial(_in_order, base))
     of_class = {name: one for base in bases for name, one in vars(base).items()}
     is_ignored = any(base.__module__.partition(".")[0] in _IGNORED for base in bases)
     is_ignored |= kind.__module__.startswith(_IGNORED_MODULES)
