@@ -87,14 +87,16 @@ async def test_steps_in_progress_end_first_and_no_other_begins(
         assert await run.result() == ["CAR", "HOTEL"]
 
 
-async def test_a_message_for_a_run_that_undoes_its_steps_is_logged(app, ritornello_server, caplog):
+@pytest.mark.parametrize("raises", [True, False])
+async def test_a_message_after_the_cancellation_is_logged(app, ritornello_server, caplog, raises):
     @app.function(undo=True)
     async def chat():
         try:
             await app.sleep("1d")
         except Cancelled:
             await app.receive("refunded")
-            raise
+            if raises:
+                raise
 
     async with ritornello_server.run(app) as running:
         run = await chat.start(key="a")

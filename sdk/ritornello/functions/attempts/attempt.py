@@ -54,6 +54,7 @@ from ritornello.runs.causes import with_own_place
 from ritornello.runs.failures import failures_in_a_row
 from ritornello.runs.lines import one_line
 from ritornello.runs.records import (
+    CANCEL,
     NEEDS_SECRET,
     Call,
     Record,
@@ -63,6 +64,7 @@ from ritornello.tracebacks import hide_ours
 from ritornello.verdicts import Park, Remove, Store, Verdict
 
 _TRACE_CHARS = 8_000
+_LAST = {Next.FINISH, Next.REMOVE, Next.ABANDON}
 
 _NOT_SEALED = "%s is not sealed, because it was started by code without sealed=True"
 _ABANDONED = "%s was cancelled without undoing its steps, because it stops before its next one: %s"
@@ -368,6 +370,9 @@ class Attempt:
     # Carrying out an ending
 
     async def _verdict(self, ending: Ending) -> Verdict | None:
+        activation = self.activation
+        if ending.next in _LAST and activation and CANCEL in activation.heard:
+            await self._log_late_messages(activation)
         verdict = await self._end(ending)
         return verdict and self._world.with_readable_reason(verdict)
 
@@ -392,7 +397,7 @@ class Attempt:
                 await activation.cancel_others([])
                 log.warning(_ABANDONED, self._run, one_line(ending.reason))
             case Next.REMOVE, _:
-                await self._log_cancelled()
+                log.info("%s was cancelled", self._run)
             case Next.END_SCHEDULE, _:
                 log.warning(_NO_SCHEDULE, self._definition.name, time_text(HAND_BACK_S))
             case Next.PUT_OFF, _:
@@ -403,9 +408,8 @@ class Attempt:
             return await self._pause_group(verdict)
         return verdict
 
-    async def _log_cancelled(self) -> None:
-        log.info("%s was cancelled", self._run)
-        if self.activation and (names := await facts.sent_after_cancel(self.activation)):
+    async def _log_late_messages(self, activation: Activation) -> None:
+        if names := await facts.sent_after_cancel(activation):
             log.warning(_TOO_LATE, self._run, one_line(", ".join(names)))
 
     async def _decide_again(self, verdict: Store | Park) -> Verdict | None:
