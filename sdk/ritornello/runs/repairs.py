@@ -27,6 +27,7 @@ Operation = dict[str, Any]  # as in a request
 # A transaction that fails with one of these codes needs a new plan: the run has changed.
 CHANGED = frozenset(("lease_lost", "revision_mismatch", "session_not_found", "wrong_phase"))
 FULL = frozenset(("session_chunks", "session_bytes"))  # limits that a long journal can reach
+DONE_AGAIN = "steps that are done again"  # an effect
 LEFT_RUNNING = "runs that were started by forgotten steps, and are not stopped"  # an effect
 
 _REASON_CHARS = 256
@@ -113,7 +114,7 @@ def effects_of(run: OpenRun, to: int | str) -> Effects:
             what, names = LEFT_RUNNING, [f"{function} {id}" for id in one.children]
             unnamed = (one.child_count or 0) - len(names)
         elif one.kind == "step":
-            what, names = "steps that are done again", [one.label or name]
+            what, names = DONE_AGAIN, [one.label or name]
         elif one.message is not UNSET:
             what, names = "messages that are received again", [name]
         elif one.kind in {"sleep", "message"}:

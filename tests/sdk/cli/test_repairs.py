@@ -76,6 +76,7 @@ def test_a_run_is_shown_and_rewound(shell: Shell, pay: Function[[str], int]) -> 
     assert result.rows == [[name, "rewound"]]
     assert "steps that are done again: 1 rate\n" in result.errors
     assert "runs that were started by forgotten steps, and are not stopped: audit" in result.errors
+    assert "starts and messages are repeated" in result.errors
     assert "messages that are received again: 1 cents" in result.errors
     assert run.result(timeout=60) == 300
     row = shell.good("runs", "show", name).rows[0]

@@ -459,7 +459,8 @@ class Run(RunBase, Generic[R]):
         The steps after `to` are done again, with the same `step_key` unless their arguments differ.
         Messages that were received after `to` are received again. Runs that the function has
         started, and messages that it has sent, are not started or sent again, as long as the
-        cluster remembers them.
+        cluster remembers them, and their arguments are the same. A rewound `app.uuid()` gives a new
+        id, which counts as another argument.
 
         Raises ValueError if there is no such entry, and `WrongPhase` if the run has returned.
         """

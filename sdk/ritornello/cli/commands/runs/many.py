@@ -16,7 +16,7 @@ from ritornello.front import run
 from ritornello.functions.calling.actions import change_runs, query_for
 from ritornello.functions.world.routes import Routes
 from ritornello.runs.answers import FOR_ENDED, NO_LONGER_PASSES, Effects, RunChanges
-from ritornello.runs.repairs import LEFT_RUNNING
+from ritornello.runs.repairs import DONE_AGAIN, LEFT_RUNNING
 
 _NAMED_MAX = 5  # maximum of names in a list; the others are only counted
 DONE = {
@@ -136,3 +136,8 @@ def say_effects(effects: Effects) -> None:
         ]
         more = f", and {len(counts) - _NAMED_MAX} more" if len(counts) > _NAMED_MAX else ""
         output.note(output.plain(f"{what}: {', '.join(names)}{more}"))
+    if effects.keys() & {DONE_AGAIN, LEFT_RUNNING}:
+        output.note(
+            "if their arguments change, as by a new app.uuid(), steps get another key, and starts "
+            "and messages are repeated"
+        )
