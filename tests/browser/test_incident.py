@@ -161,6 +161,23 @@ async def test_erasing_the_open_runs_leaves_the_ended_ones(shop: Shop, page: "Pa
 
 
 @pytest.mark.dear
+async def test_a_dialog_closes_if_another_run_takes_the_key(running, app, page: "Page") -> None:
+    @app.function
+    async def pay() -> None: ...
+
+    first = await pay.start(key="k")
+    await page.goto(f"{running.url}/#/functions/pay/keys/k")
+    await page.get_by_role("button", name="Erase the run").click()
+    await expect(page.get_by_role("dialog")).to_be_visible()
+    await page.context.set_offline(True)  # so that the page never sees the key without a run
+    await first.cancel()
+    second = await pay.start(key="k")
+    await page.context.set_offline(False)
+    await expect(page.get_by_text(second.id, exact=True).first).to_be_attached()
+    await expect(page.get_by_role("dialog")).to_be_hidden()
+
+
+@pytest.mark.dear
 async def test_a_bulk_action_says_which_runs_it_has_left_out(shop: Shop, page: "Page") -> None:
     dialog = page.get_by_role("dialog")
     await page.goto(f"{shop.url}/#/runs?function=pay&phase=parked")

@@ -25,7 +25,7 @@ export function RunPage({ where, end }) {
   const live = useLive(() => findRun(where, end), [where, end], (found) => pauseFor(found?.run));
   return html`<${Loaded} live=${live}>${({ run, gaps }) =>
     run
-      ? html`<${Run} run=${run} reload=${live.reload} />`
+      ? html`<${Run} key=${run.id} run=${run} reload=${live.reload} />`
       : html`<${Gaps} gaps=${gaps} />
         <${Empty} title="There is no such run">
           <p>It may have ended without a history, or its history has expired or was deleted.</p>

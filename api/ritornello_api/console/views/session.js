@@ -51,7 +51,7 @@ export function Session({ where, whereRun }) {
     isShown
       ? html`<${Run} key=${run.id} run=${run} reload=${live.reload} />`
       : session
-        ? html`<${Found} session=${session} isRun=${Boolean(run)} reload=${live.reload} />`
+        ? html`<${Found} key=${session.id} session=${session} isRun=${Boolean(run)} reload=${live.reload} />`
         : html`<${Gone} last=${last.current} />`}<//>`;
 }
 
