@@ -18,7 +18,7 @@ import click
 
 from ritornello_api.commands.backup_file import add_history, read_backup
 from ritornello_api.commands.bucket import Bucket, FileOrBucket, temporary_file
-from ritornello_api.commands.disk import read_node
+from ritornello_api.commands.disk import HISTORY, JOURNAL, STATE, read_node
 from ritornello_api.commands.download import Source, report_backup
 from ritornello_api.commands.folder import inside
 from ritornello_api.commands.history import (
@@ -55,6 +55,7 @@ class Checked(NamedTuple):
     history: History | None
     state_secrets: Counter[str]
     history_secrets: Counter[str]
+    cluster: str  # its random id; empty at level 1
 
 
 @click.command("backup")
@@ -184,15 +185,22 @@ def _check_output(output: Path | Bucket, keep: int | None, *, force: bool) -> No
         raise click.UsageError("--keep requires --output s3://BUCKET/PREFIX")
     if not (os.access(output.parent, os.W_OK | os.X_OK) and output.parent.is_dir()):
         raise click.UsageError(f"cannot write files in {output.parent}; choose another --output")
+    if output.name in {STATE, HISTORY} and any(output.parent.glob(f"{JOURNAL}/segment-*")):
+        raise click.UsageError(f"{output} is a file of a node; choose another --output")
+    if output.exists() and not output.is_file():
+        raise click.UsageError(f"{output} is not a regular file; choose another --output")
     if output.exists() and not force:
         raise click.UsageError(f"{output} already exists; choose another name, or use --force")
+    if output.is_symlink():
+        click.echo(f"the backup replaces the link {output}, not {output.readlink()}", err=True)
 
 
 def _check(file: Path) -> Checked:
     """Read all of a backup, as `restore` would. Raises `StorageError`."""
     machine, summary, history = read_backup(file)
     secrets = secrets_in_state(machine), secrets_in_history(history or ())
-    return Checked(summary, machine.now_ms, history, *secrets)
+    cluster = "" if machine.members is None else machine.members.cluster
+    return Checked(summary, machine.now_ms, history, *secrets, cluster)
 
 
 def _to_bucket(take: Callable[[Path], Checked], bucket: Bucket, keep: int | None) -> None:
@@ -200,11 +208,15 @@ def _to_bucket(take: Callable[[Path], Checked], bucket: Bucket, keep: int | None
     before = bucket.backups()
     with temporary_file() as file:
         checked = take(file)
-        new = bucket.add(file, checked.summary, before)
+        new = bucket.add(file, checked.summary, checked.cluster, before)
     _describe(bucket.url(new.key), checked)
     if keep is not None:
         own = [one for one in before if one.folder == new.folder]
         for one in [*own, new][:-keep]:
+            if bucket.cluster_of(one.key) not in {"", checked.cluster}:
+                advice = "another cluster or folder has made it. Give each its own prefix"
+                click.echo(f"kept {bucket.url(one.key)}: {advice}", err=True)
+                continue
             bucket.delete(one.key)
             click.echo(f"deleted {bucket.url(one.key)}")
 

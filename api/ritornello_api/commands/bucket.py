@@ -74,7 +74,7 @@ class Bucket:
         names = {key: _NAME.fullmatch(posixpath.basename(key)) for key in keys}
         return sorted(Stored(int(name["entry"]), key) for key, name in names.items() if name)
 
-    def add(self, file: Path, summary: Summary, before: list[Stored]) -> Stored:
+    def add(self, file: Path, summary: Summary, cluster: str, before: list[Stored]) -> Stored:
         """Upload a checked backup, and read it back. `before` was listed before it was taken."""
         folder, entry = posixpath.join(self._path, summary.cluster_id), summary.applied_index
         later = [one for one in before if one.folder == folder and one.entry > entry]
@@ -86,7 +86,8 @@ class Bucket:
             )
         key = f"{folder}/{datetime.now(UTC):%Y-%m-%dT%H-%M-%SZ}-{entry}-{secrets.token_hex(4)}.db"
         with self._errors("write", key), progress("upload", summary.size_bytes) as advance:
-            self._s3.upload_file(str(file), self._name, key, Callback=advance)
+            extra = {"Metadata": {"cluster": cluster} if cluster else {}}
+            self._s3.upload_file(str(file), self._name, key, extra, Callback=advance)
         try:
             self._check(key, file)
         except BaseException:
@@ -99,6 +100,13 @@ class Bucket:
         with self.downloaded(key) as copy:
             if not filecmp.cmp(file, copy, shallow=False):
                 raise BackupError(f"{self.url(key)} differs from the uploaded file; try again")
+
+    def cluster_of(self, key: str) -> str:
+        """The random id of a backup's cluster, if known. Many clusters have the default name."""
+        with contextlib.suppress(BackupError), self._errors("read", key):  # it may be gone
+            found = self._s3.head_object(Bucket=self._name, Key=key)["Metadata"]
+            return str(found.get("cluster") or found.get("Cluster", ""))
+        return ""
 
     def delete(self, key: str) -> None:
         with self._errors("delete", key):

@@ -169,6 +169,18 @@ def test_a_backup_of_the_disk_of_a_stopped_node(tmp_path: Path, old: Path) -> No
     assert contents(old) == before
 
 
+def test_force_replaces_only_ordinary_files_silently(tmp_path: Path, old: Path) -> None:
+    os.mkfifo(tmp_path / "pipe")
+    (tmp_path / "link").symlink_to("elsewhere")
+    for output, status, said in (
+        (old / "state.db", 2, "a file of a node"),
+        (tmp_path / "pipe", 2, "not a regular file"),
+        (tmp_path / "link", 0, "replaces the link"),
+    ):
+        result = run("backup", "--data-directory", old, "--force", "--output", output)
+        assert (result.exit_code, said in result.stderr) == (status, True), result.output
+
+
 async def test_uncommitted_entries_are_reported_and_can_be_included(tmp_path: Path) -> None:
     directory = tmp_path / "old"
     one = Node(alone(directory, replica=LONG))

@@ -125,6 +125,16 @@ async def test_good_backups_and_foreign_objects_survive_all_faults(place, admin,
     assert read_checkpoint(tmp_path / "new/state.db").machine.session_count == saved
 
 
+@pytest.mark.dear
+async def test_the_backups_of_another_cluster_with_the_same_name_stay(place, tmp_path):
+    for count in (1, 30):
+        async with server(tmp_path / str(count)) as node, ClientSession(node.url) as http:
+            for _ in range(count):
+                assert (await http.post("/v1/themes/ship/sessions", json={})).status == 201
+            result = await place.back_up("--url", node.url, "--keep", 1)
+    assert (len(place.names()), "its own prefix" in result.stderr) == (2, True)
+
+
 async def test_a_damaged_backup_is_refused_and_an_earlier_one_can_be_named(place, disk, tmp_path):
     assert "has no backups" in restore(place.url, tmp_path / "new").stderr
     for _ in range(2):
