@@ -37,7 +37,7 @@ from ritornello_api.settings.build import ServerSettings
 from ritornello_api.telemetry import logs
 from ritornello_api.telemetry.health import Health
 from ritornello_api.telemetry.tracing import Tracing
-from ritornello_cluster import Address, MisalignedError, RemovedError
+from ritornello_cluster import Address, MisalignedError, RemovedError, SettingsError
 from ritornello_cluster.network.errors import NetworkError
 from ritornello_cluster.network.settings import Bind
 from ritornello_cluster.reasons import reason_of
@@ -80,7 +80,7 @@ async def _serve(settings: ServerSettings, kind: "type[Server]") -> ExitStatus:
 async def _run(server: "Server") -> ExitStatus:
     try:
         await server.start()
-    except (StorageError, MisalignedError) as error:
+    except (StorageError, MisalignedError, SettingsError) as error:
         status = disk_status(error)
         _log.critical("%s: %s", _CANNOT_START[status], error)
         return status
