@@ -65,7 +65,7 @@ class Reporting(Hooks):
                 events.fail(error)
                 raise
             else:
-                if events.ending:  # such as a scheduled run that has missed its deadline
+                if events.ending:  # such as a scheduled run that gives way
                     sentry_sdk.capture_message(events.ending, "error")
             finally:
                 events.clear()

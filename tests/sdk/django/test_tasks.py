@@ -315,7 +315,7 @@ def test_a_sleep_of_asyncio_does_not_repeat_a_task(tasks, worker):
 
 @pytest.mark.parametrize(("name", "theme"), [("chain", "tasks"), ("chain_async", "async_tasks")])
 def test_a_task_that_runs_again_does_not_enqueue_again(
-    name, theme, tasks, worker, ritornello_server
+    name, theme, tasks, worker, ritornello_server, shown
 ):
     tasks.broken.add("chain")
     result = after(worker, getattr(tasks, name).enqueue())
@@ -324,6 +324,7 @@ def test_a_task_that_runs_again_does_not_enqueue_again(
     ids = after(worker, result).return_value
     assert [tasks.record.get_result(one).return_value for one in ids] == ["next", "next"]
     assert sorted(tasks.done) == ["chain", "chain", "next", "next"]
+    assert not shown
 
 
 def test_in_a_durable_function_enqueue_is_a_step(shop, tasks, ritornello_server):

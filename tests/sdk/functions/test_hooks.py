@@ -209,3 +209,15 @@ def test_hooks_that_cannot_work_are_refused_with_the_cure():
     for hooks, cure in cures.items():
         with pytest.raises(TypeError, match=cure):
             ritornello.App(hooks=[hooks])
+
+
+async def test_a_round_that_is_given_up_is_no_success(ritornello_server):
+    app = ritornello.App(hooks=[Noting(notes := [])])
+
+    @app.function(every="1h", deadline="1m")
+    async def job():
+        await app.sleep("2m")
+
+    async with ritornello_server.run(app) as running:
+        await running.advance("2h")
+    assert "job 1: TimeoutError" in notes

@@ -27,6 +27,8 @@ _OTHER = (
 
 async def has_other_arguments(access: Access, definition: Definition, id: str, call: Call) -> bool:
     """Compare a call with that of a run. False if the run's arguments are unknown."""
+    if definition.for_run is not None:  # a task's key is made from its arguments
+        return False
     definition.repeats += 1
     is_due = definition.repeats <= LOOKS_MAX or access.backend.rehearsal is not None
     if is_due and access.backend.has_guard:

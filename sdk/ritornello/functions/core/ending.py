@@ -218,7 +218,9 @@ def _after_deadline(reason: str, run: Circumstances) -> Ending | Need:
 
 
 def _given_up(reason: str, run: Circumstances) -> Ending | Need:
-    return Ending(Next.END_ROUND, reason=reason) if run.is_scheduled else _parked(Park(reason), run)
+    if run.is_scheduled:
+        return Ending(Next.END_ROUND, reason=reason, cause=TimeoutError(reason))
+    return _parked(Park(reason), run)
 
 
 def _parked(verdict: Park, run: Circumstances) -> Ending | Need:
