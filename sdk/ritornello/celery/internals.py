@@ -114,10 +114,8 @@ def _begin(why_not: Callable[[], Outcome | None], target: Any, *args: Any, **mor
     return why_not() or target(*args, **more)
 
 
-def _end(
-    request: Any, check: Check, callback: Callable[[object], object], result: object
-) -> object:
-    if result == _KILLED:
+def _end(request: Any, check: Check, callback: Callable[[object], object], result: Any) -> object:
+    if result == _KILLED and result[0] is False:  # with 0, Celery has skipped a duplicate
         request.reject(requeue=True)  # does nothing after a revocation, or without `acks_late`
     elif isinstance(result, Outcome):
         check.on_refused(result)

@@ -133,6 +133,19 @@ def test_gevent_kills_tasks_but_only_a_revoked_one_ends(client, url, app, shop):
 
 
 @pytest.mark.dear
+def test_a_duplicate_that_celery_skips_is_removed(client, url, make_app, shop):
+    settings = {"result_backend": f"file://{shop.folder}"}
+    app = make_app(url, **settings)
+    app.send_task("late", ["never"], task_id="done")
+    app.backend.mark_as_done("done", None)
+    with app.connection() as connection:
+        connection.default_channel.basic_get("celery").requeue()
+    shop.start(url, "solo", worker_deduplicate_successful_tasks=True, **settings)
+    until_sync(lambda: not phases(client))
+    assert "never" not in shop.log
+
+
+@pytest.mark.dear
 def test_a_new_worker_learns_revocations_from_the_others(url, app, shop):
     first = shop.start(url, "solo")
     until_sync(lambda: app.control.revoke("link", reply=True, limit=1))
