@@ -103,10 +103,14 @@ class Bucket:
 
     def cluster_of(self, key: str) -> str:
         """The random id of a backup's cluster, if known. Many clusters have the default name."""
-        with contextlib.suppress(BackupError), self._errors("read", key):  # it may be gone
-            found = self._s3.head_object(Bucket=self._name, Key=key)["Metadata"]
-            return str(found.get("cluster") or found.get("Cluster", ""))
-        return ""
+        with self._errors("read", key):
+            try:
+                found = self._s3.head_object(Bucket=self._name, Key=key)["Metadata"]
+            except self._s3.exceptions.ClientError as error:
+                if error.response["Error"]["Code"] != "404":
+                    raise
+                return ""  # another command has deleted it
+        return str(found.get("cluster") or found.get("Cluster", ""))
 
     def delete(self, key: str) -> None:
         with self._errors("delete", key):
