@@ -52,6 +52,7 @@ class Reporting(Hooks):
             scope.add_event_processor(events.process)
             if run.is_sealed:
                 _hide_variables()
+                scope.add_event_processor(_WithoutVariables(None))  # if a step calls `init`
             for name, value in logs.fields().items():
                 scope.set_tag(name, value)
             sentry_sdk.get_current_scope().set_transaction_name(run.function, "task")
