@@ -21,16 +21,18 @@ _MISSPELT = "{}.{} gets its default, and a key with a similar name is dropped. C
 
 
 def loss_in(value: object, back: object) -> str | None:
-    """Describe the first loss in a value that was read back. The text has none of its data."""
+    """Describe the first loss in a value that was read back. The text contains no values."""
     pairs = [(value, back)]
+    spelt: set[type] = set()  # comparing names is slow, so only one value of each class gets that
     for one, other in islice(pairs, _PARTS_MAX):
         if isinstance(other, datetime) and _has_summer_time(one) and not _has_summer_time(other):
             return _ZONE
         if type(one) is type(other) and (name := _lost_attribute(one, other)):
             return _ATTRIBUTE.format(type(one).__name__, name)
         if isinstance(one, dict) and is_dataclass(other):
-            if name := _misspelt_field(one, other):
+            if type(other) not in spelt and (name := _misspelt_field(one, other)):
                 return _MISSPELT.format(type(other).__name__, name)
+            spelt.add(type(other))
             pairs += ((one.get(name), getattr(other, name)) for name in field_names(other))
         else:
             pairs += zip(_parts(one), _parts(other), strict=False)
