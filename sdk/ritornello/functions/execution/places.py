@@ -33,8 +33,9 @@ def place_of_error(error: Exception, package: str) -> str:
     """The innermost line of the program in an error's traceback. Empty without such a line."""
     first = first_error(error)
     errors: list[BaseException] = [first, error]
-    if isinstance(first, TimeoutError) and isinstance(first.__cause__, asyncio.CancelledError):
-        errors.insert(0, first.__cause__)  # `asyncio.timeout` has raised it where the code hung
+    cause = first.__cause__ or first.__context__  # early versions of Python 3.11 set no cause
+    if isinstance(first, TimeoutError) and isinstance(cause, asyncio.CancelledError):
+        errors.insert(0, cause)  # `asyncio.timeout` has raised it where the code hung
     for one in errors:
         if places := _own_places(walk_tb(one.__traceback__), package):
             return places[-1]
