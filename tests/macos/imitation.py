@@ -28,7 +28,8 @@ MISSING = {
     )
     + (" waitid" if sys.version_info < (3, 13) else ""),
     resource: "RLIMIT_(MSGQUEUE|NICE|RTPRIO|RTTIME|SIGPENDING) RUSAGE_THREAD prlimit",
-    select: "EPOLL.* POLLMSG POLLRDHUP epoll",
+    # `selectors` keeps epoll, which stands in for kqueue. Before Python 3.13, it needs two names.
+    select: "EPOLL(?!IN|OUT).* POLLMSG POLLRDHUP epoll",
     signal: "SIG(CLD|POLL|PWR|RTMAX|RTMIN|STKFLT) pidfd_send_signal sigtimedwait sigwaitinfo",
     socket: (
         "AF_(NETLINK|PACKET) MSG_(CMSG_CLOEXEC|ERRQUEUE|MORE) SCM_CREDENTIALS SOCK_CLOEXEC "

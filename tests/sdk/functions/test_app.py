@@ -141,7 +141,7 @@ async def test_failed_runs_are_retried_as_the_policy_says(app: ritornello.App) -
 async def test_a_traceback_includes_the_client_if_the_client_has_failed(
     app: ritornello.App, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.delattr("ritornello.functions.execution.results.encode")
+    monkeypatch.delattr("ritornello.functions.definition.encode")
 
     @app.function
     async def pay() -> None:
