@@ -47,7 +47,8 @@ class Hooks:
 
         The function and its steps see the context variables that it sets, and other runs do not.
         It gets the error of a failed attempt, which is `TimeoutError` after the function's
-        `timeout`. It gets `Park` if the run is parked for another reason.
+        `timeout`, or if a scheduled run is given up. It gets `Park` if the run is parked for
+        another reason.
         A sleep, `Later`, a cancellation, and a worker that stops or loses the run are no errors.
         If it raises an error at its beginning, the attempt fails with that error.
         """
