@@ -19,6 +19,8 @@ def cause_of(error: BaseException) -> str:
         return f"{text} (if this happens every time, use https:// or another port)"
     if isinstance(error, aiohttp.ClientConnectorSSLError):
         return f"{text} (if the server has no TLS, use http://)"
+    if "header injection" in text:
+        return f"{text} (if the token is from a file, strip its line end)"
     return text
 
 

@@ -147,7 +147,7 @@ class Rest:
             except Exception as error:
                 detail = f"cannot get the token: {type(error).__name__}: {error}"
                 raise NotConnected(detail) from error
-        return {} if token is None else {"Authorization": f"Bearer {token}".rstrip()}
+        return {} if token is None else {"Authorization": f"Bearer {token}"}
 
     async def _once(self, url: str, ask: Ask) -> bytes:
         headers = {"Accept": _JSON if ask.is_json else _MSGPACK, **await self.credentials()}

@@ -240,9 +240,6 @@ def test_tls_and_a_token_that_is_limited_to_themes(tmp_path, make_app):
         assert token not in Connection(url.replace("//", f"//{token}@")).as_uri()
         with pytest.raises(ValueError, match=r"//\*\*\*@"):
             Client(app.conf.broker_url)
-        trust = ssl.create_default_context(cafile=tls["ca_certs"])
-        with Client(node.url, token=f"{token}\n", tls=trust) as from_a_file:
-            assert not from_a_file.theme("shop.celery").stored
         app.send_task("a", task_id="secure", countdown=3600)
         assert app.control.revoke("secure", reply=True, timeout=0.01) == []
         with app.connection() as connection:
