@@ -161,6 +161,17 @@ def test_the_server_is_private_and_ends_with_its_last_program(python: Python) ->
     until_sync(lambda: not server())
 
 
+def test_a_worker_warns_of_another_scripts_function_with_the_same_name(python: Python) -> None:
+    def log_of(*words: str) -> str:
+        return python(*words, stderr=subprocess.PIPE).communicate("")[1]
+
+    for name in ("shop.py", "other.py"):
+        Path(name).write_text(SHOP + "answer()")
+    assert works(python("-c", "import shop"), 1)
+    assert "last defined" not in log_of("shop.py")
+    assert "double was last defined in shop.py, and now in other.py" in log_of("other.py")
+
+
 @pytest.mark.dear
 @pytest.mark.needs("history")
 @pytest.mark.parametrize("is_server_old", [True, False])

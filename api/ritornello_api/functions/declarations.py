@@ -47,6 +47,7 @@ class Declaration(Struct, frozen=True, kw_only=True):
     `keep_ms` (`keep`), or as long as the summary (`full`). `minimal` is like `summary`,
     but keeps only the types of errors. `schema` is a JSON Schema of the
     arguments, for forms and checks. The runs of a `sealed` function cannot be started over HTTP.
+    The workers of a folder name the function's `file`, to warn of another script's namesake.
     """
 
     parameters: list[Parameter]
@@ -58,6 +59,7 @@ class Declaration(Struct, frozen=True, kw_only=True):
     schedule: Schedule | None = None
     schema: dict[str, Any] | None = None
     sealed: bool | UnsetType = UNSET  # left out, so that other declarations keep their hashes
+    file: _Text | UnsetType = UNSET  # likewise
 
 
 class Declared(NamedTuple):

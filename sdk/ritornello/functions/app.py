@@ -292,6 +292,9 @@ class App(AppBase):
         task = asyncio.create_task(work())
         try:
             yield
+        except (KeyboardInterrupt, asyncio.CancelledError):  # `asyncio.run` cancels at Ctrl-C
+            worker.note_ctrl_c()
+            raise
         finally:
             worker.stop()
             await task

@@ -140,6 +140,9 @@ class App(AppBase):
         thread.start()
         try:
             yield
+        except KeyboardInterrupt:
+            worker.note_ctrl_c()
+            raise
         finally:
             worker.stop()
             thread.join()

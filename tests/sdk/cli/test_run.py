@@ -4,6 +4,7 @@ import os
 import re
 import signal
 import subprocess
+import sys
 import time
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -114,6 +115,61 @@ def test_a_second_signal_returns_unfinished_runs(
         assert process.wait(LONG_S) == 130
     view = client.get(run)
     assert (view.phase, view.attempts, view.history[0].cause) == ("ready", 0, "shutdown")
+
+
+WITH_A_SUBPROCESS = """
+import asyncio, subprocess, time, ritornello.sync
+app = ritornello.sync.App()
+
+@app.function(name="run_{theme}")
+def work(seconds: float) -> None:
+    app.step(subprocess.call, ["sh", "-c", f"echo begun; exec sleep {{seconds}}"])
+
+def with_a_block():
+    with app.working():
+        time.sleep(60)
+
+async def with_a_loop():
+    async with app.aio.working():
+        await asyncio.sleep(60)
+"""
+
+
+@pytest.mark.parametrize(
+    "words",
+    [
+        ("-m", "ritornello", "run", "shop:app"),
+        ("-c", "import shop; shop.with_a_block()"),
+        ("-c", "import asyncio, shop; asyncio.run(shop.with_a_loop())"),
+    ],
+    ids=["run", "block", "loop"],
+)
+def test_a_worker_warns_that_ctrl_c_has_reached_a_subprocess(
+    program: Program, shell: Shell, words: tuple[str, ...]
+) -> None:
+    program.write(WITH_A_SUBPROCESS)
+    program.start("order-1", 60)
+    with subprocess.Popen(  # noqa: S603 - our own program
+        (sys.executable, *words),
+        cwd=program.file.parent,
+        env=os.environ | {"RITORNELLO_URL": shell.url},
+        stdout=subprocess.PIPE,
+        stderr=subprocess.STDOUT,
+        text=True,
+        start_new_session=True,
+    ) as process:
+        wait_for_line(process, "begun")
+        os.killpg(process.pid, signal.SIGINT)
+        assert "may have recorded half a result" in process.communicate(timeout=LONG_S)[0]
+
+
+def test_ctrl_c_gives_no_warning_if_steps_have_no_subprocesses(program: Program) -> None:
+    program.write(WITH_THREADS)
+    program.start("order-1", 0.5)
+    with program.run() as process:
+        wait_for_line(process, "begun")
+        press_ctrl_c(process)
+        assert "half a result" not in process.communicate(timeout=LONG_S)[0]
 
 
 def test_a_third_signal_ends_it_at_once(program: Program) -> None:

@@ -30,6 +30,7 @@ from ritornello.functions.schedules.planning import TIMEOUT_S, Planned, Planner
 from ritornello.functions.schedules.times import Schedule
 from ritornello.functions.working.cluster_declaration import declaration_of
 from ritornello.functions.working.limits import TOO_OLD
+from ritornello.functions.working.namesakes import file_of
 from ritornello.handlers import AnyWorker
 from ritornello.runs.lines import one_line
 
@@ -53,12 +54,20 @@ class Presence:
     Any thread can call the public methods. Coroutines run in the core's thread.
     """
 
-    def __init__(self, core: Core, worker: AnyWorker, definitions: list[Definition]) -> None:
+    def __init__(
+        self,
+        core: Core,
+        worker: AnyWorker,
+        definitions: list[Definition],
+        *,
+        names_files: bool = False,
+    ) -> None:
         self._core = core
+        self._names_files = names_files
         self._worker = worker
         self.id = os.urandom(8).hex()
         self._definitions = {one.name: one for one in definitions}
-        self._declarations = {one.name: declaration_of(one) for one in definitions}
+        self._declarations = {one.name: self._declaration_of(one) for one in definitions}
         self._declared: object = None  # the declarations that the cluster has, if any
         self._was_declared = False
         self._planners = {
@@ -88,7 +97,7 @@ class Presence:
         name = definition.name
         if name not in self._definitions:
             return  # the worker does not take its runs
-        declaration = declaration_of(definition)
+        declaration = self._declaration_of(definition)
         self._declarations = self._declarations | {name: declaration}
 
         def changed(_: None) -> None:
@@ -103,6 +112,12 @@ class Presence:
         if self._keeping is not None:
             self._keeping.cancel()
         return self._core.run(self._leave)
+
+    def _declaration_of(self, definition: Definition) -> dict[str, Any]:
+        declaration = declaration_of(definition)
+        if self._names_files and (file := file_of(definition)):
+            declaration["file"] = file
+        return declaration
 
     async def _keep(self, *, is_due: bool, has_timer: bool) -> None:
         while True:

@@ -15,7 +15,9 @@ from ritornello.functions.execution.own_thread import watch_threads
 from ritornello.functions.hooks import Around
 from ritornello.functions.log import log
 from ritornello.functions.parts import AppParts
+from ritornello.functions.working.ctrl_c import CtrlC
 from ritornello.functions.working.limits import log_unserved_runs, send_limits, send_limits_again
+from ritornello.functions.working.namesakes import warn_of_namesakes
 from ritornello.functions.working.presence import Presence
 from ritornello.functions.world.access import Access
 from ritornello.handlers import AnyWorker, WorkerOptions
@@ -45,6 +47,7 @@ class WorkerShell(Generic[A]):
         self._is_stopped = False
         self._presence: Presence | None = None
         self._around: Around | None = None
+        self._ctrl_c: CtrlC | None = None
         self.prepare: Callable[[AnyWorker], object] | None = None  # before `run`. Not for users
 
     async def _work(self, worker: Worker, *, handle_signals: bool) -> None:
@@ -62,7 +65,9 @@ class WorkerShell(Generic[A]):
         self._around.enter()
         client = self._client = access.client
         definitions = self._parts.served
-        presence = self._presence = Presence(client.core, worker, definitions)
+        has_folder = folder_of(client.addresses) is not None
+        presence = Presence(client.core, worker, definitions, names_files=has_folder)
+        self._presence = presence
         self._parts.workers.add(self)
         worker.hears_messages, worker.worker_id = True, presence.id
         if any(one.is_async for one in definitions):
@@ -71,15 +76,18 @@ class WorkerShell(Generic[A]):
             log.error(_CANNOT_OPEN, ", ".join(sealed))
         log_unserved_runs(client, self._parts.definitions)
         await send_limits(client, definitions, lambda: self._is_stopped)
+        if has_folder:
+            await warn_of_namesakes(client, definitions)
         is_done = False
         while not is_done and not self._is_stopped:
             is_done = await client.front.wait(presence.renew())
             # The server of a new folder is still starting, and its history needs the declaration.
-            if not (folder_of(client.addresses) or any(one.newest.schedule for one in definitions)):
+            if not (has_folder or any(one.newest.schedule for one in definitions)):
                 break  # it can connect meanwhile
         worker.is_held_back = not is_done  # a run that ends before its declaration has no history
         # In a test, only the test's clock counts.
         presence.keep(is_due=not is_done, has_timer=self._parts.rehearsal is None)
+        self._ctrl_c = CtrlC()
         if self.prepare is not None:
             self.prepare(worker)
         if self._is_stopped:
@@ -87,6 +95,8 @@ class WorkerShell(Generic[A]):
 
     async def _leave(self) -> None:
         presence, self._presence = self._presence, None
+        if self._ctrl_c is not None:
+            self._ctrl_c.warn()
         try:
             if presence is not None:
                 with suppress(ClientClosed):
@@ -112,6 +122,11 @@ class WorkerShell(Generic[A]):
             presence.redefine(definition)
             if definition.schedule is not None or definition.defaults != before.defaults:
                 send_limits_again(self._client, definition, lambda: self._is_stopped)
+
+    def note_ctrl_c(self) -> None:
+        """Note that Ctrl-C stops the worker. Signal handlers can call this. Not for users."""
+        if self._ctrl_c is not None and self._worker is not None and self._worker.load[0]:
+            self._ctrl_c.has_met_runs = True
 
     def stop(self) -> None:
         """Stop taking runs, and end when the current ones return, fail or sleep."""

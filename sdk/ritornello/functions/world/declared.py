@@ -9,10 +9,6 @@ from ritornello.functions.world.routes import Routes, parsed, segment
 _ROLLOUT_MS = 86_400_000  # how long workers may get `sealed=True` later than callers
 
 
-class _Named(Struct):
-    name: str
-
-
 class _Schedule(Struct):
     removed_by: str | None = None
 
@@ -20,6 +16,12 @@ class _Schedule(Struct):
 class _Declaration(Struct):
     undo: bool
     sealed: bool = False
+    file: str | None = None
+
+
+class _Listed(Struct):
+    name: str
+    declaration: _Declaration
 
 
 class _Version(Struct):
@@ -37,13 +39,12 @@ class _Function(Struct):
 
 async def declared_functions(client: Client) -> list[str]:
     """The names of the functions that the cluster knows. Their themes may have no session."""
-    try:
-        listed = Routes(client).listed("/v1/functions", "functions", {})
-        return [parsed(one, _Named).name async for one in listed]
-    except RequestError as error:
-        if error.code != "not_found":  # an old server
-            raise
-        return []
+    return [one.name for one in await _list(client)]
+
+
+async def declared_files(client: Client) -> dict[str, str | None]:
+    """The file of each function's deciding declaration. Only the workers of a folder name one."""
+    return {one.name: one.declaration.file for one in await _list(client)}
 
 
 async def undoes_steps(client: Client, function: str, *, can_undo: bool) -> bool:
@@ -70,6 +71,16 @@ async def is_schedule_aside(client: Client, function: str) -> bool:
     found = await _read(client, function)
     is_sealed = any(one.declaration.sealed for one in found.declarations)
     return is_sealed and found.schedule is not None and found.schedule.removed_by == "worker"
+
+
+async def _list(client: Client) -> list[_Listed]:
+    try:
+        listed = Routes(client).listed("/v1/functions", "functions", {})
+        return [parsed(one, _Listed) async for one in listed]
+    except RequestError as error:
+        if error.code != "not_found":  # an old server
+            raise
+        return []
 
 
 async def _read(client: Client, function: str) -> _Function:

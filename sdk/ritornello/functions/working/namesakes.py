@@ -1,0 +1,43 @@
+"""Warns if two scripts with one folder have functions of the same name.
+
+The server knows a function only by its name, so the scripts take each other's runs. A new name of
+the file looks the same, so this is no error.
+"""
+
+import inspect
+import sys
+from contextlib import suppress
+from pathlib import Path
+
+from ritornello.client import Client
+from ritornello.errors import RitornelloError
+from ritornello.functions.definition import Definition
+from ritornello.functions.log import log
+from ritornello.functions.world.declared import declared_files
+from ritornello.runs.lines import one_line
+
+_NAME_CHARS = 200
+
+
+def file_of(definition: Definition) -> str | None:
+    """The name of the function's file. Its module would not do: a script's is `__main__`."""
+    module = sys.modules.get(getattr(inspect.unwrap(definition.call), "__module__", ""))
+    path = getattr(module, "__file__", None)
+    return one_line(Path(path).name)[:_NAME_CHARS] if path else None
+
+
+async def warn_of_namesakes(client: Client, definitions: list[Definition]) -> None:
+    """Call this before the worker declares its functions, which makes its own files the last."""
+    with suppress(RitornelloError):  # the worker's next request reports it
+        last_files = await declared_files(client)
+        for one in definitions:
+            own, last = file_of(one), last_files.get(one.name)
+            if own and last and own != last:
+                log.warning(
+                    "in this folder, the function %s was last defined in %s, and now in %s. Both "
+                    "take the same runs: if they are two functions, rename one, or use another "
+                    "folder",
+                    one.name,
+                    one_line(last),
+                    own,
+                )
