@@ -31,6 +31,7 @@ class CtrlC:
 
 def _usage_of_children() -> object:
     """A value that changes with each subprocess that has ended."""
-    if sys.platform == "win32":
-        return None
-    return resource.getrusage(resource.RUSAGE_CHILDREN)
+    usage = None
+    if sys.platform != "win32":
+        usage = resource.getrusage(resource.RUSAGE_CHILDREN)
+    return usage

@@ -23,7 +23,9 @@ def file_of(definition: Definition) -> str | None:
     """The name of the function's file. Its module would not do: a script's is `__main__`."""
     module = sys.modules.get(getattr(inspect.unwrap(definition.call), "__module__", ""))
     path = getattr(module, "__file__", None)
-    return one_line(Path(path).name)[:_NAME_CHARS] if path else None
+    if not path or path == "<stdin>":
+        return None
+    return one_line(Path(path).resolve().name)[:_NAME_CHARS]
 
 
 async def warn_of_namesakes(client: Client, definitions: list[Definition]) -> None:
