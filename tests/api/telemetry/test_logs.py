@@ -8,6 +8,7 @@ import os
 import re
 import subprocess
 import sys
+import threading
 import warnings
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
@@ -33,10 +34,13 @@ def _restore_logging(monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
     monkeypatch.delenv("FORCE_COLOR", raising=False)
     root = logging.getLogger()
     handlers, level = list(root.handlers), root.level
+    threads = set(threading.enumerate())
     yield
     for added in set(root.handlers) - set(handlers):
         if isinstance(added, log_thread.LogThread):
             added.close()
+    for thread in set(threading.enumerate()) - threads:
+        thread.join(log_thread.PATIENCE_S)  # its last report must not reach the next test's pipe
     root.handlers[:] = handlers
     root.setLevel(level)
     logging.captureWarnings(capture=False)
