@@ -13,6 +13,7 @@ from tests.api.security.test_audit import OPS, TOKENS, WORKER
 from tests.api.servers import cluster_of_three, server
 from tests.api.websocket.clients import connect
 from tests.sdk.functions.working import working
+from tests.waiting import until
 
 CALL = '{"function":"ship"}'
 
@@ -141,8 +142,10 @@ async def test_a_node_that_is_behind_logs_removals_and_marks_copies(
             old = await start("reused")
             await late.ask("get", id=old)
             replica = behind.front.gateway._node.replica  # noqa: SLF001
+            await until(lambda: not replica._apply_is_due)  # noqa: SLF001
             with monkeypatch.context() as patch:
-                patch.setattr(replica, "_apply", lambda: None)
+                # So no call of `_apply` is planned. A compiled method cannot be replaced.
+                patch.setattr(replica, "_apply_is_due", True)
                 await ws.ask("remove", id=old)
                 ids = [await start(key) for key in ("copied", "by id", "by key", "reused")]
                 caplog.clear()
