@@ -77,7 +77,8 @@ def test_an_outage_does_not_double_prefetched_tasks(
         app.send_task("late" if is_late else "early", [name, "gate"], task_id=name)
     shop.wait_for("a")
     until_sync(lambda: "ready" not in phases(client).values())
-    ritornello_server.clock.advance(120, heartbeats=False)
+    # Less than two leases: tasks that are lost twice would come back one at a time.
+    ritornello_server.clock.advance(45, heartbeats=False)
     if pool in {"prefork", "threads"}:  # the others receive nothing while their places are busy
         until_sync(lambda: shop.log.count("c received") > 1)
     shop.open_gate()

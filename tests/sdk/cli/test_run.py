@@ -121,9 +121,13 @@ WITH_A_SUBPROCESS = """
 import asyncio, subprocess, time, ritornello.sync
 app = ritornello.sync.App()
 
+def sleep(seconds):
+    with subprocess.Popen(["sleep", str(seconds)]):  # a shell could lose a signal before `exec`
+        print("begun", flush=True)
+
 @app.function(name="run_{theme}")
 def work(seconds: float) -> None:
-    app.step(subprocess.call, ["sh", "-c", f"echo begun; exec sleep {{seconds}}"])
+    app.step(sleep, seconds)
 
 def with_a_block():
     with app.working():
