@@ -24,6 +24,7 @@ _PASSES_RESULT = (
     "RESUME",
     "JUMP_BACKWARD_NO",
     "END_SEND",
+    "NOT_TAKEN",  # in `async for`, from Python 3.14 on
     "UNPACK",
     "EXTENDED",
 )
