@@ -8,6 +8,7 @@ from pathlib import Path
 import pytest
 
 from ritornello.cli import INTERRUPTED
+from ritornello.sync import Client
 from ritornello_cluster import Node
 from tests.api.servers import cluster_of_three, one_more, running, three_nodes
 from tests.sdk.cli.commands import LONG_S, Shell
@@ -42,6 +43,22 @@ async def test_a_node_is_added_and_removed(tmp_path: Path) -> None:
             assert removed.out == "node-4\tremoved\n"
             await joined.task
         assert (await asyncio.to_thread(shell, "members", "remove", "node-4")).status == 4
+
+
+async def test_only_a_member_that_was_listed_counts_as_removed(tmp_path: Path, monkeypatch) -> None:
+    """Behind a load balancer, the first list can come from a node that is behind."""
+    members, lacks_it = Client.members, [True, False, True]
+
+    def listed(client):
+        is_lacking = lacks_it.pop(0)
+        return [one for one in members(client) if not (is_lacking and one.id == "node-4")]
+
+    monkeypatch.setattr(Client, "members", listed)
+    async with cluster_of_three(tmp_path) as nodes:
+        words = ("members", "add", "node-4", str(one_more(nodes[0], "node-4").node.bind))
+        result = await asyncio.to_thread(Shell(nodes[0].url), *words)
+    assert "node-4 was removed" in result.errors
+    assert not lacks_it
 
 
 def with_replica(settings, **changes):

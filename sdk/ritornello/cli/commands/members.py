@@ -86,13 +86,14 @@ def add(given: Given, *, node_id: str, address: str, waits: bool) -> None:
 def _wait(nodes: list[Client], member: MemberView) -> MemberView:
     """Wait until a member is added or refused, and print its progress."""
     told = ""
+    was_listed = False  # behind a load balancer, a node may answer before it knows the member
     while not _is_added(member):
         listed = _members(nodes)
-        if listed:
-            found = next((one for one in listed if one.id == member.id), None)
-            if found is None:
-                raise click.ClickException(f"{member.id} was removed before it got its vote")
-            member = found
+        found = next((one for one in listed if one.id == member.id), None)
+        if found is not None:
+            member, was_listed = found, True
+        elif listed and was_listed:
+            raise click.ClickException(f"{member.id} was removed before it got its vote")
         if _is_refused(member):
             break
         progress = _progress(member, listed)
