@@ -62,8 +62,7 @@ class Shop:
         self._define(self.patient, "patient", "in time")
         self._define(self.undo, "undo", "undone", undo=True)
         self._define(self.failing, "failing", 1, attempts=10_000, pause=0.3, pause_max=0.3)
-        # The restart of a node can cost an attempt, which must not park a good child.
-        self.child = app.function(name="child", attempts=3, pause=0.05)(self._child)
+        self.child = app.function(name="child", attempts=1)(self._child)
 
     def _define(self, call: Any, name: str, result: object, **how: Any) -> None:
         how = {"attempts": 5, "pause": 0.05, "final": (Declined, RunParked)} | how
