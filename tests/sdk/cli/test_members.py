@@ -45,12 +45,16 @@ async def test_a_node_is_added_and_removed(tmp_path: Path) -> None:
         assert (await asyncio.to_thread(shell, "members", "remove", "node-4")).status == 4
 
 
-async def test_only_a_member_that_was_listed_counts_as_removed(tmp_path: Path, monkeypatch) -> None:
-    """Behind a load balancer, the first list can come from a node that is behind."""
-    members, lacks_it = Client.members, [True, False, True]
+@pytest.mark.parametrize("at_first", [[], [True, True, False] * 6], ids=["at once", "later"])
+async def test_only_a_member_that_stays_unlisted_counts_as_removed(
+    at_first: list[bool], tmp_path: Path, monkeypatch
+) -> None:
+    """Behind a load balancer, any list can come from a node that is behind."""
+    members, lacks_it = Client.members, at_first.copy()
+    monkeypatch.setattr("ritornello.cli.commands.members._LOOK_S", 0)
 
     def listed(client):
-        is_lacking = lacks_it.pop(0)
+        is_lacking = lacks_it.pop(0) if lacks_it else True
         return [one for one in members(client) if not (is_lacking and one.id == "node-4")]
 
     monkeypatch.setattr(Client, "members", listed)

@@ -13,6 +13,8 @@ from ritornello.models import MemberView
 from ritornello.sync import Client
 
 _LOOK_S = 0.5
+# Behind a load balancer, any list can come from a node that does not know a new member yet.
+_MISSES_MAX = 10
 
 _COLUMNS = ("node", "address", "role", "", "connected", "log index")
 
@@ -86,13 +88,15 @@ def add(given: Given, *, node_id: str, address: str, waits: bool) -> None:
 def _wait(nodes: list[Client], member: MemberView) -> MemberView:
     """Wait until a member is added or refused, and print its progress."""
     told = ""
-    was_listed = False  # behind a load balancer, a node may answer before it knows the member
+    misses = 0  # lists in a row that lack the member
     while not _is_added(member):
         listed = _members(nodes)
         found = next((one for one in listed if one.id == member.id), None)
         if found is not None:
-            member, was_listed = found, True
-        elif listed and was_listed:
+            member, misses = found, 0
+        elif listed:
+            misses += 1
+        if misses > _MISSES_MAX:
             raise click.ClickException(f"{member.id} was removed before it got its vote")
         if _is_refused(member):
             break
