@@ -93,6 +93,8 @@ async def test_a_fleet_survives_faults(cluster: LocalCluster, faults: tuple[Faul
         fleet = Fleet(cluster.urls, sessions=SESSIONS)
 
         async def inject(client: Client, fault: Fault = fault, fleet: Fleet = fleet) -> None:
+            # On a busy machine, connecting can take longer than HEALTHY_S.
+            await until(lambda: fleet.workers and fleet.workers[0].node)
             await asyncio.sleep(HEALTHY_S)
             await fault(client, fleet, cluster)
 

@@ -1,6 +1,7 @@
 """`ritornello check`: can the changed code continue the runs that the old code began?"""
 
 import asyncio
+import gc
 import re
 import time
 from pathlib import Path
@@ -214,7 +215,11 @@ def test_code_between_steps_that_fails_or_hangs_does_not_fail_the_check(
     shop.start(1)
     shop.start(2)
     shop.change_to(f"if number == 1:\n    {today}\nawait app.step(pack, number)")
-    result = shop.check()
+    gc.disable()  # otherwise, the alarm can interrupt the finalizers of other tests
+    try:
+        result = shop.check()
+    finally:
+        gc.enable()
     assert result.status == 0
     assert result.out == (
         f"{shop.name}: 2 open runs, 1 goes on, 1 unknown\n  order-1  unknown: {why}\n"

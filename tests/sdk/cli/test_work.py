@@ -239,7 +239,9 @@ class SlowCommand:
         self.script = (
             "timeout 300 sleep 300 &"  # makes its own process group
             f" echo $$ $! > '{self.pids}.new'; mv '{self.pids}.new' '{self.pids}';"
-            f" until [ -e '{self.go_on}' ]; do sleep 0.02; done; kill $!; echo finished; exit 100"
+            f" until [ -e '{self.go_on}' ]; do sleep 0.02; done;"
+            # A SIGTERM just as `timeout` forks would leave its child running.
+            " kill -KILL $! -$! 2> /dev/null; echo finished; exit 100"
         )
 
     @property
