@@ -11,6 +11,7 @@ RELEASES = (
     "d4861e5",  # 0.6.0, level 5
     "db40ddb",  # level 7
     "2182d9a",  # 0.7.0, level 10
+    "6336c95",  # 0.8.0, level 11
 )
 
 
