@@ -58,7 +58,7 @@ def moves(chance: Random) -> list[Move]:
 
 def seeds(usual: int) -> pytest.MarkDecorator:
     """Give a generator its `seed`, and five times as many in the long profile."""
-    marks = (pytest.mark.data, pytest.mark.dear, pytest.mark.timeout(600))
+    marks = (pytest.mark.data, pytest.mark.timeout(600))
     numbers = range(SEED, SEED + usual * (5 if IS_LONG else 1))
     return pytest.mark.parametrize("seed", [pytest.param(one, marks=marks) for one in numbers])
 

@@ -49,7 +49,6 @@ def test_the_load_generator_completes_a_load(load: str, tmp_path: Path) -> None:
     assert burst.rate > 0
 
 
-@pytest.mark.dear
 def test_ritornello_completes_all_loads_of_functions(tmp_path: Path) -> None:
     tiny = ["--rounds=1", "--seconds=0.05", "--scale=0.003", f"--directory={tmp_path}"]
     command = [sys.executable, "-m", "benchmarks.functions", "--only=Ritornello, 1 node", *tiny]
@@ -60,7 +59,6 @@ def test_ritornello_completes_all_loads_of_functions(tmp_path: Path) -> None:
     assert len(figures) == sum(tables.get(one.command, 1) for one in loads.LOADS), done.stdout
 
 
-@pytest.mark.dear
 def test_ritornello_completes_all_loads_of_brokers(tmp_path: Path) -> None:
     tiny = ["--rounds=1", "--seconds=0.05", "--limit=0.1", f"--directory={tmp_path}"]
     command = [sys.executable, "-m", "benchmarks.brokers", "--only=Ritornello", *tiny]

@@ -19,7 +19,7 @@ def files_of(wheel: Path, folder: str) -> dict[str, bytes]:
         return {one.removeprefix(folder): files.read(one) for one in names}
 
 
-@pytest.mark.dear
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("project", "folder"), [(".", "ritornello_runs/"), ("sdk", "ritornello/runs/")]
 )

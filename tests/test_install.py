@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-pytestmark = [pytest.mark.needs("git"), pytest.mark.dear, pytest.mark.timeout(600)]
+pytestmark = [pytest.mark.needs("git"), pytest.mark.timeout(600)]
 
 ROOT = Path(__file__).parents[1]
 PAGES = "".join((ROOT / one).read_text("utf-8") for one in ("README.md", "docs/install.md"))

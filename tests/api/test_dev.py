@@ -237,7 +237,6 @@ def test_chaos_needs_three_nodes(count: int) -> None:
         next(plan(1, ["a", "b"][:count], ChaosSettings()))
 
 
-@pytest.mark.dear
 async def test_work_goes_on_through_chaos(tmp_path: Path) -> None:
     logged: list[str] = []
     cluster = cluster_in(tmp_path, nodes=3)
@@ -303,7 +302,6 @@ async def rest_of(process: asyncio.subprocess.Process) -> list[str]:
     return lines
 
 
-@pytest.mark.dear
 async def test_the_command_prints_working_addresses_and_stops_cleanly(tmp_path: Path) -> None:
     async with command(tmp_path / "dev", "--http-port", "0", "--", *SMALL) as process:
         lines = await read_until(process, r"ready after")
@@ -353,7 +351,6 @@ async def test_a_second_ctrl_c_hurries(tmp_path: Path) -> None:
     assert not is_alive(child)
 
 
-@pytest.mark.dear
 def test_chaos_fails_if_the_cluster_does_not_recover(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -62,7 +62,6 @@ async def leader_and_others(cluster: LocalCluster) -> tuple[LocalNode, LocalNode
 # Stopped by a signal
 
 
-@pytest.mark.dear
 async def test_after_sigterm_consumers_resume_elsewhere_and_other_sessions_are_stored(
     tmp_path: Path,
 ) -> None:
@@ -98,7 +97,6 @@ async def test_after_sigterm_consumers_resume_elsewhere_and_other_sessions_are_s
         assert (await get(others[0], "/v1/cluster"))[1]["leader"] in {one.name for one in others}
 
 
-@pytest.mark.dear
 async def test_pending_requests_are_answered_before_it_stops(tmp_path: Path) -> None:
     stop_timeout = ("--node-stop-timeout-ms", "1000")
     async with processes(tmp_path, 3, *stop_timeout) as (cluster, leaving, *others):
@@ -176,7 +174,6 @@ async def test_the_last_node_of_a_stopping_cluster_does_not_wait_for_held_sessio
         assert await leaving == ExitStatus.STOPPED
 
 
-@pytest.mark.dear
 async def test_sigterm_during_the_start_stops_it_cleanly(tmp_path: Path) -> None:
     async with processes(tmp_path, 1) as (cluster, node):
         node.send(signal.SIGTERM)
@@ -301,7 +298,6 @@ async def test_a_journal_that_fails_while_it_stops_has_the_same_exit_status(tmp_
         assert await node.ended() == ExitStatus.NODE_FAILED
 
 
-@pytest.mark.dear
 async def test_a_node_that_commits_nothing_exits(tmp_path: Path) -> None:
     """The node's peers are paused, and it still believes that it is the leader."""
     patient = (
@@ -335,7 +331,6 @@ async def test_an_address_in_use_has_its_own_exit_status(tmp_path: Path) -> None
 # Killed
 
 
-@pytest.mark.dear
 async def test_consumers_of_a_killed_node_resume_elsewhere(tmp_path: Path) -> None:
     async with processes(tmp_path, 3) as (cluster, *_):
         dying, *others = await leader_and_others(cluster)

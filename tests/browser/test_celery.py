@@ -11,7 +11,6 @@ pytestmark = pytest.mark.needs("chromium")
 MAIL = "shop.mail ['<b>Łódź</b>'] {'copies': 2}"
 
 
-@pytest.mark.dear
 async def test_tasks_are_shown_and_unparked(
     page,
     ritornello_server,

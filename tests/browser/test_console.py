@@ -15,7 +15,6 @@ if TYPE_CHECKING:
 pytestmark = pytest.mark.needs("chromium")
 
 
-@pytest.mark.dear
 @pytest.mark.parametrize("cluster", [3], indirect=True)
 async def test_a_parked_order_can_be_unparked_while_a_node_restarts(
     cluster: LocalCluster, page: "Page"

@@ -200,7 +200,6 @@ async def test_a_gap_in_the_history_is_named(page: "Page", running: Running) -> 
     await page.unroute_all(behavior="ignoreErrors")
 
 
-@pytest.mark.dear
 async def test_workers_are_current_only_beside_an_earlier_one(
     page: "Page", running: Running
 ) -> None:

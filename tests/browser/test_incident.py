@@ -160,7 +160,6 @@ async def test_erasing_the_open_runs_leaves_the_ended_ones(shop: Shop, page: "Pa
     assert [one.phase async for one in app.runs("pay")] == ["cancelled"] * 3
 
 
-@pytest.mark.dear
 async def test_a_dialog_closes_if_another_run_takes_the_key(running, app, page: "Page") -> None:
     @app.function
     async def pay() -> None: ...
@@ -177,7 +176,6 @@ async def test_a_dialog_closes_if_another_run_takes_the_key(running, app, page: 
     await expect(page.get_by_role("dialog")).to_be_hidden()
 
 
-@pytest.mark.dear
 async def test_a_bulk_action_says_which_runs_it_has_left_out(shop: Shop, page: "Page") -> None:
     dialog = page.get_by_role("dialog")
     await page.goto(f"{shop.url}/#/runs?function=pay&phase=parked")

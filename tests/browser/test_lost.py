@@ -15,7 +15,6 @@ pytestmark = pytest.mark.needs("chromium")
 
 
 @pytest.mark.parametrize("view", ["sessions", "sessions?find=order-1"])
-@pytest.mark.dear
 async def test_sessions_appear_once_the_node_answers_again(
     page: "Page", view: str, running: Running, caller: Client
 ) -> None:

@@ -105,7 +105,6 @@ async def test_rewinding_a_hanging_run_starts_no_other_run_twice(
     assert len(set(children)) == 1
 
 
-@pytest.mark.dear
 async def test_a_parent_shows_what_it_waits_for(
     page: "Page", running: Running, app: ritornello.App
 ) -> None:
@@ -154,7 +153,6 @@ async def test_a_parent_shows_what_it_waits_for(
         await expect(page.get_by_role("heading", name="order-1")).to_be_visible()
 
 
-@pytest.mark.dear
 async def test_a_run_with_10_000_steps_is_shown_in_pages(page: "Page", running: Running) -> None:
     def record(number: int) -> dict[str, str]:
         took_ms = 900 if number == 4321 else 5
@@ -178,7 +176,6 @@ async def test_a_run_with_10_000_steps_is_shown_in_pages(page: "Page", running: 
         await expect(numbers).to_have_text(["777", *(f"777{one}" for one in range(10))])
 
 
-@pytest.mark.dear
 async def test_a_child_in_another_cluster_has_its_address(page: "Page", running: Running) -> None:
     record = {"n": 1, "step": "pack.start", "cluster": "http://west:7601", "value": "1"}
     async with ritornello.Client(running.url) as client:

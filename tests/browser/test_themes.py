@@ -19,7 +19,6 @@ CUT_OFF = """() => [...document.querySelectorAll(".scroll, .warnings li")]
     .filter((one) => one.scrollWidth > one.clientWidth).length"""
 
 
-@pytest.mark.dear
 async def test_themes_show_a_missing_worker_and_the_limit_of_failures(
     page: "Page", running: Running, caller: Client
 ) -> None:

@@ -31,7 +31,6 @@ OPTIONS = {
 QUICK = "-XX:TieredStopAtLevel=1"  # compile less of these short programs
 
 
-@pytest.mark.dear
 def test_a_generated_client_works(tmp_path: Path) -> None:
     jar = str(resources.files("openapi_generator_cli") / "openapi-generator.jar")
     source, classes = tmp_path / "client", tmp_path / "classes"

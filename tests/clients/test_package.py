@@ -81,7 +81,6 @@ def test_a_commonjs_project_can_import_it(project: Path) -> None:
     assert run("node", "--no-experimental-require-module", project / "common.cjs") == "4\n"
 
 
-@pytest.mark.dear
 def test_each_call_is_done_once_while_the_leader_is_killed(project: Path, tmp_path: Path) -> None:
     with Cluster(3, directory=tmp_path) as cluster, working(",".join(cluster.urls)):
         command = ["node", project / "survivor.js", *cluster.urls]

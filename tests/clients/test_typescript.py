@@ -11,7 +11,6 @@ from tests.clients.tools import FOLDER, run
 pytestmark = pytest.mark.needs("npm")
 
 
-@pytest.mark.dear
 def test_a_typed_client_works(tmp_path: Path) -> None:
     modules = tmp_path / "node_modules"
     modules.symlink_to(FOLDER / "node_modules")

@@ -53,7 +53,6 @@ def working(cluster: Cluster, output: Path) -> Iterator[Worker]:
             process.kill()
 
 
-@pytest.mark.dear
 def test_each_session_ends_exactly_once(tmp_path: Path) -> None:
     keys: list[str] = []
 

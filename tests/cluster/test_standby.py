@@ -47,7 +47,6 @@ async def test_a_standby_keeps_its_role_and_stops_at_a_level_that_it_lacks(tmp_p
                 assert isinstance(await standby.failure(), LaterLevelError)
 
 
-@pytest.mark.dear
 async def test_a_cluster_of_a_lower_level_refuses_a_standby_until_the_level_has_risen(tmp_path):
     settings = three_nodes(tmp_path)
     settings = [replace(one, replica=replace(one.replica, agreement_ms=500)) for one in settings]
@@ -65,7 +64,6 @@ async def test_a_cluster_of_a_lower_level_refuses_a_standby_until_the_level_has_
             assert not votes(nodes[1])["far"]
 
 
-@pytest.mark.dear
 async def test_a_voter_does_not_start_as_a_standby_even_with_an_empty_disk(tmp_path, caplog):
     settings = three_nodes(tmp_path)
     async with running(settings) as nodes:
@@ -79,7 +77,6 @@ async def test_a_voter_does_not_start_as_a_standby_even_with_an_empty_disk(tmp_p
             pass
 
 
-@pytest.mark.dear
 @pytest.mark.parametrize("is_single", [False, True])
 async def test_standbys_alone_begin_no_cluster(tmp_path, is_single):
     settings = [single_node(tmp_path)] if is_single else three_nodes(tmp_path)

@@ -97,7 +97,6 @@ class Ends:
                 assert self.kept <= set(ids)
 
 
-@pytest.mark.dear
 async def test_kills_and_a_lost_file_lose_no_run(directory: Path) -> None:
     async with Cluster(directory) as cluster:
         ends = Ends(cluster)
@@ -116,7 +115,6 @@ async def test_kills_and_a_lost_file_lose_no_run(directory: Path) -> None:
         await ends.check()
 
 
-@pytest.mark.dear
 @pytest.mark.needs("root")
 async def test_a_power_cut_leaves_no_gap_on_a_single_node(directory: Path) -> None:
     with mounted(directory, NAMES[:1]) as disks:
@@ -148,7 +146,6 @@ async def test_a_node_works_while_the_syncs_of_its_history_fail(directory: Path)
         assert await cluster.stop() == [Status.STOPPED]
 
 
-@pytest.mark.dear
 @pytest.mark.needs("root")
 async def test_the_history_shrinks_before_the_node_refuses_data(directory: Path) -> None:
     disk = Disk(directory / "disk.img", directory / NAMES[0], 256)
@@ -172,7 +169,6 @@ async def test_the_history_shrinks_before_the_node_refuses_data(directory: Path)
         disk.remove()
 
 
-@pytest.mark.dear
 @pytest.mark.needs("root")
 async def test_the_history_stays_if_its_loss_would_not_end_a_shortage(directory: Path) -> None:
     disk = Disk(directory / "disk.img", directory / NAMES[0], 256)

@@ -20,7 +20,7 @@ SENT = 20
 pytestmark = pytest.mark.needs("cc")
 
 
-@pytest.mark.parametrize("who", ["leader", pytest.param("follower", marks=pytest.mark.dear)])
+@pytest.mark.parametrize("who", ["leader", "follower"])
 @pytest.mark.parametrize("part", ["/journal/segment-", "/state.db"], ids=["journal", "checkpoint"])
 async def test_a_node_with_a_failing_disk_exits(directory: Path, who: str, part: str) -> None:
     faults = Faults(directory)
@@ -112,7 +112,6 @@ async def kill_at_each_sync(directory: Path, syncs: range, **settings: int) -> N
         await cluster.check()
 
 
-@pytest.mark.dear
 async def test_a_node_killed_in_any_sync_recovers(directory: Path) -> None:
     """The first syncs belong to the recovery, later ones to segments, frames and checkpoints."""
     early = range(1, SYNCS, 3)

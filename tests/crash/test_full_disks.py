@@ -33,7 +33,7 @@ def disks(directory: Path) -> Iterator[dict[str, tuple[Disk, Disk]]]:
             checkpoint.remove()
 
 
-@pytest.mark.parametrize("who", ["leader", pytest.param("follower", marks=pytest.mark.dear)])
+@pytest.mark.parametrize("who", ["leader", "follower"])
 @pytest.mark.parametrize("full", ["checkpoint", "journal"])
 async def test_a_node_waits_for_space_while_the_others_continue(
     directory: Path, disks: dict[str, tuple[Disk, Disk]], who: str, full: str

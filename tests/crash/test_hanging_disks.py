@@ -95,7 +95,6 @@ async def traced(node: LocalNode, trace: Path) -> AsyncIterator[None]:
         await strace.wait()
 
 
-@pytest.mark.dear
 async def test_the_event_loop_touches_no_file(directory: Path, http: ClientSession) -> None:
     tokens, authority = directory / "tokens.toml", trustme.CA()
     swap(tokens, entry(TOKEN, "admin", '["admin", "operate", "read"]'))

@@ -12,7 +12,6 @@ from tests.profiles import SEED
 pytestmark = pytest.mark.live
 
 
-@pytest.mark.dear
 async def test_members_change_under_load(directory: Path) -> None:
     async with Cluster(directory) as cluster:
         await cluster.start()

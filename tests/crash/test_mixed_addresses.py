@@ -38,7 +38,6 @@ async def wait_connected(server: Server, *peers: Server) -> None:
 
 
 @pytest.mark.parametrize("earlier", EARLIER, indirect=True)
-@pytest.mark.dear
 async def test_the_smaller_id_connects_to_the_larger(directory: Path, earlier: Path) -> None:
     async with Cluster(directory) as cluster:
         smaller, new, larger = cluster

@@ -88,7 +88,6 @@ async def test_many_power_cuts_lose_nothing(directory: Path) -> None:
     assert acknowledged > LONG_CUTS * 30
 
 
-@pytest.mark.dear
 async def test_a_node_whose_disk_is_gone_exits(directory: Path) -> None:
     """The other nodes continue meanwhile."""
     with mounted(directory) as disks:

@@ -12,7 +12,6 @@ from tests.profiles import SEED
 pytestmark = pytest.mark.live
 
 
-@pytest.mark.dear
 async def test_no_operation_ends_as_unknown_during_a_rolling_restart(directory: Path) -> None:
     async with Cluster(directory) as cluster:
         await cluster.start()
@@ -36,7 +35,6 @@ async def test_no_operation_ends_as_unknown_during_a_rolling_restart(directory: 
         cluster.raise_error()
 
 
-@pytest.mark.dear
 async def test_a_cluster_that_is_stopped_as_a_whole_loses_nothing(directory: Path) -> None:
     async with Cluster(directory) as cluster:
         await cluster.start()
@@ -47,7 +45,6 @@ async def test_a_cluster_that_is_stopped_as_a_whole_loses_nothing(directory: Pat
         await cluster.check()
 
 
-@pytest.mark.dear
 async def test_an_emptied_node_catches_up_by_snapshot(directory: Path) -> None:
     async with Cluster(directory) as cluster:
         await cluster.start()

@@ -15,7 +15,7 @@ import pytest
 
 from tests.crash.regions import Region, link
 
-pytestmark = [pytest.mark.dear, pytest.mark.needs("namespaces")]
+pytestmark = pytest.mark.needs("namespaces")
 
 PAGE = (Path(__file__).parents[2] / "docs" / "standby.md").read_text()
 SERVE, ADD, RECOVER, SERVE_AGAIN = (

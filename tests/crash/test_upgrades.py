@@ -58,10 +58,7 @@ async def replace(cluster: Cluster, server: Server, root: Path) -> None:
     await cluster.progress()
 
 
-@pytest.mark.parametrize(
-    "commit",
-    [*(pytest.param(one, marks=pytest.mark.dear) for one in (FIRST, *BETWEEN)), LAST_OF_LEVEL_5],
-)
+@pytest.mark.parametrize("commit", [FIRST, *BETWEEN, LAST_OF_LEVEL_5])
 async def test_a_cluster_is_upgraded_under_load(
     directory: Path, tmp_path: Path, commit: str
 ) -> None:
@@ -82,7 +79,6 @@ async def test_a_cluster_is_upgraded_under_load(
         await cluster.check()
 
 
-@pytest.mark.dear
 async def test_an_unfinished_upgrade_can_be_rolled_back(directory: Path, first: Path) -> None:
     async with Cluster(directory) as cluster:
         for server in cluster:
@@ -121,7 +117,6 @@ def releases(first: Path, monkeypatch: pytest.MonkeyPatch) -> Releases:
     return found
 
 
-@pytest.mark.dear
 async def test_workers_are_not_affected_by_an_upgrade(releases: Releases) -> None:
     with ritornello.testing.Cluster(3) as cluster:
         fleet = Fleet(cluster.urls, sessions=sys.maxsize)
@@ -154,7 +149,6 @@ asyncio.run(main())
 """
 
 
-@pytest.mark.dear
 async def test_workers_of_the_first_release_are_not_affected_by_restarts(first: Path) -> None:
     """The first release's client works with a cluster of this release."""
     path = os.pathsep.join((str(first / "sdk"), str(first)))

@@ -24,7 +24,7 @@ DOORS = (
     "command",
     "http",
     pytest.param("typescript", marks=pytest.mark.needs("npm")),
-    pytest.param("console", marks=[pytest.mark.needs("chromium"), pytest.mark.dear]),
+    pytest.param("console", marks=pytest.mark.needs("chromium")),
 )
 
 

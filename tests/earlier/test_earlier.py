@@ -108,7 +108,6 @@ def test_results_must_match_the_exceptions(
     assert problems({"f::a"}, results, listed) == expected
 
 
-@pytest.mark.dear
 @pytest.mark.live
 def test_failures_are_noticed_and_so_is_a_product_that_is_not_todays(
     tmp_path: Path, capfd: pytest.CaptureFixture[str]

@@ -151,7 +151,6 @@ async def test_all_events_arrive_while_nodes_are_killed(repository: Path, tmp_pa
     assert not leftovers(tmp_path)
 
 
-@pytest.mark.dear
 async def test_the_next_run_also_delivers_events_of_an_interrupted_one(
     repository: Path, tmp_path: Path
 ) -> None:
@@ -224,7 +223,6 @@ async def test_a_port_in_use_is_an_error(repository: Path, tmp_path: Path) -> No
     assert "--http-port N" in output
 
 
-@pytest.mark.dear
 async def test_an_event_that_the_cluster_refuses_stops_the_example(
     repository: Path, tmp_path: Path
 ) -> None:

@@ -263,7 +263,6 @@ async def use_functions(url: str) -> None:
             await reporting.result()
 
 
-@pytest.mark.dear
 async def test_functions_work_below_level_6(earlier: str, monkeypatch: pytest.MonkeyPatch) -> None:
     child = [sys.executable, "-m", "ritornello_api.commands.child", str(os.getpid())]
     command = ["/usr/bin/env", f"PYTHONPATH={earlier}", *child]

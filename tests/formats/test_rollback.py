@@ -29,7 +29,7 @@ NODES = 1  # tests/crash/test_upgrades.py has three, whose starts take much CPU 
 LONG_S = 120
 
 
-@pytest.fixture(scope="module", params=[pytest.param("d4861e5", marks=pytest.mark.dear), "db40ddb"])
+@pytest.fixture(scope="module", params=["d4861e5", "db40ddb"])
 def commit(request: pytest.FixtureRequest) -> str:
     return str(request.param)
 

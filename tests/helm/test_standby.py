@@ -39,7 +39,7 @@ def test_the_values_of_the_readme_make_a_standby_that_changes_no_members():
     assert "sum(ritornello_is_leader" not in str(only(manifests, "PrometheusRule"))
 
 
-@pytest.mark.dear
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("change", "message"),
     [
@@ -56,7 +56,6 @@ def test_values_that_cannot_work_are_refused(change, message):
         render(VALUES | change)
 
 
-@pytest.mark.dear
 @pytest.mark.live
 async def test_recover_makes_the_new_cluster_once(tmp_path):
     async with ready_node(single_node(tmp_path / "node")) as node:

@@ -12,8 +12,7 @@ ROOT = Path(__file__).parents[2]
 VERSIONS = re.findall(r"Python :: (3\.\d+)", (ROOT / "pyproject.toml").read_text("utf-8"))
 
 _PYTHON = ".venv-3.13/bin/python"  # `prepare_release` installs it
-# The second try reads the failures from the cache, so parts must not share one.
-_SUITE = "-m tests.suite --second-try --complete -o cache_dir=.pytest_cache/part-$$"
+_SUITE = "-m tests.suite --second-try --complete"
 _PURE = "-m tests.suite -m 'not live' -n2 --timeout=3600"
 # Browsers and clients in other languages do not depend on the Python.
 _AS_IN_CI = (
@@ -92,21 +91,21 @@ for version in 5.6.0 '5.6.*'; do
     rm -rf "$folder"
     {_PYTHON} -m pip install --quiet --target "$folder" "celery==$version" "kombu==$version"
     PYTHONPATH=$folder {_PYTHON} -m celery --version | grep '^5[.]6[.]'
-    PYTHONPATH=$folder {_PYTHON} {_SUITE} --tier=quick --tier=rest --tier=dear tests/sdk/celery
+    PYTHONPATH=$folder {_PYTHON} {_SUITE} tests/sdk/celery
 done
 """
-_DEAR_AND_LONG = "--tier=dear --tier=long --ignore=tests/crash --ignore=tests/release"
+_LONG = "--tier=long --ignore=tests/crash --ignore=tests/release"
 _PROFILED = (
     "tests/cluster/storage/test_state_file.py tests/sdk/core/test_conversation.py "
     "tests/simulation/test_returning.py tests/state/test_fuzz.py"
 )
 _LONG_PURE = f"""
-{_PYTHON} {_PURE} {_DEAR_AND_LONG}
+{_PYTHON} {_PURE} {_LONG}
 TEST_PROFILE=long {_PYTHON} {_PURE} {_PROFILED}
 """
 _LONG_LIVE = f"""
 make_with 3.13 .venv-3.13/.extras site
-{_PYTHON} {_SUITE} -m live {_DEAR_AND_LONG}
+{_PYTHON} {_SUITE} -m live {_LONG}
 TEST_PROFILE=long {_PYTHON} {_SUITE} --timeout=3600 tests/api/http/test_schemathesis.py
 """
 _SEEDS = f"""
@@ -143,7 +142,7 @@ $helm template ritornello helm/ritornello | grep --count 'kind: StatefulSet'
 _ON_ONE_CORE = {
     "packages": _PACKAGES,
     "cpython": _CPYTHON,
-    "crash": f"{_PYTHON} {_SUITE} -n0 --tier=dear --tier=long tests/crash",
+    "crash": f"{_PYTHON} {_SUITE} -n0 --tier=long tests/crash",
 }
 _OTHER_SETUPS = {
     "python-3.12": _between("3.12"),

@@ -75,7 +75,6 @@ async def restart_nodes_one_by_one(_client: Client, _: Fleet, cluster: LocalClus
 Fault = Callable[[Client, Fleet, LocalCluster], Awaitable[None]]
 
 
-@pytest.mark.dear
 @pytest.mark.first
 @pytest.mark.parametrize(
     "faults",
@@ -106,7 +105,6 @@ async def test_a_fleet_survives_faults(cluster: LocalCluster, faults: tuple[Faul
             assert fleet.losses == 0, "held sessions move to another node before their node stops"
 
 
-@pytest.mark.dear
 async def test_a_fleet_survives_dropped_connections(cluster: LocalCluster) -> None:
     async with AsyncExitStack() as stack:
         proxies = [

@@ -172,7 +172,6 @@ def test_a_worker_warns_of_another_scripts_function_with_the_same_name(python: P
     assert "double was last defined in shop.py, and now in other.py" in log_of("other.py")
 
 
-@pytest.mark.dear
 @pytest.mark.needs("history")
 @pytest.mark.parametrize("is_server_old", [True, False])
 def test_a_program_of_0_7_0_shares_the_folder(
@@ -197,7 +196,6 @@ def test_a_program_of_0_7_0_shares_the_folder(
     until_sync(lambda: not server())
 
 
-@pytest.mark.dear
 def test_the_server_removes_erased_bytes_before_it_ends(python: Python) -> None:
     secret = marker()
     DATA.mkdir(0o700)
@@ -212,7 +210,6 @@ def test_the_server_removes_erased_bytes_before_it_ends(python: Python) -> None:
     assert places_in(files_in(DATA), secret) == []
 
 
-@pytest.mark.dear
 def test_no_run_is_lost_while_servers_die_and_end(python: Python) -> None:
     chance = random.Random(1)
     DATA.mkdir(0o700)
@@ -242,7 +239,6 @@ def test_no_run_is_lost_while_servers_die_and_end(python: Python) -> None:
     assert late.communicate("\n")[0] == "93\n"
 
 
-@pytest.mark.dear
 def test_gunicorn_a_worker_and_a_command_start_together(python: Python) -> None:
     Path("web.py").write_text(WEB)
     with socket.create_server(("127.0.0.1", 0)) as listening:
@@ -265,7 +261,6 @@ def test_gunicorn_a_worker_and_a_command_start_together(python: Python) -> None:
     assert "in use" not in (DATA / "server.log").read_text()
 
 
-@pytest.mark.dear
 async def test_a_server_says_why_it_cannot_start_and_ends_with_its_folder() -> None:
     app = ritornello.App(folder=DATA, options=ritornello.Options(timeout_s=LONG_S))
 
@@ -291,7 +286,6 @@ async def test_a_server_says_why_it_cannot_start_and_ends_with_its_folder() -> N
             await app.count_runs()
 
 
-@pytest.mark.dear
 def test_the_page_leads_to_three_nodes() -> None:
     ports = zip((7611, 7612, 7613, 7621, 7622, 7623), free_ports(6), strict=True)
     changes = {f":{shown}": f":{free}" for shown, free in ports}
@@ -304,7 +298,6 @@ def mount_with_fs_group() -> None:
         one.chmod(one.stat().st_mode | (0o2770 if one.is_dir() else 0o660))
 
 
-@pytest.mark.dear
 def test_console_backup_and_restore(python: Python) -> None:
     def command(*words: str) -> None:
         assert python("-m", "ritornello_api", *words).wait() == 0
@@ -366,7 +359,6 @@ def test_a_users_file_with_one_of_our_names_is_refused_untouched(name: str) -> N
     assert [one.read_text() for one in DATA.iterdir()] == ["mine"]
 
 
-@pytest.mark.dear
 def test_a_users_database_is_refused_untouched() -> None:
     DATA.mkdir(0o700)
     with closing(sqlite3.connect(DATA / "history.db")) as connection:

@@ -27,7 +27,7 @@ def cut_all_power(cluster: Cluster) -> None:
     assert not any(one.history.gaps() for one in cluster.up()), "a gap remains"
 
 
-@pytest.mark.dear
+@pytest.mark.slow
 def test_a_checkpoint_waits_for_the_history(monkeypatch: pytest.MonkeyPatch) -> None:
     simulate(1, PLAN, script=cut_all_power)
     monkeypatch.setattr(Keeper, "sync", lambda _, then: then())

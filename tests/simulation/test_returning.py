@@ -30,7 +30,6 @@ def is_voter(cluster: Cluster, node: SimNode) -> bool:
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", range(20 if IS_LONG else 2))
 @pytest.mark.parametrize("away_s", [0.0, 20.0])
-@pytest.mark.dear
 def test_a_removed_member_returns_with_its_disk_when_it_is_added_again(
     seed: int, away_s: float
 ) -> None:
@@ -52,7 +51,7 @@ def test_a_removed_member_returns_with_its_disk_when_it_is_added_again(
         assert node.disk == disk
 
 
-@pytest.mark.dear
+@pytest.mark.slow
 def test_a_removed_member_does_not_return_by_itself_or_at_another_address() -> None:
     with healthy_cluster() as cluster:
         node = follower_of(cluster)

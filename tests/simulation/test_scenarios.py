@@ -308,7 +308,7 @@ def test_workers_keep_their_sessions_while_commits_stall(fsync_s: float) -> None
             cluster.run(9.5)
 
 
-@pytest.mark.dear
+@pytest.mark.slow
 def test_workers_keep_their_sessions_while_the_leader_refuses_operations(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
@@ -406,7 +406,6 @@ def test_the_cluster_survives_a_cut_in_one_direction(from_leader: bool) -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("window_bytes", [1, 16 << 20])
-@pytest.mark.dear
 def test_leadership_is_transferred_under_load(window_bytes: int) -> None:
     consensus = ConsensusSettings(window_bytes=window_bytes)
     plan = replace(PLAN, settings=replace(PLAN.settings, consensus=consensus))

@@ -75,7 +75,6 @@ def test_every_guard_has_its_test() -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("guard", QUICK)
-@pytest.mark.dear
 def test_without_a_guard_a_promise_breaks(guard: str) -> None:
     with pytest.raises(ViolationError):
         for seed in range(QUICK[guard], QUICK[guard] + QUICK_MORE):
@@ -111,7 +110,6 @@ def test_several_changes_of_members_at_once_would_split_the_cluster() -> None:
         simulate(1, plan, script=remove_the_majority, guards=guards_without(SCRIPTED))
 
 
-@pytest.mark.dear
 @pytest.mark.live
 def test_a_seed_always_gives_the_same_run() -> None:
     first, second = (run("--seed", "24", hash_seed=seed).stdout for seed in ("1", "2"))

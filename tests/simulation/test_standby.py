@@ -22,7 +22,7 @@ def voters_of(cluster: Cluster):
     return [node for node in cluster.nodes.values() if node.name != STANDBY]
 
 
-@pytest.mark.dear
+@pytest.mark.slow
 def test_a_standby_that_lost_its_setting_and_its_disk_gets_no_vote_from_any_leader():
     with healthy_cluster(plan=WITH_STANDBY) as cluster:
         standby = cluster.nodes[STANDBY]
@@ -45,7 +45,7 @@ def test_a_standby_that_lost_its_setting_and_its_disk_gets_no_vote_from_any_lead
         assert cluster.leader() is None
 
 
-@pytest.mark.dear
+@pytest.mark.slow
 def test_two_voters_commit_without_the_standby_and_measure_its_lag():
     with healthy_cluster(plan=WITH_STANDBY) as cluster:
         leader = leader_of(cluster)
@@ -83,7 +83,7 @@ def erase(cluster: Cluster) -> None:
     assert not is_stored()
 
 
-@pytest.mark.dear
+@pytest.mark.slow
 def test_the_leader_drops_erased_entries_although_the_disk_of_the_standby_hangs():
     with healthy_cluster(plan=with_large_log(WITH_STANDBY)) as cluster:
         cluster.nodes[STANDBY].hang(5)
@@ -93,7 +93,7 @@ def test_the_leader_drops_erased_entries_although_the_disk_of_the_standby_hangs(
         leader.start()
 
 
-@pytest.mark.dear
+@pytest.mark.slow
 def test_a_standby_catches_up_although_erasures_come_more_often_than_a_snapshot_takes(monkeypatch):
     with healthy_cluster(plan=with_large_log(WITH_STANDBY)) as cluster:
         standby, install = cluster.nodes[STANDBY], VirtualArrival.install
@@ -114,7 +114,7 @@ def test_a_standby_catches_up_although_erasures_come_more_often_than_a_snapshot_
         assert leader.member.log.base_index >= leader.machine.erased_index
 
 
-@pytest.mark.dear
+@pytest.mark.slow
 def test_the_level_rises_while_the_standby_is_down(monkeypatch):
     plan = replace(WITH_STANDBY, settings=replace(PLAN.settings, agreement_ms=500))
     with healthy_cluster(plan=plan) as cluster:

@@ -174,7 +174,6 @@ def damaged(value: Any) -> Iterator[Any]:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("kind", sorted(FIELDS))
-@pytest.mark.dear
 def test_a_damaged_item_is_detected_or_has_no_effect(kind: int) -> None:
     items, _ = rich_state()
     places = [place for place, item in enumerate(items) if item.kind == kind]

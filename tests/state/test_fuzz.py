@@ -242,7 +242,6 @@ def _with_junk(operation: Operation) -> Iterator[bytes]:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("number", range(len(VALID)))
-@pytest.mark.dear
 def test_junk_in_a_field_is_handled(number: int) -> None:
     pair = Pair()
     for sequence, data in enumerate(_with_junk(VALID[number])):

@@ -124,7 +124,7 @@ def test_packing_ends_although_operations_keep_unpacking_sessions() -> None:
     assert not has_more
 
 
-@pytest.mark.dear
+@pytest.mark.slow
 def test_removed_sessions_leave_no_memory_behind() -> None:
     count = 10_000  # enough to split the tables
     driver, disk, used_bytes = Driver(), Disk(), []

@@ -31,7 +31,6 @@ def test_a_day_of_100_runs_a_second_with_keys_fits_a_node_of_12_gb() -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize(("key_bytes", "result_bytes"), [(0, 11), (36, 11), (200, 1000)])
-@pytest.mark.dear
 def test_a_result_counts_about_what_it_needs(key_bytes: int, result_bytes: int) -> None:
     driver = with_results(4000, key_bytes, bytes(result_bytes))
     machine = load(everything(driver.machine))  # packed, so the next items have new objects

@@ -12,11 +12,9 @@ from collections.abc import Mapping
 from statistics import mean
 from typing import Self
 
-from tests.suite.tiers import Tier
-
-# Scaled seconds with the Python of CI. If a tier outgrows its budget, make tests cheaper or move
-# them to the next tier. Never raise it.
-BUDGETS_S = {Tier.QUICK: 120, Tier.REST: 1050}
+# Scaled seconds for `make test`, with the Python of CI. If the quick tests outgrow it, make them
+# cheaper or move some to the next tier. Never raise it.
+BUDGET_S = 120
 EXCESS_MAX = 0.25
 
 _LOOP_S = 0.015  # on a quiet core of a Xeon with 2.0 GHz, with the Python of CI
@@ -58,7 +56,7 @@ class Scale:
         return _LOOP_S / mean(self._times_s)
 
 
-def dearest(cpu_s: Mapping[str, float], factor: float) -> list[str]:
-    """A line for each of the dearest files."""
+def costliest(cpu_s: Mapping[str, float], factor: float) -> list[str]:
+    """A line for each of the files that cost most."""
     files = sorted(cpu_s, key=cpu_s.get, reverse=True)[:_FILES]
     return [f"{cpu_s[one] * factor:8.1f} s  {one}" for one in files]

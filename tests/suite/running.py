@@ -11,9 +11,8 @@ from tempfile import TemporaryDirectory
 
 import pytest
 
-from tests.suite.costs import BUDGETS_S, EXCESS_MAX, Scale, dearest
+from tests.suite.costs import BUDGET_S, EXCESS_MAX, Scale, costliest
 from tests.suite.results import Results, cpu_s
-from tests.suite.tiers import Tier
 
 _FLAKY_MAX = 10  # more failures are no chance
 
@@ -40,7 +39,7 @@ def _parser() -> argparse.ArgumentParser:
         prog="python -m tests.suite", description=__doc__, allow_abbrev=False
     )
     parser.add_argument(
-        "--budget", type=Tier, choices=[*BUDGETS_S], help="fail if a quarter over this budget"
+        "--budget", action="store_true", help="fail if a quarter over the budget of `make test`"
     )
     parser.add_argument(
         "--second-try", action="store_true", help="try a failed live test once more, alone"
@@ -53,6 +52,14 @@ def _parser() -> argparse.ArgumentParser:
 
 def main(words: list[str]) -> int:
     said, arguments = _parser().parse_known_args(words)
+    if not said.second_try:
+        return _run(said, arguments)
+    # The second try reads the failures from pytest's cache, so no other run may write to it.
+    with TemporaryDirectory() as cache:
+        return _run(said, ["-o", f"cache_dir={cache}", *arguments])
+
+
+def _run(said: argparse.Namespace, arguments: list[str]) -> int:
     begun_s, before_s = time.monotonic(), cpu_s(resource.RUSAGE_CHILDREN)
     with Scale() as scale:
         status, results = _pytest("--numprocesses=auto", *arguments)
@@ -66,9 +73,8 @@ def main(words: list[str]) -> int:
         if flaky == results.failed:
             status = pytest.ExitCode.OK
 
-    print(
-        "\nThe dearest files, in scaled CPU time:", *dearest(results.cpu_s, scale.factor), sep="\n"
-    )
+    print("\nThe files that cost most, in scaled CPU time:")
+    print(*costliest(results.cpu_s, scale.factor), sep="\n")
     print(f"CPU time: {scaled_s:.0f} s scaled, {used_s:.0f} s here. Elapsed: {elapsed_s:.0f} s.")
     for test in flaky:
         print(f"FLAKY: {test} passed only alone. Find out why: load has shown real faults.")
@@ -78,10 +84,9 @@ def main(words: list[str]) -> int:
     problems = []
     if said.complete and results.lacking:
         problems.append("some tests could not run")
-    if said.budget is not None:
-        budget_s = BUDGETS_S[said.budget]
-        print(f"That is {scaled_s / budget_s:.0%} of the budget of {budget_s} s.")
-        if scaled_s > budget_s * (1 + EXCESS_MAX):
+    if said.budget:
+        print(f"That is {scaled_s / BUDGET_S:.0%} of the budget of {BUDGET_S} s.")
+        if scaled_s > BUDGET_S * (1 + EXCESS_MAX):
             problems.append("the tests are over their budget: see tests/suite/costs.py")
     for one in problems:
         print(f"FAILED: {one}")

@@ -5,10 +5,8 @@ from textwrap import dedent
 
 import pytest
 
-from tests.suite import costs
+from tests.suite import running
 from tests.suite.needs import ROOT
-from tests.suite.running import main
-from tests.suite.tiers import Tier
 
 pytestmark = pytest.mark.live
 
@@ -16,7 +14,7 @@ CONFTEST = """
     pytest_plugins = [f"tests.suite.{one}" for one in "needs purity results stalls tiers".split()]
 
     def pytest_configure(config):
-        for mark in "dear live long needs quick slow timeout".split():
+        for mark in "live long needs quick slow timeout".split():
             config.addinivalue_line("markers", mark)
 """
 IMPORTS = "import asyncio, contextlib, pathlib, socket, subprocess, threading, time, pytest\n"
@@ -38,7 +36,7 @@ def suite(tmp_path, monkeypatch, capfd):
 
     def run(tests, *words):
         (tmp_path / "test_shop.py").write_text(IMPORTS + dedent(tests))
-        status = main(["-pxdist", "-n0", "-rA", "-vv", "--tb=no", *words])
+        status = running.main(["-pxdist", "-n0", "-rA", "-vv", "--tb=no", *words])
         return status, capfd.readouterr().out
 
     return run
@@ -76,7 +74,7 @@ def test_a_pure_test_cannot_sleep_open_a_socket_or_start_a_process(suite):
 
 @pytest.mark.parametrize(
     ("tier", "expected"),
-    [("quick", ["chosen"]), ("rest", ["live", "slow"]), ("dear", ["dear"]), ("long", ["long"])],
+    [("quick", ["chosen"]), ("rest", ["live", "slow"]), ("long", ["long"])],
 )
 def test_a_live_test_is_quick_only_if_somebody_has_chosen_it(suite, tier, expected):
     tests = """
@@ -87,8 +85,6 @@ def test_a_live_test_is_quick_only_if_somebody_has_chosen_it(suite, tier, expect
         @pytest.mark.quick
         @pytest.mark.slow
         def test_slow(): ...
-        @pytest.mark.dear
-        def test_dear(): ...
         @pytest.mark.long
         def test_long(): ...
     """
@@ -113,17 +109,22 @@ def test_what_the_machine_lacks_is_not_tested(suite, monkeypatch, words, expecte
     ],
     ids=["live", "not asked for", "pure", "beside a real failure"],
 )
-@pytest.mark.dear
 def test_only_a_live_test_gets_a_second_try(suite, before, words, expected, is_flaky):
     status, output = suite(before + dedent(FAILS_ONCE), *words)
     assert (status, "FLAKY: test_shop.py::test_once " in output) == (expected, is_flaky)
 
 
+def test_the_second_try_does_not_need_the_cache_that_other_runs_share(suite, tmp_path):
+    (tmp_path / ".pytest_cache").touch()  # a file, so nothing can be stored there
+    passes = "\ndef test_first_only(): open('calls', 'a').write('call')"
+    status, _ = suite(f"pytestmark = pytest.mark.live{dedent(FAILS_ONCE)}{passes}", "--second-try")
+    assert (status, (tmp_path / "calls").read_text()) == (0, "call")
+
+
 @pytest.mark.parametrize(("budget_s", "expected"), [(1_000, 0), (0.01, 1)])
-@pytest.mark.dear
 def test_a_run_shows_its_costs_and_fails_over_its_budget(suite, monkeypatch, budget_s, expected):
-    monkeypatch.setitem(costs.BUDGETS_S, Tier.QUICK, budget_s)
-    status, output = suite("def test_sum(): sum(range(10**7))", "--budget=quick")
+    monkeypatch.setattr(running, "BUDGET_S", budget_s)
+    status, output = suite("def test_sum(): sum(range(10**7))", "--budget")
     assert status == expected
     [file_s] = re.findall(r"([\d.]+) s  test_shop.py", output)
     assert float(file_s) > 0

@@ -14,15 +14,12 @@ _ALL_LIVE = re.compile(r"^pytestmark = \[?\s*pytest\.mark\.(live|needs)\b", re.M
 class Tier(StrEnum):
     QUICK = "quick"  # `make test`
     REST = "rest"  # `make test-all` adds these
-    DEAR = "dear"  # `make test ONLY=…` adds these
     LONG = "long"  # `make test-release` adds these
 
 
 def tier_of(marks: Collection[str]) -> Tier:
     if "long" in marks:
         return Tier.LONG
-    if "dear" in marks:
-        return Tier.DEAR
     if "slow" in marks or "needs" in marks:
         return Tier.REST
     if "live" in marks and "quick" not in marks:
@@ -41,7 +38,7 @@ def pytest_addoption(parser: pytest.Parser) -> None:
 
 
 def _chosen(config: pytest.Config) -> list[Tier]:
-    return config.getoption("--tier") or [Tier.QUICK, Tier.REST, Tier.DEAR]
+    return config.getoption("--tier") or [Tier.QUICK, Tier.REST]
 
 
 def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool | None:

@@ -84,7 +84,6 @@ def break_s3(patch, admin, fault):
         patch.setattr(TransferManager, "upload", lambda it, _, *more: upload(it, __file__, *more))
 
 
-@pytest.mark.dear
 @pytest.mark.parametrize("seed", range(2))
 async def test_good_backups_and_foreign_objects_survive_all_faults(place, admin, tmp_path, seed):
     dice = random.Random(seed)
@@ -125,7 +124,6 @@ async def test_good_backups_and_foreign_objects_survive_all_faults(place, admin,
     assert read_checkpoint(tmp_path / "new/state.db").machine.session_count == saved
 
 
-@pytest.mark.dear
 async def test_the_backups_of_another_cluster_with_the_same_name_stay(place, tmp_path):
     for count in (1, 30):
         async with server(tmp_path / str(count)) as node, ClientSession(node.url) as http:
@@ -191,7 +189,6 @@ def test_the_missing_extra_is_named(place, tmp_path, monkeypatch):
     assert "extra `s3`" in restore(place.url, tmp_path / "new").stderr
 
 
-@pytest.mark.dear
 async def test_the_history_comes_back_from_a_bucket(place, tmp_path):
     async with node_in(tmp_path / "old") as node:
         await node.wait_until_ready()

@@ -88,7 +88,6 @@ async def test_a_salvage_keeps_the_history(tmp_path: Path, killed: Path) -> None
     assert await history_in(new) == (["last", "first"], ())
 
 
-@pytest.mark.dear
 @pytest.mark.parametrize("trouble", ["damaged", "foreign", "no journal"])
 async def test_a_salvage_takes_only_a_readable_history_of_this_disk(tmp_path, trouble) -> None:
     old, other, new = tmp_path / "old", tmp_path / "other", tmp_path / "new"
@@ -138,7 +137,7 @@ async def test_a_backup_of_a_stopped_node_has_the_history(tmp_path: Path, killed
     assert (runs, len(gaps)) == ([], 1)
 
 
-@pytest.mark.parametrize("erasures", [1, pytest.param(3, marks=pytest.mark.dear)])
+@pytest.mark.parametrize("erasures", [1, 3])
 async def test_runs_that_are_erased_during_a_backup_are_not_in_it(tmp_path, monkeypatch, erasures):
     file, loop = tmp_path / "backup.db", asyncio.get_running_loop()
     large = [letter * 400_000 for letter in "abc"]  # so there are several pages
@@ -169,7 +168,6 @@ async def test_runs_that_are_erased_during_a_backup_are_not_in_it(tmp_path, monk
     assert await history_in(restore(file, tmp_path / "new")) == ([*left, *large[::-1]], ())
 
 
-@pytest.mark.dear
 async def test_the_history_outlasts_many_restores(tmp_path: Path) -> None:
     directory, expected = tmp_path / "0", []
     for number in range(1, 11):  # the keys of the rows wrap around at the eighth
@@ -187,7 +185,6 @@ async def test_the_history_outlasts_many_restores(tmp_path: Path) -> None:
         directory = restore(file, tmp_path / str(number))
 
 
-@pytest.mark.dear
 async def test_a_backup_names_its_secrets_and_waits_for_the_history(tmp_path, monkeypatch) -> None:
     old, new = (f"ritornello:sealed:{one * 8}:{'x' * 44}" for one in "01")
     async with server(tmp_path) as running:
@@ -216,7 +213,6 @@ async def test_a_backup_names_its_secrets_and_waits_for_the_history(tmp_path, mo
     ]
 
 
-@pytest.mark.dear
 async def test_the_history_of_another_cluster_is_refused(tmp_path: Path, monkeypatch) -> None:
     async with server(tmp_path / "one") as one, server(tmp_path / "other") as other:
         fetch = Source.fetch_state

@@ -105,7 +105,6 @@ def test_the_command_is_installed(installed: Path, tmp_path: Path) -> None:
     assert output_of("--version").startswith("ritornello-server, version ")
 
 
-@pytest.mark.dear
 @pytest.mark.first
 @pytest.mark.needs("curl")
 def test_the_commands_print_what_the_page_shows(installed: Path, tmp_path: Path) -> None:

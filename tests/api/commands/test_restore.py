@@ -221,7 +221,6 @@ def test_a_new_cluster_id_is_unique_and_does_not_grow() -> None:
     assert len(new_cluster_id("x" * CLUSTER_CHARS_MAX)) <= CLUSTER_CHARS_MAX
 
 
-@pytest.mark.dear
 @given(st.integers(0, 10_000), st.integers(0, 400))
 @settings(max_examples=max(settings().max_examples // 2, 1))
 def test_any_state_is_kept(tmp_path_factory: pytest.TempPathFactory, seed: int, count: int) -> None:

@@ -76,7 +76,6 @@ MISTAKES: dict[str, tuple[type, str, Callable[..., Any] | bool]] = {
 
 @pytest.mark.slow
 @pytest.mark.parametrize("mistake", MISTAKES)
-@pytest.mark.dear
 def test_the_model_detects_each_mistake(mistake: str, monkeypatch: pytest.MonkeyPatch) -> None:
     if MISTAKES[mistake][0] in {Consumer, Consumers} and consumers.__file__.endswith(".so"):
         pytest.skip("compiled methods stay as they are")

@@ -49,7 +49,6 @@ def test_the_document_has_exactly_the_routes_of_the_server() -> None:
 
 @pytest.mark.live
 @pytest.mark.parametrize("path", DOCUMENT["paths"])
-@pytest.mark.dear
 async def test_a_path_accepts_exactly_the_documented_methods(caller: Client, path: str) -> None:
     concrete = re.sub(r"\{theme\}", "7", re.sub(r"\{(id|key|name)\}", "1", path))
     allowed = (await caller.ask("OPTIONS", concrete)).headers["Allow"].split(", ")

@@ -227,7 +227,6 @@ async def test_a_node_whose_history_lacks_the_runs_asks_the_others(
     assert (await small.post(f"/v1/runs/{kept}/erase")).json["gaps"]
 
 
-@pytest.mark.dear
 async def test_an_erasure_with_gaps_does_not_wait_for_a_standby(tmp_path: Path) -> None:
     *near, far = three_nodes(tmp_path)
     replica = replace(far.node.replica, is_standby=True)

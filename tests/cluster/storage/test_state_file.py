@@ -699,7 +699,7 @@ def test_damaged_header_bytes_are_detected_or_harmless(path: Path, bits: int) ->
     assert refused > 40
 
 
-@pytest.mark.dear
+@pytest.mark.slow
 @pytest.mark.parametrize("bits", [4, 0x80] if IS_LONG else [0x80])
 def test_damaged_record_bytes_are_detected_or_harmless(path: Path, bits: int) -> None:
     # Damage the records of all tables, not only the free space between records.

@@ -10,20 +10,14 @@ from tests.waiting import PATIENCE_S, until_sync
 pytestmark = pytest.mark.live
 
 THEME = "celery.celery"
-
-
-def pools(cheap):
-    """CI tries one pool."""
-    names = ("prefork", "threads", "solo", "gevent")
-    cases = [one if one == cheap else pytest.param(one, marks=pytest.mark.dear) for one in names]
-    return pytest.mark.parametrize("pool", cases)
+each_pool = pytest.mark.parametrize("pool", ["prefork", "threads", "solo", "gevent"])
 
 
 def phases(client):
     return {one.key: one.phase for one in client.list(THEME)}
 
 
-@pools("prefork")
+@each_pool
 def test_tasks_commands_and_events(client, url, app, shop, pool):
     app.send_task("early", ["never"], task_id="next-month", countdown=30 * 86_400)
     app.control.revoke("next-month")  # no worker hears this
@@ -66,7 +60,7 @@ def test_tasks_commands_and_events(client, url, app, shop, pool):
     assert left == {one for one in names if f"{one} ended" not in shop.log}
 
 
-@pools("threads")
+@each_pool
 def test_an_outage_does_not_double_prefetched_tasks(
     ritornello_server, client, url, app, shop, pool
 ):
@@ -88,7 +82,7 @@ def test_an_outage_does_not_double_prefetched_tasks(
     assert [shop.log.count(one) for one in names] == [1, 1, 1]
 
 
-@pools("gevent")
+@each_pool
 def test_a_task_without_acks_late_is_removed_before_it_can_block(client, url, app, shop, pool):
     shop.start(url, pool, 2)
     app.send_task("early", ["a", "gate"], {"blocks": True})
@@ -96,7 +90,7 @@ def test_a_task_without_acks_late_is_removed_before_it_can_block(client, url, ap
     assert not phases(client)
 
 
-@pools("prefork")
+@each_pool
 def test_a_task_whose_removal_has_no_answer_runs_once(
     ritornello_server, client, url, app, shop, pool
 ):
@@ -109,7 +103,6 @@ def test_a_task_whose_removal_has_no_answer_runs_once(
     assert not phases(client)
 
 
-@pytest.mark.dear
 def test_a_retry_outlasts_a_short_outage(ritornello_server, url, app, shop):
     shop.start(url, "prefork")
     app.send_task("flaky", ["gate"])
@@ -120,7 +113,6 @@ def test_a_retry_outlasts_a_short_outage(ritornello_server, url, app, shop):
     shop.wait_for("flaky")
 
 
-@pytest.mark.dear
 def test_gevent_kills_tasks_but_only_a_revoked_one_ends(client, url, app, shop):
     worker = shop.start(url, "gevent", 3)
     for name in ("revoked", "killed"):
@@ -133,7 +125,6 @@ def test_gevent_kills_tasks_but_only_a_revoked_one_ends(client, url, app, shop):
     assert [*phases(client)] == ["killed"]
 
 
-@pytest.mark.dear
 def test_a_duplicate_that_celery_skips_is_removed(client, url, make_app, shop):
     settings = {"result_backend": f"file://{shop.folder}"}
     app = make_app(url, **settings)
@@ -146,7 +137,6 @@ def test_a_duplicate_that_celery_skips_is_removed(client, url, make_app, shop):
     assert "never" not in shop.log
 
 
-@pytest.mark.dear
 def test_a_new_worker_learns_revocations_from_the_others(url, app, shop):
     first = shop.start(url, "solo")
     until_sync(lambda: app.control.revoke("link", reply=True, limit=1))
@@ -157,7 +147,6 @@ def test_a_new_worker_learns_revocations_from_the_others(url, app, shop):
     shop.wait_for("link revoked")
 
 
-@pytest.mark.dear
 def test_a_task_that_kills_workers_is_parked_alone(ritornello_server, client, url, app, shop):
     client.set_policy(THEME, max_attempts=4)
     app.send_task("killer", task_id="killer", priority=0)
@@ -172,7 +161,6 @@ def test_a_task_that_kills_workers_is_parked_alone(ritornello_server, client, ur
     until_sync(lambda: phases(client) == {"killer": "parked"})
 
 
-@pytest.mark.dear
 def test_a_task_does_not_overtake_its_revocation(url, app, shop, monkeypatch):
     monkeypatch.setattr("ritornello.celery.queues._HEAD_START_S", 5)  # for a busy machine
     shop.start(url, "solo")

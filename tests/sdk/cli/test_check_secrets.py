@@ -165,7 +165,6 @@ def test_a_value_from_before_a_restart_needs_its_secret(ritornello_server, monke
         assert "unknown: the servers cannot list published values" in result.out
 
 
-@pytest.mark.dear
 def test_a_run_that_ends_during_the_check_is_found_in_its_kept_steps(
     ritornello_server, monkeypatch
 ):
@@ -191,7 +190,6 @@ def test_a_run_that_ends_during_the_check_is_found_in_its_kept_steps(
     )
 
 
-@pytest.mark.dear
 def test_a_large_result_that_cannot_be_read_is_not_approved(ritornello_server):
     with deployed(ritornello_server, NEW) as shop:
         shop.order.start(LARGE, key="a")
@@ -203,7 +201,6 @@ def test_a_large_result_that_cannot_be_read_is_not_approved(ritornello_server):
     assert "a  unknown: large_value_missing" in result.out
 
 
-@pytest.mark.dear
 def test_a_schedule_needs_the_secret_of_its_last_result(ritornello_server):
     with deployed(ritornello_server, OLD, has_schedule=True):
         pass
@@ -213,7 +210,6 @@ def test_a_schedule_needs_the_secret_of_its_last_result(ritornello_server):
             assert check(ritornello_server, "--secrets", has_schedule=True).status == status
 
 
-@pytest.mark.dear
 def test_a_schedule_that_the_cluster_has_put_aside_is_not_approved(ritornello_server):
     with deployed(ritornello_server, OLD, has_schedule=True):
         pass
@@ -229,7 +225,6 @@ def test_a_schedule_that_the_cluster_has_put_aside_is_not_approved(ritornello_se
     assert secrets_in_state(ritornello_server.clock_driver.server._gateway.state)  # noqa: SLF001
 
 
-@pytest.mark.dear
 def test_all_rows_of_an_outbox_count(ritornello_server):
     result = check(ritornello_server, "--secrets", has_outbox=True)
     assert result.status == 1
@@ -247,7 +242,6 @@ def test_all_rows_of_an_outbox_count(ritornello_server):
     assert result.out.startswith("ritornello_outbox: 3 read, 3 need a missing secret\n")
 
 
-@pytest.mark.dear
 def test_other_functions_count_and_a_token_cannot_hide_the_own_ones(tmp_path, monkeypatch):
     whole, own, other = new_token(), new_token(), new_token()
     tokens = entry(whole) + entry(own, "own", '["read"]', 'themes = ["order"]')

@@ -25,7 +25,6 @@ def test_a_spent_process_takes_no_run(tmp_path):
     check(Case(TURNS, limits={"take_turns": 1}, options="--isolate --max-runs 2"), tmp_path)
 
 
-@pytest.mark.dear
 @pytest.mark.parametrize("name", FOUND)
 def test_cases_that_were_wrong(name, tmp_path):
     check(FOUND[name], tmp_path)

@@ -13,7 +13,6 @@ from tests.sdk.docs.pages import PAGES, run_shell, sections
 PAGE = PAGES / "cli.md"
 
 
-@pytest.mark.dear
 @pytest.mark.live
 @pytest.mark.first
 def test_the_examples_of_the_page_work(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -99,7 +99,6 @@ def test_a_worker_with_a_wrong_token_is_not_ready(
             assert probe(port, "/livez") == "200 live"
 
 
-@pytest.mark.dear
 @pytest.mark.parametrize("has_plain", [False, True])
 def test_a_worker_without_a_secret_is_ready_only_for_plain_functions(
     program: Program, port: int, monkeypatch: pytest.MonkeyPatch, *, has_plain: bool

@@ -207,7 +207,6 @@ def test_mistakes_are_refused(shop: Shop, options: tuple[object, ...], message: 
 # Limits
 
 
-@pytest.mark.dear
 def test_a_run_over_its_limit_is_killed_before_its_next_attempt(shop: Shop) -> None:
     run = shop.start("limited", "gil", 20)
     with shop.run("--isolate", "--processes", 2) as process:
@@ -233,11 +232,9 @@ def test_a_step_that_blocks_beyond_its_own_timeout_is_killed(shop: Shop, functio
     ("function", "caller"),
     [
         ("limited", "    block(how, seconds)"),
-        pytest.param("step_limited", "        block(how, seconds)", marks=pytest.mark.dear),
-        pytest.param("def_limited", "    app.step.options(timeout=0.5)(b", marks=pytest.mark.dear),
-        pytest.param(
-            "thread_limited", "    await app.aio.step.options(timeout=0.5,", marks=pytest.mark.dear
-        ),
+        ("step_limited", "        block(how, seconds)"),
+        ("def_limited", "    app.step.options(timeout=0.5)(b"),
+        ("thread_limited", "    await app.aio.step.options(timeout=0.5,"),
     ],
 )
 def test_a_killed_run_says_where_it_hung(shop: Shop, function: str, caller: str) -> None:
@@ -338,7 +335,6 @@ def test_a_timeout_that_could_not_stop_its_step_says_so(shop: Shop) -> None:
 # Runs that kill their process
 
 
-@pytest.mark.dear
 def test_a_poisonous_run_parks_only_itself(shop: Shop) -> None:
     runs = [shop.start("batch", number == 3) for number in range(7)]
     phases = ["ready"]

@@ -70,7 +70,6 @@ def with_replica(settings, **changes):
     return replace(settings, node=replace(settings.node, replica=replica))
 
 
-@pytest.mark.dear
 async def test_a_standby_is_refused_below_its_level(tmp_path: Path) -> None:
     async with running([with_replica(one, level=10) for one in three_nodes(tmp_path)]) as nodes:
         shell = Shell(",".join(one.url for one in nodes))

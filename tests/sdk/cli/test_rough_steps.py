@@ -69,7 +69,6 @@ def ended(client, run):
     return client.get(run)
 
 
-@pytest.mark.dear
 def test_a_worker_is_replaced_however_its_process_ends(program, client):
     deeds = {
         "ctypes.CDLL(None).exit(-1)": "the worker exited with status 255",
@@ -201,7 +200,6 @@ def test_a_stopped_worker_is_reported_and_does_not_delay_the_exit(program):
 
 
 @pytest.mark.parametrize(("kind", "processes"), [("threads", 1), ("loop", 1), ("threads", 2)])
-@pytest.mark.dear
 def test_a_worker_exits_in_time_although_nobody_reads_its_output(program, shell, kind, processes):
     write(program, kind, "[print(end='x', flush=True) for _ in range(10**7)]")  # leaves no room
     program.start("order-1", 0)

@@ -128,7 +128,7 @@ def block_a_place(start, process):
 
 @pytest.mark.parametrize(
     "text",
-    [pytest.param(HANGS, id="def"), pytest.param(ON_A_LOOP, id="async", marks=pytest.mark.dear)],
+    [pytest.param(HANGS, id="def"), pytest.param(ON_A_LOOP, id="async")],
 )
 def test_a_blocked_worker_finishes_its_runs_and_restarts(worker, start, tmp_path, text):
     with worker(text, "--concurrency", 2) as process:
@@ -140,7 +140,6 @@ def test_a_blocked_worker_finishes_its_runs_and_restarts(worker, start, tmp_path
         assert process.wait(LONG_S) == 0
 
 
-@pytest.mark.dear
 def test_a_restart_waits_for_a_long_run_and_ends_subprocesses(worker, start, tmp_path):
     hangs = "subprocess.run(f'echo $$ >> {folder}/pids; exec timeout 300 sleep 300', shell=True)"
     text = "serving.LONG_S = 0\n" + HANGS.replace("time.sleep(300)", hangs)
@@ -161,7 +160,6 @@ def test_a_restart_waits_for_a_long_run_and_ends_subprocesses(worker, start, tmp
                 os.kill(int(pid), 0)
 
 
-@pytest.mark.dear
 def test_a_blocked_worker_of_several_restarts(worker, start):
     text = HANGS.replace("fcntl.flock", "# ")
     with worker(text, "--concurrency", 1, "--processes", 2, "--grace", 1) as process:
@@ -171,7 +169,6 @@ def test_a_blocked_worker_of_several_restarts(worker, start):
         wait_for_line(process, "this worker restarts")
 
 
-@pytest.mark.dear
 def test_a_blocked_worker_that_is_told_to_stop_does_not_restart(worker, start, tmp_path):
     with worker(HANGS, "--concurrency", 2) as process:
         patient = block_a_place(start, process)
@@ -182,9 +179,7 @@ def test_a_blocked_worker_that_is_told_to_stop_does_not_restart(worker, start, t
         process.wait(LONG_S)
 
 
-@pytest.mark.parametrize(
-    "more", [pytest.param("", id="def", marks=pytest.mark.dear), pytest.param(ASYNC, id="both")]
-)
+@pytest.mark.parametrize("more", [pytest.param("", id="def"), pytest.param(ASYNC, id="both")])
 def test_an_isolated_run_can_use_signals_and_leaves_none_behind(worker, start, more):
     with worker(ALARMS + more, "--isolate") as process:
         pid = start("alarmed").result(LONG_S)

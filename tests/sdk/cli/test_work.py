@@ -34,7 +34,6 @@ def run(shell: Shell, theme: int, script: str, *options: object) -> Result:
     return result
 
 
-@pytest.mark.dear
 def test_the_exit_status_is_the_verdict(shell: Shell, client: Client, theme: int) -> None:
     client.set_policy(theme, repeat_ms=3_600_000, jitter_permille=0)
     verdicts = {

@@ -45,7 +45,6 @@ def wait_for(process, text):
     return pytest.fail("".join(lines))
 
 
-@pytest.mark.dear
 @pytest.mark.usefixtures("shop")
 def test_workers_in_several_processes_use_the_settings(tmp_path, ritornello_server):
     settings = {
@@ -64,7 +63,6 @@ def test_workers_in_several_processes_use_the_settings(tmp_path, ritornello_serv
     assert '"function":"book"' in checked.stdout
 
 
-@pytest.mark.dear
 def test_a_worker_that_reloads_outlives_a_bad_edit(tmp_path, ritornello_server):
     module = tmp_path / "extra.py"
     module.write_text(EXTRA.format(1))
@@ -88,7 +86,6 @@ def test_a_project_without_functions_is_told_where_they_belong():
     assert "with @app.function in durable.py" in done.stderr
 
 
-@pytest.mark.dear
 @pytest.mark.skipif(version("django").startswith("5."), reason="needs Django 6")
 def test_a_worker_takes_only_its_queue(tmp_path, ritornello_cluster):
     backend = {"BACKEND": "ritornello.django.tasks.Backend", "QUEUES": ["default", "mail"]}

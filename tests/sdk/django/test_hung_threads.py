@@ -82,8 +82,8 @@ def with_the_timeout_of_a_step(app, call):
         with_def,
         with_a_step_in_a_thread,
         with_sync_to_async,
-        pytest.param(beside_async_def, marks=pytest.mark.dear),
-        pytest.param(with_the_timeout_of_a_step, marks=pytest.mark.dear),
+        beside_async_def,
+        with_the_timeout_of_a_step,
     ],
 )
 def test_hung_threads_are_bounded_and_the_worker_recovers(
@@ -133,7 +133,6 @@ def test_a_run_that_is_cancelled_while_it_hangs_frees_its_place(ritornello_serve
             provider.recover()
 
 
-@pytest.mark.dear
 @pytest.mark.needs("postgres")
 @pytest.mark.skipif(version("django").startswith("5."), reason="needs Django 6")
 @pytest.mark.parametrize("task", ["ask_provider", "ask_provider_async"])

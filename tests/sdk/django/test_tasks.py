@@ -173,7 +173,6 @@ def test_a_sealed_task_does_not_begin_on_a_worker_without_the_seal(
         assert tasks.done == ["plain"]
 
 
-@pytest.mark.dear
 def test_the_setting_seals_functions_and_tasks():
     shown = "print({one.is_sealed for one in app.definitions}, 'tasks.default' in str(names))"
     code = (
@@ -752,7 +751,6 @@ def test_a_task_survives_a_killed_worker(ritornello_cluster, tmp_path):
     assert said == "2 2"
 
 
-@pytest.mark.dear
 def test_an_isolated_worker_of_a_queue_keeps_its_limits_and_schedules(
     tasks, ritornello_cluster, tmp_path
 ):
@@ -821,7 +819,6 @@ for one in results:
         return shell.stdout.read().splitlines()
 
 
-@pytest.mark.dear
 def test_a_task_whose_process_is_killed_uses_up_its_attempts(ritornello_cluster, tmp_path):
     """The first death and the last attempt have no pause."""
     calls = ["crash", "block_in_a_step"]
@@ -829,7 +826,6 @@ def test_a_task_whose_process_is_killed_uses_up_its_attempts(ritornello_cluster,
     assert ends == ["FAILED 2", "FAILED 1"]
 
 
-@pytest.mark.dear
 def test_a_poisonous_task_parks_only_itself(ritornello_cluster, tmp_path):
     calls = ["crash", "stand_by", "stand_by", "stand_by_async", "stand_by_async"]
     ends = ends_of(calls, [], ritornello_cluster(1), tmp_path)

@@ -15,7 +15,6 @@ pytestmark = pytest.mark.live
 TESTS = Path(__file__).parent / "project" / "shop" / "users_tests.py"
 
 
-@pytest.mark.dear
 @pytest.mark.parametrize(
     "kind",
     [

@@ -33,7 +33,6 @@ print(Page.objects.search("teapot").count(), default_task_backend.get_result({!r
 """
 
 
-@pytest.mark.dear
 def test_pages_are_indexed_through_a_killed_worker_and_a_restart_of_the_database(
     ritornello_cluster, postgres, postgres_database, tmp_path, monkeypatch
 ):

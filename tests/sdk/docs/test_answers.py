@@ -25,7 +25,7 @@ async def recipe(title: str, changes: dict[str, str], **names: object) -> Simple
     return SimpleNamespace(**names)
 
 
-@pytest.fixture(params=["plain", pytest.param("sealed", marks=pytest.mark.dear)])
+@pytest.fixture(params=["plain", "sealed"])
 def sealing(request: pytest.FixtureRequest) -> dict[str, str]:
     """The changes of the page's code that seal its functions, or none."""
     if request.param == "plain":
@@ -99,7 +99,7 @@ async def test_a_request_without_a_key_is_refused_and_blocks_no_other(
     assert await add(shop, 1, "first") == {"total": 1}
 
 
-@pytest.mark.parametrize("is_forgotten", [False, pytest.param(True, marks=pytest.mark.dear)])
+@pytest.mark.parametrize("is_forgotten", [False, True])
 async def test_a_late_reply_does_not_block_the_entity(
     shop: SimpleNamespace, *, is_forgotten: bool
 ) -> None:

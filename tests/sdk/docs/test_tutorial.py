@@ -42,7 +42,7 @@ def blocks_of(page: Path) -> list[Block]:
 
 
 def marked(name: str) -> object:
-    marks = [] if name == "functions" else [pytest.mark.dear]
+    marks = []
     if name == "django-tasks" and version("django").startswith("5."):
         marks.append(pytest.mark.skip(reason="needs Django 6"))
     return pytest.param(name, marks=marks)

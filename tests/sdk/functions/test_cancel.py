@@ -33,9 +33,7 @@ def copy_in(app):
     return hold
 
 
-@pytest.mark.parametrize(
-    "how", ["cancel_all", "cancel_children", "def", pytest.param("force", marks=pytest.mark.dear)]
-)
+@pytest.mark.parametrize("how", ["cancel_all", "cancel_children", "def", "force"])
 async def test_a_run_undoes_its_steps_although_the_callers_copy_cannot(node, how):
     seats = []
     app, shop = ritornello.App(node.url), ritornello.App(node.url)
@@ -73,7 +71,6 @@ async def test_a_run_undoes_its_steps_although_the_callers_copy_cannot(node, how
         assert (await child.result(30), seats) == ("14C", [])
 
 
-@pytest.mark.dear
 @pytest.mark.parametrize("undo", [False, True])
 @pytest.mark.parametrize("how", ["change_runs", "cancel_all"])
 async def test_all_busy_runs_are_cancelled(node, how, undo):

@@ -77,7 +77,6 @@ def test_code_without_the_schedule_is_checked_against_a_run_that_has_begun(
         assert (obstacle is not None) == is_obstacle
 
 
-@pytest.mark.dear
 def test_a_schedule_ends_after_ten_minutes_of_handing_back(
     ritornello_server: LocalServer, caplog: pytest.LogCaptureFixture
 ) -> None:

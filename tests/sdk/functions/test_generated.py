@@ -64,7 +64,6 @@ def test_a_run_ends_with_all_its_steps_done_or_undone() -> None:
     [changed.check, oracle.check, endings.check],
     ids=lambda it: it.__module__.split(".")[4],
 )
-@pytest.mark.dear
 def test_more_seeds(check: Check) -> None:
     _try(check, range(100, 250))  # the check of a release has thousands
 
@@ -178,7 +177,6 @@ RULES: dict[str, tuple[Any, Check, int]] = {
 
 @pytest.mark.slow
 @pytest.mark.parametrize("rule", RULES)
-@pytest.mark.dear
 def test_a_missing_rule_is_found(rule: str) -> None:
     missing, check, seed = RULES[rule]
     with missing, pytest.raises(Wrong):

@@ -69,7 +69,8 @@ with_sentry = fastapi.FastAPI(lifespan=lifespan)
     "tickets/durable.py": f"from ritornello.django import app\napp = app.aio\n{FUNCTIONS}",
 }
 RUN = "ritornello.cli run shop:app"
-OTHERS = [
+LAUNCHERS = [
+    (RUN, "uvloop"),
     (RUN, "asyncio"),
     (f"{RUN} --processes 2", "uvloop"),
     ("uvicorn --port 0 web:plain", "uvloop"),
@@ -79,10 +80,7 @@ OTHERS = [
 ]
 
 
-@pytest.mark.parametrize(
-    ("command", "loop"),
-    [(RUN, "uvloop"), *(pytest.param(*one, marks=pytest.mark.dear) for one in OTHERS)],
-)
+@pytest.mark.parametrize(("command", "loop"), LAUNCHERS)
 async def test_only_a_function_that_must_clean_up_is_replayed(
     app: ritornello.App,
     ritornello_server: LocalServer,

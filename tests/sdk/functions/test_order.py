@@ -431,7 +431,6 @@ def test_receive_takes_several_names_and_checks_types(ritornello_server: LocalSe
 
 
 @pytest.mark.parametrize("is_slow", [False, True])
-@pytest.mark.dear
 async def test_a_large_gather_ends(
     app: ritornello.App, monkeypatch: pytest.MonkeyPatch, *, is_slow: bool
 ) -> None:

@@ -354,7 +354,6 @@ async def test_a_conversation_outlives_lost_answers(
 
 
 @pytest.mark.parametrize("seed", range(2))
-@pytest.mark.dear
 async def test_workers_share_more_conversations_than_they_have_places(
     chat: Chat, seed: int
 ) -> None:

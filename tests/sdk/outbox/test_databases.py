@@ -221,7 +221,6 @@ def test_the_rows_of_a_stored_receipt_do_not_start_again(opened, number):
         assert {*map(type, entries)} == {str}
 
 
-@pytest.mark.dear
 def test_the_check_of_secrets_gets_all_rows(opened):
     with opened() as shop:
         shop.table().name(name_row())

@@ -16,7 +16,6 @@ PAGE = Path(__file__).parents[3] / "docs" / "python" / "testing.md"
 BLOCKS = re.findall(r"^```python\n(.*?)^```", PAGE.read_text(), re.DOTALL | re.MULTILINE)
 
 
-@pytest.mark.dear
 @pytest.mark.parametrize("arguments", [(), ("--ritornello-kill",)], ids=["", "killed"])
 def test_the_examples_of_the_page_pass(
     pytester: pytest.Pytester, arguments: tuple[str, ...]

@@ -168,7 +168,6 @@ def nothing_installed(monkeypatch):
 """
 
 
-@pytest.mark.dear
 def test_an_option_kills_functions(pytester: pytest.Pytester) -> None:
     pytester.makepyfile(test_functions=FUNCTIONS)
     run(pytester).assert_outcomes(passed=2)
@@ -177,7 +176,6 @@ def test_an_option_kills_functions(pytester: pytest.Pytester) -> None:
     killed.stdout.fnmatch_lines(["FAILED *wrong-1* - assert 2 == 1"])
 
 
-@pytest.mark.dear
 def test_a_warning_fails_tests_only_in_the_strict_mode(pytester: pytest.Pytester) -> None:
     fresh = "import os; id = os.getpid()\n    await app.step(paid.append, 1)\n    assert id"
     pytester.makepyfile(test_functions=FUNCTIONS.replace('paid.append("outside a step")', fresh))

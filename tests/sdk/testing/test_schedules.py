@@ -65,7 +65,6 @@ def test_a_wrong_choice_is_refused(ritornello_server: LocalServer, shop: SimpleN
             ritornello_server.run(shop.app, schedules=wrong)
 
 
-@pytest.mark.dear
 async def test_many_rounds_in_one_advance_get_a_warning_that_fails_no_test(
     ritornello_server: LocalServer, shop: SimpleNamespace
 ) -> None:
