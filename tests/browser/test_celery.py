@@ -51,6 +51,10 @@ async def test_tasks_are_shown_and_unparked(
     with app.connection() as connection:
         assert connection.default_channel.basic_get("celery").headers["id"] == "mail-1"
 
+    app.send_task("shop.scan", ["x" * 2_000_000], task_id="large", argsrepr="(a scan)")
+    await page.goto(f"{url}/#/sessions/{client.get(('shop.celery', 'large')).id}")
+    await expect(page.get_by_label("The task")).to_have_text("shop.scan (a scan)")
+
     await page.get_by_role("link", name="Events", exact=True).click()
     await expect(page.get_by_text("Live", exact=True)).to_be_visible()
     app.control.broadcast("ping")

@@ -1,4 +1,8 @@
-"""Format 1 of the broker for Celery: a binding, a revoked task, and the notice of that command."""
+"""The formats of the broker for Celery.
+
+Format 1 has a binding, a revoked task, and the notice of that command. Format 2 has a large task and
+a large notice.
+"""
 
 import json
 from pathlib import Path
@@ -38,3 +42,32 @@ def test_format_1(ritornello_server, ritornello_sync_client, make_app):  # noqa:
         run(client.new(notice["theme"]).give(Finish(notice["data"], 600)))
         connection.drain_events(timeout=PATIENCE_S)
         assert commands[0]["arguments"]["task_id"] == "saved"
+
+
+def expanded(head: str, repeats: int, tail: str) -> bytes:
+    """The sample leaves out the middle of each chunk, which repeats the Base64 of "xxx"."""
+    return (head + "eHh4" * repeats + tail).encode()
+
+
+def test_format_2(ritornello_server, ritornello_sync_client, make_app):  # noqa: F811
+    client = ritornello_sync_client
+    saved = json.loads(SAVED.with_name("celery-2.json").read_text("utf-8"))
+    task, notice = saved["task"], saved["notice"]
+    session = client.new(task["theme"], key=task["key"], after=0)
+    for chunk in task["chunks"]:
+        client.append(session.id, expanded(*chunk))
+
+    app = make_app(broker_url(ritornello_server.url) + "/shop")
+    with app.connection() as connection:
+        channel = connection.default_channel
+        assert channel.basic_get("celery").decode()[0] == ["x" * 900_000]
+
+        commands = []
+        app.control.mailbox.Node("worker").listen(channel, lambda body, _: commands.append(body))
+        held = client.new(notice["theme"])
+        for name, value in notice["values"].items():
+            fields = {"op": "publish", "epoch": held.epoch, "name": name, "data": expanded(*value)}
+            run(held.ask_about(fields))
+        run(held.give(Finish(notice["result"], 600)))
+        connection.drain_events(timeout=PATIENCE_S)
+        assert commands[0]["arguments"] == {"text": "x" * 900_000}

@@ -10,7 +10,7 @@ from kombu.exceptions import OperationalError
 from kombu.transport import base, virtual
 from kombu.utils import json
 
-from ritornello.celery import bindings, internals, notices, queues, receiving, refusals
+from ritornello.celery import bindings, internals, large, notices, queues, receiving, refusals
 from ritornello.celery.bindings import BROADCAST, Binding
 from ritornello.celery.broker import Broker
 from ritornello.celery.errors import repeatable, sending
@@ -228,14 +228,20 @@ class Channel(virtual.Channel):
     def basic_get(self, queue: str, no_ack: bool = False, **_: Any) -> Any:
         if self._listeners_of(queue):
             raise refusal("basic_get for a broadcast", "use a consumer")
-        delivery = receiving.take(self.broker, queue)
-        return None if delivery is None else self._open(delivery, no_ack=no_ack)
+        while delivery := receiving.take(self.broker, queue):
+            if message := self._open(delivery, no_ack=no_ack):
+                return message
+        return None
 
     def _open(self, delivery: Delivery, *, no_ack: bool) -> Any:
-        """Make kombu's message. Parks a session that has other data, and returns None."""
+        """Make kombu's message. If the session has none, gives a verdict and returns None."""
         view = delivery.view
+        data = view.data
+        if large.is_unfinished(data):
+            delivery.drop("its sender stopped before it had stored all of it")
+            return None
         try:
-            envelope = json.loads(view.data)
+            envelope = json.loads(data)
             envelope["properties"]["delivery_tag"] = delivery.tag
             envelope["properties"]["delivery_info"]["redelivered"] = bool(view.history)
             message = self.Message(envelope, channel=self)

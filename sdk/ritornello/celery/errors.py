@@ -7,6 +7,8 @@ from kombu.exceptions import OperationalError
 
 from ritornello.errors import Outcome, RitornelloError
 
+STORE_ELSEWHERE = "Store large arguments elsewhere, and results too, and pass their address"
+
 
 class ConnectionLost(ConnectionError):
     """Makes kombu or the worker connect again, and repeat what it was doing."""
@@ -33,8 +35,9 @@ def sending(*, is_partly_stored: bool = False) -> Iterator[None]:
         is_unknown = is_partly_stored or error.outcome is Outcome.UNKNOWN
         result = "may have been" if is_unknown else "was not"
         text = f"the message {result} stored in Ritornello: {error}"
-        if error.code == "too_large" or getattr(error, "limit", "") == "chunk_bytes":
-            text += ". Store large arguments elsewhere, and pass their address"
+        limit = getattr(error, "limit", "")
+        if error.code == "too_large" or limit in {"chunk_bytes", "session_bytes"}:
+            text += f". {STORE_ELSEWHERE}"
         elif "repeat_after" in text:
             text += ". A delay can be up to ten years"
         raise OperationalError(text) from error

@@ -2,6 +2,9 @@
 
 A notice is a finished session, whose result is a list of envelopes as JSON. Listeners follow the
 cluster's events, and read it. They do not register, so a dead one leaves nothing behind.
+
+A result is only one chunk. So the parts of a larger list are values of the session, named by their
+numbers, and the result says how many there are. A listener of format 1 logs that it has missed it.
 """
 
 import asyncio
@@ -14,9 +17,12 @@ from concurrent.futures import wait
 from functools import partial
 
 from celery import signals
+from kombu.exceptions import OperationalError
 from kombu.utils import json
 
 from ritornello import limits, rest
+from ritornello.calls import session_of
+from ritornello.celery import large
 from ritornello.celery.bindings import Binding
 from ritornello.celery.broker import Broker
 from ritornello.celery.errors import ConnectionLost
@@ -46,8 +52,29 @@ def send(broker: Broker, exchange: str, envelope: Envelope) -> None:
 
 
 async def _send(broker: Broker, exchange: str, envelopes: list[str]) -> None:
+    parts = large.split(f"[{','.join(envelopes)}]".encode())
     async with Client.beside(broker.client).new(broker.notices_theme(exchange)) as session:
-        await session.give(Finish(f"[{','.join(envelopes)}]", _KEEP_S))
+        result = parts[0]
+        if len(parts) > 1:
+            result = json.dumps({"format": 2, "parts": len(parts)}).encode()
+            for number, part in enumerate(parts):
+                fields = {
+                    "op": "publish",
+                    "epoch": session.epoch,
+                    "name": str(number),
+                    "data": part,
+                }
+                await session.ask_about(fields)
+        await session.give(Finish(result, _KEEP_S))
+
+
+async def _envelopes_of(client: Client, id: str) -> list[Envelope]:
+    content = json.loads((await client.get(id)).data)
+    if isinstance(content, dict):
+        names = map(str, range(content["parts"]))
+        answers = [await client.ask({"op": "get", "id": id, "value": name}) for name in names]
+        content = json.loads(b"".join(session_of(answer).value or b"" for answer in answers))
+    return list(content)
 
 
 class _Collector:
@@ -74,7 +101,7 @@ class _Collector:
             for page in limits.pages_of(envelopes, len, _WAITING_MAX, _BYTES_MAX):
                 try:
                     await self._send(page)
-                except RitornelloError as error:
+                except (RitornelloError, OperationalError) as error:
                     _log.warning("%d events for monitors are lost: %s", len(page), error)
             if self._dropped:
                 _log.warning("%d events for monitors are lost: too many waited", self._dropped)
@@ -154,10 +181,9 @@ class Listener:
             _log.warning("messages of %s may have been missed during an outage", self._exchange)
             return []
         try:
-            session = await self._client.get(event.id)
             return [
                 one
-                for one in json.loads(session.data)
+                for one in await _envelopes_of(self._client, event.id)
                 if self._binding.matches(one["properties"]["delivery_info"]["routing_key"] or "")
             ]
         except (SessionNotFound, DeadlineExceeded, ValueError, LookupError, TypeError) as error:

@@ -13,9 +13,12 @@ from kombu.exceptions import OperationalError
 from kombu.utils import json
 
 from ritornello import fields as say
+from ritornello.celery import large
 from ritornello.celery.broker import Broker
+from ritornello.core.clock import now_s
 from ritornello.errors import SessionNotFound, WrongPhase
 from ritornello.front import run
+from ritornello.limits import REMEMBER_SLACK_S
 
 Envelope = dict[str, Any]
 Headers = dict[str, Any]
@@ -37,24 +40,32 @@ def put(
     priority = min(max(int(envelope["properties"]["priority"] or 0), 0), _PRIORITY_MAX)
     if is_high_first:
         priority = _PRIORITY_MAX - priority
-    create(broker, broker.queue_theme(queue), json.dumps(envelope), headers, priority, timeout_s)
+    data = large.with_size(json.dumps(envelope).encode())
+    create(broker, broker.queue_theme(queue), data, headers, priority, timeout_s)
 
 
 def create(
     broker: Broker,
     theme: say.Theme,
-    data: say.Data,
+    data: bytes,
     headers: Headers,
     priority: int,
     timeout_s: float | None = None,
 ) -> None:
+    client = broker.client
     task = headers.get("task")
+    delay_s = _delay_s(headers.get("eta")) if task else 0
+    first, *rest = large.split(data)
+    timeout_s = timeout_s or client.core.options.timeout_s
+    start_s = now_s()
+
     for key in (*_keys_of(headers.get("id")), None):
-        session = broker.client.new(
+        session = client.new(
             theme,
-            data,
+            first,
             key=key,
-            after=_delay_s(headers.get("eta")) if task else 0,
+            # An unfinished task becomes due only after its sender has given up. A worker drops it.
+            after=timeout_s + REMEMBER_SLACK_S if rest else delay_s,
             priority=priority,
             group=str(task)[:_GROUP_CHARS_MAX] if task else None,
             # Unlike a refusal, this answer is remembered, so a late copy of the request adds none.
@@ -62,7 +73,26 @@ def create(
             timeout=timeout_s,
         )
         if session.created:
-            return
+            break
+    if rest:
+        _complete(broker, session.id, rest, due_s=start_s + delay_s, deadline_s=start_s + timeout_s)
+
+
+def _complete(
+    broker: Broker, id: str, chunks: list[bytes], *, due_s: float, deadline_s: float
+) -> None:
+    """Append the other chunks. The commit of the last one also sets when the task is due."""
+    client = broker.client
+    for chunk in chunks[:-1]:
+        client.append(id, chunk, timeout=_left_s(deadline_s))
+
+    with client.txn(timeout=_left_s(deadline_s)) as txn:
+        txn.append(id, chunks[-1])
+        txn.store(id, _left_s(due_s))
+
+
+def _left_s(until_s: float) -> float:
+    return max(until_s - now_s(), 0)
 
 
 def _keys_of(task_id: object) -> tuple[str, ...]:
@@ -112,14 +142,13 @@ class _Revocations:
         self._until_s = 0.0
 
     def note(self, task_ids: list[str]) -> None:
-        now_s = time.monotonic()
-        if now_s > self._until_s:
+        if now_s() > self._until_s:
             self._ids = set()
         self._ids.update(task_ids)
-        self._until_s = now_s + _HEAD_START_S
+        self._until_s = now_s() + _HEAD_START_S
 
     def wait_if_affected(self, headers: Headers) -> None:
-        left_s = self._until_s - time.monotonic()
+        left_s = self._until_s - now_s()
         if left_s > 0 and (headers.get("stamps") or str(headers.get("id")) in self._ids):
             time.sleep(left_s)
 

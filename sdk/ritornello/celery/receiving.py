@@ -73,6 +73,10 @@ class Delivery:
         _log.warning("%s is parked: %s", self.name, reason)
         self._end({"op": "park", "reason": reason})
 
+    def drop(self, reason: str) -> None:
+        _log.warning("%s is dropped: %s", self.name, reason)
+        self._end({"op": "remove"})
+
     def give_back(self, after_s: float = 0, reason: str = "") -> None:
         self._end(say.store({"op": "store"}, after_s, "shutdown", reason))
 

@@ -58,6 +58,16 @@ def rejecting():
     raise Reject(requeue=False)
 
 
+@app.task(name="text")
+def text(length):
+    return "я" * length
+
+
+@app.task(name="measure")
+def measure(texts):
+    write(f"{sum(map(len, texts))} letters")
+
+
 @app.task(name="killer", acks_late=True)
 def killer():
     os.killpg(0, signal.SIGKILL)

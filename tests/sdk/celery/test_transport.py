@@ -197,8 +197,7 @@ def transport(**options):
 @pytest.mark.parametrize(
     ("settings", "call", "cause"),
     [
-        ({}, {"args": ["x" * 800_000]}, "was not stored.*Store large arguments elsewhere"),
-        ({}, {"args": ["x" * 4_000_000]}, "was not stored.*Store large arguments elsewhere"),
+        ({}, {"args": ["x" * 12_580_000]}, "was not stored.*16 MiB.*Store large arguments"),
         ({}, {"eta": "tomorrow"}, "must be a datetime"),
         ({"result_backend": "rpc://"}, {}, "result backend rpc://"),
         ({"task_queue_max_priority": 9}, {}, "first_priority"),
@@ -217,7 +216,7 @@ def transport(**options):
         (queue(exchange=Exchange("all", "topic"), auto_delete=True), {}, "would fill up"),
         ({}, {"countdown": 20 * 365 * 86_400}, "ten years"),
     ],
-    ids=range(19),
+    ids=range(18),
 )
 def test_what_cannot_be_kept_is_refused(client, url, make_app, settings, call, cause):
     with pytest.raises(OperationalError, match=cause):

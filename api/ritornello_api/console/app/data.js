@@ -14,7 +14,7 @@ export function decoded(base64) {
   return Uint8Array.from(atob(base64), (one) => one.charCodeAt(0));
 }
 
-function joined(chunks) {
+export function joined(chunks) {
   const whole = new Uint8Array(chunks.reduce((size, one) => size + one.length, 0));
   let at = 0;
   for (const one of chunks) {

@@ -3,7 +3,7 @@
 
 import { html } from "../vendor/preact.js";
 import { find, path } from "../app/api.js";
-import { decoded, parse, textOf } from "../app/data.js";
+import { decoded, joined } from "../app/data.js";
 import { useLive } from "../app/live.js";
 import { themeOf } from "../app/words.js";
 
@@ -14,11 +14,21 @@ const NO_ARGUMENTS = ["()", "[]", "{}"];
 /** @param {Api.SessionView} session */
 export const mayBeTask = (session) => Boolean(session.group) && themeOf(session).includes(".");
 
+// A large task is one JSON text in several chunks. Undefined for other data.
+/** @param {string[]} chunks */
+function envelopeOf(chunks) {
+  try {
+    return JSON.parse(new TextDecoder().decode(joined(chunks.map(decoded))));
+  } catch {
+    return undefined;
+  }
+}
+
 // The name and the arguments of a task. Undefined for any other session.
 /** @param {Api.SessionView | null} session */
 export function callOf(session) {
   if (!session?.chunks?.length || !mayBeTask(session)) return undefined;
-  const { headers, properties } = parse(textOf(decoded(session.chunks[0])) ?? "") ?? {};
+  const { headers, properties } = envelopeOf(session.chunks) ?? {};
   if (typeof headers?.task !== "string" || !properties?.delivery_info) return undefined;
   const parts = [headers.task, headers.argsrepr, headers.kwargsrepr];
   return parts.filter((one) => typeof one === "string" && !NO_ARGUMENTS.includes(one)).join(" ");
