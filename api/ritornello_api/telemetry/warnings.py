@@ -4,6 +4,7 @@ The console, the command line, alerts and logs show the same list: see `warning_
 `docs/operations.md` has a table of all codes.
 """
 
+import re
 from collections.abc import Iterator, Mapping, Sequence
 from math import inf
 from typing import Literal, get_args
@@ -54,6 +55,7 @@ IDLE_MS = MINUTE_MS  # if sessions are due for longer and no session is active, 
 STATE_HIGH = 0.8  # used share of the state
 STARTS_FULL = 0.995  # used share of the room for new runs
 
+_FUNCTION_ADVICE = "`--function` and `--queue` of `ritornello run` may leave it out."
 _LATE_MS = 5 * MINUTE_MS  # if sessions are due for longer, there are too few workers
 _CLOCK_MS = SECOND_MS
 _STANDBY_S = 10.0  # lag from which a standby is behind
@@ -358,7 +360,14 @@ def of_results(name: str, size_bytes: int, left_ms: int | None, keep_ms: float) 
     )
 
 
-def of_theme(one: ThemeView, now_ms: int, *, is_stuck: bool, is_function: bool = False) -> Found:
+def of_theme(
+    one: ThemeView,
+    now_ms: int,
+    *,
+    is_stuck: bool,
+    is_function: bool = False,
+    is_celery: bool = False,
+) -> Found:
     """Check a theme. `is_stuck`: its oldest due session has been the same for seconds."""
     name, noun = one.name or str(one.theme), "run" if is_function else "session"
     if one.parked:
@@ -393,8 +402,8 @@ def of_theme(one: ThemeView, now_ms: int, *, is_stuck: bool, is_function: bool =
                 "no_workers",
                 "bad",
                 f"No worker takes {noun}s of {name}: {waiting}",
-                "Start a worker for it, or find out why its workers do not run. `--function` and "
-                "`--queue` of `ritornello run` may leave it out.",
+                "Start a worker for it, or find out why its workers do not run. "
+                + (_celery_advice(name) if is_celery else _FUNCTION_ADVICE),
                 theme=name,
                 since_ms=one.oldest_due_ms,
             )
@@ -407,6 +416,13 @@ def of_theme(one: ThemeView, now_ms: int, *, is_stuck: bool, is_function: bool =
                 theme=name,
                 since_ms=one.oldest_due_ms,
             )
+
+
+def _celery_advice(theme: str) -> str:
+    queue = theme.partition(".")[2]
+    if re.search(r"-[0-9a-f]{12}$", queue):  # the theme has a hash in place of an unusual name
+        queue = "QUEUE"
+    return f"For Celery, that is `celery -A APP worker -Q {queue}`."
 
 
 def of_workers(

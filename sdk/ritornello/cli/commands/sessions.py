@@ -1,6 +1,7 @@
 """Commands that show and change sessions."""
 
 import contextlib
+import json
 import sys
 from collections.abc import Iterator
 from functools import partial
@@ -159,7 +160,10 @@ def show(client: Client, *, session: str, only_data: bool, is_json: bool) -> Non
     output.listing(_COLUMNS, _row, [found], is_json=is_json)
     if is_json:
         return
-    if found.group:
+    task = _celery_task(found)
+    if task is not None:
+        output.table(("task", "args", "kwargs"), [task])
+    elif found.group:
         output.table(("group",), [(found.group,)])
     if found.history:
         rows = [
@@ -167,12 +171,27 @@ def show(client: Client, *, session: str, only_data: bool, is_json: bool) -> Non
             for one in found.history
         ]
         output.table(("last", "cause", "times", "reason"), rows)
-    if found.chunks:
+    if found.chunks and task is None:
         pieces = [
             (number, output.size(len(chunk)), output.text_of(chunk[:_SHOWN_BYTES]))
             for number, chunk in enumerate(found.chunks)
         ]
         output.table(("chunk", "size", "data"), pieces)
+
+
+def _celery_task(session: SessionView) -> tuple[object, ...] | None:
+    """The name and the arguments of a task of Celery. None for any other session.
+
+    Only its headers count: the body may be a pickle, or have secrets that the sender has hidden.
+    """
+    try:
+        envelope = json.loads(session.data)
+        headers = envelope["headers"]
+        if "delivery_info" in envelope["properties"]:
+            return headers["task"], headers.get("argsrepr"), headers.get("kwargsrepr")
+    except (ValueError, LookupError, TypeError, RecursionError):
+        pass
+    return None
 
 
 @sessions.command()
