@@ -1,7 +1,7 @@
 """The formats of the broker for Celery.
 
-Format 1 has a binding, a revoked task, and the notice of that command. Format 2 has a large task and
-a large notice.
+Format 1 has a binding, a revoked task, and the notice of that command. Format 2 has a large task
+and a large notice.
 """
 
 import json

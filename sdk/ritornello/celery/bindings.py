@@ -8,12 +8,12 @@ import re
 from typing import Literal, NamedTuple
 
 import msgspec
-from kombu.transport.virtual.exchange import TopicExchange
 
 from ritornello.celery.broker import Broker
 from ritornello.errors import KeyConflict, RevisionMismatch, SessionNotFound
 
 _NEVER = "3650d"  # a session that is due would look as if it lacked a worker
+_WILDCARDS = {"*": r"\.[^.]*", "#": r"(?:\.[^.]*)*"}  # each word has a dot before it
 
 
 class Binding(NamedTuple):
@@ -23,9 +23,15 @@ class Binding(NamedTuple):
 
     def matches(self, routing_key: str) -> bool:
         if self.kind == "topic":
-            pattern = TopicExchange(None).key_to_pattern(self.routing_key)
-            return re.match(pattern, routing_key) is not None
+            return _topic_matches(self.routing_key, routing_key)
         return self.kind == "fanout" or self.routing_key == routing_key
+
+
+def _topic_matches(binding_key: str, routing_key: str) -> bool:
+    """Match as AMQP does: `*` is one word, and `#` any number. kombu's `#` needs at least one."""
+    words = binding_key.split(".") if binding_key else []
+    pattern = "".join(_WILDCARDS.get(word) or re.escape(f".{word}") for word in words)
+    return re.fullmatch(pattern, f".{routing_key}" if routing_key else "") is not None
 
 
 # Stands for all listeners of an exchange, so that a dead worker leaves nothing behind.

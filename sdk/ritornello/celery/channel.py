@@ -21,6 +21,8 @@ from ritornello.celery.refusals import refusal
 
 EXCHANGE_KINDS = frozenset({"direct", "topic", "fanout"})
 
+_FAILED_CHORD = "If its group is a chord, Celery may have failed that: then send the chord again"
+
 
 class _Consumer(NamedTuple):
     tag: str
@@ -61,6 +63,8 @@ class Channel(virtual.Channel):
         if options.get("auto_delete") and not passive:
             self._temporary[queue] = arguments  # only its binding tells whether it has notices
             return queue_declare_ok_t(queue, 0, 0)
+        if not passive and (setting := internals.durable_setting_of(queue)):
+            raise refusal(setting, "remove it; commands and events reach only those who listen")
         refusals.check_queue(queue, arguments, self._options)
         return queue_declare_ok_t(queue, self._size(queue), 0)
 
@@ -105,11 +109,13 @@ class Channel(virtual.Channel):
     def queue_delete(
         self, queue: str, if_unused: bool = False, if_empty: bool = False, **_: Any
     ) -> None:
-        if if_unused and not if_empty and self._size(queue):
+        # With a condition, nothing is purged: a task can arrive just after the check.
+        if not (if_unused or if_empty):
+            self._purge(queue)
+        elif self._size(queue):
+            if if_empty:
+                return
             raise refusal(f"if_unused for {queue!r}, which has messages", "use if_empty")
-        if if_empty and self._size(queue):
-            return
-        self._purge(queue)
         for exchange, routing_key, _ in list(self.state.queue_bindings(queue)):
             self.queue_unbind(queue, exchange, routing_key)
 
@@ -245,6 +251,7 @@ class Channel(virtual.Channel):
             envelope["properties"]["delivery_tag"] = delivery.tag
             envelope["properties"]["delivery_info"]["redelivered"] = bool(view.history)
             message = self.Message(envelope, channel=self)
+            delivery.is_in_group = bool(message.headers.get("group"))
         except (ValueError, LookupError, TypeError, AttributeError):
             delivery.park("its data is not a message of Celery")
             return None
@@ -269,7 +276,8 @@ class Channel(virtual.Channel):
         if requeue:
             delivery.requeue()
         else:
-            delivery.park("the worker has rejected it, or does not know the task")
+            reason = "the worker has rejected it, or does not know the task"
+            delivery.park(f"{reason}. {_FAILED_CHORD}" if delivery.is_in_group else reason)
 
     def basic_recover(self, requeue: bool = False) -> None:  # noqa: ARG002 - any consumer may get them
         while self._unsettled:

@@ -45,6 +45,16 @@ def is_events(exchange: str) -> bool:
     return exchange == "celeryev" or exchange in names
 
 
+def durable_setting_of(queue: str) -> str | None:
+    """The name of the setting that makes this queue of commands, replies or events durable."""
+    for conf in [app.conf for app in list(_get_active_apps()) if app.configured]:
+        if conf.control_queue_durable and is_control(queue):
+            return "control_queue_durable"
+        if conf.event_queue_durable and queue.startswith(f"{conf.event_queue_prefix}."):
+            return "event_queue_durable"
+    return None
+
+
 def is_for_results(queue: str) -> bool:
     """Whether this is the queue of the result backend `rpc://`."""
     return any(one.thread_oid == queue for one in list(_get_active_apps()))

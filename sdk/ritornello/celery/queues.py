@@ -73,13 +73,13 @@ def create(
             timeout=timeout_s,
         )
         if session.created:
-            break
-    if rest:
-        _complete(broker, session.id, rest, due_s=start_s + delay_s, deadline_s=start_s + timeout_s)
+            if rest:
+                _complete(broker, session.id, rest, start_s + delay_s, start_s + timeout_s)
+            return
 
 
 def _complete(
-    broker: Broker, id: str, chunks: list[bytes], *, due_s: float, deadline_s: float
+    broker: Broker, id: str, chunks: list[bytes], due_s: float, deadline_s: float
 ) -> None:
     """Append the other chunks. The commit of the last one also sets when the task is due."""
     client = broker.client

@@ -45,6 +45,7 @@ class Delivery:
     held: Held
     view: SessionView
     is_handed_over: bool = False  # the process of the task removes it: see `starting.py`
+    is_in_group: bool = False  # of Celery's canvas
 
     @property
     def tag(self) -> str:

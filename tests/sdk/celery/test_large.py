@@ -68,7 +68,7 @@ def test_a_large_command_outlasts_a_lost_answer(ritornello_server, app):
     with app.connection() as connection:
         node = app.control.mailbox.Node("worker")
         node.listen(connection.default_channel, lambda body, _: commands.append(body["arguments"]))
-        with pytest.raises(OperationalError, match="was not stored.*16 MiB"):
+        with pytest.raises(OperationalError, match=r"was not stored.*16 MiB"):
             app.control.broadcast("note", {"text": TEXT * 7})
         with ritornello_server.faults.drop(of="publish") as fault:
             app.control.broadcast("note", {"text": TEXT})

@@ -1,8 +1,10 @@
 """Sending and receiving, with Celery and kombu in this process."""
 
+import asyncio
 import ssl
 from datetime import UTC, datetime, timedelta
 
+import aiohttp
 import pytest
 import trustme
 from kombu import Connection, Exchange, Queue
@@ -141,6 +143,50 @@ def test_a_sender_finds_the_bindings_of_other_processes(client, url, app):
     assert [client.theme(f"celery.{one}").ready for one in ("all", "news")] == [2, 1]
 
 
+@pytest.mark.parametrize(
+    ("binding", "matching", "others"),
+    [
+        ("order.#", ["order", "order.paid", "order.a.b"], ["orders", "", "my.order"]),
+        ("#.paid", ["paid", "order.paid"], ["unpaid", "paid.late"]),
+        ("a.#.z", ["a.z", "a.b.c.z"], ["az", "a.b"]),
+        ("*.paid", ["order.paid"], ["paid", "a.b.paid"]),
+        ("*", ["order"], ["", "a.b"]),
+        ("#", ["", "a.b"], []),
+        ("a+*", ["a+*"], ["aa", "a+"]),
+    ],
+)
+def test_topics_match_as_in_amqp(app, binding, matching, others):
+    queue = Queue("some", Exchange("feeds", "topic"), binding)
+    with app.connection() as connection:
+        Queue("all", queue.exchange, "#")(connection).declare()
+        queue(connection).declare()
+        for key in [*others, *matching]:
+            connection.Producer().publish([key], exchange="feeds", routing_key=key)
+        assert [one.decode()[0] for one in iter(queue(connection).get, None)] == matching
+
+
+def test_a_conditional_deletion_spares_a_task_that_arrives_meanwhile(client, app, monkeypatch):
+    with app.connection() as connection:
+        queue = Queue("celery")(connection)
+        app.send_task("a")
+        monkeypatch.setattr(queue.channel, "_size", lambda _: 0)  # as it was a moment ago
+        queue.delete(if_empty=True)
+        queue.delete(if_unused=True)
+    assert client.theme(THEME).ready == 1
+
+
+def test_a_parked_member_of_a_group_warns_of_its_chord(client, app):
+    app.send_task("a", task_id="member", group_id="g")
+    app.send_task("a", task_id="single")
+    with app.connection() as connection:
+        for message in receive(connection, 2):
+            message.reject()
+    warns = {
+        one.key: "send the chord again" in one.history[-1].reason for one in client.list(THEME)
+    }
+    assert warns == {"member": True, "single": False}
+
+
 @pytest.mark.quick
 def test_a_lost_answer_does_not_double_a_task(ritornello_server, client, app):
     app.send_task("first")
@@ -186,6 +232,33 @@ def test_a_worker_holds_only_one_task_that_has_seen_two_deaths(ritornello_server
         until_sync(lambda: client.theme(THEME).stored == 1)
 
 
+async def take_all_and_disconnect(url):
+    async with (
+        aiohttp.ClientSession() as http,
+        http.ws_connect(f"{url}/v1/operate", protocols=["ritornello.json.v1"]) as socket,
+    ):
+        await socket.send_json({"op": "acquire", "themes": [THEME], "count": 10})
+        while "sessions" not in await socket.receive_str():
+            pass
+
+
+def test_a_disconnection_counts_as_a_death_and_a_shutdown_does_not(ritornello_server, client, app):
+    ritornello_server.clock.freeze()
+    for _ in range(3):
+        app.send_task("a")
+    for _ in range(3):
+        with app.connection() as connection:
+            receive(connection, 3, prefetch=3)
+
+    for _ in range(2):
+        asyncio.run(take_all_and_disconnect(ritornello_server.url))
+        until_sync(lambda: not client.theme(THEME).active)
+        ritornello_server.clock.advance(120)
+    with app.connection() as connection:
+        receive(connection, 1, prefetch=3)
+        until_sync(lambda: client.theme(THEME).stored == 2)
+
+
 def queue(**options):
     return {"task_queues": [Queue("celery", **options)]}
 
@@ -222,6 +295,16 @@ def test_what_cannot_be_kept_is_refused(client, url, make_app, settings, call, c
     with pytest.raises(OperationalError, match=cause):
         make_app(url, **settings).send_task("a", **call)
     assert not list(client.list(THEME))
+
+
+def test_durable_queues_for_commands_and_events_are_refused_by_their_setting(url, make_app):
+    app = make_app(url, control_queue_durable=True, control_queue_exclusive=False)
+    with pytest.raises(OperationalError, match="control_queue_durable: remove it"):
+        app.control.ping()
+
+    app = make_app(url, event_queue_durable=True, event_queue_exclusive=False)
+    with app.connection() as connection, pytest.raises(OperationalError, match="event_queue_dur"):
+        app.events.Receiver(connection).queue(connection).declare()
 
 
 def test_tls_and_a_token_that_is_limited_to_themes(tmp_path, make_app):
