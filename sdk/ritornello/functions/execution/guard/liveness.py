@@ -4,8 +4,9 @@ This reads the bytecode, which has all paths, also those through `except` and `f
 """
 
 import dis
+from bisect import bisect_right
 from collections import defaultdict
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
 from itertools import dropwhile, pairwise
 from types import CodeType
 
@@ -31,32 +32,91 @@ _PASSES_RESULT = (
 _OF_VARIABLES = frozenset((*dis.haslocal, *dis.hasfree))
 
 
-def live_after(code: CodeType, offset: int) -> set[str]:
-    """The live variables after the call or `await` at this offset, except for its targets."""
-    instructions = [*dis.get_instructions(code)]
-    following = [one for one in instructions if one.offset > offset]
-    live = _live_by_offset(code, instructions)[following[0].offset]
-    # An inner function reads its free variables whenever it is called.
-    for inner in reversed(code.co_consts):
-        if isinstance(inner, CodeType) and inner.co_name in live:
-            live.update(inner.co_freevars)
-    # A handler sees the earlier value of a target, but only if the operation has no result.
-    return live - _targets_in(following) - _owners_of_target(following)
+class Flow:
+    """The paths through a function. It is read once, in linear time, for all of its operations."""
+
+    def __init__(self, code: CodeType) -> None:
+        self._instructions = [*dis.get_instructions(code)]
+        self._offsets = [instruction.offset for instruction in self._instructions]
+        self._inner = [inner for inner in reversed(code.co_consts) if isinstance(inner, CodeType)]
+
+        # A set of variables is a number, with one bit for each.
+        names = dict.fromkeys((*code.co_varnames, *code.co_cellvars, *code.co_freevars))
+        self._bits = {name: 1 << position for position, name in enumerate(names)}
+
+        sources = _sources_of(code, self._instructions)
+        self._live = self._live_by_offset(sources)
+        self._of_loops = self._loop_variables_by_offset(sources)
+
+    def live_after(self, offset: int) -> set[str]:
+        """The live variables after the call or `await` at this offset, except for its targets."""
+        live_bits = self._live[next(self._after(offset)).offset]
+        live = {name for name, bit in self._bits.items() if bit & live_bits}
+        # An inner function reads its free variables whenever it is called.
+        for inner in self._inner:
+            if inner.co_name in live:
+                live.update(inner.co_freevars)
+        # A handler sees the earlier value of a target, but only if the operation has no result.
+        return live - _targets_in(self._after(offset)) - _owners_of_target(self._after(offset))
+
+    def loop_variables_at(self, offset: int) -> frozenset[str]:
+        """The variables of the `for` loops around this offset."""
+        return self._of_loops.get(next(self._after(offset)).offset, frozenset())
+
+    def _after(self, offset: int) -> Iterator[dis.Instruction]:
+        for position in range(bisect_right(self._offsets, offset), len(self._offsets)):
+            yield self._instructions[position]
+
+    def _live_by_offset(self, sources: dict[int, list[int]]) -> dict[int, int]:
+        """Carry each read backwards along all paths, until it meets a write."""
+        live = {}
+        written = {}
+        for instruction in self._instructions:
+            reads, writes = _uses_of(instruction)
+            live[instruction.offset] = sum(self._bits[name] for name in reads)
+            written[instruction.offset] = sum(self._bits[name] for name in writes)
+
+        # In this order, only nested loops need further rounds. The length of the code does not.
+        order = _backwards(self._offsets, sources)
+        before = None
+        while live != before:
+            before = live.copy()
+            for offset in order:
+                for source in sources[offset]:
+                    live[source] |= live[offset] & ~written[source]
+        return live
+
+    def _loop_variables_by_offset(self, sources: dict[int, list[int]]) -> dict[int, frozenset[str]]:
+        variables: dict[int, frozenset[str]] = defaultdict(frozenset)
+        for head in self._instructions:
+            if head.opname not in {"FOR_ITER", "GET_ANEXT"}:
+                continue
+            rest = self._after(head.offset)
+            if head.opname == "GET_ANEXT":
+                rest = dropwhile(lambda instruction: instruction.opname != "YIELD_VALUE", rest)
+            targets = _targets_in(rest)
+            for offset in _body_of(head.offset, sources):
+                variables[offset] |= targets
+        return variables
 
 
-def loop_variables_at(code: CodeType, offset: int) -> set[str]:
-    """The variables of the `for` loops around this offset."""
-    instructions = [*dis.get_instructions(code)]
-    sources = _sources_of(code, instructions)
-    after = next(one.offset for one in instructions if one.offset > offset)
-    found: set[str] = set()
-    for place, one in enumerate(instructions):
-        if one.opname in {"FOR_ITER", "GET_ANEXT"} and after in _body_of(one.offset, sources):
-            rest: Iterable[dis.Instruction] = instructions[place + 1 :]
-            if one.opname == "GET_ANEXT":
-                rest = dropwhile(lambda each: each.opname != "YIELD_VALUE", rest)
-            found |= _targets_in(rest)
-    return found
+def _backwards(offsets: list[int], sources: dict[int, list[int]]) -> list[int]:
+    """Sort offsets so that each comes before its sources, except where they form a loop.
+
+    The order of the bytecode would not do, because handlers are at its end and jump back.
+    """
+    finished = []
+    seen = set()
+    left = [(offset, False) for offset in offsets]
+    while left:
+        offset, has_sources_finished = left.pop()
+        if has_sources_finished:
+            finished.append(offset)
+        elif offset not in seen:
+            seen.add(offset)
+            left.append((offset, True))
+            left += [(source, False) for source in sources[offset]]
+    return finished[::-1]
 
 
 def _body_of(head: int, sources: dict[int, list[int]]) -> set[int]:
@@ -81,7 +141,7 @@ def _targets_in(following: Iterable[dis.Instruction]) -> set[str]:
     return found
 
 
-def _owners_of_target(following: list[dis.Instruction]) -> set[str]:
+def _owners_of_target(following: Iterable[dis.Instruction]) -> set[str]:
     """The variables in a target such as `orders[0]` or `state.order`."""
     found: set[str] = set()
     for one in following:
@@ -89,21 +149,6 @@ def _owners_of_target(following: list[dis.Instruction]) -> set[str]:
             return found if one.opname in {"STORE_ATTR", "STORE_SUBSCR"} else set()
         found |= _uses_of(one)[0]
     return set()
-
-
-def _live_by_offset(code: CodeType, instructions: list[dis.Instruction]) -> dict[int, set[str]]:
-    """Carry each read backwards along all paths, until it meets a write."""
-    sources = _sources_of(code, instructions)
-    uses = {one.offset: _uses_of(one) for one in instructions}
-    live = {offset: set(reads) for offset, (reads, _) in uses.items()}
-    left = [*live]
-    while left:
-        offset = left.pop()
-        for source in sources[offset]:
-            if new := live[offset] - uses[source][1] - live[source]:
-                live[source] |= new
-                left.append(source)
-    return live
 
 
 def _sources_of(code: CodeType, instructions: list[dis.Instruction]) -> dict[int, list[int]]:
@@ -115,9 +160,9 @@ def _sources_of(code: CodeType, instructions: list[dis.Instruction]) -> dict[int
     for one in instructions:
         if one.opcode in dis.hasjrel:
             sources[one.argval].append(one.offset)
+    offsets = {instruction.offset for instruction in instructions}
     for block in vars(dis.Bytecode(code))["exception_entries"]:
-        covered = range(block.start, block.end)
-        sources[block.target] += [one.offset for one in instructions if one.offset in covered]
+        sources[block.target] += offsets.intersection(range(block.start, block.end))
     return sources
 
 

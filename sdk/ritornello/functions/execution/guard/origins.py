@@ -9,7 +9,7 @@ import builtins
 import linecache
 import re
 import sys
-from collections.abc import Iterator
+from collections.abc import Iterable
 from functools import lru_cache
 from types import CodeType
 from typing import NamedTuple
@@ -34,6 +34,7 @@ _NOW_BY_DEFAULT = {
 _ADDING = {"append", "extend", "insert", "add", "update"}
 _FUNCTIONS = (ast.FunctionDef, ast.AsyncFunctionDef)
 _ASSIGNMENTS = (ast.Assign, ast.AnnAssign, ast.AugAssign, ast.NamedExpr)
+_OPAQUE = (*_FUNCTIONS, *_ASSIGNMENTS, ast.Lambda, ast.ClassDef)  # their insides are not visited
 
 
 class Origin(NamedTuple):
@@ -42,28 +43,31 @@ class Origin(NamedTuple):
     cure: str = ""
 
 
+class _Source(NamedTuple):
+    functions: dict[tuple[str, int], ast.AST]  # by name and first line
+    imports: dict[str, str]  # their full names
+    origins_after: dict[ast.AST, dict[str, Origin]]  # the statements that were read already
+
+
 def origins_in(code: CodeType, line: int) -> dict[str, Origin]:
     """The origin of each variable that is assigned above this line. Empty without the source."""
-    functions, imports = _parsed("".join(linecache.getlines(code.co_filename)))
-    function = functions.get((code.co_name, code.co_firstlineno))
+    source = _parsed("".join(linecache.getlines(code.co_filename)))
+    function = source.functions.get((code.co_name, code.co_firstlineno))
     if function is None:
         return {}
-    reader = _Reader(imports)
-    for node in _own_nodes(function, line):
-        if getattr(node, "end_lineno", line) < line:
-            reader.read(node)
+    reader = _Reader(source)
+    reader.read_above(line, function)
     return reader.origins
 
 
 @lru_cache(8)
-def _parsed(text: str) -> tuple[dict[tuple[str, int], ast.AST], dict[str, str]]:
-    """The functions of a file by name and first line, and the full names of its imports."""
+def _parsed(text: str) -> _Source:
     functions: dict[tuple[str, int], ast.AST] = {}
     imports: dict[str, str] = {}
     try:
         tree = ast.parse(text)
     except UNREADABLE:
-        return {}, {}
+        return _Source({}, {}, {})
     for node in ast.walk(tree):
         if isinstance(node, _FUNCTIONS):
             first = node.decorator_list[0] if node.decorator_list else node
@@ -71,31 +75,49 @@ def _parsed(text: str) -> tuple[dict[tuple[str, int], ast.AST], dict[str, str]]:
         elif isinstance(node, ast.Import | ast.ImportFrom):
             package = f"{node.module}." if isinstance(node, ast.ImportFrom) else ""
             imports |= {one.asname or one.name: package + one.name for one in node.names}
-    return functions, imports
+    return _Source(functions, imports, {})
 
 
-def _own_nodes(parent: ast.AST, line: int) -> Iterator[ast.AST]:
-    """The nodes of a function in their order, without the inside of assignments and functions."""
-    nodes = ast.iter_child_nodes(parent)
+def _children_of(parent: ast.AST, line: int) -> Iterable[ast.AST]:
+    """The nodes inside a node, without the body of an `if` that does not lead to the line."""
     if isinstance(parent, ast.If) and (parent.body[-1].end_lineno or 0) < line:
         is_in_else = line <= (parent.end_lineno or 0)
         if is_in_else or isinstance(parent.body[-1], ast.Return | ast.Raise):
-            nodes = iter((parent.test, *parent.orelse))  # its body does not lead to the line
-    for node in nodes:
-        yield node
-        if not isinstance(node, (*_FUNCTIONS, *_ASSIGNMENTS, ast.Lambda, ast.ClassDef)):
-            yield from _own_nodes(node, line)
+            return parent.test, *parent.orelse
+    return ast.iter_child_nodes(parent)
 
 
 class _Reader:
-    def __init__(self, imports: dict[str, str]) -> None:
-        self._imports = imports
-        self.origins: dict[str, Origin] = {}
+    def __init__(self, source: _Source) -> None:
+        self._imports = source.imports
+        self._origins_after = source.origins_after
+        self.origins: dict[str, Origin] = {}  # later readers share it, so it is only replaced
 
-    def read(self, node: ast.AST) -> None:
+    def read_above(self, line: int, parent: ast.AST) -> None:
+        """Read the nodes above a line that is inside `parent`."""
+        for node in _children_of(parent, line):
+            if not isinstance(node, ast.stmt) or node.lineno <= line <= (node.end_lineno or 0):
+                if getattr(node, "end_lineno", line) < line:
+                    self._read(node)
+                if not isinstance(node, _OPAQUE):
+                    self.read_above(line, node)
+            elif node.lineno < line:
+                # All later lines of this block get the same result, so a statement is read once.
+                if node not in self._origins_after:
+                    self._read_whole(node, line)
+                    self._origins_after[node] = self.origins
+                self.origins = self._origins_after[node]
+
+    def _read_whole(self, node: ast.AST, line: int) -> None:
+        self._read(node)
+        if not isinstance(node, _OPAQUE):
+            for child in _children_of(node, line):
+                self._read_whole(child, line)
+
+    def _read(self, node: ast.AST) -> None:
         match node:
             case ast.arg(arg=name) | ast.Name(id=name, ctx=ast.Store()):  # as in `for` and `with`
-                self.origins[name] = Origin(node.lineno)
+                self.origins = {**self.origins, name: Origin(node.lineno)}
             case ast.Assign(targets=targets, value=value):
                 for one in targets:
                     self._assign(one, value)
@@ -113,7 +135,7 @@ class _Reader:
         fresh = self._fresh_in(value)
         match target:
             case ast.Name(id=name):
-                self.origins[name] = fresh or Origin(target.lineno)
+                self.origins = {**self.origins, name: fresh or Origin(target.lineno)}
             case ast.Tuple(elts=parts) | ast.List(elts=parts):
                 values = value.elts if isinstance(value, ast.Tuple) else [value] * len(parts)
                 for part, its_value in zip(parts, values, strict=False):

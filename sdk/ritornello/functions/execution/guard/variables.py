@@ -1,6 +1,7 @@
 """Lists the live variables in the frames of a function, and those of its running loops."""
 
 from collections.abc import Iterable
+from functools import lru_cache
 from types import CodeType, FrameType
 from typing import Any
 from zlib import crc32
@@ -15,7 +16,7 @@ from ritornello.functions.execution.frames import (
     place_of,
     shares_variables,
 )
-from ritornello.functions.execution.guard.liveness import live_after, loop_variables_at
+from ritornello.functions.execution.guard.liveness import Flow
 from ritornello.functions.execution.guard.origins import Origin, origins_in
 
 _SITES_MAX = 10_000  # a program may compile code for ever
@@ -74,11 +75,14 @@ def variables_in(frames: Iterable[FrameType], package: str) -> tuple[int, list[V
 def _new_site(frame: FrameType, package: str) -> Site:
     code, offset = place_of(frame)
     site = Site(code, line_of(frame))
-    if is_of_program(frame, package) and not shares_variables(code):
-        read, of_loops = live_after(code, offset), loop_variables_at(code, offset)
+    analysis = _analyse(code) if is_of_program(frame, package) else None
+    if analysis is not None:
+        flow, checksum = analysis
+        read = flow.live_after(offset)
+        of_loops = flow.loop_variables_at(offset)
         live = sorted(one for one in read | of_loops if one[0].isalpha())
-        site.is_in_loop, site.items = bool(of_loops), frozenset(of_loops - read)
-        site.checksum = crc32(repr((_text_of(code), live)).encode()).to_bytes(4)
+        site.is_in_loop, site.items = bool(of_loops), of_loops - read
+        site.checksum = crc32(f"{live!r})".encode(), checksum).to_bytes(4)
         site.live = [one for one in live if one not in code.co_freevars]
         site.free = tuple(one for one in live if one in code.co_freevars)
         site.cells = code.co_cellvars
@@ -90,6 +94,15 @@ def _new_site(frame: FrameType, package: str) -> Site:
         _sites.clear()
     _sites[id(code), offset, package] = site
     return site
+
+
+@lru_cache(256)
+def _analyse(code: CodeType) -> tuple[Flow, int] | None:
+    """What all sites of a function share: its flow, and the beginning of their checksums."""
+    if shares_variables(code):
+        return None
+    # Runs have stored these checksums. Each is that of `repr((text, live))`.
+    return Flow(code), crc32(f"({_text_of(code)!r}, ".encode())
 
 
 def _text_of(constant: object) -> str:
