@@ -60,10 +60,13 @@ _STEP_BYTES = 2 << 20
 _READ_S = 0.25  # then other jobs get their turn
 _PURGE_MS = 60_000  # something expires all the time, and emptying the log needs two syncs
 
+# This must come before the first read. Otherwise SQLite maps an index of its log into memory, and a
+# write to that ends the process with SIGBUS if the disk is full.
+_EXCLUSIVE = "locking_mode = EXCLUSIVE"
 _SETTINGS = (
+    _EXCLUSIVE,
     f"page_size = {_PAGE_BYTES}",
     "auto_vacuum = FULL",
-    "locking_mode = EXCLUSIVE",
     "journal_mode = WAL",
     "synchronous = NORMAL",
     "secure_delete = FAST",
@@ -454,6 +457,7 @@ class _Change(Struct):
 def owner_of(path: str) -> str:
     """The owner of a file that is not open. Raises `StorageError`."""
     with sqlite_errors(path, "read"), contextlib.closing(connect(path, "mode=rw")) as connection:
+        connection.execute(f"PRAGMA {_EXCLUSIVE}").fetchall()
         try:
             return _contents_of(connection).owner
         except ValueError as error:

@@ -4,6 +4,8 @@ import errno
 import random
 import shutil
 import sqlite3
+import subprocess
+import sys
 from collections import Counter
 from contextlib import closing
 from pathlib import Path
@@ -403,3 +405,16 @@ def test_a_search_of_calls_has_each_run_on_one_page(file, limit, limit_s):
     for reason in ("sealed", "large", "not_kept"):
         assert (counts[reason], newest[reason]) == (len(wanted[reason]), wanted[reason][0].ended_ms)
     assert file.calls([wanted["not_kept"][0].end], 5) == {wanted["not_kept"][0].end: b""}
+
+
+@pytest.mark.live
+@pytest.mark.needs("root")
+def test_opening_it_on_a_full_disk_does_not_kill_the_process(tmp_path):
+    """With blocks smaller than a page of memory, a mapped file has holes that cause SIGBUS."""
+    image = tmp_path / "image"
+    make = f"truncate -s 2M {image} && mkfs.ext4 -q -m0 -b 1024 {image}"
+    mount = f"mount -o loop {image} {tmp_path}"
+    child = f"exec {sys.executable} -m tests.cluster.history.full_disk {tmp_path}"
+    command = ["sh", "-c", f"{make} && unshare --mount sh -c '{mount} && {child}'"]
+    done = subprocess.run(command, capture_output=True, text=True, check=False)  # noqa: S603 - ours
+    assert (done.stdout, done.returncode) == ("open\n", 0), done.stderr
