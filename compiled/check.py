@@ -14,6 +14,8 @@ MODULES = Path(__file__).with_name("modules.txt")
 FOLDERS = ("api", "cluster", "state", "tests", "benchmarks", "examples")
 
 _ADVICE = "change the code, or remove the module from compiled/modules.txt"
+# mypyc makes a loop of the first four. The others keep or compare all items anyway.
+_CONSUMERS = {"any", "all", "next", "sum", "min", "max", "sorted", "tuple", "frozenset", "deque"}
 
 Problem = tuple[int, str]  # line number and description
 
@@ -21,6 +23,7 @@ Problem = tuple[int, str]  # line number and description
 def problems_in(module: ast.Module) -> Iterator[Problem]:
     """What mypyc would compile wrongly in a module."""
     for node in ast.walk(module):
+        yield from _lazy_generators(node)
         if isinstance(node, ast.AsyncFunctionDef):
             yield node.lineno, "compiled coroutines raise exceptions of other coroutines"
         elif isinstance(node, ast.ClassDef):
@@ -28,6 +31,20 @@ def problems_in(module: ast.Module) -> Iterator[Problem]:
         elif isinstance(node, ast.FunctionDef):
             yield from _narrowed(node)
             yield from _cycles(node)
+
+
+def _lazy_generators(parent: ast.AST) -> Iterator[Problem]:
+    """Generator expressions that are not used up where they stand."""
+    match parent:
+        case ast.Starred() | ast.Assign(targets=[ast.Tuple()]):
+            return
+        case ast.Call(func=ast.Name(id=name)) if name in _CONSUMERS:
+            return
+        case _:
+            problem = "a compiled generator expression is a list, so use `map`, `yield` or a list"
+            for node in ast.iter_child_nodes(parent):
+                if isinstance(node, ast.GeneratorExp):
+                    yield node.lineno, problem
 
 
 def _problems_in_class(node: ast.ClassDef) -> Iterator[Problem]:

@@ -650,7 +650,7 @@ class StateMachine:
 
     def proposers(self) -> Iterator[str]:
         """The ids of all nodes with stored results."""
-        return (one.proposer for one in self._tables.windows.values() if one.answers)
+        return iter([window.proposer for window in self._tables.windows.values() if window.answers])
 
     def consumers(self) -> Iterator[bytes]:
         """The ids of all consumers that hold sessions."""
@@ -668,7 +668,8 @@ class StateMachine:
         """The ids of a theme's ready sessions, ordered by priority, due time and id."""
         theme = self._tables.themes.get(theme_id)
         places = () if theme is None else set(theme.ready).union(*theme.groups.queues())
-        return (place & ID_MASK for place in sorted(places))
+        for place in sorted(places):
+            yield place & ID_MASK
 
     def stale(self, count: int) -> list[tuple[int, int]]:
         """Find up to `count` active sessions with an expired lease, as (id, epoch), for the reaper.

@@ -96,8 +96,8 @@ def pack_result(result: Result) -> Any:  # noqa: ANN401 - plain values for msgpa
     if result is None or isinstance(result, int):
         return result
     if isinstance(result, Failure):
-        values = (getattr(result, name) for name in FAILURE_FIELDS[type(result)])
-        packed = (pack_result(value) if isinstance(value, Failure) else value for value in values)
+        values = [getattr(result, name) for name in FAILURE_FIELDS[type(result)]]
+        packed = [pack_result(value) if isinstance(value, Failure) else value for value in values]
         return (_FAILURE, result.code, *packed)
     if isinstance(result, Done):
         return (_DONE, *map(pack_result, result.results))
@@ -118,7 +118,9 @@ def unpack_result(packed: Any) -> Result:  # noqa: ANN401
         return named(*values)
     if tag == _FAILURE:
         failure, *details = values
-        unpacked = (unpack_result(one) if isinstance(one, tuple) else one for one in details)
+        unpacked = [
+            unpack_result(value) if isinstance(value, tuple) else value for value in details
+        ]
         return FAILURE_BY_CODE[failure](*unpacked)
     if tag == _DONE:
         return Done(tuple(map(unpack_result, values)))

@@ -18,7 +18,7 @@ Call `Ledger.will_change` before methods that change a session or theme, such as
 
 from collections.abc import Container, Iterable, Mapping, Sequence
 from dataclasses import replace
-from itertools import chain
+from itertools import chain, repeat
 from typing import Final
 
 from ritornello_state import packing, records
@@ -751,9 +751,11 @@ class Tables:
             theme.groups.set_limit(policy.max_active_per_group)
         if policy.in_order and not before.in_order:
             theme.groups.start_line(
-                (one.name, one.session_id)
-                for one in theme.grouped.values()
-                if self.has_session(one.session_id) and not self.is_done(one.session_id)
+                [
+                    (one.name, one.session_id)
+                    for one in theme.grouped.values()
+                    if self.has_session(one.session_id) and not self.is_done(one.session_id)
+                ]
             )
         elif before.in_order and not policy.in_order:
             theme.groups.end_line()
@@ -1041,7 +1043,8 @@ class Tables:
         """All current records by kind."""
         answers = [list(window.answers.values()) for window in self.windows.values()]
         themes = dict(self.themes)
-        copies = (packing.unpack(one, themes) for one in list(self.packed.values()))
+        # mypyc would turn a generator expression into a list, and so unpack all sessions at once.
+        copies = map(packing.unpack, list(self.packed.values()), repeat(themes))
         by_kind: dict[int, Iterable[Record]] = {
             records.THEME: list(self.themes.values()),
             records.CONSUMER: list(self.consumers.values()),

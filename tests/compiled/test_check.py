@@ -33,8 +33,12 @@ REFUSED = {
         def answered(): ...
         self.check(lambda: answered())
     """: "4: a nested function that uses answered is in a reference cycle",
+    "copies = (unpack(row) for row in rows)": "1: a compiled generator expression is a list",
+    "chain(first, (unpack(row) for row in rows))": "1: a compiled generator expression is a list",
 }
 ACCEPTED = [
+    "first, last = (row.id for row in rows)",
+    "print(*(row.id for row in rows), any(row.is_late for row in rows))",
     """
     def resume(self):
         def answered(): ...

@@ -154,6 +154,20 @@ def test_large_sessions_are_not_packed() -> None:
     assert machine.packed_count == load(whole(machine)).packed_count == 0
 
 
+def test_a_capture_of_the_whole_state_unpacks_sessions_only_when_it_reads_them() -> None:
+    """It counts bytes, because the garbage collector may not know compiled objects."""
+    driver = filled(500, bytes(1000))
+    store_and_pack(driver.machine, Disk())
+    assert driver.machine.packed_count == 500
+    tracemalloc.start()
+    try:
+        driver.machine.capture_everything()
+        _, peak_bytes = tracemalloc.get_traced_memory()
+    finally:
+        tracemalloc.stop()
+    assert peak_bytes < 500 * 100
+
+
 def test_a_capture_of_the_whole_state_has_a_packed_session_as_it_was() -> None:
     driver = filled(2)
     store_and_pack(driver.machine, Disk())

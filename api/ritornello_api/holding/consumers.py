@@ -260,7 +260,7 @@ class Consumer:
 
     def _store_unknown(self) -> None:
         self._store_timer = None
-        given = (Held(*one) for one in self._gateway.state.held_by(self.name))
+        given = [Held(*pair) for pair in self._gateway.state.held_by(self.name)]
         unknown = {one for one in given if one.session_id not in self.held}
         reason = "the client did not learn that it was handed out"
         self._consumers.give_back(unknown & self._unknown, self.name, reason)
