@@ -7,6 +7,7 @@ which replaces an existing backup only after it was synced and checked.
 
 import asyncio
 import contextlib
+import glob
 import os
 from collections import Counter
 from collections.abc import Callable, Iterator
@@ -19,7 +20,7 @@ import click
 from ritornello_api.commands.backup_file import add_history, read_backup
 from ritornello_api.commands.bucket import Bucket, FileOrBucket, temporary_file
 from ritornello_api.commands.disk import HISTORY, JOURNAL, STATE, read_node
-from ritornello_api.commands.download import Source, report_backup
+from ritornello_api.commands.download import Source
 from ritornello_api.commands.folder import inside
 from ritornello_api.commands.history import (
     History,
@@ -149,6 +150,7 @@ def backup(
     if folder is not None:
         folder = folder.expanduser().resolve()
         url = folder.as_uri()
+    source = None if url is None else Source(url, token_file, authority_file)
 
     def node() -> contextlib.AbstractContextManager[bool]:
         return contextlib.nullcontext(url is not None) if folder is None else inside(folder)
@@ -156,13 +158,13 @@ def backup(
     def take(file: Path) -> Checked:
         with disk_errors(os.fspath(file), "write"), replacing(file.absolute()) as part:
             with node() as is_running:
-                if url is None or not is_running:
+                if source is None or not is_running:
                     has_all = uncommitted or folder is not None  # a folder is a cluster of one
                     copy(folder or directory or Path(), part, has_all=has_all, has_history=history)
                 elif history:
-                    asyncio.run(download_all(Source(url, token_file, authority_file), part))
+                    asyncio.run(download_all(source, part))
                 else:
-                    asyncio.run(Source(url, token_file, authority_file).fetch_state(part))
+                    asyncio.run(source.fetch_state(part))
             return _check(part)
 
     with refusals():
@@ -171,8 +173,8 @@ def backup(
         else:
             _describe(str(output), take(output))
         with node() as is_running:
-            if url is not None and is_running:
-                asyncio.run(report_backup(url, token_file, authority_file))
+            if source is not None and is_running:
+                asyncio.run(source.report_backup())
 
 
 def _check_output(output: Path | Bucket, keep: int | None, *, force: bool) -> None:
@@ -321,6 +323,6 @@ def replacing(output: Path) -> Iterator[Path]:
         yield part
         put_in_place(os.fspath(part), os.fspath(output))
     finally:
-        for one in output.parent.glob(f"{part.name}*"):
+        for leftover in output.parent.glob(f"{glob.escape(part.name)}*"):
             with contextlib.suppress(OSError):
-                one.unlink()
+                leftover.unlink()

@@ -54,7 +54,7 @@ class Source:
     """A running node. The methods raise `BackupError`."""
 
     def __init__(self, url: str, token_file: Path | None, authority_file: Path | None) -> None:
-        """Raises OSError and `click.UsageError`."""
+        """Read each file once, because it may be a pipe. Raises `click.UsageError`."""
         self._url = url
         self._headers = _headers(token_file)
         self._context = _context(authority_file)
@@ -83,6 +83,25 @@ class Source:
                 file.write(page.rows, rest.cut(page.span) or _NOTHING)
                 rest = rest.before(page.span)
         return (await self._page(_NOTHING)).erased_index
+
+    async def report_backup(self) -> None:
+        """Tell the cluster that it has a good backup. A download alone does not prove that."""
+        import aiohttp  # noqa: PLC0415 - no other command needs it
+
+        url = self._url
+        base, connector = _way_to(url)
+        try:
+            async with aiohttp.ClientSession(connector=connector, headers=self._headers) as client:
+                response = await client.post(
+                    base + _CHECKED,
+                    ssl=self._context,
+                    timeout=aiohttp.ClientTimeout(total=_CONNECT_TIMEOUT_S),
+                    allow_redirects=False,
+                )
+                if response.status != HTTPStatus.NOT_FOUND:  # an earlier release
+                    response.raise_for_status()
+        except (aiohttp.ClientError, OSError) as error:
+            click.echo(f"warning: cannot report the backup to {url}: {reason_of(error)}", err=True)
 
     def check_cluster(self, cluster: str) -> None:
         """Check the random id in an answer, since a load balancer chooses a node for each."""
@@ -170,11 +189,14 @@ def _way_to(url: str) -> "tuple[str, UnixConnector | None]":
 
 
 def _headers(path: Path | None) -> dict[str, str]:
-    """The headers for the token in a file. Raises OSError and `click.UsageError`."""
+    """The headers for the token in a file. Raises `click.UsageError`."""
     if path is None:
         return {}
-    with path.open("rb") as file:
-        content = file.read(_TOKEN_BYTES_MAX)
+    try:
+        with path.open("rb") as file:
+            content = file.read(_TOKEN_BYTES_MAX)
+    except OSError as error:
+        raise click.UsageError(f"cannot read --token-file {path}: {_reason(error)}") from error
     try:
         token = text_in(content).strip()
     except UnicodeDecodeError:
@@ -185,12 +207,16 @@ def _headers(path: Path | None) -> dict[str, str]:
 
 
 def _context(authority_file: Path | None) -> ssl.SSLContext:
-    """Raises OSError and `click.UsageError`."""
+    """Raises `click.UsageError`."""
     try:
         context = ssl.create_default_context(cafile=authority_file)
     except ssl.SSLError as error:
         raise click.UsageError(
             f"--authority-file {authority_file} has no PEM certificate: {error.reason}"
+        ) from error
+    except OSError as error:
+        raise click.UsageError(
+            f"cannot read --authority-file {authority_file}: {_reason(error)}"
         ) from error
     if authority_file is not None:
         # Accept the CAs that `openssl req -x509` makes, as `ritornello --ca-file` does.
@@ -200,29 +226,8 @@ def _context(authority_file: Path | None) -> ssl.SSLContext:
 
 
 def _reason(error: OSError) -> str:
-    """Why a connection failed, without the addresses that asyncio adds."""
+    """Why a call failed, without the addresses that asyncio adds."""
     number = error.errno or 0
     if number <= 0 or isinstance(error, ssl.SSLError):  # not errno values
         return error.strerror or str(error)
     return os.strerror(number)
-
-
-async def report_backup(url: str, token_file: Path | None, authority_file: Path | None) -> None:
-    """Tell the cluster that it has a good backup. A download alone does not prove that."""
-    import aiohttp  # noqa: PLC0415 - no other command needs it
-
-    base, connector = _way_to(url)
-    try:
-        async with aiohttp.ClientSession(
-            connector=connector, headers=_headers(token_file)
-        ) as client:
-            response = await client.post(
-                base + _CHECKED,
-                ssl=_context(authority_file),
-                timeout=aiohttp.ClientTimeout(total=_CONNECT_TIMEOUT_S),
-                allow_redirects=False,
-            )
-            if response.status != HTTPStatus.NOT_FOUND:  # an earlier release
-                response.raise_for_status()
-    except (aiohttp.ClientError, OSError) as error:
-        click.echo(f"warning: cannot report the backup to {url}: {reason_of(error)}", err=True)

@@ -29,6 +29,8 @@ from ritornello.client import DEFAULT_URL, token_in
 
 CONFIG_VARIABLE = "RITORNELLO_CONTEXTS"
 
+_from_pipes: dict[Path, bytes] = {}
+
 
 class ContextError(ValueError):
     """The contexts file, or a file that it names, is missing or invalid."""
@@ -47,7 +49,7 @@ class Context:
         if self.token_file is None:
             return None
         try:
-            said = Path(self.token_file).expanduser().read_bytes()
+            said = _read_again(Path(self.token_file).expanduser())
         except (OSError, RuntimeError) as error:  # RuntimeError: no home directory
             raise ContextError(f"{self.token_file}: {_why(error)}") from error
         return token_in(_text_in(said, "replace").strip(), self.token_file)
@@ -169,6 +171,16 @@ def load(path: Path | None) -> Contexts:
     if current is not None and not isinstance(current, str):
         raise ContextError(f"{path}: `current` must be the name of a context")
     return Contexts(path, current, known)
+
+
+def _read_again(path: Path) -> bytes:
+    """Read a file that may have changed. A pipe that is used up keeps its last content."""
+    content = path.read_bytes()
+    if path.is_file():
+        return content
+    if content:
+        _from_pipes[path] = content
+    return _from_pipes.get(path, b"")
 
 
 def _text_in(content: bytes, errors: str) -> str:

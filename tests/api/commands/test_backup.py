@@ -19,6 +19,7 @@ from ritornello_cluster import Node
 from ritornello_state.operations import New
 from tests.api.commands.disks import LONG, OLD, alone, contents, die, names, run
 from tests.api.servers import in_a_thread
+from tests.pipes import piped
 from tests.web_servers import web_server
 
 pytestmark = pytest.mark.live
@@ -73,6 +74,13 @@ async def test_a_backup_of_a_running_node(tmp_path: Path, old: Path) -> None:
     with closing(sqlite3.connect(output)) as connection:
         assert connection.execute("SELECT count(*) FROM sessions").fetchone() == (12,)
     assert names(tmp_path) == ["backup.db", "old", "token"]
+
+
+async def test_the_token_may_come_from_a_pipe(tmp_path: Path, old: Path) -> None:
+    with node(file_server(old / "state.db")) as url, piped(TOKEN.encode()) as pipe:
+        words = ("--token-file", pipe, "--output", tmp_path / "backup.db")
+        result = await asyncio.to_thread(run, "backup", "--url", url, *words)
+    assert (result.exit_code, result.stderr) == (ExitStatus.STOPPED, "")
 
 
 async def test_a_private_authority_needs_its_file(tmp_path: Path, old: Path) -> None:
@@ -148,7 +156,7 @@ async def test_a_damaged_or_incomplete_backup_is_not_kept(tmp_path: Path, old: P
         return response
 
     for serve, status in ((damaged, ExitStatus.DISK), (cut_off, ExitStatus.UNEXPECTED)):
-        output = tmp_path / "backup.db"
+        output = tmp_path / "shop[prod].db"  # not a pattern
         with node(serve) as url:
             result = await asyncio.to_thread(run, "backup", "--url", url, "--output", output)
         assert result.exit_code == status, result.output

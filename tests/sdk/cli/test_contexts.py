@@ -10,6 +10,7 @@ from ritornello.cli import contexts
 from ritornello_api.security.tokens import new_token
 from tests.api.security.files import entry
 from tests.api.servers import in_a_thread, server
+from tests.pipes import piped
 from tests.sdk.cli.commands import Shell
 from tests.sdk.cli.outcomes import refusal
 
@@ -178,6 +179,8 @@ def test_tokens(shell: Shell, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -
         without = shell("status", url=node.url)
         assert (without.status, "--token-file" in without.errors) == (6, True)
         assert shell("--token-file", file, "status", url=node.url).status == 0
+        with piped(token.encode()) as pipe:
+            assert shell("--token-file", pipe, "status", url=node.url).status == 0
         missing = shell("--token-file", tmp_path / "none", "status", url=node.url)
         assert (missing.status, missing.out) == (2, "")
         assert str(tmp_path / "none") in missing.errors
