@@ -6,15 +6,17 @@ node makes only one copy at a time.
 """
 
 import asyncio
+import os
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
+from errno import ENOSPC
 from functools import partial
 from typing import Any
 
 from ritornello_cluster.checkpoints import Copy, Store
 from ritornello_cluster.failures import ClusterError
 from ritornello_cluster.replica import Replica
-from ritornello_cluster.storage.errors import StorageError
+from ritornello_cluster.storage.errors import DiskFullError, StorageError
 
 _POLL_S = 0.01
 
@@ -52,8 +54,8 @@ async def copied(
 ) -> AsyncIterator[StateCopy]:
     """A context with a copy of the state, which includes everything that was applied at the call.
 
-    Raises `CopyLateError` if no checkpoint is written within `timeout_s`, `ClusterError` if the
-    node stops, and `StorageError`.
+    Raises `CopyLateError` if no checkpoint is written within `timeout_s`, or `DiskFullError` if it
+    waits for space. Also raises `ClusterError` if the node stops, and `StorageError`.
     """
     await _write_checkpoint(replica, timeout_s)
     copy: Copy = await answer_of(store.copy, lambda unwanted: unwanted.release())
@@ -71,6 +73,8 @@ async def _write_checkpoint(replica: Replica, timeout_s: float) -> None:
         if replica.is_stopped:
             raise ClusterError("the node stops")
         if asyncio.get_running_loop().time() >= deadline_s:
+            if (full := replica.checkpoints.full_error) is not None:
+                raise DiskFullError(full.path, full.operation, OSError(ENOSPC, os.strerror(ENOSPC)))
             raise CopyLateError(f"the checkpoint was not written within {timeout_s:.0f} s")
         replica.checkpoints.begin()  # does nothing while a checkpoint is being written
         await asyncio.sleep(_POLL_S)

@@ -194,6 +194,24 @@ async def test_a_checkpoint_that_takes_too_long_is_an_error(
             assert answer.status == 200
 
 
+async def test_a_checkpoint_that_waits_for_space_is_not_called_overload(
+    client: ClientSession, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    def refuse(file: StateFile, *_: object) -> None:
+        raise DiskError.of(file.path, "write", OSError(28, os.strerror(28)))
+
+    with monkeypatch.context() as patch:
+        patch.setattr(snapshots, "CHECKPOINT_TIMEOUT_MS", 50)
+        patch.setattr(StateFile, "commit", refuse)
+        await new(client)
+        await client.head(SNAPSHOT)  # begins a checkpoint
+        await until(lambda: "waits until the disk has space" in caplog.text)
+        async with client.get(SNAPSHOT) as answer:
+            problem = await answer.json()
+    assert (answer.status, problem["code"]) == (507, "copy_failed")
+    assert "free some space" in problem["detail"]
+
+
 @pytest.mark.parametrize(("number", "status"), [(28, 507), (5, 503)])
 async def test_an_error_of_the_disk_is_reported_and_the_next_snapshot_works(
     client: ClientSession,

@@ -25,6 +25,7 @@ PAGE_TYPE = "application/octet-stream"
 CHECKPOINT_TIMEOUT_MS = MINUTE_MS
 DOWNLOAD_MAX_S = 6 * HOUR_MS / 1000  # the copy takes disk space until the download ends
 _RETRY_AFTER_MS = 10_000
+_DISK_FULL = "the node's disk has no room for a copy; free some space, or use another node"
 
 
 async def download(call: Call) -> web.StreamResponse:
@@ -50,9 +51,10 @@ async def download(call: Call) -> web.StreamResponse:
         raise refusal("stopping", "the node is about to stop") from error
     except StorageError as error:
         _log.error("cannot copy the state for a download: %s", error)
-        call.front.warnings.backup_ended("a disk error; see the node's log")
-        status = 507 if isinstance(error, DiskFullError) else 503
-        raise _later(status, "copy_failed", "a disk error; see the node's log") from error
+        is_full = isinstance(error, DiskFullError)
+        cause = _DISK_FULL if is_full else "a disk error; see the node's log"
+        call.front.warnings.backup_ended(cause)
+        raise _later(507 if is_full else 503, "copy_failed", cause) from error
 
 
 async def download_history(call: Call) -> web.Response:
