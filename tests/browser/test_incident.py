@@ -217,6 +217,24 @@ async def test_a_run_that_waits_for_a_full_worker_leads_to_the_step_that_hangs(
     await task
 
 
+async def test_a_task_without_code_is_not_for_later(page, running, app):
+    @app.function(name="tasks.default")
+    async def queue(enqueued: dict[str, object]) -> None: ...
+
+    async with working(app):
+        await declared(running, "tasks.default")
+    call = {"task": "shop.new", "args": [], "kwargs": {}, "backend": "default"}
+    await queue.start(call, group="shop.new", after="1h")
+    await queue.start(call, group="shop.new")
+    [held] = await (await app.opened()).acquire_many("tasks.default", 1)
+    await held.store(3600, reason="it waits for a worker whose code fits", cause="shutdown")
+
+    await page.goto(f"{running.url}/#/functions")
+    rows = page.get_by_role("table").first.locator("tbody tr")
+    await expect(rows.last).to_contain_text("1 without a worker that fits")
+    await expect(rows.locator("td:nth-of-type(4)")).to_have_text(["1", "1"])
+
+
 async def test_tasks_go_by_their_names(page: "Page", running: Running, app: ritornello.App) -> None:
     @app.function(name="tasks.default", attempts=1)
     async def queue(enqueued: dict[str, object]) -> dict[str, object]:

@@ -28,7 +28,7 @@ from ritornello_api.telemetry.activity import wall_ms
 from ritornello_api.telemetry.forecast import Forecast
 from ritornello_api.telemetry.full_workers import full_workers
 from ritornello_api.telemetry.last_backup import LastBackup
-from ritornello_api.telemetry.missing_secrets import MissingSecrets
+from ritornello_api.telemetry.unserved_runs import UnservedRuns
 from ritornello_api.telemetry.warnings import CODES, IDLE_MS, LEVELS, ClusterWarning
 from ritornello_api.words.identifiers import theme_number
 from ritornello_cluster import MemberStatus
@@ -96,7 +96,7 @@ class WarningList:
         self._full: tuple[set[int], ClusterWarning | None] = set(), None  # see `full_workers`
         self._forecast = Forecast()
         self._failing: list[int] = []  # themes whose schedule has failed
-        self._secrets = MissingSecrets(gateway)
+        self._unserved = UnservedRuns(gateway)
         self._themes_due_s = 0.0  # when to read the themes again
         self._standby_lags_s: Mapping[str, float] = {}
         self._backup_ms = 0
@@ -189,9 +189,7 @@ class WarningList:
         for theme in islice(filter(may_theme, self._failing), THEMES_MAX):
             name = str(self._gateway.theme_label(theme))
             yield from warnings.of_schedule(name, plan_of(self._gateway, theme).error)
-        missing = self._secrets.current()
-        for theme in islice(filter(may_theme, missing), THEMES_MAX):
-            yield warnings.of_secret(str(self._gateway.theme_label(theme)), missing[theme])
+        yield from self._unserved.current(may_theme)[:THEMES_MAX]
 
     def _dated(self, one: ClusterWarning) -> ClusterWarning:
         """Add the time at which this warning appeared, unless it already has a time."""

@@ -24,6 +24,7 @@ Code = Literal[
     "backup_old",
     "certificate_expires",
     "clock_wrong",
+    "code_missing",
     "disk_full",
     "disk_slow",
     "files_not_in_use",
@@ -466,6 +467,19 @@ def of_secret(name: str, secret_id: str) -> ClusterWarning:
         f"Runs of {name} wait for a worker that has the secret {secret_id}",
         "Add that secret to `RITORNELLO_SECRETS` of its workers. Their logs name the secrets that "
         "they have.",
+        theme=name,
+    )
+
+
+def of_missing_code(name: str, task: str) -> ClusterWarning:
+    """Report runs that workers keep handing back. In a queue, `task` is the path of one of them."""
+    runs = f"Tasks of {name}, such as {one_line(task)}," if task else f"Runs of {name}"
+    return ClusterWarning(
+        "code_missing",
+        "warn",
+        f"{runs} wait for a worker whose code fits",
+        f"`ritornello runs list {name} --reason 'code fits'` shows them. Start workers that have "
+        "their code, or cancel them.",
         theme=name,
     )
 

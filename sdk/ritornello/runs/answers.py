@@ -160,7 +160,8 @@ class RunCount(Struct, gc=False):
     `example` is the id of one of them. `error` and `step` are those of its last failure.
     Django's tasks are counted apart, and `task` is then their path and group.
     `first_failure_ms` is the minute since which the first of them has failed with its present
-    error. It is 0 if no run has failed, and for ended runs.
+    error. It is 0 if no run has failed, and for ended runs. `handed_back` counts the runs that
+    workers have left to others, and that are not `ready` again yet.
     """
 
     function: str
@@ -175,6 +176,7 @@ class RunCount(Struct, gc=False):
     ready: int = 0
     running: int = 0
     first_failure_ms: int = 0
+    handed_back: int = 0
 
 
 class RunCounts(Struct, omit_defaults=True):

@@ -13,7 +13,7 @@ import pytest
 
 import ritornello
 from ritornello_api.telemetry import activity, functions, warning_list
-from ritornello_runs.records import NEEDS_SECRET, in_a_row
+from ritornello_runs.records import NEEDS_OTHER_CODE, NEEDS_SECRET, in_a_row
 from tests.api.http.client import Client, client
 from tests.api.http.test_activity import _no_automatic_steps  # noqa: F401 - a fixture
 from tests.api.in_memory import Node, in_memory
@@ -261,6 +261,32 @@ async def test_runs_that_wait_for_a_secret_are_a_warning(memory: Node, http: Cli
     assert told["text"] == "Runs of charge wait for a worker that has the secret 3fa9c01e"
     assert memory.front.warnings.current(lambda _: False) == []
     await memory.advance(10)
+    assert await warnings_of(http) == []
+
+
+async def test_tasks_that_wait_for_their_code_are_a_warning(memory: Node, http: Client) -> None:
+    async def hand_back(name: str, after_s: int) -> None:
+        (run,) = (await http.post(f"/v1/acquire?themes={name}")).json["sessions"]
+        fields = {"cause": "shutdown", "reason": NEEDS_OTHER_CODE, "repeat_after": after_s}
+        await http.post(f"/v1/sessions/{run['id']}/store", json=fields, epoch=run["epoch"])
+
+    await declare(http, "tasks.default", "mail")
+    await http.post("/v1/functions/tasks.default/runs", json={"group": "shop.new", "check": False})
+    await start(http, "mail")
+    for after_s in (20, 20, 20, 150):
+        assert await warnings_of(http) == []
+        await hand_back("tasks.default", after_s)
+        await hand_back("mail", after_s)  # it may only have a patch that was dropped
+        await memory.advance(21)
+
+    await memory.advance(100)  # the pauses of a task grow
+    [told] = (await http.get("/v1/cluster")).json["warnings"]
+    assert (told["code"], told["theme"]) == ("code_missing", "tasks.default")
+    assert "such as shop.new, wait for a worker whose code fits" in told["text"]
+    [counts] = (await http.get("/v1/run_counts?function=tasks.default")).json["counts"]
+    assert (counts["task"], counts["handed_back"]) == ("shop.new", 1)
+
+    await memory.advance(60)
     assert await warnings_of(http) == []
 
 

@@ -42,24 +42,34 @@ export function FunctionTable({ functions }) {
           <th class="right wide">Next scheduled</th>
         </tr>
       </thead>
-      <tbody>${functions.map((one) => html`<${Rows} key=${one.name} one=${one} />`)}</tbody>
+      <tbody>${functions.map((one) => html`<${one.tasks ? Queue : Row} key=${one.name} one=${one} />`)}</tbody>
     </table>
   </div>`;
 }
 
 /** @param {{ one: Api.FunctionAnswer }} props */
-function Rows({ one }) {
+function Queue({ one: queue }) {
+  const { value } = useCounts({ function: queue.name }); // by cause, which is fast for parked runs
+  return html`<${Row} one=${queue} handedBack=${sumOf(value?.counts ?? [], "handed_back")} />
+    <${Tasks} queue=${queue.name} seen=${queue.tasks} value=${value} />`;
+}
+
+const sumOf = (counts, field) => counts.reduce((sum, count) => sum + (count[field] ?? 0), 0);
+
+// Runs that are handed back are stored, but they wait for a worker and not for a time.
+/** @param {{ one: Api.FunctionAnswer, handedBack?: number }} props */
+function Row({ one, handedBack = 0 }) {
+  const counts = { ...one.counts, stored: Math.max(one.counts.stored - handedBack, 0) };
   return html`<tr>
       <th scope="row">
         <a href=${href(["functions", one.name])}>${one.name}</a>
         ${one.tasks && html` <span class="note">queue</span>`} <${State} of=${one} />
         ${!one.tasks && html`<div class="note doc">${one.declaration.doc}</div>`}
       </th>
-      <${Counts} counts=${one.counts} query=${{ function: one.name }} />
+      <${Counts} counts=${counts} query=${{ function: one.name }} />
       <td class="right wide">${one.worker_count}</td>
       <td class="right wide">${one.schedule?.at_ms && html`<${Time} ms=${one.schedule.at_ms} />`}</td>
-    </tr>
-    ${one.tasks && html`<${Tasks} queue=${one.name} seen=${one.tasks} />`}`;
+    </tr>`;
 }
 
 // Without `counts`, the cells are empty.
@@ -75,25 +85,24 @@ function Counts({ counts, query }) {
 
 // The tasks that the node has `seen`, and those with open runs. A node that restarts forgets what it
 // has seen, so the last ended runs count too.
-/** @param {{ queue: string, seen: string[] }} props */
-function Tasks({ queue, seen }) {
-  const { value } = useCounts({ function: queue }); // by cause, which is fast for parked runs
+/** @param {{ queue: string, seen: string[], value?: Api.RunCounts }} props */
+function Tasks({ queue, seen, value }) {
   const counts = value?.counts.filter((one) => one.task) ?? [];
   const ended = useLive(() => readRuns({ function: queue, ended: true }, ENDED), [queue], 0).value?.runs ?? [];
   const tasks = [...new Set([...seen, ...counts.map((one) => one.task ?? ""), ...ended.map(taskOf)])].filter(Boolean).sort();
   const isComplete = value?.is_complete && value.counts.length < COUNTS_MAX;
   return html`${tasks.map((task) => {
     const own = counts.filter((one) => one.task === task);
-    const [all, parked, ready, active, failing] = ["count", "parked", "ready", "running", "failing"].map(
-      (field) => own.reduce((sum, one) => sum + (one[field] ?? 0), 0),
-    );
+    const fields = ["count", "parked", "ready", "running", "failing", "handed_back"];
+    const [all, parked, ready, active, failing, handedBack] = fields.map((field) => sumOf(own, field));
     const query = { function: queue, group: task };
     return html`<tr key=${task} class="task">
       <th scope="row">
         <a href=${href(["runs"], query)}>${task.split(/(?<=\.)/).map((part) => html`${part}<wbr />`)}</a>
         ${failing > 0 && html` <span class="phase failing">${number(failing)} failing</span>`}
+        ${handedBack > 0 && html` <span class="phase idle">${number(handedBack)} without a worker that fits</span>`}
       </th>
-      <${Counts} query=${query} counts=${value && { parked, ready, active, stored: all - parked - ready - active }} />
+      <${Counts} query=${query} counts=${value && { parked, ready, active, stored: all - parked - ready - active - handedBack }} />
       <td class="wide" colspan="2"></td>
     </tr>`;
   })}
