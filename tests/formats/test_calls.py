@@ -1,4 +1,4 @@
-"""Calls as formats 7, 8 and 10 have written them, which later commits must continue."""
+"""Calls as formats 7, 8, 10 and 18 have written them, which later commits must continue."""
 
 import json
 
@@ -45,6 +45,25 @@ def test_calls_of_format_7_continue(ritornello_server: LocalServer) -> None:
         )
     assert (child["args"], child["parent"]) == ([0], "4f")
     assert (scheduled["args"], scheduled["failing"]) == ([1], "no rows")
+
+
+@pytest.mark.parametrize("made_up", ["", ',"made_up":1790000000500'], ids=["earlier", "format 18"])
+def test_a_stored_round_keeps_its_time(ritornello_server, made_up):
+    app = ritornello.sync.App()
+    times = []
+
+    @app.function(cron="0 6 * * *")
+    def report() -> None:
+        app.sleep(1)
+        app.step(times.append, ritornello.current_run().scheduled.timestamp())
+
+    with ritornello_server.sync_client() as client:
+        call = f'{{"function":"report","at":1790000000123{made_up}}}'
+        run = client.new("report", call, key="schedule", after=0)
+        client.append(run.id, '{"n":1,"sleep":1790000001500}')
+        with ritornello_server.run(app) as running:
+            running.advance(0)
+    assert times[0] == 1790000000.123
 
 
 def test_a_call_of_format_8_keeps_its_context(ritornello_server: LocalServer) -> None:

@@ -56,7 +56,7 @@ def plan_of(gateway: Gateway, theme: int) -> Plan:
     error = call.failing
     for one in session.history if call.at is not None else ():
         # Earlier rounds have ended before this one was due.
-        if one.cause == Cause.FAILED and one.last_ms >= (call.at or 0):
+        if one.cause == Cause.FAILED and one.last_ms >= (call.due_ms or 0):
             error = one.reason or "it has failed"
     if session.phase is Phase.PARKED and call.at is not None:
         error = session.last_reason or "it is parked"

@@ -61,15 +61,17 @@ def row_of(ended: Ended, end: int) -> Row | None:
         outcome = _ROUNDS.get(last.outcome, FinalPhase.UNKNOWN)
         result, next_call = bytes(last.result) or last.sealed.encode() or None, ended.data
 
-    planned_ms, parent = None, 0
+    planned_ms = due_ms = None
+    parent = 0
     if call is not None:
         if call.at is not None and 0 <= call.at <= TIME_MAX_MS:
             planned_ms = call.at
+            due_ms = call.due_ms
         if _ID.fullmatch(call.parent):
             parent = int(call.parent, 16)
     started_ms, failures, error = ended.created_ms, 0, ""
     if ended.history or next_call or planned_ms:
-        begun_ms, causes = last_round(causes_of(ended.history), planned_ms)
+        begun_ms, causes = last_round(causes_of(ended.history), due_ms)
         started_ms, note = max(started_ms, begun_ms), _trouble_in(ended.chunks)
         failures, error = all_failures(causes), last_error(causes, note)
         if last.outcome == "failed":  # the session's history does not have the last attempt yet

@@ -77,6 +77,12 @@ class Call(msgspec.Struct, frozen=True, omit_defaults=True):
     failing: str = ""  # the last error of a schedule, from a failed round until one returns
     by_hand: bool = False  # whether somebody has asked a schedule to run now
     context: dict[str, str] = {}  # from `Hooks.carry`
+    made_up: int = 0  # when a round was planned, if `at` had passed by then
+
+    @property
+    def due_ms(self) -> int | None:
+        """When a round of a schedule became due. Its deadline and failures count from then."""
+        return None if self.at is None else max(self.at, self.made_up)
 
     def with_context(self, context: dict[str, str]) -> "Call":
         """Return the call with this context instead of its own."""

@@ -4,7 +4,7 @@ import asyncio
 import sys
 import zoneinfo
 from collections.abc import Iterator
-from datetime import UTC, datetime
+from datetime import UTC, datetime, timedelta
 
 import pytest
 
@@ -130,6 +130,45 @@ async def test_one_run_makes_up_for_all_missed_runs(
     async with ritornello_server.run(app) as running:
         await running.advance("9m")
     assert len(runs) == 2
+
+
+async def test_a_late_round_has_the_latest_time_of_its_schedule(app, ritornello_server):
+    times = []
+
+    @app.function(cron="0 * * * *", deadline="10m")
+    async def report():
+        await app.step(times.append, ritornello.current_run().scheduled)
+
+    clock = ritornello_server.clock
+    async with ritornello_server.run(app) as running:
+        await running.advance("1h")
+    # Half past an hour, so the deadline must not count from the time of the schedule.
+    clock.advance(times[0].timestamp() + 100.5 * 3600 - clock.now_ms / 1000)
+    async with ritornello_server.run(app) as running:
+        await running.advance("1m")
+    assert times[1:] == [times[0] + timedelta(hours=100)]
+
+
+async def test_a_round_after_a_long_one_has_its_time_and_no_failures(app, ritornello_server):
+    times = []
+
+    def fail_once():
+        if ritornello.current_run().attempt == 1:
+            raise ConnectionError
+
+    @app.function(cron="0 * * * *")
+    async def report():
+        scheduled = ritornello.current_run().scheduled
+        await app.step(times.append, scheduled)
+        if scheduled == times[0]:
+            await app.sleep("150m")
+            await app.step(fail_once)
+
+    async with ritornello_server.run(app) as running:
+        await running.advance("5h")
+        rounds = [found async for found in report.runs(ended=True)]
+    assert [time - times[0] for time in times[:3]] == [timedelta(hours=n) for n in (0, 2, 3)]
+    assert [found.failures for found in reversed(rounds)][:3] == [1, 0, 0]
 
 
 async def test_an_interrupted_run_is_not_skipped(

@@ -222,9 +222,9 @@ class Attempt:
         return journal
 
     async def _catch_up(self, missed: Activation, ending: Ending) -> Activation:
-        """Replace a missed round with a new round that is due now."""
+        """Replace a missed round with the round for the latest time that has passed."""
         world = self._world
-        call = self._rounds.next_call(missed.journal, ending, None, world.now_ms)
+        call = self._rounds.catch_up_call(missed.journal, ending)
         taken = await finishing.begin_anew(missed, call)
         world.view = replace(world.view, chunks=(call,))
         journal = world.read_journal(self._definition.access.backend.secrets)
@@ -431,7 +431,9 @@ class Attempt:
         follows = after_round(ending, times)
         if isinstance(follows, Ending):
             return await self._end(follows)
-        call = self._rounds.next_call(activation.journal, ending, activation.answer, follows)
+        call = self._rounds.next_call(
+            activation.journal, ending, activation.answer, follows, times.now_ms
+        )
         await finishing.begin_anew(activation, call, failure)
         return store_until(follows, times.now_ms, ending.reason)
 

@@ -3,6 +3,7 @@
 from contextlib import suppress
 
 import msgspec
+from msgspec.structs import replace
 
 from ritornello.fields import reason_of
 from ritornello.functions.attempts.facts import has_cancel
@@ -53,7 +54,9 @@ class Rounds:
             return None
         return plan.after_ms(at_ms)
 
-    def next_call(self, journal: Journal, ending: Ending, answer: object, at_ms: int) -> bytes:
+    def next_call(
+        self, journal: Journal, ending: Ending, answer: object, at_ms: int, now_ms: int
+    ) -> bytes:
         """Encode the call of a schedule's next round, which says how this one has ended."""
         error = one_line(reason_of(self._world.readable(ending.reason)))
         if ending.is_skipped:
@@ -67,7 +70,16 @@ class Rounds:
             last = Round(last.outcome, sealed=seal.value("result", bytes(last.result)))
         name = self._definition.name
         call = Call(name, at=at_ms, received=journal.left, last=last, failing=failing)
+        if at_ms < now_ms:
+            call = replace(call, made_up=now_ms)
         return msgspec.json.encode(self._definition.as_stored(call))
+
+    def catch_up_call(self, missed: Journal, ending: Ending) -> bytes:
+        """Encode the call of the round that makes up for all missed ones."""
+        now_ms = self._world.now_ms
+        plan = self._plan
+        at_ms = now_ms if plan is None else plan.next_ms(missed.call.at or 0, now_ms)
+        return self.next_call(missed, ending, None, at_ms, now_ms)
 
     def _small_result(self, answer: object) -> msgspec.Raw:
         definition = self._definition

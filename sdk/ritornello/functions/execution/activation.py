@@ -263,7 +263,7 @@ class Activation(ABC):
         view = world.view
         self.deadline_ms: int | None = None
         if definition.deadline_s is not None:
-            begun_ms = view.created_ms if journal.call.at is None else journal.call.at
+            begun_ms = journal.call.due_ms or view.created_ms
             self.deadline_ms = begun_ms + round(1000 * definition.deadline_s)
         self._begun_ms = self._timed_ms = world.now_ms  # `timeout` counts from `_timed_ms`
         self._order: Order | None = None  # made when needed, as many functions have no operation

@@ -63,7 +63,11 @@ class CurrentRun:
 
     @property
     def scheduled(self) -> datetime | None:
-        """The time for which a schedule has planned this run, in UTC. None for other runs."""
+        """The time for which a schedule has planned this run, in UTC. None for other runs.
+
+        If times were missed, it is the latest one with `cron`, and the moment of the catch-up with
+        `every`. For a run that somebody has brought forward, it is the moment of that request.
+        """
         at_ms = self._activation.journal.call.at
         return None if at_ms is None else datetime.fromtimestamp(at_ms / 1000, UTC)
 

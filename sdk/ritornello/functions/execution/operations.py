@@ -255,5 +255,6 @@ def restart(task: Task, call: Call) -> NoReturn:
         activation.leave()
     activation.unused.clear()  # they may be among the arguments
     anew = os.urandom(8).hex()
-    activation.anew = replace(call, at=activation.journal.call.at, restarted=True, anew=anew)
+    before = activation.journal.call
+    activation.anew = replace(call, at=before.at, made_up=before.made_up, restarted=True, anew=anew)
     activation.interrupt()

@@ -8,6 +8,7 @@ During a deployment, workers have different code, and the cluster decides which 
 """
 
 import re
+from bisect import bisect_right
 from collections.abc import Callable
 from contextlib import suppress
 from datetime import UTC, datetime, tzinfo
@@ -128,11 +129,17 @@ class Schedule:
         return self.declared.missed == "skip" and now_ms - at_ms > _LATE_MS
 
     def next_ms(self, at_ms: int, now_ms: int) -> int:
-        """Return the next scheduled time after the run for `at_ms`, which has just ended."""
+        """Return the time of the run that follows the one for `at_ms`. It may have passed."""
         next_ms = self.after_ms(at_ms)
         if next_ms > now_ms:
             return next_ms
-        return now_ms if self.declared.missed == "once" else self.after_ms(now_ms)
+        if self.declared.missed == "skip":
+            return self.after_ms(now_ms)
+
+        # The latest missed time; with `every`, that is now. There can be millions, so bisect.
+        moments_ms = range(at_ms, now_ms)
+        last = bisect_right(moments_ms, now_ms, key=self.after_ms) - 1
+        return self.after_ms(moments_ms[last])
 
 
 def _cron(said: str, zone: str) -> Callable[[int], int]:
