@@ -25,6 +25,14 @@ UUID = "f47ac10b-58cc-4372-a567-0e02b2c3d479"
         ("1250", [1250.0], [125, 125.0, 1250.5]),
         ("1250.00", [1250, 1250.0, "1250.00"], [125, 125000]),
         ("0.0", [0, 0.0], [0.5]),
+        ("0.000001", [0.000001, "0.000001"], [0.00001, 1e-16, 1, "1e-06"]),
+        ("1.5E-7", [1.5e-7, "1.5E-7"], [1.5, -1.5e-7]),
+        ("10000000000000000", [1e16, 10**16], [1e17]),
+        ("1e3", [1000, 1000.0, "1e3"], [1, "1000"]),
+        ("+.5", [0.5, "+.5"], [5, -0.5]),
+        ("-07.", [-7], [7]),
+        ("0", [-0.0], []),
+        ("12e34567", ["12e34567"], [12]),
         (str(2**80), [2**80], [2**80 + 1]),
         ("Köln", ["Köln", "Ko\u0308ln"], ["Koln", "köln", "Köln 1"]),
         ("Ko\u0308ln", ["Köln", "Ko\u0308ln"], ["Koln"]),
@@ -41,6 +49,14 @@ def test_an_argument_is_found_as_people_type_it(typed, same, others):
         for value, escapes in product(values, (False, True)):
             call = json.dumps({"function": "f", "kwargs": {"x": value}}, ensure_ascii=escapes)
             assert Argument(typed).look_in(call.encode()) == wanted, call
+
+
+@pytest.mark.parametrize("stored", ["1.5e7", "1.5E+7", "1.50E7", "15e6", "15E6", "0.15e8"])
+def test_a_number_is_found_as_other_languages_write_it(stored):
+    call = f'{{"function":"f","args":[{stored}]}}'.encode()
+    argument = Argument("15000000")
+    assert argument.look_in(call) == "found"
+    assert any(clue in call for clue in argument.clues)  # the history reads no other calls
 
 
 def test_no_data_makes_a_search_fail():

@@ -2,6 +2,7 @@
 
 import json
 import re
+from decimal import Decimal
 from typing import Literal
 from unicodedata import is_normalized, normalize
 
@@ -27,8 +28,8 @@ _ESCAPE = b"\\"  # can hide any letter
 _REFERENCE = b'"ritornello:'  # begins sealed calls and large values
 _JSON_TEXT = re.compile(r'"(?:[^"\\]|\\.)*+"')
 _UUID = re.compile(r"[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}", re.IGNORECASE)
-_NUMBER = re.compile(r"-?[0-9]+(\.[0-9]+)?")
-_LEADING_ZEROS = re.compile("^0+(?=[0-9])")
+# A longer exponent would make a huge text, and no float has one.
+_NUMBER = re.compile(r"[+-]?([0-9]+(\.[0-9]*)?|\.[0-9]+)([eE][+-]?[0-9]{1,3})?")
 
 
 class _Task(msgspec.Struct):
@@ -75,33 +76,43 @@ class Argument:
 
     def __init__(self, typed: str) -> None:
         self._text = _plain(typed)
-        self._number = _shortest(self._text)
-        self._part = self._lasting_part().encode(errors="surrogatepass")
-        self.clues = (self._part, _ESCAPE, _REFERENCE)  # without these, the value is absent
+        self._number = _number_in(self._text)
+        usual, *others = self._lasting_parts()
+        self._part = usual.encode(errors="surrogatepass")
+        other_parts = [part.encode() for part in others if usual not in part]
+        self._other_clues = (*other_parts, _ESCAPE, _REFERENCE)
+        self.clues = (self._part, *self._other_clues)  # without these, the value is absent
+
         # Most calls have a digit such as 7, but only as a part of a longer number.
         self._as_a_whole = None
-        if re.fullmatch("[0-9]+", self._number):
-            digits = self._number.encode()
+        if self._number is not None and self._part.isdigit():
+            digits = self._part
             self._as_a_whole = re.compile(rb"%s(?<![1-9]%s)(?![0-9])" % (digits, digits))
         self._decode = json.JSONDecoder(parse_int=self._as_typed, parse_float=self._as_typed).decode
 
-    def _lasting_part(self) -> str:
-        """The longest part that all spellings of the value have."""
+    def _lasting_parts(self) -> list[str]:
+        """Parts of which each spelling of the value has one. The usual one comes first."""
+        if self._number is not None:
+            return [*_number_parts(self._number), self._text]
         if _UUID.fullmatch(self._text):
             parts = re.split("[a-f]", self._text)
         elif is_normalized("NFD", self._text):
-            parts = [self._number]
+            parts = [self._text]
         else:
             parts = re.split("[^ -~]", self._text)
-        return max(parts, key=len)
+        return [max(parts, key=len)]
 
     def _as_typed(self, digits: str) -> str | None:
-        return self._text if _shortest(digits) == self._number else None
+        is_same = self._number is not None and _number_in(digits) == self._number
+        return self._text if is_same else None
 
     def may_be_in(self, chunk: bytes) -> bool:
         """A quick test of a run's first chunk. False only if the value is absent."""
-        if len(chunk) > SEARCHED_BYTES_MAX or _ESCAPE in chunk or _REFERENCE in chunk:
+        if len(chunk) > SEARCHED_BYTES_MAX:
             return True
+        for clue in self._other_clues:
+            if clue in chunk:
+                return True
         if self._as_a_whole is not None and len(chunk) <= _QUICK_BYTES_MAX:
             return self._as_a_whole.search(chunk) is not None
         return self._part in chunk
@@ -131,11 +142,17 @@ class Argument:
         return "absent"
 
 
-def _shortest(text: str) -> str:
-    """A number without the zeros that do not change its value. Other texts stay as they are."""
-    if not _NUMBER.fullmatch(text):
-        return text
-    return _LEADING_ZEROS.sub("", text.rstrip("0").rstrip(".") if "." in text else text)
+def _number_in(text: str) -> Decimal | None:
+    return Decimal(text) if _NUMBER.fullmatch(text) else None
+
+
+def _number_parts(number: Decimal) -> list[str]:
+    """What JSON writers make of a number: 0.00015, 1.5e-4, 1.50E-4 or 15e-5."""
+    plain = f"{number.copy_abs():f}"
+    if "." in plain:
+        plain = plain.rstrip("0").rstrip(".")
+    digits = plain.replace(".", "").strip("0") or "0"
+    return [plain, f"{digits[0]}.{digits[1:] or 0}", f"{digits}e", f"{digits}E"]
 
 
 def _plain(text: str) -> str:
