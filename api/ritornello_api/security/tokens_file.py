@@ -29,6 +29,7 @@ from ritornello_api.security.principals import Principal, Scope, Themes, theme_o
 from ritornello_api.words.files import text_in
 from ritornello_api.words.identifiers import A_THEME, theme_number
 from ritornello_api.words.times import utc_date
+from ritornello_runs.lines import odd_character
 
 TOKEN_PREFIX = "rit_"  # noqa: S105 - lets secret scanners find leaked tokens
 TOKENS_MAX = 10_000
@@ -65,6 +66,7 @@ def parse_file(path: str, content: bytes) -> TokensFile:
         raise FileError(path, "it is not valid UTF-8") from None
     except (ValueError, RecursionError) as error:
         said = " (at ".join(_shown(one, quoted=False) for one in str(error).rsplit(" (at ", 1))
+        said += odd_character(text_in(content), error)
         raise FileError(path, f"it is not valid TOML: {said}") from error
     groups = _groups(path, document.pop("groups", []))
     if groups and not document:

@@ -14,6 +14,7 @@ from pathlib import Path
 from ritornello_api.settings.kinds import InvalidValueError, read_text, read_toml, show
 from ritornello_api.settings.table import GROUPS, SETTINGS, TABLE, VARIABLE_PREFIX, Setting, Value
 from ritornello_api.words.files import text_in
+from ritornello_runs.lines import odd_character
 from ritornello_state.limits import MIB
 
 CONFIG_VARIABLE = f"{VARIABLE_PREFIX}CONFIG"  # the file's path, like the flag --config
@@ -122,6 +123,7 @@ def _near_variable(name: str) -> str:
 
 
 def _read_file(reading: Reading, path: Path) -> None:
+    text = ""
     try:
         with path.open("rb") as file:
             content = file.read(_FILE_BYTES_MAX + 1)
@@ -137,7 +139,7 @@ def _read_file(reading: Reading, path: Path) -> None:
     except UnicodeDecodeError:
         reading.refuse(f"file {path}", "is not valid UTF-8, which TOML requires")
     except (ValueError, RecursionError) as error:
-        reading.refuse(f"file {path}", f"is not valid TOML: {error}")
+        reading.refuse(f"file {path}", f"is not valid TOML: {error}{odd_character(text, error)}")
     else:
         _read_document(reading, path, text, document)
 

@@ -26,6 +26,7 @@ from tempfile import mkstemp
 import click
 
 from ritornello.client import DEFAULT_URL, token_in
+from ritornello.runs.lines import odd_character
 
 CONFIG_VARIABLE = "RITORNELLO_CONTEXTS"
 
@@ -146,12 +147,14 @@ def load(path: Path | None) -> Contexts:
     """Read the file, which may be missing. Raises `ContextError`."""
     if path is None:
         return Contexts(None)
+    text = ""
     try:
-        found = tomllib.loads(_text_in(path.read_bytes(), "strict"))
+        text = _text_in(path.read_bytes(), "strict")
+        found = tomllib.loads(text)
     except FileNotFoundError:
         return Contexts(path)
     except (OSError, ValueError, RecursionError) as error:
-        raise ContextError(f"{path}: {error}") from error
+        raise ContextError(f"{path}: {error}{odd_character(text, error)}") from error
     _check_spelling(found, ("current", "contexts"), f"{path}: the file")
     known: dict[str, Context] = {}
     tables = found.get("contexts", {})
