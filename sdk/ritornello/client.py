@@ -197,7 +197,15 @@ class ClientBase(Generic[S]):
         The core's thread calls `done` with the session or the error.
         """
         request = self._calls.get(id, stale=False, timeout=None, wait=wait_s)
-        request.done = done
+        end_s = self.core.now_s() + self._calls.timeout_s(None) + wait_s
+
+        def on_answer(answer: Message | RitornelloError) -> None:
+            if isinstance(answer, DeadlineExceeded) and self._was_stopped(end_s):
+                self.when_ended(id, wait_s, done)
+            else:
+                done(answer)
+
+        request.done = on_answer
         self.core.ask(request)
 
     async def ask_all(self, changes: Iterable[Fields]) -> list[Message | RitornelloError]:
@@ -215,13 +223,16 @@ class ClientBase(Generic[S]):
             try:
                 return await self.ask(fields, wait_s, timeout_s)
             except DeadlineExceeded:
-                # An error this late means that the process was stopped, as by Ctrl-Z.
-                if self.core.now_s() < end_s + _STOPPED_S:
+                if not self._was_stopped(end_s):
                     raise
         if wait_s:
             fields = {**fields, "wait": wait_s}
         request = Request(fields, self.core.now_s() + timeout_s, weight=0 if wait_s else 1)
         return await self.front.ask(request)
+
+    def _was_stopped(self, deadline_s: float) -> bool:
+        """Whether a timeout is so late that the process must have been stopped, as by Ctrl-Z."""
+        return self.core.now_s() >= deadline_s + _STOPPED_S
 
     async def once(self, fields: Fields, key: str | None) -> Message:
         """Send a request with an idempotency key, so that it is done only once. Not for users."""

@@ -143,7 +143,8 @@ def test_an_answer_that_is_lost_in_a_suspend_is_no_failure(
     assert done == ["child"]
 
 
-async def test_a_result_outlasts_a_stop_of_its_process(ritornello_server, monkeypatch):
+@pytest.mark.parametrize("of_many", [False, True])
+async def test_a_result_outlasts_a_stop_of_its_process(ritornello_server, monkeypatch, of_many):
     app = ritornello.App(ritornello_server.url)
 
     @app.function
@@ -154,8 +155,8 @@ async def test_a_result_outlasts_a_stop_of_its_process(ritornello_server, monkey
         run = await ship.start()
         await run.result()
     fault = ritornello_server.faults.withhold(of="get")
-    result = asyncio.ensure_future(run.result())
+    result = asyncio.ensure_future(app.results([run]) if of_many else run.result())
     await until(lambda: fault.is_over)
     clock_gettime = time.clock_gettime  # unlike in a suspend, all clocks go on
     monkeypatch.setattr(time, "clock_gettime", lambda number: clock_gettime(number) + 100)
-    assert await result == "shipped"
+    assert await result == (["shipped"] if of_many else "shipped")
