@@ -98,6 +98,7 @@ async def test_rewinding_a_hanging_run_starts_no_other_run_twice(
         await expect(dialog.get_by_text("Its worker is told to stop")).to_be_visible()
         await expect(dialog.get_by_text("Done again: do.")).to_be_visible()
         await expect(dialog.get_by_text("None is started twice")).to_be_visible()
+        await expect(dialog.get_by_text("If their arguments change")).to_be_visible()
         await dialog.get_by_role("button", name="Rewind").click()
         await expect(page.get_by_text("shipped")).to_be_visible()
     assert done == ["reserve", "charge", "print", "charge", "print"]

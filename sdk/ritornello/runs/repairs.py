@@ -29,6 +29,9 @@ CHANGED = frozenset(("lease_lost", "revision_mismatch", "session_not_found", "wr
 FULL = frozenset(("session_chunks", "session_bytes"))  # limits that a long journal can reach
 DONE_AGAIN = "steps that are done again"  # an effect
 LEFT_RUNNING = "runs that were started by forgotten steps, and are not stopped"  # an effect
+COMES_BACK = (  # an effect
+    "schedules that the next deployment brings back (`ritornello themes pause` keeps them off)"
+)
 
 _REASON_CHARS = 256
 _encode = msgspec.json.encode

@@ -209,6 +209,13 @@ def test_a_terminal_is_asked_before_a_run_is_cancelled(shell: Shell) -> None:
     assert shell.good("runs", "result", "relay/kept").out == "true\n"
 
 
+def test_a_cancelled_schedule_is_said_to_come_back(shell: Shell) -> None:
+    for call, is_said in (('{"function":"tock","at":1}', True), ('{"function":"tock"}', False)):
+        shell.good("new", "tock", "--key", "schedule", "--data", call)
+        cancelled = shell.good("runs", "cancel", "tock/schedule", "--force")
+        assert ("`ritornello themes pause tock`" in cancelled.errors) == is_said
+
+
 def test_an_earlier_round_is_shown(shell: Shell) -> None:
     assert shell.good("runs", "start", "count", "0", "--wait", "1m").out == "1\n"
     last, first = shell.good("--json", "runs", "list", "count").jsons

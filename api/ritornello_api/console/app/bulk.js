@@ -4,11 +4,13 @@
 import { html, useEffect, useRef, useState } from "../vendor/preact.js";
 import { pause } from "./api.js";
 import { Dialog, Failure } from "./parts.js";
+import { OTHER_ARGUMENTS } from "./repairs.js";
 import { count, number, some } from "./words.js";
 
 const COUNTED = 1000; // in each page
 const CHANGED = 200;
 const PACES = [1000, 100, 10, 1]; // each second
+const REPEATS = /^steps that are done again|by forgotten steps/; // effects of a rewind
 
 /** @typedef {Partial<Api.RunChanges> & { count: number }} Page */
 
@@ -87,6 +89,7 @@ export function Bulk({ act: { verb, text, done, isDangerous, word, missing }, no
           const each = Object.entries(names).map(([name, times]) => `${name} (${number(times)})`);
           return html`<li>${what}: ${some(each)}</li>`;
         })}
+        ${isAsking && Object.keys(sum.effects ?? {}).some((what) => REPEATS.test(what)) && html`<li>${OTHER_ARGUMENTS}</li>`}
         ${Object.entries(sum.skipped ?? {}).map(([why, times]) => html`<li><b>${number(times)} skipped:</b> ${why}</li>`)}
         ${Boolean(sum.gaps?.length) && html`<li>This node may lack some ended runs. Those are left out.</li>`}
       </ul>

@@ -8,6 +8,9 @@ const STARTS = /\.start(_many)?$/;
 // Steps that only read, so repeating them is harmless.
 const ASKS = /\.(get|result|value)$|^(as_completed|app\.results)$/;
 
+export const OTHER_ARGUMENTS =
+  "If their arguments change, as by a new app.uuid(), steps get another key, and starts and messages are repeated.";
+
 /** @param {Api.Step[]} dropped */
 export function consequences(dropped) {
   const steps = dropped.filter((one) => one.kind === "step" && !ASKS.test(one.name ?? ""));
@@ -21,6 +24,7 @@ export function consequences(dropped) {
     repeated.length && `Done again: ${namesOf(repeated)}. Their effects must be safe to repeat.`,
     starts.length &&
       "Runs that it has started continue. None is started twice while its result is kept.",
+    steps.length && OTHER_ARGUMENTS,
     received.length && `Received again: ${namesOf(received)}.`,
     missed.length && `Awaited again: ${namesOf(missed)}.`,
     sleeps && `${sleeps === 1 ? "A sleep begins" : `${number(sleeps)} sleeps begin`} anew.`,

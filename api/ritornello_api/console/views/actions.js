@@ -109,7 +109,7 @@ function Cancel({ run, close }) {
         : undoes
           ? "The function is told, and undoes its steps before it ends."
           : "The run ends at once. What its steps have done stays."
-    }${isSchedule && " The schedule stays off until a worker starts."}</p>`}<//>
+    }${isSchedule && " The schedule comes back when a worker that has it starts, as in the next deployment. To keep it off, pause the function instead."}</p>`}<//>
     <div class="buttons">
       <button type="button" onClick=${close}>Keep it</button>
       ${live.value && button({}, "Cancel the run")}

@@ -229,9 +229,12 @@ def _plan(
         to = fields.step or fields.to or 0
         operations, effects = repairs.rewind(run, to), repairs.effects_of(run, to)
     else:
-        if session.key == SCHEDULE and run.timeline.call.at is not None and filters.key is None:
+        is_schedule = session.key == SCHEDULE and run.timeline.call.at is not None
+        if is_schedule and filters.key is None:
             raise RefusedError("the run is a schedule, which is cancelled only by its key")
         operations, effects = _cancelling(call, fields, run)
+        if is_schedule:
+            effects[repairs.COMES_BACK] = {run.timeline.call.function: 1}
     return operations, effects
 
 

@@ -30,6 +30,7 @@ from ritornello.functions.world.routes import (
 from ritornello.models import SessionView
 from ritornello.runs import repairs
 from ritornello.runs.answers import RunChanges
+from ritornello.runs.records import SCHEDULE
 from ritornello.runs.status import OpenRun
 from ritornello.times import duration_of
 
@@ -187,6 +188,7 @@ def cancel(
         return
     with about(routes, name or "") as id:
         _confirm(routes, id, "Cancel", is_sure=bool(options["is_sure"]))
+        found = run(routes.get(path_of(id), Answer))
         try:
             body = msgspec.json.encode(fields)
             answer = run(routes.post(f"{path_of(id)}/cancel", dict[str, Any], body))
@@ -198,6 +200,11 @@ def cancel(
                 "run them, or --force to remove the run at once"
             ) from error
     say_done(name or "", "undoing" if answer["undoes"] else "cancelled", is_json=is_json)
+    if found.key == SCHEDULE and found.planned_ms:
+        tell(
+            "the schedule comes back when a worker that has it starts, as in the next deployment. "
+            f"To keep it off, run `ritornello themes pause {found.function}`"
+        )
 
 
 @click.command()
