@@ -17,6 +17,7 @@ from msgspec import DecodeError, Struct, msgpack
 from ritornello_api.functions.declarations import without_schema
 from ritornello_api.node.gateway import Gateway
 from ritornello_api.node.readonly import Session
+from ritornello_api.node.views import is_group_free
 from ritornello_api.words.requests import Decline
 from ritornello_runs.failures import PAUSES, is_timeout
 from ritornello_runs.records import HANDED_BACK
@@ -120,16 +121,9 @@ class HandBacks:
             if session is not None and (session.theme.paused or not session.theme.has_room):
                 break
             is_over = session is None or session.revision > revision
-            if is_over or (session and session.revision == revision and _is_free(session)):
+            if is_over or (session and session.revision == revision and is_group_free(session)):
                 for others in offers.values():
                     others.pop(session_id, None)
                 if not is_over:
                     return session_id, revision
         return None
-
-
-def _is_free(session: Session) -> bool:
-    """Whether its group lets a run begin. `AcquireSession` checks only a part."""
-    group, groups = session.group, session.theme.groups
-    is_full = 0 < session.theme.policy.max_active_per_group <= groups.active(group)
-    return not (is_full or groups.is_paused(group) or groups.is_behind(group, session.session_id))

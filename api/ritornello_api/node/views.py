@@ -85,6 +85,13 @@ def phases_of(name: str) -> frozenset[Phase]:
     return frozenset(phase for phase, known in _PHASES.items() if known == name)
 
 
+def is_group_free(session: Session) -> bool:
+    """Whether its group lets a session begin. `AcquireSession` checks only a part."""
+    group, groups = session.group, session.theme.groups
+    is_full = 0 < session.theme.policy.max_active_per_group <= groups.active(group)
+    return not (is_full or groups.is_paused(group) or groups.is_behind(group, session.session_id))
+
+
 def message_view(message: Message) -> MessageView:
     """A message as clients see it."""
     at_ms = UNSET if message.at_ms == NEVER else message.at_ms

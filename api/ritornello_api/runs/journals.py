@@ -3,7 +3,10 @@
 import asyncio
 from collections.abc import Sequence
 
+from ritornello_api.node.gateway import Gateway
+from ritornello_api.node.views import is_group_free
 from ritornello_api.words.answers import SessionView
+from ritornello_api.words.identifiers import session_number
 from ritornello_runs.records import call_of
 from ritornello_runs.status import OpenRun
 from ritornello_runs.timeline import Timeline
@@ -51,8 +54,14 @@ async def read(chunks: Sequence[bytes], pacer: Pacer) -> Timeline | None:
     return timeline
 
 
-async def open_run(session: SessionView, pacer: Pacer) -> OpenRun | None:
+async def open_run(gateway: Gateway, session: SessionView, pacer: Pacer) -> OpenRun | None:
     """Read a session that is not done; None if it is not a run."""
     timeline = await read(session.chunks or (), pacer)
     await pacer.spend(64 * len(session.messages or ()))
-    return None if timeline is None else OpenRun(session, timeline)
+    if timeline is None:
+        return None
+
+    run = OpenRun(session, timeline)
+    if session.group and (live := gateway.open_session(session_number(session.id) or 0)):
+        run.is_group_free = is_group_free(live)
+    return run

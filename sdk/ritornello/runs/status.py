@@ -30,6 +30,8 @@ _WAITS_MAX, _MESSAGES_MAX = 20, 100
 _WARNINGS_MAX = 20
 _VALUES_BYTES = 1 << 20
 
+WAITS_FOR_GROUP = "it waits for its group"  # clients look for this summary
+
 
 class OpenRun:
     """A run that has not ended."""
@@ -37,6 +39,7 @@ class OpenRun:
     def __init__(self, session: Session, timeline: Timeline) -> None:
         self.session = session
         self.timeline = timeline
+        self.is_group_free: bool | None = None  # only servers know it
         now_ms = session.updated_ms
         if session.phase == "ready":
             now_ms = max(now_ms, session.due_ms or 0)
@@ -82,7 +85,7 @@ class OpenRun:
 
     @property
     def _causes(self) -> list[Cause]:
-        return last_round(self.session.history, self.timeline.call.at)[1]
+        return last_round(self.session.history, self.timeline.call.due_ms)[1]
 
     @property
     def has_failed(self) -> bool:
@@ -172,7 +175,7 @@ class OpenRun:
             case "ready" if self._causes and is_hand_back(self._causes[-1].reason):
                 return self._causes[-1].reason
             case "ready":
-                return "no worker has taken it yet" + ", or its group is not free" * bool(run.group)
+                return self._why_ready(run, has_raised=has_raised)
             case "planned":
                 due_ms, planned_ms = self.session.due_ms or 0, run.planned_ms or 0
                 # A schedule can be due a moment early, but its run waits for the planned time.
@@ -180,9 +183,7 @@ class OpenRun:
             case "parked":
                 return f"it is parked: {one_line(self.session.history[-1].reason)}"
             case "failing":
-                where = f" in the step {one_line(run.failed_step)}" if run.failed_step else ""
-                how = f"{' with' if has_raised else ':'} {one_line(run.error or '')}"
-                return f"it failed{how}{where}, and will be retried at {due}"
+                return f"{_failure(run, has_raised=has_raised)}, and will be retried at {due}"
             case _:
                 found = [_awaited(one) for one in run.waits_for or ()]
                 if run.awaits or (not found and run.phase == "waiting"):
@@ -190,6 +191,18 @@ class OpenRun:
                 if run.waits_at:
                     found.append(f"waits at {one_line(run.waits_at)}")
                 return f"it {' and '.join(found) or f'continues at {due}'}"
+
+    def _why_ready(self, run: Run, *, has_raised: bool) -> str:
+        if self.is_group_free is False:
+            return WAITS_FOR_GROUP
+        causes = self._causes
+        or_group = bool(run.group) and self.is_group_free is None
+        if causes and causes[-1].cause in FAILURES:
+            return f"{_failure(run, has_raised=has_raised)}, and is due again"
+        # A worker stores each round of a schedule before it has begun.
+        if self.timeline.entries or (causes and self.timeline.call.at is None):
+            return "it is due, and waits for a worker" + " or for its group" * or_group
+        return "no worker has taken it yet" + ", or its group is not free" * or_group
 
     def _messages(self) -> list[RunMessage]:
         """The first messages that the run has not received. Beyond a MiB, they have no values."""
@@ -226,6 +239,11 @@ def add_canceller(run: Run, timeline: Timeline, messages: Iterable[Message]) -> 
     signed = (one for one in messages if _is_signed(one) and one.number not in timeline.received)
     if (first := next(signed, None)) is not None:
         run.cancelled_by = first.data.removeprefix(CANCELLED_BY).decode(errors="replace")
+
+
+def _failure(run: Run, *, has_raised: bool) -> str:
+    where = f" in the step {one_line(run.failed_step)}" if run.failed_step else ""
+    return f"it failed{' with' if has_raised else ':'} {one_line(run.error or '')}{where}"
 
 
 def _is_signed(message: Message) -> bool:

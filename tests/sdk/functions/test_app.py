@@ -257,6 +257,25 @@ async def test_a_missing_worker_is_logged_once(
     assert caplog.text.count("still waits for a worker") == 1
 
 
+async def test_a_run_behind_another_waits_for_its_group(app, monkeypatch, caplog):
+    @app.function(in_order=True)
+    async def ship() -> None: ...
+
+    monkeypatch.setattr("ritornello.functions.calling.run.WAIT_S", 0.01)
+    monkeypatch.setattr("ritornello.functions.calling.run._LATE_S", 60)
+    await (await app.opened()).set_policy("ship", in_order=1)  # as a worker would
+    await ship.start(group="ann", after="1h")
+    behind = await ship.start(group="ann")
+    result = asyncio.ensure_future(behind.result())
+    await waiting.until(lambda: "waits for its group" in caplog.text)
+    result.cancel()
+    assert "waits for a worker" not in caplog.text
+    with pytest.raises(DeadlineExceeded, match=r"it waits for its group$"):
+        await behind.result(timeout=0)
+    with pytest.raises(DeadlineExceeded, match="no worker has taken it yet"):
+        await (await ship.start(group="bob")).result(timeout=0)
+
+
 async def test_a_timeout_says_what_the_run_waits_for(app: ritornello.App) -> None:
     @app.function
     async def pay() -> None:

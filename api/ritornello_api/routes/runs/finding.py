@@ -84,10 +84,10 @@ async def session_of(call: Call, target: Target, wait_ms: int = 0) -> SessionVie
     return checked(found)
 
 
-async def run_of(session: SessionView) -> OpenRun | EndedRun | None:
+async def run_of(call: Call, session: SessionView) -> OpenRun | EndedRun | None:
     if session.phase == "done":
         return EndedRun.of_session(session)
-    return await open_run(session, Pacer())
+    return await open_run(call.front.gateway, session, Pacer())
 
 
 async def find(call: Call, target: Target, wait_ms: int = 0) -> OpenRun | EndedRun:
@@ -95,7 +95,7 @@ async def find(call: Call, target: Target, wait_ms: int = 0) -> OpenRun | EndedR
     await call.catch_up()
     target = call.front.gateway.session_id(target) or target  # another run may get the key
     session = await session_of(call, target, wait_ms)
-    found = None if session is None else await run_of(session)
+    found = None if session is None else await run_of(call, session)
     if session is None or (found is None and session.phase == "done"):
         return await find_ended(call, target)
     if found is None:
@@ -140,7 +140,7 @@ async def find_open(call: Call, target: Target) -> OpenRun:
     """Find a run to change. Raises `Refusal`."""
     await call.catch_up()
     session = await session_of(call, target)
-    found = None if session is None else await run_of(session)
+    found = None if session is None else await run_of(call, session)
     if session is None:
         with suppress(Refusal):  # only for a better error
             found = await find_ended(call, target, within_ms=_OPTIONAL_MS)

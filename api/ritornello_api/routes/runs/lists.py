@@ -326,7 +326,7 @@ async def passing(
         await pacer.spend(_SEARCH_COST * min(len(session.chunks[0]), SEARCHED_BYTES_MAX))
     if finding == "absent":
         return None
-    run = await open_run(session, pacer)
+    run = await open_run(call.front.gateway, session, pacer)
     if run is None or (filters.phase is not None and filters.phase != run.phase):
         return None
     has_parent = filters.parent in {None, session_number(run.timeline.call.parent) or 0}

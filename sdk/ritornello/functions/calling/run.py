@@ -21,6 +21,7 @@ from ritornello.core.frames import Linked, Message
 from ritornello.errors import (
     DeadlineExceeded,
     IdempotencyMismatch,
+    RitornelloError,
     RunNotFound,
     SessionNotFound,
     WrongPhase,
@@ -58,6 +59,7 @@ from ritornello.models import SessionView
 from ritornello.runs.lines import one_line
 from ritornello.runs.records import Call, Record
 from ritornello.runs.repairs import forget, rewind
+from ritornello.runs.status import WAITS_FOR_GROUP
 from ritornello.times import seconds_of
 
 P = ParamSpec("P")
@@ -69,6 +71,7 @@ _NAME_CHARS = 100  # the cluster's limit
 _LATE_S = 1.0  # added to the timeout of a request, so that its answer can arrive
 # How long the cluster remembers a message, to drop repeated ones. It remembers up to a million.
 _REPEATED_S = 3_600
+_BEHIND = "%s waits for its group: `ritornello runs list --group %s` shows the other runs"
 
 
 class CallerBase:
@@ -232,7 +235,18 @@ class RunBase(CallerBase):
                 return view
             if view.phase == "ready" and not self._definition.has_warned:
                 self._definition.has_warned = True
-                log.warning("%s still waits for a worker: is `ritornello run` running?", self)
+                if await self._waits_for_group(view):
+                    log.warning(_BEHIND, self, one_line(view.group))
+                else:
+                    log.warning("%s still waits for a worker: is `ritornello run` running?", self)
+
+    async def _waits_for_group(self, view: SessionView) -> bool:
+        """Whether only its group keeps a run from a worker. The session does not tell."""
+        if view.phase != "ready" or not view.group:
+            return False
+        with suppress(RitornelloError):  # the answer only improves a message
+            return await Routes(self.access.client).summary(self.id, _LATE_S) == WAITS_FOR_GROUP
+        return False
 
     async def _wait_by(
         self, rehearsal: Rehearsal, ask: Callable[[], Awaitable[Message]], timeout: Seconds | None
@@ -258,6 +272,8 @@ class RunBase(CallerBase):
         if isinstance(found := await self._wait(timeout), Linked):
             return await self.read_in(found)
         summary = status_of(self._opener.session(found)).summary
+        if await self._waits_for_group(found):
+            summary = WAITS_FOR_GROUP
         raise DeadlineExceeded(f"{self!r} did not end within {_said(timeout)}: {summary}")
 
     async def read_in(self, found: Linked, *, is_value: bool = False) -> Any:  # noqa: ANN401 - any JSON

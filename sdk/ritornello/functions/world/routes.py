@@ -96,6 +96,11 @@ class Routes:
         ask = Ask("POST", path, query, body=body, idempotency_key=key, is_json=True)
         return await self._ask(ask, kind)
 
+    async def summary(self, id: str, timeout_s: float) -> str:
+        """What a run does, in the words of the server."""
+        asked = self.client.core.rest(Ask("GET", path_of(id), is_json=True), Answer, timeout_s)
+        return (await self.client.front.wait(asked)).summary
+
     async def delete(self, id: str) -> None:
         await self._ask(Ask("DELETE", path_of(id), is_json=True), Raw)
 
