@@ -74,8 +74,7 @@ def _read_text(text: str, name: str, also: str) -> float | datetime:
         parts.append(float(part[1]) * _UNITS_S[unit])
         end = part.end()
     if parts and end == len(plain):
-        if _MONTHS.match(text):
-            _warn_of_months(text, name)
+        warn_if_months(text, name)
         return sum(parts)
     date = text.strip().upper()
     for one in (date, _ONE_DIGIT.sub(r"0\g<0>", date)):
@@ -87,6 +86,11 @@ def _read_text(text: str, name: str, also: str) -> float | datetime:
         f"{name} is {text!r}, which is not a time: write seconds, such as 90 or 1.5, or 5m, "
         f"1h30m, 3d{also}"
     )
+
+
+def warn_if_months(text: str, name: str) -> None:
+    if _MONTHS.match(text):
+        _warn_of_months(text, name)
 
 
 @lru_cache  # so that a loop or a replay does not repeat the warning

@@ -1,9 +1,15 @@
 """Times as people write them: `90` seconds, `5m`, `1h30m`, `2 days`, or a date with its zone."""
 
+import logging
 import re
 import time
 from contextlib import suppress
 from datetime import UTC, datetime
+from functools import cache
+
+M_IS_MINUTES = (
+    "M is read as minutes, not as months. Write minutes as 6m, and months in days, as 180d"
+)
 
 _UNITS_MS = {"ms": 1, "s": 1000, "m": 60_000, "h": 3_600_000, "d": 86_400_000, "w": 604_800_000}
 _UNIT = r"ms|s(ec(ond)?s?)?|m(in(ute)?s?)?|h(ours?)?|d(ays?)?|w(eeks?)?"
@@ -30,6 +36,8 @@ def duration_ms(text: str) -> int | None:
         return None
     if plain[-1].isdigit():
         return round(float(plain) * 1000)
+    if may_mean_months(text):
+        _warn_of_months()
     parts = re.findall(r"([0-9.]+) *(ms|[a-z])", plain)
     return round(sum(float(number) * _UNITS_MS[unit] for number, unit in parts))
 
@@ -37,6 +45,11 @@ def duration_ms(text: str) -> int | None:
 def may_mean_months(text: str) -> bool:
     """Whether a duration begins with a number and `M`, which is read as minutes."""
     return _MONTHS.match(text) is not None
+
+
+@cache  # only once, so that callers cannot fill the log
+def _warn_of_months() -> None:
+    logging.getLogger(__name__).warning("a request has a time such as 6M: %s", M_IS_MINUTES)
 
 
 def until_ms(text: str) -> float | None:

@@ -16,7 +16,7 @@ from ritornello.fields import Seconds
 from ritornello.functions.attempts import asking
 from ritornello.functions.attempts.attempt import Attempt
 from ritornello.functions.base import AppBase
-from ritornello.functions.calling.actions import change_runs, query_for
+from ritornello.functions.calling.actions import change_runs, check_unset, query_for
 from ritornello.functions.calling.function import Function
 from ritornello.functions.calling.lists import RunFilter, RunSummary, checked_queries, list_runs
 from ritornello.functions.calling.results import Ends, results_of
@@ -246,11 +246,13 @@ class App(AppBase):
         that have changed since. With that id, you can also repeat the call after an interruption.
         `to` is as in `Run.rewind`, and `force` as in `Run.cancel`. `progress` gets the sums so far.
         The action `shorten_keep` gives the existing results of a function a shorter `keep`.
+
+        A filter that is None selects all runs, so `erase` refuses it. The other actions log a
+        warning if it is `key`, `group` or `parent`.
         """
         if "argument" in filters:
             raise ValueError(NO_ACTION_BY_ARGUMENT)
-        if action == "erase" and (unset := [name for name, one in filters.items() if one is None]):
-            raise ValueError(f"{unset[0]} is None; to erase runs with any {unset[0]}, leave it out")
+        check_unset(action, filters)
         query = query_for(action, checked_queries(function, filters))
         place = "step" if isinstance(to, str) else "to"
         fields = {"action": action, place: to, "force": force, "dry_run": dry_run, "id": id}

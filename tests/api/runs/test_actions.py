@@ -167,6 +167,8 @@ async def test_cancelled_runs_undo_their_steps_and_are_started_again_once(
         done = await act(http, "since=2020-01-01", "cancel")
         assert done["effects"] == {"runs that undo their steps": {"ship": 2}}
         assert done["skipped"] == {"the run is a schedule, which is cancelled only by its key": 1}
+        by_key = await act(http, "key=schedule", "cancel")
+        assert any("themes pause" in effect for effect in by_key["effects"])
         await running.advance(1)
         assert seats == []
         is_broken = False
@@ -383,3 +385,12 @@ async def test_a_dry_run_counts_the_runs_that_match_a_search_only_in_part(http: 
         plan = await act(http, "search=customer-7", action, dry_run=True)
         assert (plan["count"], plan["effects"][partial]) == (5, {"ship": 2, "bill": 1})
         assert partial not in (await act(http, "key=customer-7", action, dry_run=True))["effects"]
+
+
+async def test_filters_that_may_select_too_much_are_named(ritornello_server, caplog):
+    app = ritornello.App(ritornello_server.url)
+    await app.change_runs("cancel", "ship", phase=None, dry_run=True)
+    assert "is None" not in caplog.text
+    await app.change_runs("cancel", "ship", key=None, older_than="7M", dry_run=True)
+    assert "key is None, so cancel is for runs with any key" in caplog.text
+    assert "older_than is '7M': M is read as minutes" in caplog.text

@@ -9,6 +9,7 @@ import pytest
 import ritornello
 from ritornello.errors import InvalidMessage
 from ritornello.testing import LocalServer
+from ritornello_api.words import times
 from tests.api.http.client import Client
 
 pytestmark = pytest.mark.live
@@ -271,3 +272,11 @@ async def test_steps_come_in_pages_with_children_and_questions(
     assert (first["count"], first["cursor"], first["steps"][0]["children"]) == (3, "1", ["2", "3"])
     rest = (await http.get("/v1/runs/1/steps?cursor=1")).json
     assert ([one["question"]["id"] for one in rest["steps"]], rest["cursor"]) == (["1.0"] * 2, None)
+
+
+async def test_a_start_says_that_m_is_minutes(http: Client, caplog) -> None:
+    times._warn_of_months.cache_clear()  # noqa: SLF001 - a process warns only once
+    for after, is_said in (("6m", False), ("6M", True)):
+        started = await http.post("/v1/functions/remind/runs", json={"after": after})
+        assert ("M is read as minutes" in started.json.get("note", "")) == is_said
+        assert ("M is read as minutes" in caplog.text) == is_said

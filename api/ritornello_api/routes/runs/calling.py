@@ -32,7 +32,7 @@ from ritornello_api.runs.arguments import problem_with
 from ritornello_api.words import requests as ask
 from ritornello_api.words.identifiers import session_text
 from ritornello_api.words.problems import Refusal, bad_request, refusal
-from ritornello_api.words.times import is_date
+from ritornello_api.words.times import M_IS_MINUTES, is_date, may_mean_months
 from ritornello_runs import records
 from ritornello_runs.answers import Run
 from ritornello_runs.records import KEPT_STEPS
@@ -77,8 +77,13 @@ async def start(call: Call) -> web.Response:
             failures=0,
         )
     answer = StartedRun(**asdict(run), created=created.created, declared=gateway.is_declared(theme))
+    notes = []
     if not answer.declared:
-        answer.note = f"{undeclared(gateway, call.principal, function)}; the run waits for one"
+        notes.append(f"{undeclared(gateway, call.principal, function)}; the run waits for one")
+    if isinstance(fields.after, str) and may_mean_months(fields.after):
+        notes.append(f"in `after`, {M_IS_MINUTES}")
+    if notes:
+        answer.note = "; ".join(notes)
     location = {"Location": f"{call.prefix}/v1/runs/{run.id}"}
     return call.answer(answer, 201 if created.created else 200, location)
 
@@ -107,7 +112,7 @@ def _new(call: Call, function: str, theme: int, fields: StartFields) -> ask.New:
 async def _is_taken(call: Call, target: Target) -> bool:
     """Whether a run has a key. Raises `Refusal` if another kind of session has it."""
     session = await session_of(call, target)
-    if session is not None and await run_of(session) is None:
+    if session is not None and await run_of(call, session) is None:
         raise refusal("key_conflict", "a session that is not a run has this key")
     return session is not None
 
@@ -138,7 +143,7 @@ async def _started(call: Call, session_id: int, wait_ms: int) -> Run | None:
         await session_of(call, session_id, wait_ms)
     with suppress(Refusal):
         session = await session_of(call, session_id)
-        found = await (find_ended(call, session_id) if session is None else run_of(session))
+        found = await (find_ended(call, session_id) if session is None else run_of(call, session))
         return None if found is None else found.view(with_details=True)
     return None
 

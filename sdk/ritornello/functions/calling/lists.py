@@ -10,6 +10,7 @@ from msgspec import Struct, to_builtins
 from ritornello.functions.execution.activation import current
 from ritornello.functions.world.routes import Routes, parsed
 from ritornello.runs.answers import EndedPhase, OpenPhase, RunPhase
+from ritornello.times import warn_if_months
 
 
 class RunFilter(TypedDict, total=False):
@@ -99,6 +100,8 @@ def _text(name: str, value: object) -> str:
         return value.isoformat()
     if not isinstance(value, str):
         raise TypeError(f"{name} must be text, not {type(value).__name__}")
+    if name == "older_than":
+        warn_if_months(value, name)
     return value
 
 
