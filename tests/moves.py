@@ -184,7 +184,7 @@ class _KitPlace(Place):
 
     def next_ms(self, themes: Collection[int], besides: str = "") -> int | None:
         server = self.running.server
-        gateway = SimpleNamespace(memory=self.node.replica, waiting=server.gateway.waiting)
+        gateway = SimpleNamespace(memory=self.node.replica)
         like_memory = SimpleNamespace(_server=server, _gateway=gateway, now_ms=self.now_ms)
         return MemoryServer.next_ms(like_memory, themes, besides)
 

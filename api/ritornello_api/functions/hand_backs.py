@@ -113,17 +113,33 @@ class HandBacks:
 
     def take(self, theme: int, consumer: bytes) -> tuple[int, int] | None:
         """Remove an offer that a consumer can take now. Returns the run's id and revision."""
+        offer = self._find_open_offer(theme, consumer)
+        if offer is not None:
+            self._withdraw(theme, offer[0])
+        return offer
+
+    def has_open_offer(self, theme: int) -> bool:
+        """Whether a live worker gets a run of this theme as soon as it asks for work."""
+        # A worker that has stopped asks no more, even if its connection stays.
+        live = self._gateway.workers_of(theme)
+        consumers = [name for name in self.offers[theme] if self.workers.get(name) in live]
+        return any(self._find_open_offer(theme, consumer) for consumer in consumers)
+
+    def _find_open_offer(self, theme: int, consumer: bytes) -> tuple[int, int] | None:
+        """Find an offer that a consumer can take now, and withdraw outdated ones on the way."""
         if self._rests.get(self.workers.get(consumer), 0) > self._gateway.time_ms:
             return None
-        offers = self.offers[theme]
-        for session_id, revision in [*offers.get(consumer, {}).items()]:
+
+        for session_id, revision in [*self.offers[theme].get(consumer, {}).items()]:
             session = self._gateway.open_session(session_id)
             if session is not None and (session.theme.paused or not session.theme.has_room):
                 break
-            is_over = session is None or session.revision > revision
-            if is_over or (session and session.revision == revision and is_group_free(session)):
-                for others in offers.values():
-                    others.pop(session_id, None)
-                if not is_over:
-                    return session_id, revision
+            if session is None or session.revision > revision:
+                self._withdraw(theme, session_id)
+            elif session.revision == revision and is_group_free(session):
+                return session_id, revision
         return None
+
+    def _withdraw(self, theme: int, session_id: int) -> None:
+        for consumer_offers in self.offers[theme].values():
+            consumer_offers.pop(session_id, None)

@@ -123,6 +123,14 @@ class Waiters:
         """The most sessions that one request may ask for."""
         return self._gateway.state.limits.acquire_count
 
+    def has_open_offer(self, theme: int) -> bool:
+        """Whether a handed-back run of this theme goes to another worker without any delay."""
+        if theme not in self.hand_backs.offers:
+            return False
+        # An offer is withdrawn when its Acquire is sent, so that Acquire may still be in flight.
+        line = self._lines.get(theme)
+        return (line is not None and line.asked > 0) or self.hand_backs.has_open_offer(theme)
+
     def ask(
         self, themes: Iterable[int], count: int, consumer: bytes | None, found: Found
     ) -> Waiter:

@@ -73,7 +73,7 @@ class MemoryServer:
         None if no session will ever become due. A session with the key `besides` is ignored until
         it is due.
         """
-        if self._server.front.waiters.hand_backs.offers and self._gateway.waiting:  # it takes one
+        if any(map(self._server.front.waiters.has_open_offer, themes)):
             return self.now_ms
         machine = self._gateway.memory.machine
         never_ms = machine.limits.repeat_after_ms  # sessions that wait for ever have this delay

@@ -650,11 +650,6 @@ class Gateway:
         """Committed entries that are not applied here yet."""
         return self._node.replica.lag
 
-    @property
-    def waiting(self) -> int:
-        """Operations that wait for a batch."""
-        return self._queue.depth
-
     # Events of the node
 
     def on_applied(self, applied: Applied) -> None:

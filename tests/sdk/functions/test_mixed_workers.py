@@ -6,6 +6,7 @@ from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack, asynccontextmanager
 from typing import Any
 
+import aiohttp
 import pytest
 
 import ritornello
@@ -158,6 +159,38 @@ async def test_a_run_is_not_given_to_another_worker_against_a_limit(
             assert (await run.status()).summary == WAITS
             await (other.remove() if options else client.resume_theme("refund"))
             await waiting.until(lambda: ("pay", "1") in done)  # the clock stands still
+
+
+async def test_the_clock_of_a_test_waits_for_the_worker_that_is_offered_a_run(ritornello_server):
+    new, refund = release(None, is_new=True, sleep="1m")
+    old, old_refund = release(None, is_new=False, sleep="1m")
+    async with ritornello_server.run(new) as running:
+        id = (await refund.start("1")).id
+        await running.advance(0)
+    due_ms = ritornello_server.clock.now_ms + 60_000
+
+    async with (
+        ritornello_server.run(old) as running,
+        absent(ritornello_server),
+        aiohttp.ClientSession(ritornello_server.url, headers={"Ritornello-Worker": "full"}) as http,
+        http.ws_connect("/v1/operate", protocols=["ritornello.json.v1"]) as slow_worker,
+    ):
+
+        async def ask(answer, **request):
+            await slow_worker.send_json(request)
+            while answer not in await slow_worker.receive_str():
+                pass
+
+        await ask('"seq"', op="credit", seq=1, themes=["refund"], count=0)
+        advancing = asyncio.ensure_future(running.advance("2m"))
+        run = await old_refund.get(id=id)
+        await until(old, run, lambda view: view.history[-1].reason == WAITS)
+        await asyncio.sleep(0.1)
+        assert ritornello_server.clock.now_ms == due_ms
+
+        await ask('"session"', op="credit", seq=2, themes=["refund"], count=1)
+        await run.cancel()
+        await advancing
 
 
 async def test_a_reason_of_a_user_is_no_hand_back(ritornello_server: LocalServer) -> None:

@@ -16,7 +16,6 @@ from typing import Any
 
 import ritornello
 from ritornello.functions.checking import Checker
-from ritornello.functions.core.fitting import HAND_BACK
 from ritornello.testing import LocalServer
 from tests.sdk.functions.generator.clock import Wrong
 
@@ -93,11 +92,6 @@ class Rollout:
                 self.stop(client)
             else:
                 self.start(is_new=move == "new")
-        self.workers[0][2].advance(10 * _STEPS)
-        # After a hand-back, the test's clock can jump 5 s before another worker takes the run.
-        for view in map(client.get, self.ids):
-            if view.phase != "done" and all(one.reason != HAND_BACK.reason for one in view.history):
-                raise Wrong(f"run {view.id} is late without a hand-back: {view.history}")
         self.workers[0][2].advance(10 * _STEPS)
         for number, id in enumerate(self.ids):
             status = self.workers[0][1].get(id=id).status()
