@@ -46,6 +46,16 @@ async def test_a_node_is_added_and_removed_and_then_stops(
         assert (await caller.delete(f"{MEMBERS}/node-4")).problem == (404, "member_not_found")
 
 
+async def test_only_a_current_list_needs_a_majority(tmp_path: Path) -> None:
+    current = f"{MEMBERS}?consistency=linearizable"
+    async with cluster_of_three(tmp_path) as nodes, client(nodes[0]) as caller:
+        assert len((await caller.get(current)).json["members"]) == 3
+        await asyncio.gather(nodes[1].leave(), nodes[2].leave())
+        assert len((await caller.get(MEMBERS)).json["members"]) == 3
+        refused = await caller.get(current, headers={"Ritornello-Timeout": "0.2"})
+        assert refused.status in {503, 504}
+
+
 async def test_a_removal_that_stops_the_cluster_must_be_forced(tmp_path: Path) -> None:
     async with cluster_of_three(tmp_path) as nodes, client(nodes[0]) as caller:
         await nodes[2].leave()

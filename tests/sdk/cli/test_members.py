@@ -5,16 +5,20 @@ import signal
 from dataclasses import replace
 from pathlib import Path
 
+import aiohttp
 import pytest
+from aiohttp import web
 
 from ritornello.cli import INTERRUPTED
-from ritornello.sync import Client
 from ritornello_cluster import Node
 from tests.api.servers import cluster_of_three, one_more, running, three_nodes
 from tests.sdk.cli.commands import LONG_S, Shell
 from tests.waiting import until
+from tests.web_servers import web_server
 
 pytestmark = pytest.mark.live
+
+MSGPACK = {"Accept": "application/msgpack", "Content-Type": "application/msgpack"}
 
 
 async def test_a_node_is_added_and_removed(tmp_path: Path) -> None:
@@ -45,24 +49,38 @@ async def test_a_node_is_added_and_removed(tmp_path: Path) -> None:
         assert (await asyncio.to_thread(shell, "members", "remove", "node-4")).status == 4
 
 
-@pytest.mark.parametrize("at_first", [[], [True, True, False] * 6], ids=["at once", "later"])
-async def test_only_a_member_that_stays_unlisted_counts_as_removed(
-    at_first: list[bool], tmp_path: Path, monkeypatch
-) -> None:
-    """Behind a load balancer, any list can come from a node that is behind."""
-    members, lacks_it = Client.members, at_first.copy()
-    monkeypatch.setattr("ritornello.cli.commands.members._LOOK_S", 0)
+@pytest.mark.parametrize("is_earlier_release", [False, True])
+async def test_only_a_current_list_shows_that_a_new_member_was_removed(
+    tmp_path, is_earlier_release
+):
+    async with cluster_of_three(tmp_path) as nodes, aiohttp.ClientSession(nodes[0].url) as http:
+        shell = Shell(nodes[0].url)
+        async with http.get("/v1/members", headers=MSGPACK) as answer:
+            old_list = await answer.read()
+        current_lists_asked = 0
 
-    def listed(client):
-        is_lacking = lacks_it.pop(0) if lacks_it else True
-        return [one for one in members(client) if not (is_lacking and one.id == "node-4")]
+        async def balance(request):
+            """Like a load balancer whose stale lists all come from a node that is behind."""
+            nonlocal current_lists_asked
+            if request.method == "GET" and not request.query:
+                return web.Response(body=old_list)
+            if request.method == "GET":
+                current_lists_asked += 1
+                if current_lists_asked == 3:
+                    await asyncio.to_thread(shell.good, "members", "remove", "node-4")
+            path = request.path_qs
+            if is_earlier_release and current_lists_asked < 5:
+                path = path.replace("consistency", "unknown")  # so that the node answers 400
+            body = await request.read()
+            async with http.request(request.method, path, data=body, headers=MSGPACK) as answer:
+                return web.Response(body=await answer.read(), status=answer.status)
 
-    monkeypatch.setattr(Client, "members", listed)
-    async with cluster_of_three(tmp_path) as nodes:
-        words = ("members", "add", "node-4", str(one_more(nodes[0], "node-4").node.bind))
-        result = await asyncio.to_thread(Shell(nodes[0].url), *words)
+        async with web_server(web.route("*", "/v1/members{id:.*}", balance)) as port:
+            words = ("members", "add", "node-4", str(one_more(nodes[0], "node-4").node.bind))
+            result = await asyncio.to_thread(Shell(f"http://127.0.0.1:{port}"), *words)
+    assert "node-4: not listed" in result.errors
     assert "node-4 was removed" in result.errors
-    assert not lacks_it
+    assert current_lists_asked == (5 if is_earlier_release else 3)
 
 
 def with_replica(settings, **changes):

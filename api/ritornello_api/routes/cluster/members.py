@@ -54,7 +54,9 @@ class MemberFields(Struct, kw_only=True, forbid_unknown_fields=True):
 
 async def show_all(call: Call) -> web.Response:
     """List the members of the cluster, as the answering node sees them."""
-    call.options()
+    # Unlike other reads, this one is stale by default: operators need it most during an outage.
+    if "consistency" in call.options("consistency"):
+        await call.catch_up_unless_stale()
     return call.answer(_all(call))
 
 

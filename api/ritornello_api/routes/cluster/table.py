@@ -111,6 +111,12 @@ CLUSTER_ROUTES = (
         "members_show_all",
         members.show_all,
         Reply(200, members.MembersAnswer, "The members."),
+        Option(
+            "consistency",
+            ask.Consistency,
+            "With `linearizable`, the list has all acknowledged changes. The default is `stale`.",
+        ),
+        problems=READ_PROBLEMS,
     ),
     Route(
         "PUT /v1/members/{id}",

@@ -8,13 +8,14 @@ import click
 
 from ritornello.cli import output
 from ritornello.cli.calling import Given, confirm, with_client
+from ritornello.core.rest import Ask
 from ritornello.errors import RitornelloError
-from ritornello.models import MemberView
+from ritornello.models import MemberList, MemberView
 from ritornello.sync import Client
 
 _LOOK_S = 0.5
-# Behind a load balancer, any list can come from a node that does not know a new member yet.
-_MISSES_MAX = 10
+_CURRENT_LIST = Ask("GET", "/v1/members", {"consistency": "linearizable"})
+_CURRENT_LIST_TIMEOUT_S = 5.0
 
 _COLUMNS = ("node", "address", "role", "", "connected", "log index")
 
@@ -88,15 +89,12 @@ def add(given: Given, *, node_id: str, address: str, waits: bool) -> None:
 def _wait(nodes: list[Client], member: MemberView) -> MemberView:
     """Wait until a member is added or refused, and print its progress."""
     told = ""
-    misses = 0  # lists in a row that lack the member
     while not _is_added(member):
         listed = _members(nodes)
         found = next((one for one in listed if one.id == member.id), None)
         if found is not None:
-            member, misses = found, 0
-        elif listed:
-            misses += 1
-        if misses > _MISSES_MAX:
+            member = found
+        elif listed and _is_removed(nodes, member.id):
             raise click.ClickException(f"{member.id} was removed before it got its vote")
         if _is_refused(member):
             break
@@ -129,11 +127,25 @@ def _members(nodes: list[Client]) -> list[MemberView]:
     return min(found, key=lambda listed: sum(one.log_index is None for one in listed), default=[])
 
 
+def _is_removed(nodes: list[Client], node_id: str) -> bool:
+    """Ask for a current list, because others can come from a node that lacks a new member.
+
+    Returns False if no node has one: there is no leader, or the nodes have release 0.8.0 or older.
+    """
+    for node in nodes:
+        with contextlib.suppress(RitornelloError):
+            current = node.core.rest(_CURRENT_LIST, MemberList, _CURRENT_LIST_TIMEOUT_S).result()
+            return all(member.id != node_id for member in current.members)
+    return False
+
+
 def _progress(member: MemberView, listed: Collection[MemberView]) -> str:
     if _is_added(member):
         return "is a standby" if member.standby else "has its vote"
     if not listed:
         return "no node answers"
+    if all(other.id != member.id for other in listed):
+        return "not listed: the node that answers is behind, or somebody has removed the member"
     if not member.connected:
         return (
             "not connected yet: start it with an empty data directory, and list all members in its "
