@@ -167,7 +167,7 @@ async def test_the_clock_of_a_test_waits_for_the_worker_that_is_offered_a_run(ri
     async with ritornello_server.run(new) as running:
         id = (await refund.start("1")).id
         await running.advance(0)
-    due_ms = ritornello_server.clock.now_ms + 60_000
+        due_ms = ritornello_server.clock.now_ms + 60_000
 
     async with (
         ritornello_server.run(old) as running,
