@@ -13,6 +13,15 @@ STOPPING = tuple(
     getattr(signal, name) for name in ("SIGINT", "SIGTERM", "SIGBREAK") if hasattr(signal, name)
 )
 
+# These are called at Ctrl-C, and may interrupt the main thread anywhere.
+ctrl_c_listeners: set[Callable[[], object]] = set()
+
+
+def report_ctrl_c() -> None:
+    """Tell the listeners. The handlers of `on_signal` do this by themselves."""
+    for listener in ctrl_c_listeners.copy():
+        listener()
+
 
 def on_signal(number: signal.Signals, call: Callable[[], object]) -> Any:  # noqa: ANN401 - as `signal.signal`
     """Call a function at a signal, in this process only. Returns the former handler.
@@ -24,6 +33,8 @@ def on_signal(number: signal.Signals, call: Callable[[], object]) -> Any:  # noq
 
     def handle(*_: object) -> None:
         if os.getpid() == owner:
+            if number == signal.SIGINT:
+                report_ctrl_c()
             call()
         elif number != signal.SIGINT:  # Ctrl-C reaches the whole group, and lets steps finish
             signal.signal(number, signal.SIG_DFL)

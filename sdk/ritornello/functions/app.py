@@ -35,6 +35,7 @@ from ritornello.functions.steps import Step
 from ritornello.functions.values.arguments import Arguments
 from ritornello.functions.values.encoding import write_plain
 from ritornello.functions.working import background
+from ritornello.functions.working.ctrl_c import reporting_ctrl_c
 from ritornello.functions.working.shell import WorkerShell
 from ritornello.functions.world.large import Cleaned
 from ritornello.functions.world.rehearsal import world_of
@@ -293,10 +294,8 @@ class App(AppBase):
 
         task = asyncio.create_task(work())
         try:
-            yield
-        except (KeyboardInterrupt, asyncio.CancelledError):  # `asyncio.run` cancels at Ctrl-C
-            worker.note_ctrl_c()
-            raise
+            with reporting_ctrl_c():
+                yield
         finally:
             worker.stop()
             await task

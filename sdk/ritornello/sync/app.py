@@ -20,6 +20,7 @@ from ritornello.functions.execution.activation import current
 from ritornello.functions.execution.blocking import ThreadActivation
 from ritornello.functions.options import FunctionOptions
 from ritornello.functions.working import background
+from ritornello.functions.working.ctrl_c import reporting_ctrl_c
 from ritornello.functions.working.shell import WorkerShell
 from ritornello.functions.world.rehearsal import world_of
 from ritornello.handlers import WorkerBase, WorkerOptions
@@ -139,10 +140,8 @@ class App(AppBase):
         thread = Thread(target=work, name="ritornello-working", daemon=True)
         thread.start()
         try:
-            yield
-        except KeyboardInterrupt:
-            worker.note_ctrl_c()
-            raise
+            with reporting_ctrl_c():
+                yield
         finally:
             worker.stop()
             thread.join()

@@ -118,7 +118,7 @@ def test_a_second_signal_returns_unfinished_runs(
 
 
 WITH_A_SUBPROCESS = """
-import asyncio, subprocess, time, ritornello.sync
+import asyncio, signal, subprocess, time, ritornello.sync
 app = ritornello.sync.App()
 
 def sleep(seconds):
@@ -136,23 +136,19 @@ def with_a_block():
 async def with_a_loop():
     async with app.aio.working():
         await asyncio.sleep(60)
+
+async def with_own_handler():  # as a web server
+    stopped = asyncio.Event()
+    asyncio.get_running_loop().add_signal_handler(signal.SIGINT, stopped.set)
+    handler = signal.getsignal(signal.SIGINT)
+    async with app.lifespan(None):
+        await stopped.wait()
+    assert signal.getsignal(signal.SIGINT) is handler
 """
 
 
-@pytest.mark.parametrize(
-    "words",
-    [
-        ("-m", "ritornello", "run", "shop:app"),
-        ("-c", "import shop; shop.with_a_block()"),
-        ("-c", "import asyncio, shop; asyncio.run(shop.with_a_loop())"),
-    ],
-    ids=["run", "block", "loop"],
-)
-def test_a_worker_warns_that_ctrl_c_has_reached_a_subprocess(
-    program: Program, shell: Shell, words: tuple[str, ...]
-) -> None:
-    program.write(WITH_A_SUBPROCESS)
-    program.start("order-1", 60)
+def output_after_ctrl_c(program: Program, shell: Shell, words: tuple[str, ...]) -> str:
+    """Press Ctrl-C as a terminal does, when the step has begun."""
     with subprocess.Popen(  # noqa: S603 - our own program
         (sys.executable, *words),
         cwd=program.file.parent,
@@ -164,7 +160,55 @@ def test_a_worker_warns_that_ctrl_c_has_reached_a_subprocess(
     ) as process:
         wait_for_line(process, "begun")
         os.killpg(process.pid, signal.SIGINT)
-        assert "may have recorded half a result" in process.communicate(timeout=LONG_S)[0]
+        return process.communicate(timeout=LONG_S)[0]
+
+
+@pytest.mark.parametrize(
+    "words",
+    [
+        ("-m", "ritornello", "run", "shop:app"),
+        ("-c", "import shop; shop.with_a_block()"),
+        ("-c", "import asyncio, shop; asyncio.run(shop.with_a_loop())"),
+        ("-c", "import asyncio, shop; asyncio.run(shop.with_own_handler())"),
+        ("-c", "import shop; shop.app.worker().run(handle_signals=True)"),
+    ],
+    ids=["run", "block", "loop", "lifespan", "handle_signals"],
+)
+def test_a_worker_warns_that_ctrl_c_has_reached_a_subprocess(
+    program: Program, shell: Shell, words: tuple[str, ...]
+) -> None:
+    program.write(WITH_A_SUBPROCESS)
+    program.start("order-1", 60)
+    output = output_after_ctrl_c(program, shell, words)
+    assert "may have recorded half a result" in output
+    assert "AssertionError" not in output
+
+
+@pytest.mark.parametrize(
+    ("step", "warns"),
+    [
+        ("app.child = Popen(['sleep', '60'], stdout=PIPE); begin(); app.child.stdout.read()", True),
+        ("subprocess.run(['true']); time.sleep(3); begin()", False),
+    ],
+    ids=["not awaited", "ended before"],
+)
+def test_the_warning_of_ctrl_c_needs_a_subprocess_that_has_ended_with_it(
+    program: Program, shell: Shell, step: str, *, warns: bool
+) -> None:
+    program.write(f"""{WITH_A_SUBPROCESS}
+from subprocess import PIPE, Popen
+
+def begin():
+    print("begun", flush=True)
+    while any(worker.is_running for worker in app.parts.workers):
+        time.sleep(0.1)
+
+def sleep(seconds):
+    {step}
+""")
+    program.start("order-1", 60)
+    output = output_after_ctrl_c(program, shell, ("-m", "ritornello", "run", "shop:app"))
+    assert ("half a result" in output) == warns
 
 
 def test_ctrl_c_gives_no_warning_if_steps_have_no_subprocesses(program: Program) -> None:

@@ -185,7 +185,7 @@ def run(
         watch.on_stuck = lambda: os._exit(1)  # so that it is replaced
         place.loaded(partial(take_over, app.parts), 2 * app.parts.options.close_s)
     else:
-        when_told_to_end(lambda times: _end(runs, times), runs.note_ctrl_c)
+        when_told_to_end(lambda times: _end(runs, times))
         _call_witness(app, restart)
     if reloader:
         reloader.watch()

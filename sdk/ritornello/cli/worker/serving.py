@@ -65,7 +65,6 @@ class Runs:
             options = replace(options, grace_s=options.grace_s + 2 * SPARE_S)
         has_loop = any(one.is_async for one in app.parts.served)
         self._worker = (app.aio if has_loop else app.sync).worker(options=options)
-        self.note_ctrl_c = self._worker.note_ctrl_c
         self._finish: Callable[[], object] = self._worker.stop
         self._cancel: Callable[[], object] = _interrupt
         self._overtime = Overtime(app.parts.options.close_s, self._leave)

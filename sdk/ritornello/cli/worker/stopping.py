@@ -8,7 +8,6 @@ import sys
 import time
 from collections.abc import Callable
 from contextlib import suppress
-from functools import partial
 from queue import Empty, SimpleQueue
 
 import click
@@ -28,19 +27,15 @@ _ONCE_S = 0.1  # signals within this time count once, because the command `timeo
 _WRITE_S = 1.0  # how long `tell` waits for the reader
 
 
-def when_told_to_end(
-    call: Callable[[int], object], at_ctrl_c: Callable[[], object] = lambda: None
-) -> None:
+def when_told_to_end(call: Callable[[int], object]) -> None:
     """Call a function at each signal to stop, with the number of signals so far.
 
     Like any signal handler, the function may interrupt the main thread anywhere.
     """
     times, last_s = 0, -_ONCE_S
 
-    def told(number: signal.Signals) -> None:
+    def told() -> None:
         nonlocal times, last_s
-        if number is signal.SIGINT:
-            at_ctrl_c()
         now_s = time.monotonic()
         if now_s - last_s >= _ONCE_S:
             last_s = now_s
@@ -48,9 +43,9 @@ def when_told_to_end(
             call(times)
 
     for one in STOPPING:
-        on_signal(one, partial(told, one))
+        on_signal(one, told)
     if sys.platform != "win32" and signal.getsignal(signal.SIGHUP) is not signal.SIG_IGN:  # nohup
-        on_signal(signal.SIGHUP, partial(told, signal.SIGHUP))
+        on_signal(signal.SIGHUP, told)
 
 
 def announce(times: int) -> None:

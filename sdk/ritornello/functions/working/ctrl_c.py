@@ -4,34 +4,87 @@ A terminal sends the signal to all its processes. The worker lets its steps fini
 ignores the exit status returns half a result. Only that step can see the status.
 """
 
+import asyncio
+import os
+import signal
 import sys
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
+from typing import Any
 
+from ritornello.core.core import Core
 from ritornello.functions.log import log
+from ritornello.handlers import AnyWorker
+from ritornello.signals import ctrl_c_listeners, may_be_ctrl_c, report_ctrl_c
 
 if sys.platform != "win32":
     import resource
+
+_LOOK_S = 0.5
 
 
 class CtrlC:
     """Belongs to one worker, from its start on."""
 
-    def __init__(self) -> None:
-        self.has_met_runs = False
-        self._earlier_usage = _usage_of_children()
+    def __init__(self, core: Core, worker: AnyWorker) -> None:
+        self._worker = worker
+        self._has_met_runs = False
+        self._earlier_children = _ended_children()
+        self._watching = core.run(self._watch_children)
+        ctrl_c_listeners.add(self._on_ctrl_c)
 
-    def warn(self) -> None:
+    def end(self) -> None:
         """Call this after the last run, whose step has waited for its subprocess by then."""
-        if self.has_met_runs and _usage_of_children() != self._earlier_usage:
+        ctrl_c_listeners.discard(self._on_ctrl_c)
+        self._watching.cancel()
+        if self._has_met_runs and _ended_children() != self._earlier_children:
             log.warning(
                 "Ctrl-C in a terminal also ends the subprocesses of steps, so the last runs may "
                 "have recorded half a result. Check them, and let such steps raise an error, as "
                 "with subprocess.run(..., check=True)"
             )
 
+    def _on_ctrl_c(self) -> None:
+        self._has_met_runs |= self._worker.load[0] > 0
 
-def _usage_of_children() -> object:
+    async def _watch_children(self) -> None:
+        """Stay one look behind, because a subprocess can end before Python handles the signal."""
+        latest = self._earlier_children
+        while not self._has_met_runs:
+            self._earlier_children = latest
+            latest = _ended_children()
+            await asyncio.sleep(_LOOK_S)
+
+
+@contextmanager
+def reporting_ctrl_c() -> Iterator[None]:
+    """Report Ctrl-C in a program that handles the signal itself, such as a web server."""
+    handler: Any = signal.getsignal(signal.SIGINT)
+
+    def report_and_handle(*arguments: object) -> None:
+        report_ctrl_c()
+        handler(*arguments)
+
+    # Python's own handler must stay, or `asyncio.run` would not install its handler.
+    if may_be_ctrl_c() and handler is not signal.default_int_handler:
+        with suppress(ValueError):  # in a subinterpreter
+            signal.signal(signal.SIGINT, report_and_handle)
+    try:
+        yield
+    except KeyboardInterrupt:
+        report_ctrl_c()
+        raise
+    finally:
+        if may_be_ctrl_c() and signal.getsignal(signal.SIGINT) is report_and_handle:
+            signal.signal(signal.SIGINT, handler)
+
+
+def _ended_children() -> object:
     """A value that changes with each subprocess that has ended."""
-    usage = None
+    usage = zombie = None
     if sys.platform != "win32":
         usage = resource.getrusage(resource.RUSAGE_CHILDREN)
-    return usage
+        # The usage lacks a subprocess that nobody waits for, as after `os.popen`.
+        with suppress(ChildProcessError, AttributeError):  # macOS has `waitid` from Python 3.13 on
+            zombie = os.waitid(os.P_ALL, 0, os.WEXITED | os.WNOHANG | os.WNOWAIT)
+    return usage, zombie

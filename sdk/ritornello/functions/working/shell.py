@@ -87,7 +87,8 @@ class WorkerShell(Generic[A]):
         worker.is_held_back = not is_done  # a run that ends before its declaration has no history
         # In a test, only the test's clock counts.
         presence.keep(is_due=not is_done, has_timer=self._parts.rehearsal is None)
-        self._ctrl_c = CtrlC()
+        if self._parts.rehearsal is None:
+            self._ctrl_c = CtrlC(client.core, worker)
         if self.prepare is not None:
             self.prepare(worker)
         if self._is_stopped:
@@ -96,7 +97,7 @@ class WorkerShell(Generic[A]):
     async def _leave(self) -> None:
         presence, self._presence = self._presence, None
         if self._ctrl_c is not None:
-            self._ctrl_c.warn()
+            self._ctrl_c.end()
         try:
             if presence is not None:
                 with suppress(ClientClosed):
@@ -122,11 +123,6 @@ class WorkerShell(Generic[A]):
             presence.redefine(definition)
             if definition.schedule is not None or definition.defaults != before.defaults:
                 send_limits_again(self._client, definition, lambda: self._is_stopped)
-
-    def note_ctrl_c(self) -> None:
-        """Note that Ctrl-C stops the worker. Signal handlers can call this. Not for users."""
-        if self._ctrl_c is not None and self._worker is not None and self._worker.load[0]:
-            self._ctrl_c.has_met_runs = True
 
     def stop(self) -> None:
         """Stop taking runs, and end when the current ones return, fail or sleep."""
