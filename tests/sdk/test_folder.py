@@ -169,6 +169,7 @@ def test_a_worker_warns_of_another_scripts_function_with_the_same_name(python: P
         Path(name).write_text(SHOP + "answer()")
     assert works(python("-c", "import shop"), 1)
     assert "last defined" not in log_of("shop.py")
+    assert "last defined" not in log_of("-m", "cProfile", "-o", os.devnull, "shop.py")
     assert "double was last defined in shop.py, and now in other.py" in log_of("other.py")
 
 

@@ -5,7 +5,6 @@ the file looks the same, so this is no error.
 """
 
 import inspect
-import sys
 from contextlib import suppress
 from pathlib import Path
 
@@ -21,8 +20,8 @@ _NAME_CHARS = 200
 
 def file_of(definition: Definition) -> str | None:
     """The name of the function's file. Its module would not do: a script's is `__main__`."""
-    module = sys.modules.get(getattr(inspect.unwrap(definition.call), "__module__", ""))
-    path = getattr(module, "__file__", None)
+    # Not from `sys.modules`, where `__main__` may be a launcher such as cProfile.
+    path = getattr(inspect.unwrap(definition.call), "__globals__", {}).get("__file__")
     if not path or path == "<stdin>":
         return None
     return one_line(Path(path).resolve().name)[:_NAME_CHARS]
