@@ -3,6 +3,7 @@
 import asyncio
 import errno
 import os
+import shutil
 import socket
 import stat
 import threading
@@ -66,6 +67,19 @@ def test_a_write_needs_no_sync_of_folders_but_reports_other_errors(
             with pytest.raises(OSError, match=os.strerror(code)):
                 export.start(LARGE)
     assert len(list(tmp_path.glob("export/*"))) == is_folder
+
+
+def test_a_program_warns_if_its_store_has_vanished(shop, place, caplog) -> None:
+    _, export = shop
+    place.rmdir()  # a new store is no loss
+    export.start(LARGE)
+    export.start(LARGE)
+    assert "has vanished" not in caplog.text
+
+    shutil.rmtree(place)
+    export.start(LARGE)
+    export.start(LARGE)
+    assert caplog.text.count(f"{place} has vanished") == 1
 
 
 def test_a_clean_up_deletes_what_a_killed_writer_left(shop, tmp_path) -> None:

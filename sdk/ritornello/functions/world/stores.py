@@ -108,13 +108,22 @@ class Folder:
 
     def __init__(self, path: Path) -> None:
         self._path = path
+        self._has_existed = False  # whether this process has written or read a value there
 
     def __str__(self) -> str:
         return str(self._path)
 
     def put(self, name: str, data: bytes) -> None:
+        if self._has_existed and not self._path.exists():
+            log.warning(
+                "%s has vanished with its large values, and is created anew. Copy them back, or "
+                "their runs will fail. The store needs a path that outlasts deployments",
+                self,
+            )
         path = self._path / name
         path.parent.mkdir(parents=True, exist_ok=True)
+        self._has_existed = True
+
         with tempfile.TemporaryDirectory(dir=path.parent, prefix=_WRITING) as aside:
             with Path(aside, "value").open("wb") as file:
                 file.write(data)
@@ -125,9 +134,11 @@ class Folder:
 
     def get(self, name: str) -> bytes | None:
         try:
-            return (self._path / name).read_bytes()
+            data = (self._path / name).read_bytes()
         except FileNotFoundError:
             return None
+        self._has_existed = True
+        return data
 
     def move(self, name: str, to: str) -> None:
         path = self._path / to
