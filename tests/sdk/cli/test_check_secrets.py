@@ -148,6 +148,11 @@ def restart_with_a_value(server):
         shop.order.send("a", "do", "restart")
 
 
+def test_it_prints_the_ids_of_the_secrets(ritornello_server):
+    result = check(ritornello_server, "--secrets", secrets=(NEW, OLD))
+    assert f"in their order: {NEW_ID}, {OLD_ID}" in result.errors
+
+
 def test_a_value_from_before_a_restart_needs_its_secret(ritornello_server, monkeypatch):
     restart_with_a_value(ritornello_server)
     result = check(ritornello_server)

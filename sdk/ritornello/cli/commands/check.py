@@ -100,6 +100,8 @@ def check(
     with _client(app, given) as client:
         secrets = SecretsCheck(app, client)
         if only_secrets:
+            secret_ids = ", ".join(secret.id for secret in app.parts.secrets.all)
+            output.note(f"the ids of this app's secrets, in their order: {secret_ids or 'none'}")
             return _check_secrets(secrets, functions, is_json=given.is_json)
         checks = {one: _with_code(known[one], secrets) for one in functions or known}
         if not functions:
