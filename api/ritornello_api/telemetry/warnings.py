@@ -479,7 +479,7 @@ def of_missing_code(name: str, task: str) -> ClusterWarning:
         "warn",
         f"{runs} wait for a worker whose code fits",
         f"`ritornello runs list {name} --reason 'code fits'` shows them. Start workers that have "
-        "their code, or cancel them.",
+        "their code, or cancel the runs.",
         theme=name,
     )
 
