@@ -11,9 +11,10 @@ from django.utils.module_loading import autodiscover_modules
 from ritornello.django import sharing
 from ritornello.django.checks import check
 from ritornello.django.conf import MODULE, add_own_hooks, imports, project_app
-from ritornello.django.connections import Connections
+from ritornello.django.connections import Connections, ask_default_database, has_default_database
 from ritornello.django.outbox import aliases, courier_of
 from ritornello.django.task_queues import keep_queues_defined
+from ritornello.functions.needs import Need
 
 
 class RitornelloConfig(AppConfig):
@@ -36,6 +37,8 @@ class RitornelloConfig(AppConfig):
 def _add_hooks() -> None:
     app = project_app()
     app.add_hooks(Connections())
+    if has_default_database():
+        app.parts.needs.append(Need("Django's default database", ask_default_database))
     for alias in aliases():
         app.add_hooks(courier_of(alias))
     add_own_hooks(app)

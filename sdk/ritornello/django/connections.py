@@ -11,7 +11,7 @@ from contextvars import ContextVar
 from typing import Any, ParamSpec, TypeVar
 
 from asgiref.sync import SyncToAsync, ThreadSensitiveContext
-from django.db import Error, close_old_connections, connections, reset_queries
+from django.db import DEFAULT_DB_ALIAS, Error, close_old_connections, connections, reset_queries
 from django.db.backends.base.base import BaseDatabaseWrapper
 
 from ritornello.django import sharing
@@ -71,6 +71,25 @@ class Connections(Hooks):
             yield
             if alias := _in_transaction() if thread is None else thread.in_transaction:
                 raise NotDone(_LEFT_OPEN.format(step=name, alias=alias))
+
+
+def has_default_database() -> bool:
+    return not connections.settings[DEFAULT_DB_ALIAS]["ENGINE"].endswith(".dummy")
+
+
+def ask_default_database() -> None:
+    """Raise an error unless the default database answers. This closes the thread's connection."""
+    if sharing.is_testing():  # the test runner may forbid queries
+        return
+    connection = connections[DEFAULT_DB_ALIAS]
+    try:
+        connection.ensure_connection()
+        # A proxy may accept connections without a database. Not each backend can check that.
+        with suppress(NotImplementedError):
+            if not connection.is_usable():
+                raise ConnectionError("it accepts connections, but answers no query")
+    finally:
+        _close(connection)
 
 
 @contextmanager

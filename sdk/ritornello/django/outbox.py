@@ -11,6 +11,7 @@ from django.core.exceptions import ImproperlyConfigured
 from django.db import DEFAULT_DB_ALIAS, connections, transaction
 
 from ritornello.django.conf import project_app, setting
+from ritornello.django.connections import has_default_database
 from ritornello.django.nesting import drop_rolled_back, follow
 from ritornello.django.sharing import is_testing
 from ritornello.functions.calling.starter import Startable
@@ -99,8 +100,7 @@ def _relay_on_commit(alias: str) -> None:
 
 def aliases() -> Sequence[str]:
     """The databases with an outbox. Raises `ImproperlyConfigured`."""
-    has_default = not connections.settings[DEFAULT_DB_ALIAS]["ENGINE"].endswith(".dummy")
-    found = setting().get("OUTBOXES", [DEFAULT_DB_ALIAS] if has_default else [])
+    found = setting().get("OUTBOXES", [DEFAULT_DB_ALIAS] if has_default_database() else [])
     known = [*connections]
     if not isinstance(found, list | tuple) or any(one not in known for one in found):
         raise ImproperlyConfigured(

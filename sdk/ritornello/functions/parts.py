@@ -5,6 +5,7 @@ from weakref import WeakSet
 
 from ritornello.functions.definition import Definition
 from ritornello.functions.hooks import Hooks
+from ritornello.functions.needs import Need
 from ritornello.functions.world.access import Backend
 
 
@@ -22,6 +23,7 @@ class AppParts(Backend):
         super().__post_init__()
         self.by_theme: dict[int, Definition] = {}
         self.hooks: list[Hooks] = []
+        self.needs: list[Need] = []
         self.workers: WeakSet[_Worker] = WeakSet()  # running ones
         self.queues: dict[str, set[str]] = {}  # the names of the functions of each queue of tasks
         self.chosen: set[str] = set()  # the functions that workers take; if empty, all

@@ -7,6 +7,8 @@ from importlib.metadata import version
 import pytest
 
 import ritornello.sync
+from ritornello.testing.ports import free_ports
+from tests.sdk.cli.test_health import wait_for as wait_for_probe
 from tests.sdk.django.projects import MANAGE, environment, manage, sqlite
 
 pytestmark = pytest.mark.live
@@ -78,6 +80,33 @@ def test_a_worker_that_reloads_outlives_a_bad_edit(tmp_path, ritornello_server):
         assert wait_for(process, "waiting for a change").count("from Django") == 1
         module.write_text(EXTRA.format(222))
         assert version.start().result(timeout=120) == 222
+
+
+@pytest.mark.parametrize("options", [(), ("--isolate",)])
+def test_a_worker_takes_nothing_until_its_database_answers(tmp_path, ritornello_server, options):
+    (tmp_path / "extra.py").write_text(EXTRA.format(1))
+    settings = {
+        "DATABASES": {"default": sqlite(tmp_path / "volume" / "shop.db")},
+        "RITORNELLO": {"URL": ritornello_server.url, "IMPORTS": ["extra"]},
+    }
+    app = ritornello.sync.App(ritornello_server.url)
+
+    @app.function
+    def version(): ...
+
+    (port,) = free_ports(1)
+    why = "waiting for Django's default database: OperationalError: unable to open database file"
+    with app.client() as client:
+        run = version.start()
+        with worker(tmp_path, *options, **settings) as stopped_while_it_waits:
+            wait_for(stopped_while_it_waits, why)
+        with worker(tmp_path, *options, f"--health-bind=127.0.0.1:{port}", **settings):
+            wait_for_probe(port, "/readyz", "503", why)
+            assert client.get(run.id).epoch == 0
+
+            (tmp_path / "volume").mkdir()
+            assert run.result(timeout=120) == 1
+            wait_for_probe(port, "/readyz", "200")
 
 
 def test_a_project_without_functions_is_told_where_they_belong():

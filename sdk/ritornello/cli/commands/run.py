@@ -160,6 +160,7 @@ def run(
         reloader.wait_after(error)
     choose(app.parts, functions, queues)
     watch.stage = "waiting for the cluster, to send the limits and schedules of the functions"
+    watch.why_waiting = lambda: "".join(need.trouble for need in app.parts.needs)
     cluster = given.cluster()
     urls = app.join(cluster.urls, given.token(cluster), cluster.tls())
     label = f"worker {place.number}: " if place else ""

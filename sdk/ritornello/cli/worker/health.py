@@ -45,6 +45,7 @@ class Watch:
         self.stage = stage  # why there is no worker yet
         self.worker: AnyWorker | None = None
         self.is_stopping = False
+        self.why_waiting: Callable[[], str] = str  # more exact than the stage, unless it is empty
         self.why_useless = ""  # why the worker has to hand back all its runs
         self.why_stuck: Callable[[], str] = str  # a reason that only the command knows
         self.on_stuck: Callable[[], object] = str  # called when the worker is no longer live
@@ -79,7 +80,7 @@ class Watch:
             self._moving_s = now_s
         not_live = stuck if now_s - self._moving_s >= STUCK_S else ""
         if self.worker is None or self.worker.intake is None:
-            return Health(not_live, self.stage)
+            return Health(not_live, self.why_waiting() or self.stage)
         if self.worker.is_stopping:  # after an error
             return Health(not_live, STOPPING.not_ready)
         trouble = stuck or self.why_useless or one_line(self.worker.intake.trouble)

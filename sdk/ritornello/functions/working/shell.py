@@ -64,6 +64,15 @@ class WorkerShell(Generic[A]):
         self._around = Around(self._parts.hooks, lambda one: one.worker())
         self._around.enter()
         client = self._client = access.client
+
+        # This comes before the declarations, so that the cluster does not count on this worker.
+        for need in self._parts.needs if self._parts.rehearsal is None else ():
+            await need.wait(client, lambda: self._is_stopped)
+            if self._is_stopped:
+                worker.is_held_back = True
+                worker.stop()
+                return
+
         definitions = self._parts.served
         has_folder = folder_of(client.addresses) is not None
         presence = Presence(client.core, worker, definitions, names_files=has_folder)
