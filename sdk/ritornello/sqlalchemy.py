@@ -42,6 +42,11 @@ __all__ = ["Outbox", "TransactionGuard"]
 
 P = ParamSpec("P")
 
+_TEST_ADVICE = (
+    "If the test's outer transaction never commits, make its sessions with "
+    'join_transaction_mode="create_savepoint"'
+)
+
 
 class Outbox:
     """Starts runs of an app's functions if and only if a transaction commits."""
@@ -55,7 +60,7 @@ class Outbox:
         self._app = app
         self._engine = engine.sync_engine if isinstance(engine, AsyncEngine) else engine
         self._table = _table_in(metadata)
-        self._courier = Courier(app, partial(_Table, self._table, self._engine))
+        self._courier = Courier(app, partial(_Table, self._table, self._engine), _TEST_ADVICE)
         # Whether each session or connection has written a row since its last transaction ended.
         self._has_rows: WeakKeyDictionary[Session | Connection, bool] = WeakKeyDictionary()
         app.add_hooks(self._courier)
@@ -194,6 +199,7 @@ class _Table:
         self._bind = bind
         self._is_mysql = bind.dialect.name in {"mysql", "mariadb"}
         self.place = _place_of(table, bind)
+        self.vendor = bind.dialect.name
 
     def serve(self, work: Callable[[], None]) -> None:
         # A pool of its own: the program's connections belong to its event loop, or to its parent.

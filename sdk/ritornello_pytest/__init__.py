@@ -6,7 +6,9 @@ reason, the plugin is a separate package, and must work with pytest 6 and pluggy
 """
 
 import sys
+import warnings
 from collections.abc import Callable, Generator, Iterator
+from itertools import filterfalse
 from typing import TYPE_CHECKING
 
 import pytest
@@ -140,7 +142,7 @@ def _add_warnings(item: pytest.Item, report: "pytest.TestReport") -> None:
         report.outcome = "failed"
         report.longrepr = "\n".join(f"{one.filename}:{one.lineno}: {one.message}" for one in found)
         return
-    for one in found:
+    for one in filterfalse(_is_ignored, found):
         fields = {
             "warning_message": one,
             "when": "runtest",
@@ -148,6 +150,18 @@ def _add_warnings(item: pytest.Item, report: "pytest.TestReport") -> None:
             "location": None,
         }
         item.ihook.pytest_warning_recorded.call_historic(kwargs=fields)
+
+
+def _is_ignored(warning: warnings.WarningMessage) -> bool:
+    """Whether a filter of the test ignores a warning. A filter `error` must not fail the test."""
+    with warnings.catch_warnings(record=True) as passed:
+        try:
+            warnings.warn_explicit(
+                warning.message, warning.category, warning.filename, warning.lineno
+            )
+        except warning.category:
+            return False
+    return not passed
 
 
 def pytest_terminal_summary(terminalreporter: "pytest.TerminalReporter") -> None:

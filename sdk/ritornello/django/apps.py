@@ -13,6 +13,7 @@ from ritornello.django.checks import check
 from ritornello.django.conf import MODULE, add_own_hooks, imports, project_app
 from ritornello.django.connections import Connections, ask_default_database, has_default_database
 from ritornello.django.outbox import aliases, courier_of
+from ritornello.django.real_cluster import watch_tests
 from ritornello.django.task_queues import keep_queues_defined
 from ritornello.functions.needs import Need
 
@@ -37,6 +38,7 @@ class RitornelloConfig(AppConfig):
 def _add_hooks() -> None:
     app = project_app()
     app.add_hooks(Connections())
+    watch_tests(app)
     if has_default_database():
         app.parts.needs.append(Need("Django's default database", ask_default_database))
     for alias in aliases():

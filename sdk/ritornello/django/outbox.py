@@ -24,6 +24,10 @@ _log = logging.getLogger("ritornello")
 
 _ON_THE_PRIMARY = f"WITH on_the_primary AS (DELETE FROM {TABLE} WHERE false RETURNING id)"  # noqa: S608
 _NOT_BALANCED = "/*NO LOAD BALANCE*/"  # only for Pgpool-II, but it needs no right to write
+_TEST_ADVICE = (
+    "With `db` or `TestCase`, a test never commits: put the start into a block of "
+    "`django_capture_on_commit_callbacks(execute=True)` or `captureOnCommitCallbacks(execute=True)`"
+)
 
 
 def start_on_commit(function: Startable[P], /, *args: P.args, **kwargs: P.kwargs) -> None:
@@ -113,7 +117,7 @@ def aliases() -> Sequence[str]:
 @cache
 def courier_of(alias: str) -> Courier:
     """The hook that relays the rows of a database."""
-    return Courier(project_app(), partial(_Table, alias))
+    return Courier(project_app(), partial(_Table, alias), _TEST_ADVICE)
 
 
 def waiting(function: str, key: str) -> tuple[bytes, str | None] | None:
@@ -215,6 +219,7 @@ class _Table:
     def __init__(self, alias: str) -> None:
         self._alias = alias
         self.place = str([connections.settings[alias][one] for one in ("HOST", "PORT", "NAME")])
+        self.vendor = connections[alias].vendor
 
     def serve(self, work: Callable[[], None]) -> None:
         connection = connections[self._alias]

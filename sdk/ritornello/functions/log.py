@@ -14,6 +14,9 @@ shown: list[warnings.WarningMessage] = []
 test_urls: set[str] = set()
 """The pytest plugin puts the address of the current test's server here."""
 
+kit_urls: set[str] = set()
+"""The addresses of all servers that the test kit has started in this process."""
+
 _warned: set[Hashable] = set()
 
 

@@ -25,19 +25,21 @@ _STOP_S = 2.0
 _END_MS = 2**62  # later than any row
 _ROWS_MAX = 2**31 - 1  # the largest limit that all drivers take
 _QUIET_FAILURES = 1  # a connection may be from before a restart of the database
+_WAITS = ". A run that starts on commit may still wait in the outbox"
 
 
 class Courier(Hooks):
     """Runs the relay of one table in a thread, so that no commit waits for the cluster."""
 
-    def __init__(self, app: AppBase, table: Callable[[], Table]) -> None:
-        """`table` makes the table for a new thread."""
+    def __init__(self, app: AppBase, table: Callable[[], Table], test_advice: str) -> None:
+        """`table` makes the table for a new thread. `test_advice` says how a test commits."""
         self._app = app
         self._table = table
         self.schemas = Schemas(table)
         self._workers = 0
         self.forget_thread()
         _couriers.add(self)
+        app.parts.outbox_hint = lambda: f"{_WAITS}. {test_advice}" if self.is_test else _WAITS
 
     def forget_thread(self) -> None:
         """Begin without a thread, as after a fork."""
@@ -142,6 +144,7 @@ class Courier(Hooks):
                 if self._workers and now_s() >= strangers_s:
                     strangers_s = now_s() + _STRANGERS_S
                     relay.look_for_strangers()
+                    relay.look_for_row_security()
                 failures = 0
             except ClientClosed:
                 return

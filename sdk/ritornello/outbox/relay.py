@@ -61,6 +61,10 @@ _NOT_DELETED = (
     "deleted rows are still there. Turn off row-level security for the table, and read it from the "
     "primary"
 )
+_SECURED = (
+    f"SELECT oid::regclass::text FROM pg_class WHERE relname = '{TABLE}' "  # noqa: S608
+    "AND row_security_active(oid)"
+)
 
 _log = logging.getLogger("ritornello.outbox")
 
@@ -110,6 +114,16 @@ class Relay:
                 "function, or delete its rows",
                 function,
                 TABLE,
+            )
+
+    def look_for_row_security(self) -> None:
+        """Warn if PostgreSQL may hide rows from this relay. Their runs would never start."""
+        if self._table.vendor == "postgresql" and (table := self._table.scalar(_SECURED)):
+            _log.error(
+                "row-level security can hide rows of %s from this worker, so their runs may never "
+                "start. Run ALTER TABLE %s DISABLE ROW LEVEL SECURITY",
+                table,
+                table,
             )
 
     def complain(self, subject: str, text: str) -> None:

@@ -55,6 +55,7 @@ class Table(Protocol):
     """
 
     place: str  # its address, as this machine knows it
+    vendor: str  # such as "postgresql"
 
     def serve(self, work: Callable[[], None]) -> None:
         """Call `work` in the relay's own thread, and close that thread's connections afterwards."""

@@ -19,6 +19,7 @@ from aiohttp import WSCloseCode, WSMessage, WSMsgType, web
 from ritornello.core.clock import now_s
 from ritornello.core.link import cluster_of
 from ritornello.core.rest import CLUSTER_HEADER
+from ritornello.functions.log import kit_urls
 from ritornello.testing.faults import DELAY, DROP, DUPLICATE, WITHHOLD, Fault, Faults
 from ritornello.testing.looking import Seen
 
@@ -76,6 +77,7 @@ class Proxy:
         loop = asyncio.get_running_loop()
         self._listening = await loop.create_server(self._protocol, "127.0.0.1", 0)
         self.url = f"http://127.0.0.1:{self._listening.sockets[0].getsockname()[1]}"
+        kit_urls.add(self.url)
 
     async def cut(self) -> None:
         """Break all connections of clients, and wait until the server knows."""

@@ -3,6 +3,7 @@
 import json
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager, suppress
+from uuid import uuid4
 
 import pytest
 
@@ -108,6 +109,23 @@ def test_a_row_that_the_database_does_not_delete_starts_once(opened):
         with pytest.raises(RitornelloError, match="row-level security"):
             drain(shop)
         assert shop.runs() == ["a"]
+
+
+@pytest.mark.parametrize("opened", each("postgres"), indirect=True)
+def test_row_security_that_hides_rows_from_a_worker_is_logged(opened, caplog, monkeypatch):
+    with opened() as shop:
+        write(shop, "hidden")
+        shop.sql("ALTER TABLE ritornello_outbox ENABLE ROW LEVEL SECURITY")
+        relay.Relay(shop.app, shop.table()).look_for_row_security()
+        assert not caplog.text  # the policies do not apply to the table's owner
+
+        role = f"worker_{uuid4().hex}"
+        shop.sql(f"CREATE ROLE {role}")
+        shop.sql(f"GRANT ALL ON ritornello_outbox TO {role}")
+        monkeypatch.setenv("PGOPTIONS", f"-c role={role}")  # for new connections
+        with shop.app.hooks[0].worker():
+            until_sync(lambda: "ritornello_outbox DISABLE ROW LEVEL SECURITY" in caplog.text)
+        assert shop.runs() == []
 
 
 @pytest.mark.parametrize("where", each("postgres", "mariadb"))

@@ -12,6 +12,7 @@ from ritornello.errors import BadRequest, Forbidden, LimitExceeded, SessionNotFo
 from ritornello.fields import Seconds
 from ritornello.functions.calling.repeats import has_other_arguments, warn_of_other_arguments
 from ritornello.functions.calling.run import RunBase, step_for
+from ritornello.functions.calling.stray_starts import warn_if_stray
 from ritornello.functions.definition import Definition, time_text
 from ritornello.functions.execution.activation import Task, Work, current, doing
 from ritornello.functions.execution.leaks import (
@@ -19,10 +20,9 @@ from ritornello.functions.execution.leaks import (
     refuse_plain_caller,
     warn_if_plain_receiver,
 )
-from ritornello.functions.execution.operations import calling_line, do
+from ritornello.functions.execution.operations import do
 from ritornello.functions.execution.own_thread import refuse_elsewhere
 from ritornello.functions.hooks import carried_by
-from ritornello.functions.log import test_urls, warn_once
 from ritornello.functions.world.access import Access
 from ritornello.limits import pages_of
 from ritornello.models import Created
@@ -63,16 +63,6 @@ def delay_of(definition: Definition, after: Seconds) -> float:
             f"{time_text(definition.deadline_s)} of its `start`"
         )
     return after_s
-
-
-def _warn_if_outside_test(access: Access, function: str) -> None:
-    backend = access.backend
-    if test_urls and backend.rehearsal is None and backend.addresses not in test_urls:
-        text = (
-            f"this test starts {function} at {backend.addresses}, not on its own server. Start it "
-            "inside of `with ritornello_server.run(app):`, or `async with`"
-        )
-        warn_once(text, text, *calling_line(), is_test=True, kind=UserWarning)
 
 
 @dataclass(eq=False)
@@ -148,7 +138,7 @@ class Start:
     async def _without_parent(self, firsts: list[First], make: Callable[..., R]) -> list[R]:
         if any(one.key is None for one in firsts):  # with a key, a replay finds the run
             refuse_elsewhere()
-        _warn_if_outside_test(self._access, self._definition.name)
+        warn_if_stray(self._access.backend, self._definition.name)
         found = [*zip(firsts, await self._create(firsts), strict=True)]
         for one, (id, is_created) in found:
             if not is_created:

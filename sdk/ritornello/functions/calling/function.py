@@ -145,8 +145,10 @@ class Function(FunctionBase, StartBase[P, Coroutine[Any, Any, Run[R]]], Generic[
             raise TypeError("name a run either by its key or by its id")
         definition = self._definition
         refuse_plain_caller(definition)
-        why = f"there is no run {key or id} of {definition.name}. If there was one, it "
-        why += definition.missing
+        why = f"there is no run {key or id} of {definition.name}"
+        if key is not None:
+            why += self.access.backend.outbox_hint()
+        why += f". If there was one, it {definition.missing}"
 
         async def by_key() -> str:
             client = self.access.client

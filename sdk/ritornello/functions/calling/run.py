@@ -29,6 +29,7 @@ from ritornello.errors import (
 from ritornello.fields import Seconds
 from ritornello.functions.calling.repairs import Plan, repair
 from ritornello.functions.calling.seals import seal_for, seals_to_try
+from ritornello.functions.calling.stray_starts import warn_if_stray
 from ritornello.functions.core.waits import Wait
 from ritornello.functions.definition import Definition
 from ritornello.functions.execution.activation import Task, current, doing
@@ -115,6 +116,8 @@ class CallerBase:
         is_step = current.get() is not None
         if not is_step and idempotency_key is None:
             refuse_elsewhere()
+        if not is_step and call is not None:
+            warn_if_stray(self.access.backend, definition.name)
 
         async def send() -> None:
             if is_step:
@@ -145,7 +148,10 @@ class CallerBase:
                 fields["remember_for"], key = _REPEATED_S, work.key
                 # An earlier attempt may have sent it with another id or time in its data.
                 harmless = (IdempotencyMismatch,)
-            with suppress(*harmless), if_missing(f"there is no run {which} of {definition.name}"):
+            missing = f"there is no run {which} of {definition.name}"
+            if not isinstance(target, str):
+                missing += self.access.backend.outbox_hint()
+            with suppress(*harmless), if_missing(missing):
                 try:
                     answer = await client.once(fields, key)
                 except WrongPhase as error:

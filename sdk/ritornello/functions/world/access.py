@@ -2,7 +2,7 @@
 
 import ssl
 import time
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass
 from functools import cached_property
@@ -36,6 +36,9 @@ class Backend:
 
     def __post_init__(self) -> None:
         self.rehearsal: Rehearsal | None = None  # set while a test runs the app
+        # Whether a test is running, and the app still uses the cluster of the program's settings.
+        self.is_real_in_test: Callable[[], bool] = bool
+        self.outbox_hint: Callable[[], str] = str  # ends the error for a key without a run
         self.aio, self.sync = Access(self, is_async=True), Access(self, is_async=False)
         self._stand_ins: dict[bool, Client] = {}
 

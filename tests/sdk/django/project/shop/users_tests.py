@@ -9,7 +9,7 @@ from django.test import TestCase
 
 from ritornello.django import app, start_on_commit
 from ritornello.django.models import OutboxRow
-from ritornello.errors import RunParked
+from ritornello.errors import RunNotFound, RunParked
 from ritornello.testing import LocalServer
 from tests.sdk.django.project.shop.durable import book, write
 from tests.sdk.django.project.shop.models import Entry
@@ -141,6 +141,28 @@ def test_without_the_test_kit_a_start_stays_in_the_outbox():
     order("test")
     assert [one.function for one in OutboxRow.objects.all()] == ["book"]
     assert "ritornello-outbox" not in [one.name for one in threading.enumerate()]
+
+
+@pytest.mark.usefixtures("db")
+def test_a_start_whose_commit_is_not_captured(ritornello_server):
+    with ritornello_server.run(app):
+        order("test")
+        for use in (book.get, lambda key: book.send(key, "paid")):
+            with pytest.raises(RunNotFound, match=r"outbox.*django_capture_on_commit_callbacks"):
+                use("test")
+
+
+def test_a_start_without_the_fixture():
+    book.start("real")
+
+
+def test_a_message_with_a_start_without_the_fixture():
+    book.send("real", "paid", start=("real",))
+
+
+@pytest.mark.filterwarnings("ignore:this test starts")
+def test_a_start_in_the_real_cluster_on_purpose():
+    book.start("real")
 
 
 class WithoutPytest(TestCase):
