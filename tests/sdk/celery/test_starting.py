@@ -51,3 +51,10 @@ def test_a_worker_that_froze_during_a_removal_reports_the_loss(
     check.on_refused(Outcome.UNKNOWN)
     until_sync(lambda: "a[a] has not begun, and may be lost" in caplog.text)
     assert not list(client.list(THEME))  # another worker may have run it
+
+
+def test_a_task_whose_removal_was_not_sent_returns_at_once(connection, client):
+    messages = receive(connection, 1)
+    check_for(messages[0]).on_refused(Outcome.NOT_APPLIED)
+    connection.drain_events(timeout=PATIENCE_S)
+    assert [one.cause for one in client.get((THEME, "a")).history] == ["shutdown"]

@@ -3,6 +3,7 @@
 import asyncio
 import ssl
 from datetime import UTC, datetime, timedelta
+from types import SimpleNamespace
 
 import aiohttp
 import pytest
@@ -204,9 +205,61 @@ def test_kombu_does_not_repeat_a_task_whose_outcome_is_unknown(ritornello_server
     assert [one.group for one in client.list(THEME)] == ["first", "second"]
 
 
+def test_a_closed_channel_or_cancelled_consumer_keeps_no_task(client, app):
+    app.send_task("a")
+    with app.connection() as connection:
+        channel = connection.channel()
+        assert channel.basic_get("celery")
+        channel.close()
+        until_sync(lambda: client.theme(THEME).ready)
+
+        consumer = connection.Consumer(Queue("celery"), on_message=pytest.fail)
+        consumer.consume()
+        until_sync(lambda: client.theme(THEME).active)
+        consumer.cancel()
+
+        def is_back():
+            with pytest.raises(TimeoutError):
+                connection.drain_events(timeout=0.01)
+            return client.theme(THEME).ready
+
+        until_sync(is_back)
+
+
+def test_only_a_revocation_for_all_workers_is_kept(client, app):
+    for name in ("all", "some", "pattern"):
+        app.send_task("a", task_id=name, countdown=3600)
+    app.control.revoke("all")
+    app.control.revoke("some", destination=["worker@shop"])
+    app.control.revoke("pattern", pattern="worker@*", matcher="glob")
+    phases = {one.key: one.phase for one in client.list(THEME)}
+    assert phases == {"all": "ready", "some": "stored", "pattern": "stored"}
+    assert [one.name for one in client.get((THEME, "all")).messages] == ["revoked"]
+
+
+def test_a_sender_waits_only_with_tasks_that_it_has_just_revoked(app, monkeypatch):
+    from ritornello.celery import queues
+
+    pauses = []
+    monkeypatch.setattr(queues, "_HEAD_START_S", 3600)
+    monkeypatch.setattr(queues, "_revocations", queues._Revocations())  # noqa: SLF001
+    monkeypatch.setattr(queues, "time", SimpleNamespace(sleep=pauses.append))
+    app.control.revoke_by_stamped_headers({"order": "7"})
+    app.send_task("a", stamped_headers=["order"], order="7")
+    assert len(pauses) == 1
+    app.control.revoke("named")
+    app.send_task("a", task_id="other")
+    assert len(pauses) == 1
+    app.send_task("a", task_id="named")
+    assert len(pauses) == 2
+
+
 def test_a_health_check_fails_without_a_cluster(ritornello_server, app):
-    with ritornello_server.faults.refuse(), pytest.raises(OperationalError, match="Ritornello"):
-        app.connection(connect_timeout=0.2).ensure_connection(max_retries=0)
+    connection = app.connection(connect_timeout=0.2)
+    with ritornello_server.faults.refuse(), pytest.raises(OperationalError) as error:
+        connection.ensure_connection(max_retries=0)
+    assert "Ritornello" in str(error.value)
+    assert isinstance(error.value.__cause__, connection.connection_errors)  # so workers retry
 
 
 def test_a_worker_holds_only_one_task_that_has_seen_two_deaths(ritornello_server, client, app):
@@ -329,3 +382,18 @@ def test_tls_and_a_token_that_is_limited_to_themes(tmp_path, make_app):
             assert receive(connection, 1)[0].headers["id"] == "secure"
         with pytest.raises(OperationalError, match=r"not for shop\.other"):
             app.send_task("a", queue="other")
+
+
+def test_a_task_that_reaches_only_some_queues_may_have_been_stored(tmp_path, make_app):
+    token = new_token()
+    tokens = entry(token, "shop", '["operate"]', 'themes = ["celery._bindings", "celery.allowed"]')
+    with in_a_thread(server(tmp_path, tokens=tokens)) as node:
+        app = make_app(broker_url(node.url).replace("//", f"//:{token}@"))
+        with app.connection() as connection:
+            feeds = Exchange("feeds", "topic")(connection)
+            feeds.declare()
+            Queue("allowed", feeds, "news")(connection).queue_bind()
+            Queue("forbidden", feeds, "#")(connection).queue_bind()
+            for key, result in (("news", "may have been stored"), ("other", "was not stored")):
+                with pytest.raises(OperationalError, match=result):
+                    connection.Producer().publish("a", exchange="feeds", routing_key=key)

@@ -123,6 +123,7 @@ def test_gevent_kills_tasks_but_only_a_revoked_one_ends(client, url, app, shop):
     worker.send_signal(signal.SIGQUIT)
     worker.wait(PATIENCE_S)
     assert [*phases(client)] == ["killed"]
+    assert phases(client)["killed"] != "parked"
 
 
 def test_a_duplicate_that_celery_skips_is_removed(client, url, make_app, shop):
