@@ -1,8 +1,11 @@
 """Bounds the threads that go on after a worker of functions has given up on them.
 
 Python cannot end a thread, and each may keep a connection to a database. Closing that connection is
-no option: slow code that has charged a card could no longer save the order. So a worker bears as
-many such threads as it has places. Each further one blocks a place, until any of them returns.
+no option: slow code that has charged a card could no longer save the order. So a worker bears a
+limited number of such threads. Each further one blocks a place, until any of them returns.
+
+The limit is low only in a process that restarts when a place stays blocked. Any other worker would
+take no more runs, although it has few hung threads.
 """
 
 import logging
@@ -13,9 +16,13 @@ from contextvars import ContextVar
 
 _log = logging.getLogger("ritornello.worker")
 
+_HUNG_MAX = 100  # without a restart; each thread keeps its memory and sockets
+
 
 class HungThreads:
     """The hung threads of one worker. Any thread can use this."""
+
+    will_restart = False  # whether the process restarts to end them. Set before the worker runs
 
     def __init__(self, places: int, add_places: Callable[[int], None]) -> None:
         self._places = places
@@ -30,9 +37,14 @@ class HungThreads:
         return len(self._since_s)
 
     @property
+    def limit(self) -> int:
+        """The number of hung threads that block no place."""
+        return self._places if self.will_restart else max(_HUNG_MAX, 2 * self._places)
+
+    @property
     def blocked(self) -> int:
         """The number of places that are blocked."""
-        return max(len(self) - self._places, 0)
+        return max(len(self) - self.limit, 0)
 
     @property
     def blocked_s(self) -> float:
@@ -40,7 +52,7 @@ class HungThreads:
         with self._lock:
             if not self.blocked:
                 return 0
-            return time.monotonic() - [*self._since_s.values()][self._places]
+            return time.monotonic() - [*self._since_s.values()][self.limit]
 
     def add(self, key: Hashable) -> None:
         """Count a thread. Call this before the place of its run is freed."""

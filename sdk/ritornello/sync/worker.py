@@ -47,9 +47,6 @@ H = TypeVar("H", bound=Handle)
 
 _Given = tuple[Held, SessionView]
 
-# Threads that were replaced and still run; each keeps its memory and sockets. Workers of functions
-# have `HungThreads` instead.
-_HANGING_MAX = 100
 _FRAMES_SHOWN = 8
 
 
@@ -216,8 +213,7 @@ class Worker(WorkerBase[Handle, Middleware]):
         return session.is_overdue or (self.hears_messages and session.core_held.total_s < inf)
 
     def _replace(self, thread: threading.Thread, held: Held) -> None:
-        most = max(_HANGING_MAX, 2 * self._options.concurrency)
-        has_room = self.hears_messages or len(self._hanging) < most
+        has_room = self.hung.will_restart or len(self._hanging) < self.hung.limit
         with self._counting:
             self._threads.remove(thread)
             try:

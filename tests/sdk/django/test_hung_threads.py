@@ -1,4 +1,4 @@
-"""A worker bears as many hung threads as it has places. Each further one blocks a place."""
+"""A worker bears a limited number of hung threads. Each further one blocks a place."""
 
 import subprocess
 import threading
@@ -9,6 +9,7 @@ import pytest
 
 import ritornello
 import ritornello.sync
+from ritornello.hanging import HungThreads
 from tests.sdk.django.projects import MANAGE, environment, in_this_process, manage, postgresql
 from tests.waiting import until_sync
 
@@ -87,8 +88,9 @@ def with_the_timeout_of_a_step(app, call):
     ],
 )
 def test_hung_threads_are_bounded_and_the_worker_recovers(
-    ritornello_server, define, caplog, request
+    ritornello_server, define, caplog, request, monkeypatch
 ):
+    monkeypatch.setattr(HungThreads, "will_restart", True)  # the low limit of `ritornello run`
     if define in {with_sync_to_async, with_the_timeout_of_a_step}:
         request.getfixturevalue("shop")
     app = ritornello.sync.App(ritornello_server.url, options=ritornello.Options(close_s=0.2))
@@ -110,6 +112,32 @@ def test_hung_threads_are_bounded_and_the_worker_recovers(
         finally:
             provider.recover()
         last.start().result(LONG_S)
+
+
+@pytest.mark.parametrize("define", [with_def, with_a_step_in_a_thread])
+def test_a_worker_that_cannot_restart_goes_on_beside_hung_threads(ritornello_server, define):
+    app = ritornello.sync.App(ritornello_server.url, options=ritornello.Options(close_s=0.2))
+    provider = Provider()
+    define(app, provider.call).start_many([()] * 5)
+    healthy = app.function(name="healthy")(lambda: None)
+    with app.working(concurrency=2):
+        try:
+            until_sync(lambda: len(provider.calls) == 5)
+            healthy.start().result(LONG_S / 2)
+        finally:
+            provider.recover()
+
+
+def test_a_worker_that_cannot_restart_stops_at_its_limit(ritornello_server, monkeypatch):
+    monkeypatch.setattr("ritornello.hanging._HUNG_MAX", 3)
+    app = ritornello.sync.App(ritornello_server.url, options=ritornello.Options(close_s=0.2))
+    provider = Provider()
+    with_def(app, provider.call).start_many([()] * 5)
+    try:
+        with pytest.raises(ritornello.TooManyFailures, match="3 handlers hang"):
+            app.worker(concurrency=1).run()
+    finally:
+        provider.recover()
 
 
 @pytest.mark.parametrize("style", ["def", "async"])

@@ -104,9 +104,10 @@ class Runs:
             self._overtime.stop_within(self._grace_s)
             self._finish()
             _log.error(
-                "this worker %s after its current runs, to end %d threads that hang",
+                "this worker %s after its current runs, to end %d threads that hang%s",
                 "exits" if sys.platform == "win32" else "restarts",
                 len(worker.hung),
+                "" if sys.platform == "win32" else ". That kills its subprocesses too",
             )
 
     def _has_long_run(self) -> bool:
@@ -181,6 +182,7 @@ class Runs:
             if isinstance(threads, sync.Worker):
                 self._main_thread.serve(worker)
                 threads.middleware(self._main_thread.middleware)
+        worker.hung.will_restart = True
         threading.Thread(target=self._stop_when_blocked, args=(worker,), daemon=True).start()
 
     def end(self, times: int) -> None:
