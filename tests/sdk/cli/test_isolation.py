@@ -89,6 +89,14 @@ def batch(is_poison):
         os.kill(os.getpid(), 9)
 
 @function()
+def leave_behind():
+    quiet = {"stdout": subprocess.DEVNULL, "stderr": subprocess.DEVNULL}
+    with open("lock", "w") as lock:
+        fcntl.flock(lock, fcntl.LOCK_EX)
+        how = {"process_group": 0, "pass_fds": [lock.fileno()], **quiet}
+        return app.step(lambda: subprocess.Popen(["sleep", "99"], **how).pid)
+
+@function()
 def report():
     say("report")
     time.sleep(60)
@@ -216,7 +224,8 @@ def test_a_run_over_its_limit_is_killed_before_its_next_attempt(shop: Shop) -> N
     assert (view.history[0].reason, view.history[0].times) == ("not done within 1 s", 2)
     assert re.findall("^(begun|overlap|effect)", output, re.MULTILINE) == ["begun", "begun"]
     assert output.count(f"killed run {run} of {shop.name('limited')}: not done within 1 s") == 2
-    assert not re.search("memory|restarting|session", output)
+    assert output.count("killed the process groups") == 2
+    assert not re.search(r"memory|restarting|\bsession", output)
 
 
 @pytest.mark.parametrize("function", ["step_limited", "def_limited", "thread_limited"])
@@ -309,6 +318,14 @@ def test_subprocesses_end_with_a_worker_that_dies(shop: Shop) -> None:
         os.kill(int(wait_for_line(process, r"begun (\d+)")[1]), signal.SIGKILL)
         assert wait_for_line(process, "begun|overlap")[0] == "begun"
         assert shop.when(run, bool).history[0].reason.startswith("the worker was killed by SIGKILL")
+
+
+def test_a_process_group_of_a_finished_run_outlives_its_workers(shop: Shop) -> None:
+    with shop.run("--isolate", "--max-runs", 1):
+        subprocess_id = int(shop.ended(shop.start("leave_behind")).chunks[0])
+        shop.ended(shop.start("quick"))  # the first process has ended
+    assert not shop.is_quiet
+    os.kill(subprocess_id, signal.SIGKILL)
 
 
 def test_limits_hold_without_the_parent(shop: Shop) -> None:

@@ -15,7 +15,8 @@ import msgspec
 
 from ritornello import rest
 from ritornello.cli.worker.isolation import CANCELLED, LOOK_S, Busy, Kill
-from ritornello.cli.worker.process_table import kill_session, signal_groups
+from ritornello.cli.worker.process_table import groups_of, kill_session, signal_groups
+from ritornello.cli.worker.stopping import tell
 from ritornello.core.clock import SUSPEND_S, WAS_SUSPENDED, now_s, suspended_s
 from ritornello.errors import RitornelloError, SessionNotFound
 from ritornello.functions.core.allowance import kind_of
@@ -90,15 +91,28 @@ class Killer:
             self.busy, self.is_killed = self.busy._replace(kill=kill), True
             signal_groups([self._pid], signal.SIGKILL)  # `clean_up` kills the other groups
 
+    def _kill_other_groups(self, busy: Busy) -> None:
+        """They would go on beside the next attempt. Without a run, they are meant to stay."""
+        if groups := sorted(groups_of(self._pid) - {self._pid}):
+            kill_session(self._pid)
+            tell(
+                f"killed the process groups {', '.join(map(str, groups))}, because their worker "
+                f"has ended during {busy.label}. To keep a subprocess, use start_new_session=True"
+            )
+
     async def clean_up(self, reason: str) -> Loss | None:
-        """After the process has ended: end its subprocesses, and store its run.
+        """After the process has ended: end its process group, and store its run.
 
         `reason` counts unless it was killed here. Returns what is left for other workers to store.
         """
-        kill_session(self._pid)
-        await asyncio.wait(self._tasks[:1], timeout=LOOK_S)  # its last lines
+        signal_groups([self._pid], signal.SIGKILL)
+        if not self.is_killed:  # its last lines say whether it had a run
+            await asyncio.wait(self._tasks[:1], timeout=LOOK_S)
         for task in self._tasks:
             task.cancel()
+        if self.busy is not None:
+            self._kill_other_groups(self.busy)
+
         if self.busy is not None and self.busy.kill.at_s <= now_s():
             self.is_killed = True  # perhaps by itself, because this process was too slow
         loss = Loss([name for link, name in self._known.items() if link.isdigit() and name], reason)
