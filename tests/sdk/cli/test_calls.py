@@ -130,18 +130,10 @@ def test_a_run_gets_a_message_and_returns(shell: Shell, tmp_path) -> None:
     assert (listed.rows[0][0], "\x1b" in listed.out) == (id, False)
     assert shell("runs", "send", name, "ritornello.cancel").status == 2
     send = "runs", "send", name, "word", "--file", "-"
-    for content, said in [
-        (b"", "is empty"),
-        (b"\r\n", "is empty"),
-        (b'{"ok": false,}', "is not JSON"),
-        ("False\n".encode("utf-8-sig"), "is not JSON"),
-    ]:
-        refused = shell(*send, stdin=content)
-        assert (refused.status, said in refused.errors) == (2, True), refused
+    refused = shell(*send, stdin=b"")
+    assert (refused.status, "is empty" in refused.errors) == (2, True), refused
     (tmp_path / "quoted.json").write_text("'false'")
     assert "is not JSON" in shell(*send[:-1], str(tmp_path / "quoted.json")).errors
-    for text in (b"[INFO] ok", b'{"a":1}\n{"a":2}', b"[shop]\nopen=yes"):
-        shell.good("runs", "send", name, "log", "--file", "-", stdin=text)
     with (
         (tmp_path / "quoted.json").open() as piped,
         shell.begin("runs", "send", name, "log", stdin=piped) as process,
@@ -154,6 +146,14 @@ def test_a_run_gets_a_message_and_returns(shell: Shell, tmp_path) -> None:
     assert shell.good("--json", "runs", "result", id).json["result"] == "two\nlines\x1b"
     assert shell("runs", "send", name, "word", "late").status == 4
     assert shell("runs", "result", "relay/none").status == 3
+
+
+@pytest.mark.parametrize("text", ["{{name}}, welcome", "[draft]", "\n"])
+def test_a_file_that_only_looks_like_json_is_sent_as_text(shell: Shell, tmp_path, text) -> None:
+    (tmp_path / "note.txt").write_text(text)
+    (run,) = shell.good("runs", "start", "relay").rows[0]
+    shell.good("runs", "send", run, "word", "--file", str(tmp_path / "note.txt"))
+    assert shell.good("--json", "runs", "result", run).json["result"] == text
 
 
 def test_a_run_that_only_the_history_has_is_shown(shell: Shell) -> None:

@@ -1,6 +1,5 @@
 """Arguments and messages as people type them: JSON, or else text."""
 
-import re
 from codecs import BOM_UTF16_BE, BOM_UTF16_LE
 from collections.abc import Collection, Mapping, Sequence
 from typing import Any
@@ -15,8 +14,6 @@ from ritornello.cli import output
 _TYPES = {"{": "object", "[": "array", "t": "boolean", "f": "boolean", "n": "null"}
 _PYTHON = frozenset(("True", "False", "None"))
 _SHOWN_CHARS = 60
-# Files that only begin like JSON: a log or an INI file, and JSON Lines.
-_TEXT_FILE = re.compile(r'\[[^][{"\n]*\]\s*[^\s,\]]|[{[].*[]}]\r?\n[{[]')
 
 
 def value_of(text: str, types: Collection[str] = ()) -> Raw:
@@ -45,14 +42,12 @@ def value_of(text: str, types: Collection[str] = ()) -> Raw:
 
 
 def message_in(data: bytes, *, must_be_json: bool) -> bytes:
-    """Check the content of a file, by the rule of `value_of`. Raises `click.UsageError`."""
+    """Convert a file's JSON to UTF-8, and keep all other content. Raises `click.UsageError`."""
     is_utf16 = data.startswith((BOM_UTF16_LE, BOM_UTF16_BE))  # as PowerShell saves it
     try:
         text = data.decode("utf-16" if is_utf16 else "utf-8-sig")
-        if not text.strip():
+        if not text:  # the server would take it for true
             raise click.UsageError("the file is empty; to send true, leave out --file")
-        if not _TEXT_FILE.match(text):
-            value_of(text)  # refuses what looks like JSON, but is not
         msgspec.json.decode(text, type=Raw)
     except (UnicodeDecodeError, msgspec.DecodeError, RecursionError) as error:
         if must_be_json:
