@@ -2,22 +2,32 @@
 
 `recent` covers the whole log, but a node's metrics cover only its own batches since its start. So
 each event is in the metrics of one node, whoever leads, and a replay does not count it again.
+
+A worker that hangs or dies cannot park its run, so the next worker does. The last attempt must
+still count once, as `parked`. So the outcome of a failure that seems to be the last one is
+*undecided* until the run's next attempt ends.
 """
 
 from collections import Counter, defaultdict
 from typing import NamedTuple
 
+from ritornello_api.functions.declarations import declared
 from ritornello_api.node.gateway import Gateway
 from ritornello_cluster.histogram import Histogram
 from ritornello_cluster.history.ends import causes_of, row_of
 from ritornello_cluster.history.rows import FinalPhase
-from ritornello_runs.failures import is_parked_afterwards
+from ritornello_runs.failures import (
+    failures_since_pause,
+    is_death,
+    is_parked_afterwards,
+    is_timeout,
+)
 from ritornello_runs.records import RESTARTS
 from ritornello_runs.tasks import task_of
 from ritornello_state import Applied, Cause
 from ritornello_state.ended import End, Ended
 from ritornello_state.records import SCHEDULE_KEY
-from ritornello_state.transitions import ACTIVE, PARKED
+from ritornello_state.transitions import ACTIVE, PARKED, STORED
 
 FUNCTIONS_MAX = 200  # functions with a label of their own; each adds 55 lines to a scrape
 TASKS_MAX = 200  # likewise for tasks; each adds 34 lines
@@ -63,12 +73,15 @@ class FunctionMeters:
         self._declared = 0  # the number of functions when `_meters` were chosen
         self._begun_ms: dict[int, int] = {}  # of the attempts in progress, by session
         self._rounds: dict[int, str] = {}  # the outcome, if such an attempt has ended a round
+        self._undecided: dict[int, str] = {}  # the outcome, unless the run is parked next
         gateway.watchers.append(self)
 
     def by_label(self) -> dict[str, FunctionMeter]:
         """Choose the functions that have a label: the first by name, so that all nodes agree."""
-        name_of, declared = self._gateway.state.theme_name, self._gateway.state.functions
-        chosen, self._declared = sorted(declared, key=name_of)[:FUNCTIONS_MAX], len(declared)
+        name_of = self._gateway.state.theme_name
+        functions = self._gateway.state.functions
+        chosen = sorted(functions, key=name_of)[:FUNCTIONS_MAX]
+        self._declared = len(functions)
         self._meters = {theme: self._meters.get(theme) or FunctionMeter() for theme in chosen}
         others = {_OTHERS: self._others} if self._declared > FUNCTIONS_MAX else {}
         return {name_of(theme): one for theme, one in self._meters.items()} | others
@@ -97,14 +110,46 @@ class FunctionMeters:
                 for meter in counters.meters:
                     meter.queue_s.observe(waited_ms / 1000)
             elif phase is PARKED:
-                self._end_attempt(session_id, self._parked(session_id), now_ms, counters)
+                self._park(session_id, now_ms, counters)
             else:
-                self._end_attempt(session_id, _CAUSES.get(cause, "suspended"), now_ms, counters)
+                outcome = _CAUSES.get(cause, "suspended")
+                is_last = outcome in _FAILURES and self._seems_last(session_id, theme)
+                self._end_attempt(session_id, outcome, now_ms, counters, is_undecided=is_last)
 
-    def _parked(self, run: int) -> str:
+    def _park(self, run: int, at_ms: int, counters: _Counters) -> None:
         session = self._gateway.state.session_in(run, None)
-        is_counted = session is not None and is_parked_afterwards(causes_of(session.history))
-        return _NO_ATTEMPT if is_counted else "parked"
+        if session is None or not is_parked_afterwards(causes_of(session.history)):
+            self._end_attempt(run, "parked", at_ms, counters)
+            return
+
+        self._undecided.pop(run, None)
+        for meter in counters.meters:  # even if the failure was counted, because alerts need this
+            meter.attempts["parked"] += 1
+        self._end_attempt(run, _NO_ATTEMPT, at_ms, counters)
+
+    def _seems_last(self, run: int, theme: int) -> bool:
+        """Whether the next worker will probably park a run that has just failed."""
+        session = self._gateway.state.session_in(run, None)
+        if session is None or not session.history:
+            return False
+
+        causes = causes_of(session.history)
+        failures = failures_since_pause(causes)
+        if not task_of(self._gateway.state.theme_name(theme), session.group):
+            function = declared(self._gateway, theme)
+            return function is not None and failures == function.deciding.attempts
+
+        # Only workers know a task's attempts. They skip the pause after its last timeout.
+        last = causes[-1]
+        if is_timeout(last.reason):
+            return session.phase is not STORED
+        return failures > 1 and is_death(last.cause, last.reason)
+
+    def _count_undecided(self, run: int, counters: _Counters) -> None:
+        """Count an earlier failure after all, because its run has gone on."""
+        if outcome := self._undecided.pop(run, None):
+            for meter in counters.meters:
+                meter.attempts[outcome] += 1
 
     def _counters(self, theme: int, group: str, *, is_own: bool) -> _Counters:
         """A task gets its label on all nodes, with its first event."""
@@ -127,23 +172,33 @@ class FunctionMeters:
 
     def on_installed(self) -> None:
         """Forget the attempts in progress: they may have ended before the snapshot."""
-        self._begun_ms, self._rounds = {}, {}
+        self._begun_ms = {}
+        self._rounds = {}
+        self._undecided = {}
 
-    def _end_attempt(self, run: int, how: str, at_ms: int, counters: _Counters) -> None:
+    def _end_attempt(
+        self, run: int, how: str, at_ms: int, counters: _Counters, *, is_undecided: bool = False
+    ) -> None:
         how, begun_ms = self._rounds.pop(run, how), self._begun_ms.pop(run, None)
         if begun_ms is not None:
             self._add(counters, "worked_ms", at_ms - begun_ms)
         if how == _NO_ATTEMPT:
             return
+
+        self._count_undecided(run, counters)
+        if is_undecided:
+            self._undecided[run] = how
         self._add(counters, "ended_attempts", 1)
         if how in _FAILURES:
             self._add(counters, "failed_attempts", 1)
         for meter in counters.meters:
-            meter.attempts[how] += 1
+            if not is_undecided:
+                meter.attempts[how] += 1
             if begun_ms is not None:
                 meter.attempt_s.observe((at_ms - begun_ms) / 1000)
 
     def _end_run(self, ended: Ended, counters: _Counters) -> None:
+        self._count_undecided(ended.session_id, counters)
         how, started_ms = "returned" if ended.how is End.FINISHED else "cancelled", ended.created_ms
         goes_on = ended.how is End.REPLACED
         # Only a session with rounds needs its call decoded, which takes long.

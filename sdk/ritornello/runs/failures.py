@@ -13,11 +13,18 @@ FAILURES = LOST | {"failed"}
 LOSS = "the loss of its worker"
 
 _TIMEOUT = re.compile("(the step .+ was )?not done within")
+# The reasons with which `ritornello run` stores the runs of a dead worker
+_DEATHS = ("the worker was killed", "the worker exited", "the worker's process", "its lease has")
 
 
 def is_timeout(reason: str) -> bool:
     """Whether an attempt that has failed with this reason was over a time limit."""
     return _TIMEOUT.match(reason) is not None
+
+
+def is_death(cause: str, reason: str) -> bool:
+    """Whether an attempt that has ended like this has lost its worker."""
+    return cause in LOST or (cause == "failed" and reason.startswith(_DEATHS))
 
 
 def failures_in_a_row(
@@ -48,9 +55,14 @@ def is_parked_afterwards(history: Sequence[Cause]) -> bool:
     """
     if not history or history[-1].cause != "parked":
         return False
-    earlier = takewhile(lambda one: one.cause not in PAUSES, reversed(history[:-1]))
     count = count_in(history[-1].reason)
-    return count is not None and count <= sum(one.times for one in earlier if one.cause in FAILURES)
+    return count is not None and count <= failures_since_pause(history[:-1])
+
+
+def failures_since_pause(history: Sequence[Cause]) -> int:
+    """Count the failures at the end of a history."""
+    latest = takewhile(lambda entry: entry.cause not in PAUSES, reversed(history))
+    return sum(entry.times for entry in latest if entry.cause in FAILURES)
 
 
 def all_failures(causes: Sequence[Cause]) -> int:

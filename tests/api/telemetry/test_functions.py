@@ -127,21 +127,42 @@ async def test_a_run_that_is_given_back_counts_no_attempt(http: Client) -> None:
     assert found == {"attempts returned": 1, "attempt_seconds_count": 1}
 
 
-@pytest.mark.parametrize("failures", [2, 3])
-async def test_parking_counts_only_with_a_failure_of_its_own(http: Client, failures: int) -> None:
+@pytest.mark.parametrize(
+    ("stored", "failures"),
+    [
+        pytest.param(2, 3, id="the last attempt parks its run"),
+        pytest.param(3, 3, id="the next worker parks it"),
+        pytest.param(2, 2, id="that worker allows fewer attempts than are declared"),
+    ],
+)
+async def test_each_parked_run_is_counted(http: Client, stored: int, failures: int) -> None:
     await declare(http, "ship")
     run = await start(http)
-    for cause in ("failed", "failed", "shutdown"):
+    for cause in ["failed"] * stored + ["shutdown"]:
         await attempt(http, run, f"store?cause={cause}&repeat_after=0")
     await attempt(http, run, f"park?reason={quote(in_a_row(failures, 'a timeout'))}")
     found = await counts(http)
-    assert (found["attempts failed"], found.get("attempts parked", 0)) == (2, failures - 2)
+    assert (found["attempts failed"], found["attempts parked"]) == (2, 1)
     status = run.replace("sessions", "runs")
     assert (await http.get(status)).json["failures"] == failures
     await http.post(f"{run}/unpark")
     epoch = (await http.post(f"{run}/acquire")).json["epoch"]
     await http.post(f"{run}/finish?keep=60", epoch=epoch)
     assert (await http.get(status)).json["failures"] == failures
+
+
+@pytest.mark.parametrize("end", ["returns", "sleeps", "is cancelled"])
+async def test_a_failure_counts_if_its_run_is_not_parked_after_all(http: Client, end: str) -> None:
+    await declare(http, "ship")
+    run = await start(http)
+    for _ in range(3):
+        await attempt(http, run, "store?cause=failed&repeat_after=0")
+    if end == "is cancelled":
+        await http.delete(run)
+    else:
+        await attempt(http, run, "finish" if end == "returns" else "store")
+    found = await counts(http)
+    assert (found["attempts failed"], "attempts parked" in found) == (3, False)
 
 
 async def test_a_refused_transaction_counts_nothing(http: Client) -> None:

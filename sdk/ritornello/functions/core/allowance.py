@@ -14,12 +14,9 @@ from math import inf
 from msgspec import Struct
 
 from ritornello.models import Cause
-from ritornello.runs.failures import LOST, is_timeout
+from ritornello.runs.failures import is_death, is_timeout
 
 TIMEOUT, DEATH, OTHER = "timeout", "death", "other"
-
-# The reasons with which `ritornello run` stores the runs of a dead worker
-_DEATHS = ("the worker was killed", "the worker exited", "the worker's process", "its lease has")
 
 
 class Allowance(Struct, frozen=True):
@@ -47,6 +44,6 @@ class Allowance(Struct, frozen=True):
 
 def kind_of(cause: str, reason: str) -> str:
     """The column of the table for an attempt that has ended like this."""
-    if cause in LOST or (cause == "failed" and reason.startswith(_DEATHS)):
+    if is_death(cause, reason):
         return DEATH
     return TIMEOUT if cause == "failed" and is_timeout(reason) else OTHER
