@@ -8,6 +8,8 @@ from threading import Thread
 from typing import TYPE_CHECKING, Any, ParamSpec, TypeVar, Unpack, overload
 
 from ritornello import functions as waiting
+from ritornello.core import forks
+from ritornello.core.thread import hide_loop_from_greenlets
 from ritornello.errors import RunParked, SessionNotFound
 from ritornello.fields import Seconds
 from ritornello.front import run, running_loop
@@ -137,6 +139,7 @@ class App(AppBase):
             except BaseException as error:  # noqa: BLE001 - raised in the caller
                 errors.append(error)
 
+        forks.warn_in_master()  # the thread itself may never get that far
         thread = Thread(target=work, name="ritornello-working", daemon=True)
         thread.start()
         try:
@@ -169,6 +172,7 @@ class FunctionWorker(WorkerShell[App]):
         if any(one.is_async for one in self._parts.served):
             if running_loop() is not None:
                 raise RuntimeError("in an event loop, write `await app.aio.worker().run()`")
+            hide_loop_from_greenlets()
             asyncio.run(self._run_both(handle_signals=handle_signals))
             return
         worker = Worker(self._app.client(), concurrency=self._concurrency, options=self._options)

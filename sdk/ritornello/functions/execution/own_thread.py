@@ -10,6 +10,7 @@ from collections.abc import Callable
 from concurrent.futures import Future, ThreadPoolExecutor
 from contextvars import ContextVar
 from functools import cache, partial, wraps
+from types import MethodType
 from typing import Any
 from weakref import ref
 
@@ -48,7 +49,9 @@ def watch_threads() -> None:
     def start_marked(self: threading.Thread) -> None:
         if (task := current.get()) is not None:
             refuse = partial(_refuse_if_open, ref(task.activation), task.activation.program_line())
-            vars(self)["run"] = partial(_marked, refuse, self.run)
+            run = self.run
+            # It must stay a method: Sentry calls its `__func__` with the thread.
+            vars(self)["run"] = MethodType(lambda _: _marked(refuse, run), self)
         start(self)
 
     @wraps(submit)
