@@ -4,8 +4,8 @@ Python cannot end a thread, and each may keep a connection to a database. Closin
 no option: slow code that has charged a card could no longer save the order. So a worker bears a
 limited number of such threads. Each further one blocks a place, until any of them returns.
 
-The limit is low only in a process that restarts when a place stays blocked. Any other worker would
-take no more runs, although it has few hung threads.
+The limit is low only in a process that restarts when a place stays blocked. Without a restart, a
+few hung threads would block the worker for good.
 """
 
 import logging

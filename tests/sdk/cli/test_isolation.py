@@ -225,7 +225,7 @@ def test_a_run_over_its_limit_is_killed_before_its_next_attempt(shop: Shop) -> N
     assert re.findall("^(begun|overlap|effect)", output, re.MULTILINE) == ["begun", "begun"]
     assert output.count(f"killed run {run} of {shop.name('limited')}: not done within 1 s") == 2
     assert output.count("killed the process groups") == 2
-    assert not re.search(r"memory|restarting|\bsession", output)
+    assert not re.search("memory|restarting|session", output)
 
 
 @pytest.mark.parametrize("function", ["step_limited", "def_limited", "thread_limited"])

@@ -97,7 +97,7 @@ class Killer:
             kill_session(self._pid)
             tell(
                 f"killed the process groups {', '.join(map(str, groups))}, because their worker "
-                f"has ended during {busy.label}. To keep a subprocess, use start_new_session=True"
+                f"has ended during {busy.label}. To keep a subprocess, start it with setsid"
             )
 
     async def clean_up(self, reason: str) -> Loss | None:

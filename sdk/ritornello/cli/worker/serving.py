@@ -107,7 +107,7 @@ class Runs:
                 "this worker %s after its current runs, to end %d threads that hang%s",
                 "exits" if sys.platform == "win32" else "restarts",
                 len(worker.hung),
-                "" if sys.platform == "win32" else ". That kills its subprocesses too",
+                "" if sys.platform == "win32" else ". The restart kills its subprocesses",
             )
 
     def _has_long_run(self) -> bool:
