@@ -531,6 +531,7 @@ class Run(RunBase, Generic[R]):
     async def erase(self) -> None:
         """Erase the run with all its descendants, also from the files of the nodes.
 
+        Django's tasks that it has enqueued are no descendants, so they stay.
         Open runs end at once, without undo steps. The token needs the scope `admin`.
         """
         await self._change("erase", lambda: Routes(self.access.client).erase(self.id))
