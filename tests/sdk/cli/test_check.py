@@ -311,21 +311,6 @@ def test_a_token_with_read_permission_is_enough(
     assert problem["why"].startswith(f"{shop.name}:app has no such function")
 
 
-def test_a_function_with_a_schedule_can_be_removed_unless_its_run_has_begun(
-    shop: Shop, shell: Shell, ritornello_server
-) -> None:
-    shop.change_to("...")
-    planned = '{"function": "clean_up", "at": 1700000000000}'
-    with ritornello_server.sync_client() as client:
-        client.new("clean_up", planned, key="schedule", after="1h")
-        assert shell("check", shop.name, url=ritornello_server.url).status == 0
-
-        with client.take(("clean_up", "schedule")) as run:
-            run.append('{"n": 1, "step": "sweep"}')
-            run.store("1h")
-        assert shell("check", shop.name, url=ritornello_server.url).status == 1
-
-
 def test_an_unknown_function_is_refused(shop: Shop, shell: Shell) -> None:
     shop.change_to("...")
     errors = refusal(shell, "check", shop.name, "--function", "ship")

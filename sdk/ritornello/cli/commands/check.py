@@ -20,7 +20,6 @@ from ritornello.cli.worker.stopping import tell
 from ritornello.front import run
 from ritornello.functions.base import AppBase
 from ritornello.functions.checking import Checker, Obstacle
-from ritornello.functions.core.journal import Journal
 from ritornello.functions.definition import Definition
 from ritornello.functions.world.others import read_all
 from ritornello.limits import pages_of
@@ -168,16 +167,7 @@ def _without_code(app: str) -> Check:
         f"{app} has no such function: if it was renamed, set its old name with function(name=...); "
         "if it belongs to another app, choose the functions of this one with --function"
     )
-    obstacle = Obstacle(why, is_certain=True)
-    return lambda runs: [None if _is_only_planned(view) else obstacle for view in runs]
-
-
-def _is_only_planned(view: SessionView) -> bool:
-    """Whether this is the next run of a schedule. Without its function, the cluster ends it."""
-    with contextlib.suppress(TypeError):  # the session is not a run
-        journal = Journal(view.chunks)
-        return view.phase != "parked" and journal.call.at is not None and not journal.has_begun
-    return False
+    return lambda runs: [Obstacle(why, is_certain=True)] * len(runs)
 
 
 class _Listed(NamedTuple):
