@@ -196,13 +196,6 @@ test("runs are found by an argument", async () => {
   await client.changeRuns({ function: "unknown" }, { action: "cancel", force: true });
 });
 
-test("an action warns of a key without a value", async (context) => {
-  const warn = context.mock.method(console, "warn", () => {});
-  const filter = { function: "divide", key: undefined };
-  await client.changeRuns(filter, { action: "cancel", dry_run: true });
-  assert.match(warn.mock.calls[0].arguments[0], /key has no value, so cancel is for runs with any/);
-});
-
 test("many runs are counted and changed", async () => {
   const filter = { function: "divide", group: "many" };
   for (let number = 0; number < 3; number++) {

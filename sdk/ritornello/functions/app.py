@@ -16,7 +16,7 @@ from ritornello.fields import Seconds
 from ritornello.functions.attempts import asking
 from ritornello.functions.attempts.attempt import Attempt
 from ritornello.functions.base import AppBase
-from ritornello.functions.calling.actions import change_runs, check_unset, query_for
+from ritornello.functions.calling.actions import change_runs, query_for
 from ritornello.functions.calling.function import Function
 from ritornello.functions.calling.lists import RunFilter, RunSummary, checked_queries, list_runs
 from ritornello.functions.calling.results import Ends, results_of
@@ -248,12 +248,13 @@ class App(AppBase):
         `to` is as in `Run.rewind`, and `force` as in `Run.cancel`. `progress` gets the sums so far.
         The action `shorten_keep` gives the existing results of a function a shorter `keep`.
 
-        A filter that is None selects all runs, so `erase` refuses it. The other actions log a
-        warning if it is `key`, `group` or `parent`.
+        A filter that is None selects all runs, so `erase` refuses it.
         """
         if "argument" in filters:
             raise ValueError(NO_ACTION_BY_ARGUMENT)
-        check_unset(action, filters)
+        unset = [name for name, value in filters.items() if value is None]
+        if action == "erase" and unset:
+            raise ValueError(f"{unset[0]} is None; to erase runs with any {unset[0]}, leave it out")
         query = query_for(action, checked_queries(function, filters))
         place = "step" if isinstance(to, str) else "to"
         fields = {"action": action, place: to, "force": force, "dry_run": dry_run, "id": id}

@@ -110,11 +110,6 @@ export class Client {
     if (unset && fields.action === "erase") {
       throw new TypeError(`${unset} has no value; to erase runs with any ${unset}, leave it out`);
     }
-    for (const name of ["key", "group", "parent"] as const) {
-      if (name in filter && filter[name] == null) {
-        warnOnce(`${name} has no value, so ${fields.action} is for runs with any ${name}`);
-      }
-    }
     const rate = fields.dry_run ? Infinity : perSecond;
     const query = { ...filter, limit: Math.max(Math.floor(Math.min(rate, ACTION_PAGE)), 1) };
     const [path, dry] = ["/v1/run_actions", { query, signal, body: { ...fields, dry_run: true } }];

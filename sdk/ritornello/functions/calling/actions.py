@@ -8,23 +8,10 @@ from typing import Any
 
 import msgspec
 
-from ritornello.functions.log import log
 from ritornello.functions.world.routes import Routes
 from ritornello.runs.answers import FOR_ENDED, RunChanges
 
 _PAGE = 200
-_UNSET = "%s is None, so %s is for runs with any %s. If you mean that, leave the filter out"
-
-
-def check_unset(action: str, filters: Mapping[str, object]) -> None:
-    """Notice filters that are None, as from an empty field of a record. They select all runs."""
-    for name, value in filters.items():
-        if value is not None:
-            continue
-        if action == "erase":
-            raise ValueError(f"{name} is None; to erase runs with any {name}, leave it out")
-        if name in {"key", "group", "parent"}:
-            log.warning(_UNSET, name, action, name)
 
 
 def query_for(action: str, queries: list[dict[str, str]]) -> dict[str, str]:
