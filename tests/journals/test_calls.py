@@ -59,6 +59,11 @@ def test_a_number_is_found_as_other_languages_write_it(stored):
     assert any(clue in call for clue in argument.clues)  # the history reads no other calls
 
 
+def test_a_round_number_does_not_make_a_search_read_each_call():
+    call = b'{"function":"f","args":["f41e10b-58cc","2027-01-01T10:20:31.012Z"]}'
+    assert not Argument("1000").may_be_in(call)
+
+
 def test_no_data_makes_a_search_fail():
     # The history would take an error for damage, and discard its file.
     for args in (b"[" * 900 + b"7" + b"]" * 900, b"[" * 9000 + b"7", b"[7" + b"0" * 9000 + b"]"):

@@ -30,6 +30,7 @@ _JSON_TEXT = re.compile(r'"(?:[^"\\]|\\.)*+"')
 _UUID = re.compile(r"[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}", re.IGNORECASE)
 # A longer exponent would make a huge text, and no float has one.
 _NUMBER = re.compile(r"[+-]?([0-9]+(\.[0-9]*)?|\.[0-9]+)([eE][+-]?[0-9]{1,3})?")
+_PLAIN_MAGNITUDES = range(-3, 7)  # from 0.001 to below 10,000,000; Java has the narrowest range
 
 
 class _Task(msgspec.Struct):
@@ -151,6 +152,9 @@ def _number_parts(number: Decimal) -> list[str]:
     plain = f"{number.copy_abs():f}"
     if "." in plain:
         plain = plain.rstrip("0").rstrip(".")
+    # No writer uses an exponent here. Parts such as "1e" would let most UUIDs pass the quick test.
+    if number.adjusted() in _PLAIN_MAGNITUDES:
+        return [plain]
     digits = plain.replace(".", "").strip("0") or "0"
     return [plain, f"{digits[0]}.{digits[1:] or 0}", f"{digits}e", f"{digits}E"]
 
