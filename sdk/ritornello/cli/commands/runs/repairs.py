@@ -188,7 +188,7 @@ def cancel(
         return
     with about(routes, name or "") as id:
         _confirm(routes, id, "Cancel", is_sure=bool(options["is_sure"]))
-        found = run(routes.get(path_of(id), Answer))
+        function = _scheduled_function(routes, id)
         try:
             body = msgspec.json.encode(fields)
             answer = run(routes.post(f"{path_of(id)}/cancel", dict[str, Any], body))
@@ -200,11 +200,21 @@ def cancel(
                 "run them, or --force to remove the run at once"
             ) from error
     say_done(name or "", "undoing" if answer["undoes"] else "cancelled", is_json=is_json)
-    if found.key == SCHEDULE and found.planned_ms:
+    if function is not None:
         tell(
             "the schedule comes back when a worker that has it starts, as in the next deployment. "
-            f"To keep it off, run `ritornello themes pause {found.function}`"
+            f"To keep it off, run `ritornello themes pause {function}`"
         )
+
+
+def _scheduled_function(routes: Routes, id: str) -> str | None:
+    """The name of the function, if this run is its schedule."""
+    # This is only for a note. If there is a real problem, the cancel reports it.
+    with suppress(errors.RequestError):
+        found = run(routes.get(path_of(id), Answer))
+        if found.key == SCHEDULE and found.planned_ms:
+            return found.function
+    return None
 
 
 @click.command()
