@@ -242,8 +242,8 @@ class Channel(virtual.Channel):
     def _open(self, delivery: Delivery, *, no_ack: bool) -> Any:
         """Make kombu's message. If the session has none, gives a verdict and returns None."""
         view = delivery.view
-        data = view.data
-        if large.is_unfinished(data):
+        data = large.without_size(view.data)
+        if data is None:
             delivery.drop("its sender stopped before it had stored all of it")
             return None
         try:

@@ -1,7 +1,8 @@
 """Messages that do not fit one chunk. They are format 2, and all others stay in format 1.
 
-A large task is the same JSON in several chunks, so workers that know only format 1 can read it. Its
-first field has its size, which tells an unfinished task from foreign data.
+A large task is a line with its size, and then its JSON, in several chunks. The size shows whether
+the task is whole. The line is no JSON, so workers that know only format 1 park the task. They must
+not take it: after a doubtful start they store a task again, and would lose one that needs chunks.
 """
 
 import re
@@ -13,23 +14,23 @@ from ritornello.celery.errors import STORE_ELSEWHERE
 _MIB = 1 << 20
 _CHUNK_BYTES = _MIB
 _BYTES_MAX = 16 * _MIB - (16 << 10)  # a session also needs room for revocations
-_SIZE_FIELD = b'{"format_2_bytes": %10d, '
-_SIZE = re.compile(rb'\{"format_2_bytes": +(\d+), ')
+_SIZE_LINE = re.compile(rb"Celery format 2, ([0-9]+) bytes\n")
 
 
 def with_size(envelope: bytes) -> bytes:
-    """Put the size into the JSON of a task, if that needs several chunks."""
+    """Put the size before the JSON of a task, if that needs several chunks."""
     if len(envelope) <= _CHUNK_BYTES:
         return envelope
-    fields = envelope.removeprefix(b"{")
-    size_bytes = len(_SIZE_FIELD % 0) + len(fields)
-    return _SIZE_FIELD % size_bytes + fields
+    return b"Celery format 2, %d bytes\n" % len(envelope) + envelope
 
 
-def is_unfinished(data: bytes) -> bool:
-    """Whether this is only the beginning of a task."""
-    size = _SIZE.match(data)
-    return size is not None and len(data) < int(size[1])
+def without_size(data: bytes) -> bytes | None:
+    """The JSON of a stored task. None if the data is only the beginning of a task."""
+    size_line = _SIZE_LINE.match(data)
+    if size_line is None:
+        return data
+    envelope = data[size_line.end() :]
+    return envelope if len(envelope) >= int(size_line[1]) else None
 
 
 def split(data: bytes) -> list[bytes]:

@@ -14,11 +14,12 @@ const NO_ARGUMENTS = ["()", "[]", "{}"];
 /** @param {Api.SessionView} session */
 export const mayBeTask = (session) => Boolean(session.group) && themeOf(session).includes(".");
 
-// A large task is one JSON text in several chunks. Undefined for other data.
+// A large task has a line with its size before its JSON. Undefined for other data.
 /** @param {string[]} chunks */
 function envelopeOf(chunks) {
   try {
-    return JSON.parse(new TextDecoder().decode(joined(chunks.map(decoded))));
+    const text = new TextDecoder().decode(joined(chunks.map(decoded)));
+    return JSON.parse(text.slice(text.indexOf("\n") + 1));
   } catch {
     return undefined;
   }

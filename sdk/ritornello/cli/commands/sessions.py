@@ -185,7 +185,7 @@ def _celery_task(session: SessionView) -> tuple[object, ...] | None:
     Only its headers count: the body may be a pickle, or have secrets that the sender has hidden.
     """
     try:
-        envelope = json.loads(session.data)
+        envelope = json.loads(session.data.rpartition(b"\n")[2])  # a large one has a line before it
         headers = envelope["headers"]
         if "delivery_info" in envelope["properties"]:
             return headers["task"], headers.get("argsrepr"), headers.get("kwargsrepr")
