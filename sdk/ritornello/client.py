@@ -197,7 +197,7 @@ class ClientBase(Generic[S]):
         The core's thread calls `done` with the session or the error.
         """
         request = self._calls.get(id, stale=False, timeout=None, wait=wait_s)
-        end_s = self.core.now_s() + self._calls.timeout_s(None) + wait_s
+        end_s = request.deadline_s
 
         def on_answer(answer: Message | RitornelloError) -> None:
             if isinstance(answer, DeadlineExceeded) and self._was_stopped(end_s):
