@@ -7,9 +7,10 @@ from dataclasses import replace
 
 import pytest
 
+from ritornello_cluster.introduction import pack, unpack
 from ritornello_state import encode
 from ritornello_state.limits import DAY_MS
-from ritornello_state.members import LEVEL
+from ritornello_state.members import LEVEL, STANDBY_LEVEL
 from ritornello_state.operations import Erase, New
 from tests.simulation.cluster import STANDBY, Cluster, Plan, simulated
 from tests.simulation.store import VirtualArrival
@@ -137,3 +138,93 @@ def test_a_new_cluster_that_names_its_standby_begins_without_its_vote():
         member = replica_of(leader_of(cluster)).member
         assert member.log.members_index == 2  # the first entry
         assert (member.standbys, member.voters) == ((STANDBY,), ("node-0", "node-1", "node-2"))
+
+
+IDLE = Plan(node_count=3, writers=0, workers=0, has_standby=True)
+SOON = replace(IDLE.settings, agreement_ms=500)
+
+
+def objection(node, peer) -> str:
+    """Why a node refuses a peer. The simulated network does not ask, and lets all nodes connect."""
+    sent = pack(replica_of(peer).membership.introduce())
+    return replica_of(node).membership.objection(peer.name, unpack(sent, 0))
+
+
+def listed(cluster: Cluster, name: str):
+    return replica_of(leader_of(cluster)).membership.committed.get(name)
+
+
+def level_of(cluster: Cluster) -> int:
+    return replica_of(leader_of(cluster)).membership.committed.level
+
+
+def restart(nodes, **settings) -> None:
+    """Start nodes again, with the newest release."""
+    for node in nodes:
+        node.kill()
+        node.settings = replace(node.settings, **settings)
+        node.start()
+
+
+def test_upgraded_nodes_refuse_a_standby_while_their_cluster_can_be_rolled_back():
+    with simulated(1, replace(IDLE, settings=SOON, first_level=STANDBY_LEVEL - 1)) as cluster:
+        cluster.run(3)
+        standby, voters = cluster.nodes[STANDBY], voters_of(cluster)
+        restart(voters, holds_level=True)
+        cluster.run(3)
+        leader = leader_of(cluster)
+        assert "the cluster has at most level 10" in objection(leader, standby)
+        assert "the cluster has at most level 10" in objection(standby, leader)
+        assert replica_of(leader).membership.refusals().keys() == {STANDBY}
+        assert not listed(cluster, STANDBY).is_standby  # the earlier release could not read that
+
+        restart(voters, holds_level=False)
+        cluster.run(4)
+        leader = leader_of(cluster)
+        assert (objection(leader, standby), objection(standby, leader)) == ("", "")
+        assert not replica_of(leader).membership.refusals()
+        assert listed(cluster, STANDBY).is_standby
+
+
+def test_a_voter_that_connects_as_a_standby_keeps_its_vote():
+    with simulated(1, IDLE) as cluster:
+        cluster.run(3)
+        leader = leader_of(cluster)
+        voter = next(node for node in voters_of(cluster) if node is not leader)
+        before = listed(cluster, voter.name)
+        voter.wants_standby = True
+        restart([voter])
+        cluster.run(2)
+        assert "but it is a voter" in objection(leader, voter)
+        assert listed(cluster, voter.name) == before
+
+
+def test_empty_voters_begin_no_cluster_beside_a_standby_that_has_the_data():
+    with simulated(1, IDLE) as cluster:
+        cluster.run(3)
+        voters = voters_of(cluster)
+        disks = [(node.directory, node.checkpoint_disk, node.disk) for node in voters]
+        for node in voters:
+            node.lose_disk()
+        for node in voters:
+            node.start()
+        cluster.run(5)
+        assert [replica_of(node).member.log.members for node in voters] == [None] * 3
+
+        for node, disk in zip(voters, disks, strict=True):  # so that the cluster can recover
+            node.kill()
+            node.directory, node.checkpoint_disk, node.disk = disk
+            node.start()
+
+
+def test_the_level_waits_for_a_standby_that_is_connected(monkeypatch):
+    with simulated(1, replace(IDLE, settings=SOON)) as cluster:
+        cluster.run(3)
+        monkeypatch.setattr("tests.simulation.node.LEVEL", LEVEL + 1)
+        restart(voters_of(cluster))
+        cluster.run(4)
+        assert level_of(cluster) == LEVEL
+
+        restart([cluster.nodes[STANDBY]])
+        cluster.run(2)
+        assert level_of(cluster) == LEVEL + 1

@@ -18,7 +18,7 @@ from ritornello_cluster.storage.disk import OsDirectory, make_directory
 from ritornello_cluster.storage.journal_files import JournalFiles, JournalSettings
 from ritornello_cluster.storage.records import Commit, Entry, Identity
 from ritornello_state import StateMachine, encode, encode_batch
-from ritornello_state.members import Listed, Members, encode_members
+from ritornello_state.members import STANDBY_LEVEL, Listed, Members, encode_members
 from ritornello_state.operations import (
     Acquire,
     Append,
@@ -115,13 +115,16 @@ async def grow(directory: Path, replica: ReplicaSettings = FAST, *, kills: bool 
             die(node)
 
 
-def write_listed(directory: Path) -> None:
+def write_listed(directory: Path, *, is_standby: bool = False) -> None:
     """Write a member's disk, with a list of members in the checkpoint and a newer list in the log.
 
     Entry n + 2 creates session n. The checkpoint has three of the five sessions, each with a short
     and a long chunk.
     """
     members = Members("c1", 2, tuple(Listed(f"node-{n}", "", n, is_voter=True) for n in (1, 2, 3)))
+    if is_standby:
+        standby = Listed("node-1", "", 1, is_voter=False, is_standby=True)
+        members = members.put(standby)._replace(level=STANDBY_LEVEL)
     batches = []
     for number in range(5):
         key = b"%d" % number

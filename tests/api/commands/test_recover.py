@@ -405,6 +405,13 @@ def test_all_usable_sessions_are_salvaged(
     assert [one.data for one in machine.sessions()] == [LONG_DATA + b"!"] * count
 
 
+def test_the_intact_disk_of_a_standby_is_not_called_complete(tmp_path: Path) -> None:
+    write_listed(tmp_path / "disk", is_standby=True)
+    _, output, _ = salvage(tmp_path / "disk")
+    assert "this was a standby: it lacks what the cluster acknowledged" in output
+    assert "no data is lost" not in output
+
+
 @pytest.mark.parametrize("seed", range(10))
 def test_an_intact_journal_gives_the_log_with_which_a_node_starts(
     tmp_path: Path, seed: int
