@@ -3,6 +3,8 @@
 import asyncio
 import errno
 import shutil
+import sqlite3
+import threading
 from contextlib import suppress
 from dataclasses import replace
 from types import SimpleNamespace
@@ -12,17 +14,19 @@ import pytest
 from ritornello_cluster import OperationError, scrubbing
 from ritornello_cluster.storage import state_file
 from ritornello_cluster.storage.errors import DiskError, StorageError
+from ritornello_cluster.storage.journal_files import JournalFiles
 from ritornello_state.limits import DAY_MS
 from ritornello_state.operations import Append, Erase, New
 from tests.cluster.history.test_node import ask_for_history, end, ended
+from tests.cluster.storage.test_state_file import modes, usual_umask  # noqa: F401 - a fixture
 from tests.cluster.test_node import data_of, ready_node, running, single_node, three_nodes
 from tests.markers import files_in, places_in
 from tests.waiting import until
 
 pytestmark = pytest.mark.live
 
-SECRET = "the number of a card"
-PAGES = SECRET.encode() * 500  # SQLite does not overwrite whole pages that become free
+CARD = "4111 1111 1111 1111"
+PAGES = CARD.encode() * 10_000  # SQLite does not overwrite whole pages that become free
 NEVER_S = 3600.0
 
 
@@ -30,12 +34,12 @@ NEVER_S = 3600.0
 def short_pauses(monkeypatch):
     monkeypatch.setattr(scrubbing, "_POLL_S", 0.01)
     monkeypatch.setattr(scrubbing, "_QUIET_S", 0.01)
-    monkeypatch.setattr(scrubbing, "_REST_FACTOR", 0)
+    monkeypatch.setattr(scrubbing, "_REST_FACTOR", 1)
 
 
 def places(settings):
     """Where a node has the secret: "journal", "state" or "history"."""
-    paths = places_in(files_in(settings.data_directory), SECRET)
+    paths = places_in(files_in(settings.data_directory), CARD)
     return {path.split("/")[0].split(".")[0] for path in paths}
 
 
@@ -55,7 +59,7 @@ async def erase(node, *session_ids):
 async def write_late(node, erased):
     """As a worker that does not know of the erasure yet. The journal also has refused writes."""
     with pytest.raises(OperationError):
-        await node.submit(Append(erased.session_id, erased.epoch, SECRET.encode()))
+        await node.submit(Append(erased.session_id, erased.epoch, CARD.encode()))
 
 
 async def until_scrubbed(node):
@@ -63,11 +67,16 @@ async def until_scrubbed(node):
     await until(lambda: not node.meters().has_erased_data)
 
 
-async def test_each_erasure_replaces_all_files_and_spares_other_sessions(tmp_path):
+@pytest.mark.usefixtures("usual_umask")
+@pytest.mark.parametrize("version", [sqlite3.sqlite_version_info, (3, 26)], ids=["new", "old"])
+async def test_each_erasure_replaces_all_files_and_spares_other_sessions(
+    tmp_path, monkeypatch, version
+):
+    monkeypatch.setattr(sqlite3, "sqlite_version_info", version)
     settings = single_node(tmp_path)
     async with ready_node(settings) as node:
         held = await write_secret(node)
-        finished = await end(node, SECRET.encode())
+        finished = await end(node, CARD.encode())
         kept = await end(node)
         await node.submit(New(7, b"other", b"kept"))
         await until(lambda: places(settings) == {"journal", "state", "history"})
@@ -79,12 +88,15 @@ async def test_each_erasure_replaces_all_files_and_spares_other_sessions(tmp_pat
         await until_scrubbed(node)
         assert not places(settings)
         assert (tmp_path / "history.db").stat().st_ino != old_history
+        assert modes(tmp_path)["history.db"] == modes(tmp_path)["state.db"] == 0o600
 
         await erase(node, (await write_secret(node)).session_id)
         await until_scrubbed(node)
         assert not places(settings)
 
+    monkeypatch.setattr(scrubbing, "_QUIET_S", NEVER_S)
     async with ready_node(settings) as node:
+        await until_scrubbed(node)  # it remembers that
         assert data_of(node, b"other") == b"kept"
         assert await ended(node) == ([kept], False)
 
@@ -111,11 +123,35 @@ async def test_a_scrub_waits_for_the_last_erasure_and_the_last_write(tmp_path, m
         assert not places(settings)
 
 
+async def test_a_scrub_is_not_done_while_an_old_segment_is_left(tmp_path, monkeypatch):
+    real_reclaim = JournalFiles.reclaim
+    may_reclaim = threading.Event()
+
+    def reclaim(files):
+        if files.unwanted_index:
+            may_reclaim.wait(120)
+        real_reclaim(files)
+
+    monkeypatch.setattr(JournalFiles, "reclaim", reclaim)
+    settings = single_node(tmp_path)
+    async with ready_node(settings) as node:
+        try:
+            await erase(node, (await write_secret(node)).session_id)
+            await asyncio.sleep(0.5)  # the databases would be done by now
+            assert node.meters().has_erased_data
+        finally:
+            may_reclaim.set()
+        await until_scrubbed(node)
+        assert not places(settings)
+
+
 async def test_a_single_node_scrubs_before_it_stops_and_not_again(tmp_path, monkeypatch):
     monkeypatch.setattr(scrubbing, "_QUIET_S", NEVER_S)
     settings = patient(single_node(tmp_path))
     async with ready_node(settings) as node:
-        await erase(node, (await write_secret(node)).session_id)
+        erased = await write_secret(node)
+        await until(lambda: "state" in places(settings))
+        await erase(node, erased.session_id)
         assert node.meters().has_erased_data
     assert not places(settings)
 
@@ -197,6 +233,7 @@ async def test_no_checkpoint_follows_a_scrub_whose_file_may_not_be_durable(tmp_p
             await node.submit(New(7, b"other", b"kept"))
             await erase(node, (await write_secret(node)).session_id)
             await node.scrub()
+            assert node.meters().has_erased_data
             with suppress(OperationError):  # the node may have failed already
                 await node.submit(New(7, b"next"))
             async with asyncio.timeout(60):
@@ -211,7 +248,7 @@ async def test_an_erased_run_from_a_peer_does_not_reach_a_scrubbed_history(tmp_p
     async with ready_node(settings) as node:
         await ask_for_history(node)
         kept = await end(node)
-        erased = await end(node, SECRET.encode())
+        erased = await end(node, CARD.encode())
         copy = (await node.history.read(lambda file: file.copy(file.covered[0]))).value
         await erase(node, erased)
         await until_scrubbed(node)

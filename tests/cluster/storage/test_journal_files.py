@@ -788,3 +788,26 @@ def dump(content: bytes) -> str:
     """Hexadecimal, 16 bytes per line, without lines of zeros."""
     lines = ((place, content[place : place + 16]) for place in range(0, len(content), 16))
     return "".join(f"{place:04x}: {line.hex(' ')}\n" for place, line in lines if any(line))
+
+
+@pytest.mark.parametrize("seed", range(4))
+def test_no_power_cut_brings_a_scrubbed_entry_back(seed: int) -> None:
+    def has_card() -> bool:
+        return any(b"card" in directory.content(name) for name in directory.names())
+
+    directory = VirtualDirectory()
+    files, _ = opened(directory, replace(SETTINGS, recycled_max=3))
+    for index in (2, 3, 4):  # each fills a segment
+        append_and_sync(files, [Entry(index, 1, b"card" * 1500), Commit(index)])
+    append_and_sync(files, [Entry(5, 1, bytes(6000)), Commit(5)])
+    files.reclaim()  # makes an empty spare, which the scrub takes first
+    append_and_sync(files, [Base(5, 1)])
+    files.reclaim()
+    assert has_card()  # in a segment that waits to be used again
+
+    files.unwanted_index = 5
+    append_and_sync(files, [Commit(5)])
+    files.reclaim()
+    assert files.scrubbed_index == 5
+    directory.power_loss(Random(seed))
+    assert not has_card()
