@@ -1,13 +1,15 @@
 import sqlite3
 from collections import OrderedDict, deque
 from dataclasses import dataclass
-from datetime import UTC, datetime, tzinfo
+from datetime import UTC, date, datetime, time, timedelta, tzinfo
 from decimal import Decimal
-from functools import partial
+from functools import cached_property, partial
 from http import HTTPStatus
 from pathlib import PurePosixPath
 from uuid import UUID
 
+import msgspec
+import pydantic
 import pytest
 import sqlalchemy
 
@@ -51,6 +53,7 @@ def test_a_checksum_is_the_same_in_each_process_and_release():
     value = [plain, {*"abcdef"}, dict.fromkeys({*"abcdef"}), {str(one) for one in range(300)}]
     value += [datetime(2030, 1, 1, tzinfo=UTC), Line(Decimal("9.99")), value]
     assert checksum_of(value) == 2929883192
+    assert checksum_of({10**30}) == 4077277631
 
 
 def test_rows_of_queries_count_by_their_values():
@@ -62,3 +65,104 @@ def test_rows_of_queries_count_by_their_values():
         for rows in (cursor.execute(query), execute(query), execute(query).mappings()):
             first, same, other = (checksum_of(one, with_floats=True) for one in rows)
             assert first == same != other
+
+
+class Plain:
+    tries = 3
+
+    def __init__(self, **attributes):
+        vars(self).update(attributes)
+
+    @cached_property
+    def total(self): ...
+
+
+class Proxy(Plain):
+    __class__ = property(lambda _: Plain)
+
+
+class Model(pydantic.BaseModel):
+    value: int
+
+
+class Record(msgspec.Struct):
+    value: int
+
+
+class Text(str):
+    __slots__ = ()
+
+
+def capturing(value):
+    return lambda: value
+
+
+# Each of these makes different values from 1 and 2.
+NOTICED = {
+    "text": lambda number: "a" * 999 + str(number),
+    "subclass of text": Text,
+    "bytes": lambda number: bytes([number]),
+    "bytearray": lambda number: bytearray([number]),
+    "bool": lambda number: number == 1,
+    "float": float,
+    "date": lambda number: date(2030, 1, number),
+    "time": time,
+    "timedelta": timedelta,
+    "frozenset": lambda number: frozenset([number]),
+    "key": lambda number: {number: 0},
+    "under a number": lambda number: {0: number, "a": 0},
+    "late item": lambda number: [0] * 190 + [number],
+    "late list": lambda number: [[0] * 150, [number]],
+    "in the largest dict": lambda number: dict.fromkeys(map(str, range(200)), number),
+    "in the largest set": lambda number: {-number, *range(199)},
+    "size of a dict": lambda number: dict.fromkeys(range(300 + number)),
+    "size of a set": lambda number: set(range(300 + number)),
+    "size of a list": lambda number: [0] * (300 + number),
+    "attribute": lambda number: Plain(value=number),
+    "attribute that was empty": lambda number: Plain(value=[0] * (number - 1)),
+    "attribute that had its default": lambda number: Plain(tries=number + 2),
+    "data class in an object": lambda number: Plain(value=Line(number)),
+    "model in an object": lambda number: Plain(value=Model(value=number)),
+    "struct in an object": lambda number: Plain(value=[Record(number)]),
+    "object in a list": lambda number: [{"a": (Plain(value=number),)}],
+    "lambda": capturing,
+    "beside functions": lambda number: [lambda: 0, capturing, number],
+    "object in a dict": lambda number: {"a": Plain(value=number)},
+}
+IGNORED = {
+    "late character": lambda number: "a" * 1000 + str(number),
+    "private attribute": lambda number: Plain(_value=number),
+    "cached property": lambda number: Plain(total=number),
+    "new empty attribute": lambda number: Plain(value=None) if number == 1 else Plain(),
+    "new default": lambda number: Plain(tries=3) if number == 1 else Plain(),
+    "object in an object": lambda number: Plain(value=[{"a": (Plain(value=number),)}]),
+    "lambda in an object": lambda number: Plain(value=capturing(number)),
+    "connection that is opened late": lambda number: Plain(value=Plain() if number == 1 else None),
+    "proxy": lambda number: Proxy(value=number),
+    "order of a dict": lambda number: dict.fromkeys([number, 3 - number], 0),
+}
+
+
+@pytest.mark.parametrize("name", NOTICED | IGNORED)
+def test_a_change_is_noticed_unless_the_manual_says_otherwise(name):
+    make = (NOTICED | IGNORED)[name]
+    assert checksum_of(make(1)) == checksum_of(make(1))
+    assert (checksum_of(make(1)) != checksum_of(make(2))) == (name in NOTICED)
+
+
+@pytest.mark.parametrize(
+    "package",
+    [
+        *("ritornello", "asyncio", "anyio", "threading", "builtins", "logging", "unittest"),
+        *("pydantic_ai", "sqlalchemy", "django.tasks", "django_tasks"),
+    ],
+)
+def test_the_counters_of_known_libraries_are_ignored(package):
+    kind = type("Client", (Plain,), {"__module__": f"{package}.clients"})
+    assert checksum_of(kind(calls=1)) == checksum_of(kind(calls=2))
+
+
+def test_only_floats_are_left_out_once_a_function_has_read_the_clock():
+    without_floats = partial(checksums.checksum_of, with_floats=False)
+    assert without_floats([0.5, True]) == without_floats([1.5, True])
+    assert without_floats([0.5, True]) != without_floats([0.5, False])

@@ -2,6 +2,7 @@
 
 import asyncio
 import io
+import re
 import sqlite3
 import time
 import weakref
@@ -9,6 +10,7 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 from dataclasses import dataclass
 from datetime import UTC, datetime
+from functools import cache
 from itertools import count
 from uuid import uuid4
 from zoneinfo import ZoneInfo
@@ -84,7 +86,7 @@ async def test_a_worker_looks_at_20_calls_of_each_step_although_names_repeat(app
     assert [one.split("variable ")[1].split(".")[0] for one in warnings] == ["cart", "invoice"]
 
 
-@pytest.mark.parametrize("loop", ["plain", "closure", "stream"])
+@pytest.mark.parametrize("loop", ["plain", "closure", "helper", "stream"])
 async def test_a_loop_over_a_query_warns_also_after_20_calls(app, loop):
     unsent, failing = [], {"b"}
 
@@ -97,6 +99,10 @@ async def test_a_loop_over_a_query_warns_also_after_20_calls(app, loop):
         for one in unsent.copy():
             yield one
 
+    async def send_as(row, sender):
+        await app.step(send, row)
+        return sender
+
     @app.function(pause=0.01)
     async def mail():
         if loop == "plain":
@@ -105,6 +111,9 @@ async def test_a_loop_over_a_query_warns_also_after_20_calls(app, loop):
         elif loop == "closure":
             for _, row in enumerate(unsent.copy()):
                 await app.step(lambda: send(row))  # noqa: B023
+        elif loop == "helper":
+            for row in unsent.copy():
+                await send_as(row, "shop")
         else:
             async for row in query():
                 await app.step(send, row)
@@ -117,6 +126,68 @@ async def test_a_loop_over_a_query_warns_also_after_20_calls(app, loop):
         (warning,) = (await run.status()).warnings
     assert warning.startswith("the variable row of mail has another value")
     assert "may skip" in warning
+
+
+async def test_a_worker_looks_at_20_tasks_and_at_each_wait_of_the_function(app):
+    async def part(number):
+        early = uuid4() if number == 19 else None
+        late = uuid4() if number == 20 else None
+        await app.sleep(0.001)
+        return bool(early or late)
+
+    @app.function
+    async def ship():
+        await asyncio.gather(*map(part, range(21)))
+        order = str(uuid4())
+        await app.sleep(0.001)
+        return order
+
+    async with working(app):
+        run = await ship.start()
+        await run.result()
+        warnings = (await run.status()).warnings
+    assert [text.split()[2] for text in warnings] == ["early", "order"]
+
+
+async def test_in_a_task_a_replay_compares_only_plain_values(run_to_end, app, shown):
+    numbers = count()
+
+    async def part():
+        seat = next(numbers)
+        seats = [seat]
+        await app.sleep("1h")
+        return seat, seats
+
+    @app.function
+    async def book():
+        await asyncio.create_task(part())
+
+    await run_to_end(app, book)
+    assert [str(warning.message).split()[2] for warning in shown] == ["seat"]
+    assert shown[0].lineno == part.__code__.co_firstlineno + 1
+
+
+async def test_a_test_looks_at_each_call_of_a_step(run_to_end, app, shown):
+    def add(items, number):
+        items += [number] * (number == 21)
+
+    @app.function
+    async def bill():
+        late = []
+        for number in range(22):
+            await app.step(add, late, number)
+        return len(late)
+
+    await run_to_end(app, bill)
+    assert "changes the variable late" in str(shown[0].message)
+
+
+async def test_a_wrapped_lambda_fails_no_run(run_to_end, app):
+    @app.function(attempts=1)
+    async def price():
+        return await app.step(cache(lambda: 7))
+
+    assert await run_to_end(app, price) == 7
 
 
 async def test_a_loop_may_change_its_items_or_name_its_steps(run_to_end, app, shown):
@@ -177,6 +248,45 @@ async def test_a_sealed_run_has_the_warning_but_hides_its_prints(ritornello_serv
         journal = b"".join((await client.get(run.id)).chunks)
     assert b'"warnings"' in journal
     assert b'"variables"' not in journal
+
+
+@pytest.mark.parametrize("guard", [True, False])
+async def test_a_record_has_at_most_one_byte_of_a_password(ritornello_server, guard):
+    app = ritornello.App(guard=guard)
+
+    @app.function
+    async def log_in(password):
+        await app.receive("code")
+        return password
+
+    async with ritornello_server.run(app) as running, ritornello_server.client() as client:
+        run = await log_in.start("swordfish")
+        await running.advance(0)
+        journal = b"".join((await client.get(run.id)).chunks)
+    # First comes the checksum of the code. Later releases compare the byte, so it must stay.
+    assert re.findall(rb'"variables":"[0-9a-f]{8}(\w*)"', journal) == [b"ea"] * guard
+
+
+async def test_a_run_keeps_five_warnings_also_from_a_path_that_is_not_utf_8(ritornello_server, app):
+    code = """async def ship():
+        a, b, c, d, e, f = _lists = [[] for _ in range(6)]
+        await app.step(fill, _lists[:3])
+        await app.sleep("1h")
+        await app.step(fill, _lists[3:])
+        return len([a, b, c, d, e, f])"""
+
+    def fill(lists):
+        for items in lists:
+            items.append(1)
+
+    names = {"app": app, "fill": fill, "__name__": __name__}
+    exec(compile(code, "/caf\udce9/shop.py", "exec"), names)  # noqa: S102
+    ship = app.function(attempts=1)(names["ship"])
+    async with ritornello_server.run(app):
+        run = await ship.start()
+        assert await run.result() == 6
+        warnings = (await run.status()).warnings
+    assert [text.rpartition(" _")[2][0] for text in warnings] == [*"abcde"]
 
 
 async def test_clocks_by_default_and_added_values_are_fresh(run_to_end, app, shown):
