@@ -4,13 +4,15 @@
 """
 
 from dataclasses import replace
+from types import SimpleNamespace
 
 import pytest
 
 from ritornello_cluster.introduction import pack, unpack
+from ritornello_cluster.standbys import Lags
 from ritornello_state import encode
 from ritornello_state.limits import DAY_MS
-from ritornello_state.members import LEVEL, STANDBY_LEVEL
+from ritornello_state.members import LEVEL, STANDBY_LEVEL, encode_members
 from ritornello_state.operations import Erase, New
 from tests.simulation.cluster import STANDBY, Cluster, Plan, simulated
 from tests.simulation.store import VirtualArrival
@@ -60,6 +62,19 @@ def test_two_voters_commit_without_the_standby_and_measure_its_lag():
         cluster.nodes[STANDBY].start()
         cluster.run(5)
         assert replica_of(leader).standby_lags.seconds[STANDBY] < 0.5
+
+
+@pytest.mark.parametrize("behind_s", [0, 30])
+def test_the_lag_is_the_age_of_the_oldest_entry_that_a_standby_lacks(behind_s):
+    progress = SimpleNamespace()
+    replication = SimpleNamespace(progress_of=lambda _: progress)
+    leader = SimpleNamespace(is_leader=True, standbys=[STANDBY], replication=replication)
+    lags = Lags(leader)
+    for now_s in range(100):  # with one entry in each second
+        leader.committed_index = now_s + 1
+        progress.match_index = max(leader.committed_index - behind_s, 0)
+        lags.check(now_s)
+        assert lags.seconds[STANDBY] == min(now_s, max(behind_s - 1, 0))
 
 
 def with_large_log(plan: Plan) -> Plan:
@@ -138,6 +153,22 @@ def test_a_new_cluster_that_names_its_standby_begins_without_its_vote():
         member = replica_of(leader_of(cluster)).member
         assert member.log.members_index == 2  # the first entry
         assert (member.standbys, member.voters) == ((STANDBY,), ("node-0", "node-1", "node-2"))
+
+
+def test_a_new_cluster_does_not_begin_with_a_standby_beside_an_earlier_release():
+    with simulated(1, Plan(node_count=0, writers=0, workers=0)) as cluster:
+        cluster.names = [STANDBY, "node-0", "node-1", "node-2"]
+        for name in cluster.names:
+            cluster.add(name).wants_standby = name == STANDBY
+        earlier = cluster.nodes["node-2"]
+        earlier.first_level = STANDBY_LEVEL - 1
+        cluster.start()
+        cluster.run(3)
+        assert (
+            "needs level 11: upgrade all" in replica_of(cluster.nodes["node-0"]).membership.reason
+        )
+        assert cluster.leader() is None
+        restart([earlier])
 
 
 IDLE = Plan(node_count=3, writers=0, workers=0, has_standby=True)
@@ -228,3 +259,22 @@ def test_the_level_waits_for_a_standby_that_is_connected(monkeypatch):
         restart([cluster.nodes[STANDBY]])
         cluster.run(2)
         assert level_of(cluster) == LEVEL + 1
+
+
+@pytest.mark.parametrize("is_voter", [True, False])
+def test_the_level_waits_for_each_other_member_that_is_down(monkeypatch, is_voter):
+    with simulated(1, replace(IDLE, settings=SOON)) as cluster:
+        cluster.run(3)
+        leader = leader_of(cluster)
+        absent = next(node for node in voters_of(cluster) if node is not leader)
+        absent.kill()
+        member = replica_of(leader).member
+        members = member.log.members.put(listed(cluster, absent.name)._replace(is_voter=is_voter))
+        member.propose(encode_members(members))
+        cluster.run(1)
+
+        monkeypatch.setattr("tests.simulation.node.LEVEL", LEVEL + 1)
+        restart(node for node in cluster.nodes.values() if node is not absent)
+        cluster.run(4)
+        assert level_of(cluster) == LEVEL
+        absent.start()

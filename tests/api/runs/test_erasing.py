@@ -241,6 +241,25 @@ async def test_an_erasure_with_gaps_does_not_wait_for_a_standby(tmp_path: Path) 
         assert (await http.post(f"/v1/runs/{run}/erase")).json["gaps"]
 
 
+async def test_a_standby_does_not_answer_in_place_of_the_voter_that_has_the_run(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    *near, far = three_nodes(tmp_path)
+    replica = replace(far.node.replica, is_standby=True)
+    far = replace(far, node=replace(far.node, replica=replica))
+    async with running([*near, far], None) as nodes, client(nodes[0]) as http:
+        await until(lambda: all(one.front.gateway.knows_declarations for one in nodes))
+        await declare(http, "w", declaration())
+        await made(http, ENDS[2], query="key=a")
+        while await left(http):  # as if it had no room
+            await nodes[0].front.gateway.history.read(lambda file: file.tidy(0, END_MAX, 0))
+
+        answers = []
+        monkeypatch.setattr(nodes[2].front.gateway, "relay", answers.append)
+        assert await erase(http, "key=a") == 1
+        assert not answers
+
+
 async def test_a_minimal_history_has_only_the_types_of_errors(
     ritornello_server: LocalServer, http: Client, app: ritornello.App
 ) -> None:
