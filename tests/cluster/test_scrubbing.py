@@ -10,16 +10,17 @@ from dataclasses import replace
 from types import SimpleNamespace
 
 import pytest
+from msgspec import structs
 
 from ritornello_cluster import OperationError, scrubbing
 from ritornello_cluster.storage import state_file
 from ritornello_cluster.storage.errors import DiskError, StorageError
 from ritornello_cluster.storage.journal_files import JournalFiles
 from ritornello_state.limits import DAY_MS
-from ritornello_state.operations import Append, Erase, New
+from ritornello_state.operations import Append, DeleteHistory, Erase, New
 from tests.cluster.history.test_node import ask_for_history, end, ended
 from tests.cluster.storage.test_state_file import modes, usual_umask  # noqa: F401 - a fixture
-from tests.cluster.test_node import data_of, ready_node, running, single_node, three_nodes
+from tests.cluster.test_node import FAST, data_of, ready_node, running, single_node, three_nodes
 from tests.markers import files_in, places_in
 from tests.waiting import until
 
@@ -102,7 +103,8 @@ async def test_each_erasure_replaces_all_files_and_spares_other_sessions(
 
 
 async def test_a_scrub_waits_for_the_last_erasure_and_the_last_write(tmp_path, monkeypatch):
-    settings = single_node(tmp_path)
+    rarely = replace(FAST.checkpoint, interval_ms=DAY_MS, log_bytes=1 << 24)  # the scrub begins one
+    settings = replace(single_node(tmp_path), replica=replace(FAST, checkpoint=rarely))
     real_sleep = asyncio.sleep
 
     async def sleep(seconds):
@@ -260,3 +262,22 @@ async def test_an_erased_run_from_a_peer_does_not_reach_a_scrubbed_history(tmp_p
         node.history.fill(copy, lambda _: found.put_nowait(places(settings)))
         assert await found.get() == set()
         assert (await ended(node))[0] == [kept]
+
+
+async def test_a_round_from_a_peer_is_kept_if_it_has_ended_after_the_deletion(tmp_path):
+    async with ready_node(single_node(tmp_path)) as node:
+        await ask_for_history(node)
+        deleted = await end(node)
+        await node.submit(DeleteHistory(deleted, DAY_MS))
+        await end(node)
+        copy = (await node.history.read(lambda file: file.copy(file.covered[0]))).value
+    (tmp_path / "history.db").unlink()
+
+    # As if the later run had been the next round of the deleted one.
+    later = structs.replace(
+        copy.rows[-1], summary=structs.replace(copy.rows[-1].summary, id=deleted)
+    )
+    async with ready_node(single_node(tmp_path)) as node:
+        await ended(node)
+        node.history.fill(structs.replace(copy, rows=[later]), lambda _: None)
+        assert (await ended(node))[0] == [deleted]

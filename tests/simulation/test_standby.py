@@ -230,6 +230,18 @@ def test_a_voter_that_connects_as_a_standby_keeps_its_vote():
         assert listed(cluster, voter.name) == before
 
 
+def test_a_voter_with_a_new_disk_has_no_vote_before_it_has_the_data():
+    with simulated(1, IDLE) as cluster:
+        cluster.run(3)
+        voter = next(node for node in voters_of(cluster) if node is not leader_of(cluster))
+        voter.lose_disk()
+        voter.hang(4)
+        voter.start()
+        cluster.run(2)
+        assert listed(cluster, voter.name).disk == voter.disk
+        assert not listed(cluster, voter.name).is_voter
+
+
 def test_empty_voters_begin_no_cluster_beside_a_standby_that_has_the_data():
     with simulated(1, IDLE) as cluster:
         cluster.run(3)

@@ -401,6 +401,7 @@ def test_all_usable_sessions_are_salvaged(
     damage(tmp_path / "disk")
     machine, output, _ = salvage(tmp_path / "disk")
     assert says in output
+    assert ("no data is" in output) == ("  lost: " not in output)
     assert machine.members is None  # the new cluster makes its own list
     assert [one.data for one in machine.sessions()] == [LONG_DATA + b"!"] * count
 

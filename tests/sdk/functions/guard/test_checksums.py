@@ -81,6 +81,10 @@ class Proxy(Plain):
     __class__ = property(lambda _: Plain)
 
 
+class Attrs(Plain):
+    __attrs_attrs__ = ()
+
+
 class Model(pydantic.BaseModel):
     value: int
 
@@ -125,6 +129,8 @@ NOTICED = {
     "model in an object": lambda number: Plain(value=Model(value=number)),
     "struct in an object": lambda number: Plain(value=[Record(number)]),
     "object in a list": lambda number: [{"a": (Plain(value=number),)}],
+    "attrs in an object": lambda number: Plain(value=Attrs(value=number)),
+    "list in a slot": lambda number: Line([number]),
     "lambda": capturing,
     "beside functions": lambda number: [lambda: 0, capturing, number],
     "object in a dict": lambda number: {"a": Plain(value=number)},
@@ -133,7 +139,7 @@ IGNORED = {
     "late character": lambda number: "a" * 1000 + str(number),
     "private attribute": lambda number: Plain(_value=number),
     "cached property": lambda number: Plain(total=number),
-    "new empty attribute": lambda number: Plain(value=None) if number == 1 else Plain(),
+    "new empty attribute": lambda number: Plain(value=[]) if number == 1 else Plain(),
     "new default": lambda number: Plain(tries=3) if number == 1 else Plain(),
     "object in an object": lambda number: Plain(value=[{"a": (Plain(value=number),)}]),
     "lambda in an object": lambda number: Plain(value=capturing(number)),

@@ -54,6 +54,14 @@ def variables_at_step(tmp_path):
 
 
 LONG = "\n    helper(0)" * 60  # needs EXTENDED_ARG
+NESTED = """\
+async def inner():
+    await step()
+    return x
+async def outer():
+    await inner()
+    return y
+await outer()"""
 
 
 @pytest.mark.parametrize(
@@ -82,6 +90,11 @@ LONG = "\n    helper(0)" * 60  # needs EXTENDED_ARG
         ("def a(): return x\ndef b(): return a()\nawait step()\nreturn b()", "a b x"),
         ("async def inner():\n    await step()\n    return x\nawait inner()", "x"),
         ("async def inner(z):\n    await step()\n    return z\nawait inner(x)\nreturn y", "y z"),
+        (NESTED, "x y"),
+        (
+            "try:\n    await step()\n    with nullcontext(): pass\nexcept OSError:\n    helper(x)",
+            "x",
+        ),
         # A star marks the item of a loop that is not read again.
         ("for x in 'a':\n    await step()\n    helper(x)", "x"),
         ("for x in 'a':\n    for y, z in ['ab']:\n        await step()", "*x *y *z"),
@@ -167,6 +180,8 @@ def test_it_reads_where_a_value_comes_from(variables_at_step, lines, source):
         ("if y:\n    x = os.getpid()\nelse:\n    await step()\nreturn x", False),
         ("await step(); helper(x); x = os.getpid()", False),
         ("if not y:\n    await step()\n    helper(x)\n    x = os.getpid()", False),
+        ("x = os.getpid()\nasync def inner():\n    return await step(), x\nawait inner()", True),
+        ("x = os.getpid()\nfor x in 'a':\n    await step()\n    helper(x)", False),
         ("await step()\nhelper(x)\nx = os.getpid()", False),
         ("for x in 'a':\n    x = os.getpid()\n    await step()", False),
     ],

@@ -239,6 +239,19 @@ def test_the_commands_show_it(ritornello_server, caplog, recwarn):
     assert "a  unknown: the variable order of ship comes from uuid.uuid4" in done.out
 
 
+def test_a_check_also_looks_at_a_run_without_prints(ritornello_server, monkeypatch):
+    earlier = ritornello.App(guard=False)
+    ship = define(earlier)
+    with ritornello_server.run(earlier.sync) as running:
+        ship.sync.start(key="a")
+        running.advance(0)
+
+    monkeypatch.setitem(globals(), "checked", ritornello.App())
+    define(checked)
+    done = Shell(ritornello_server.url)("check", f"{__name__}:checked")
+    assert "a  unknown: the variable order of ship comes from uuid.uuid4" in done.out
+
+
 async def test_a_sealed_run_has_the_warning_but_hides_its_prints(ritornello_server):
     app = ritornello.App(secrets="A" * 43)
     ship = define(app, sealed=True)
@@ -317,6 +330,17 @@ async def test_a_step_writes_to_what_a_replay_opens_again(run_to_end, app, shown
     await run_to_end(app, export)
     names = {str(one.message).rpartition(" _")[2] for one in shown}
     assert names == {"new", "buffer", "database"}
+
+
+async def test_a_step_writes_bytes_to_what_a_replay_opens_again(run_to_end, app, shown, tmp_path):
+    @app.function
+    async def export():
+        with (tmp_path / "new").open("wb") as file, io.BytesIO() as buffer:
+            await app.step(lambda: file.write(b"a") + buffer.write(b"a"))
+            return all((file, buffer))
+
+    await run_to_end(app, export)
+    assert {str(warning.message).rpartition(" _")[2] for warning in shown} == {"file", "buffer"}
 
 
 @dataclass
