@@ -17,8 +17,9 @@ from ritornello_cluster.storage import state_file
 from ritornello_cluster.storage.errors import DiskError, StorageError
 from ritornello_cluster.storage.journal_files import JournalFiles
 from ritornello_state.limits import DAY_MS
-from ritornello_state.operations import Append, DeleteHistory, Erase, New
-from tests.cluster.history.test_node import ask_for_history, end, ended
+from ritornello_state.operations import Append, DeleteHistory, Erase, New, Remove
+from ritornello_state.policy import History
+from tests.cluster.history.test_node import ask_for_history, checkpoint, details, end, ended
 from tests.cluster.storage.test_state_file import modes, usual_umask  # noqa: F401 - a fixture
 from tests.cluster.test_node import FAST, data_of, ready_node, running, single_node, three_nodes
 from tests.markers import files_in, places_in
@@ -281,3 +282,23 @@ async def test_a_round_from_a_peer_is_kept_if_it_has_ended_after_the_deletion(tm
         await ended(node)
         node.history.fill(structs.replace(copy, rows=[later]), lambda _: None)
         assert (await ended(node))[0] == [deleted]
+
+
+async def test_runs_from_a_peer_lose_their_deleted_details_and_keep_their_summaries(tmp_path):
+    async with ready_node(single_node(tmp_path)) as node:
+        await ask_for_history(node, History.KEEP)
+        runs = [await end(node), await end(node)]
+        copy = (await node.history.read(lambda file: file.copy(file.covered[0]))).value
+        assert all(row.details for row in copy.rows)
+        for run in runs:
+            await node.submit(Remove(run, None))  # its details go with its result
+        await checkpoint(node)  # so that the next start does not write the rows by itself
+    (tmp_path / "history.db").unlink()
+
+    async with ready_node(single_node(tmp_path)) as node:
+        assert (await ended(node))[0] == []
+        written = asyncio.Queue()
+        node.history.fill(copy, written.put_nowait)
+        assert await written.get() is None
+        assert (await ended(node))[0] == runs
+        assert [await details(node, run) for run in runs] == [None, None]

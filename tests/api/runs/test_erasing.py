@@ -250,6 +250,9 @@ async def test_a_standby_does_not_answer_in_place_of_the_voter_that_has_the_run(
     async with running([*near, far], None) as nodes, client(nodes[0]) as http:
         await until(lambda: all(one.front.gateway.knows_declarations for one in nodes))
         await declare(http, "w", declaration())
+        awaited = nodes[0].front.gateway.other_members()
+        assert [member.node_id for member in awaited] == [near[1].node.node_id]
+
         await made(http, ENDS[2], query="key=a")
         while await left(http):  # as if it had no room
             await nodes[0].front.gateway.history.read(lambda file: file.tidy(0, END_MAX, 0))

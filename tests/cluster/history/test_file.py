@@ -35,6 +35,7 @@ from ritornello_cluster.storage.errors import (
     DamagedError,
     DiskError,
     DiskFullError,
+    ForeignFileError,
     OtherVersionError,
 )
 from ritornello_runs.calls import Argument
@@ -356,13 +357,42 @@ def test_the_file_of_a_later_release_is_refused(file, path):
         HistoryFile(str(path), "c")
 
 
-def test_a_scrub_that_fails_leaves_the_file_usable(file, path, monkeypatch):
+def test_the_old_file_is_complete_without_its_log_before_a_scrub(file, path, monkeypatch):
+    real_write = file_module.write_compact
+    after_crash = path.with_name("crashed.db")
+
+    # Closing also empties the log, but reports no failure. The scrub then removes the log.
+    def write_compact(connection, target):
+        shutil.copy(path, after_crash)
+        real_write(connection, target)
+
+    monkeypatch.setattr(file_module, "write_compact", write_compact)
+    fill(file, 1, 9)
+    file.scrub()
+    with closing(HistoryFile(str(after_crash), "c")) as old:
+        assert len(ids(old)) == 9
+
+
+def test_a_scrub_spares_the_database_of_another_program(file, path):
+    foreign = path.with_name("foreign.db")
+    with closing(sqlite3.connect(foreign)) as connection:
+        connection.execute("CREATE TABLE orders (id)")
+    content = foreign.read_bytes()
+
+    foreign.replace(path)
+    with pytest.raises(ForeignFileError):
+        file.scrub()
+    assert path.read_bytes() == content
+
+
+@pytest.mark.parametrize("step", ["write_compact", "put_in_place"])
+def test_a_scrub_that_fails_leaves_the_file_usable(file, path, monkeypatch, step):
     def fail(*_):
         raise DiskError.of(str(path), "replace", OSError(errno.EIO, "broken"))
 
     fill(file, 1, 9)
     with monkeypatch.context() as patch:
-        patch.setattr("ritornello_cluster.history.file.put_in_place", fail)
+        patch.setattr(file_module, step, fail)
         with pytest.raises(DiskError):
             file.scrub()
     assert not [*Path(path).parent.glob("*scrubbed*")]
