@@ -35,3 +35,10 @@ def test_a_token_is_used_but_never_shown(login):
 def test_the_theme_of_a_long_name_never_changes():
     theme = broker_of("ritornello://127.0.0.1").queue_theme("x" * 61)
     assert theme == f"celery.{'x' * 47}-c508e75f24e2"
+
+
+@pytest.mark.parametrize("prefix", ["", "ssl_"], ids=["rabbitmq", "redis"])
+def test_the_files_for_tls_keep_their_roles(prefix):
+    files = {"keyfile": "own.key", "ca_certs": "ca.pem", "certfile": "own.pem"}
+    settings = {prefix + name: path for name, path in files.items()}
+    assert broker_of("ritornello://127.0.0.1", ssl=settings).tls == ("ca.pem", "own.pem", "own.key")

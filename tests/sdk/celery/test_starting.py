@@ -1,5 +1,8 @@
 """The rare ends of a task without `acks_late`. Each test plays a worker and its pool."""
 
+import threading
+from queue import SimpleQueue
+
 import pytest
 
 from ritornello.errors import Outcome
@@ -58,3 +61,23 @@ def test_a_task_whose_removal_was_not_sent_returns_at_once(connection, client):
     check_for(messages[0]).on_refused(Outcome.NOT_APPLIED)
     connection.drain_events(timeout=PATIENCE_S)
     assert [one.cause for one in client.get((THEME, "a")).history] == ["shutdown"]
+
+
+def test_a_removal_by_the_process_of_a_task_is_no_lost_connection(connection):
+    message = receive(connection, 1)[0]
+    assert check_for(message).why_not() is None
+    until_sync(lambda: message.delivery.held.is_gone)
+    with pytest.raises(TimeoutError):  # after an error, Celery would repeat its other tasks
+        connection.drain_events(timeout=0.05)
+
+
+def test_a_worker_that_exits_waits_for_a_task_that_only_it_may_have(connection, monkeypatch):
+    senders = SimpleQueue()
+    monkeypatch.setattr(
+        "ritornello.celery.starting._send_again", lambda *_: senders.put(threading.current_thread())
+    )
+    check = check_for(receive(connection, 1)[0])
+
+    # A pool may call this from a daemon thread, and new threads inherit that.
+    threading.Thread(target=check.on_refused, args=[Outcome.UNKNOWN], daemon=True).start()
+    assert not senders.get(timeout=PATIENCE_S).daemon

@@ -4,6 +4,7 @@ import asyncio
 import ssl
 from datetime import UTC, datetime, timedelta
 from types import SimpleNamespace
+from unittest.mock import Mock
 
 import aiohttp
 import pytest
@@ -166,6 +167,19 @@ def test_topics_match_as_in_amqp(app, binding, matching, others):
         assert [one.decode()[0] for one in iter(queue(connection).get, None)] == matching
 
 
+def test_a_queue_that_is_deleted_or_unbound_gets_no_more_copies(client, app):
+    names = ("kept", "deleted", "unbound", "unbound-with-none")
+    with app.connection() as connection:
+        channel = connection.default_channel
+        for name in names:
+            Queue(name, Exchange("orders"))(channel).declare()
+        channel.queue_delete("deleted")
+        channel.queue_unbind("unbound", "orders")
+        channel.queue_unbind("unbound-with-none", "orders", None)
+        connection.Producer().publish("a", exchange="orders")
+    assert [client.theme(f"celery.{name}").ready for name in names] == [1, 0, 0, 0]
+
+
 def test_a_conditional_deletion_spares_a_task_that_arrives_meanwhile(client, app, monkeypatch):
     with app.connection() as connection:
         queue = Queue("celery")(connection)
@@ -224,6 +238,19 @@ def test_a_closed_channel_or_cancelled_consumer_keeps_no_task(client, app):
             return client.theme(THEME).ready
 
         until_sync(is_back)
+
+
+def test_a_consumer_that_is_refused_does_not_wait_in_silence(tmp_path, make_app, monkeypatch):
+    token = new_token()
+    tokens = entry(token, "shop", '["operate"]', 'themes = ["celery.allowed"]')
+    with in_a_thread(server(tmp_path, tokens=tokens)) as node:
+        app = make_app(broker_url(node.url).replace("//", f"//:{token}@"))
+        with app.connection() as connection:
+            # As if the token had lost its right just after the queue got its defaults.
+            monkeypatch.setattr(connection.connection.broker.client.core, "rest", Mock())
+            Queue("forbidden")(connection).consume(callback=pytest.fail)
+            with pytest.raises(OperationalError, match="hands out no tasks"):
+                connection.drain_events(timeout=PATIENCE_S)
 
 
 def test_only_a_revocation_for_all_workers_is_kept(client, app):
