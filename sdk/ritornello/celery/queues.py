@@ -6,6 +6,7 @@ The session's data is kombu's *envelope* as JSON: the body, the headers and the 
 import contextlib
 import time
 from datetime import UTC, datetime
+from itertools import islice, product
 from typing import Any
 
 from celery.utils.time import maybe_iso8601, maybe_make_aware
@@ -29,6 +30,7 @@ _PRIORITY_MAX = 255  # as in AMQP
 _ID_BYTES_MAX = 250
 _GROUP_CHARS_MAX = 100
 _HEAD_START_S = 1.0
+_MARKS_AT_ONCE = 500  # few enough to be answered before their timeout
 
 
 def put(
@@ -123,9 +125,10 @@ def revoke(broker: Broker, task_ids: list[str]) -> None:
         for one in client.themes()
         if broker.is_queue_theme(one.theme_name) and one.size_bytes
     ]
-    for task_id in task_ids:
-        targets = [(theme, key) for theme in themes for key in _keys_of(task_id)]
-        marks = [say.send(one, REVOKED, b"", None) for one in targets]
+    keys = [key for task_id in task_ids for key in _keys_of(task_id)]
+    targets = product(themes, keys)
+    while page := [*islice(targets, _MARKS_AT_ONCE)]:
+        marks = [say.send(target, REVOKED, b"", None) for target in page]
         for answer in run(client.ask_all(marks)):
             with contextlib.suppress(SessionNotFound, WrongPhase):
                 if isinstance(answer, Exception):

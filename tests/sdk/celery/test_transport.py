@@ -256,7 +256,7 @@ def test_a_consumer_that_is_refused_does_not_wait_in_silence(tmp_path, make_app,
 def test_only_a_revocation_for_all_workers_is_kept(client, app):
     for name in ("all", "some", "pattern"):
         app.send_task("a", task_id=name, countdown=3600)
-    app.control.revoke("all")
+    app.control.revoke([*map(str, range(300)), "all"])  # more than one page of marks
     app.control.revoke("some", destination=["worker@shop"])
     app.control.revoke("pattern", pattern="worker@*", matcher="glob")
     phases = {one.key: one.phase for one in client.list(THEME)}
