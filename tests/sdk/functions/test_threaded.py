@@ -177,6 +177,7 @@ async def test_a_worker_does_not_begin_a_step_beside_the_thread_of_a_lost_run(ap
         await waiting.until(lambda: gate.notes)
         await run.rewind(0)
         await waiting.until(lambda: "cannot be interrupted" in caplog.text)
+        assert "this worker does not continue the run" in caplog.text
         await until(app, run, lambda view: view.phase == "active")
         await asyncio.sleep(0.1)
         gate.is_open.set()

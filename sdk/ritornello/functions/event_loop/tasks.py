@@ -604,7 +604,8 @@ class TaskActivation(Activation):
         if self.world.loss is not None or self.world.is_stopping:
             log.warning(
                 "%s of run %s is in a thread, and cannot be interrupted: another worker may do it "
-                "again before it has ended",
+                "again before it has ended. Until then, this worker does not continue the run, and "
+                "may be unable to exit. Give the blocking call a timeout of its own",
                 step.record,
                 self.world.view.id,
             )
