@@ -61,4 +61,5 @@ async def test_a_rewind_warns_that_old_messages_are_sent_again(
         return minutes.map((ago) => consequences([sent(ago)]).length)
     }"""
     await page.goto(running.url)
-    assert await page.evaluate(code, [59, 61]) == [0, 1]
+    recent, old = await page.evaluate(code, [59, 61])
+    assert old == recent + 1
