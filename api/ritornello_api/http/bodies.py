@@ -53,6 +53,8 @@ _WORD = re.compile(rb"[A-Z]?[a-z]*[0-9]*|[A-Z]+[0-9]*")
 _WORD_BYTES = 24  # 32 characters of Base64, decoded
 _ADVICE = {"data": "send text as `text`", "start": "send the Base64 of its text"}
 _FIRST_FIELD = re.compile(rb'\s*\{\s*"([a-z_]+)"\s*:')
+_EITHER = "send the fields either in the body or in the query"
+_OWN_JSON = ". To store JSON of your own, put it into the field `json`, beside the other fields"
 _NO_DATA = f"this request takes no data: send its fields as {JSON} or {MSGPACK}"
 
 
@@ -76,7 +78,8 @@ def read(
     try:
         if decode is not None:
             if query:
-                raise bad_request("send the fields either in the body or in the query")
+                takes_json = content_type == JSON and "json" in fields.__struct_fields__
+                raise bad_request(_EITHER + _OWN_JSON if takes_json else _EITHER)
             found = structs.asdict(decode(body, type=fields))
         else:
             texts = {name: _told(name, text) for name, text in query.items()}
@@ -181,7 +184,7 @@ def base64_hint(
 def fields_hint(kind: type[Request], data: bytes) -> str | None:
     """Return a hint if data was probably meant as JSON fields.
 
-    `curl` sends another content type by default.
+    `curl` and `fetch` send another content type by default.
     """
     first = _FIRST_FIELD.match(data)
     if first is None or first[1].decode() not in body_type(kind).__struct_fields__:

@@ -566,8 +566,8 @@ def _number(name: str, text: str) -> int:
 
 NOT_FOUND = of_failure(SessionNotFound())
 _PLAIN = frozenset((New, Append, Replace))  # requests whose only required field is the data
-# Content types of requests whose user chose none: a missing one, and the default of `curl`.
-_DEFAULT_CONTENT_TYPES = frozenset(("", "application/x-www-form-urlencoded"))
+# Content types of requests whose user chose none: a missing one, or the default of curl or fetch.
+_DEFAULT_CONTENT_TYPES = frozenset(("", "application/x-www-form-urlencoded", "text/plain"))
 # Headers of responses to GET. Caches must not store these responses, since much of their content
 # changes without a new revision.
 _CHANGING = {"Cache-Control": "no-store", "Vary": "Accept"}

@@ -117,8 +117,18 @@ async def test_text_that_is_valid_base64_causes_a_note(caller: Client) -> None:
         assert "was read as Base64, as 3 bytes" in (await caller.post(path)).json["note"]
 
 
-async def test_fields_that_are_sent_as_data_cause_a_note(caller: Client) -> None:
-    form = {"Content-Type": "application/x-www-form-urlencoded"}  # the default of `curl -d`
+async def test_json_of_ones_own_beside_a_query_is_told_its_field(caller: Client) -> None:
+    refused = await caller.post(f"{NEW}?repeat_after=0", json={"order": "a"})
+    assert "put it into the field `json`" in refused.json["detail"]
+
+
+@pytest.mark.parametrize(
+    "default",
+    ["application/x-www-form-urlencoded", "text/plain;charset=UTF-8"],
+    ids=["curl", "fetch"],
+)
+async def test_fields_that_are_sent_as_data_cause_a_note(caller: Client, default: str) -> None:
+    form = {"Content-Type": default}
     answer = await caller.post(NEW, b'{"text": "a", "repeat_after": 0}', headers=form)
     assert "add the header 'Content-Type: application/json'" in answer.json["note"]
     assert "note" not in (await caller.post(NEW, b'{"order": "a"}', headers=form)).json
