@@ -14,7 +14,14 @@ import msgspec
 
 from ritornello_api.words.identifiers import session_text
 from ritornello_state import Failure
-from ritornello_state.errors import KeyConflict, LimitExceeded, Malformed, TxnAborted, WrongPhase
+from ritornello_state.errors import (
+    KeyConflict,
+    LeaseLost,
+    LimitExceeded,
+    Malformed,
+    TxnAborted,
+    WrongPhase,
+)
 
 PROBLEM_TYPE = "application/problem+json"
 
@@ -159,6 +166,11 @@ def _detail_of(failure: Failure) -> str:
     match failure:
         case TxnAborted(position, cause):
             return f"operation {position} of the transaction failed: {of_failure(cause).detail}"
+        case LeaseLost(epoch=epoch, current_epoch=current_epoch) if epoch == current_epoch:
+            return (
+                f"epoch {epoch} no longer holds the session, which is done, stored or parked. A "
+                "verdict has ended that epoch, or its lease has expired"
+            )
         case WrongPhase(operation="Unpark", phase=phase):
             return f"the session is {phase}, and only a parked one can be unparked"
         case WrongPhase(operation="AcquireSession", phase="active"):

@@ -91,6 +91,16 @@ async def test_a_parked_session_waits_until_it_is_unparked(caller: Client) -> No
     assert (await caller.post("/v1/acquire?themes=7&wait=5")).json["sessions"][0]["attempts"] == 1
 
 
+async def test_a_repeated_finish_is_told_that_the_session_may_be_done(caller: Client) -> None:
+    held = (await caller.post("/v1/themes/7/sessions")).json
+    path = f"/v1/sessions/{held['id']}/finish"
+    fields = {"epoch": held["epoch"], "keep": 60}
+    assert (await caller.post(path, json=fields)).status == 200
+    repeated = await caller.post(path, json=fields)
+    assert repeated.problem == (409, "lease_lost")
+    assert "no longer holds the session, which is done" in repeated.json["detail"]
+
+
 async def test_a_client_with_an_old_epoch_is_told_the_current_one(caller: Client) -> None:
     session = f"/v1/sessions/{await caller.stored()}"
     await caller.post(f"{session}/acquire")

@@ -44,7 +44,7 @@ def example(kind: type[Failure]) -> Failure:
 
 @pytest.mark.parametrize("kind", ALL, ids=[one.code for one in ALL])
 def test_every_failure_becomes_a_problem(kind: type[Failure]) -> None:
-    failure = example(kind)
+    failure = LeaseLost(26, 1, 2) if kind is LeaseLost else example(kind)
     problem = of_failure(failure)
     assert problem.code == failure.code
     assert problem.outcome == failure.outcome
