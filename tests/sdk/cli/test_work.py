@@ -99,10 +99,12 @@ def test_a_command_may_ignore_its_input(shell: Shell, client: Client, theme: int
     assert run(shell, theme, "exec <&-; exit 0").rows[0][2] == "removed"
 
 
-def test_the_output_of_a_command_is_limited(shell: Shell, client: Client, theme: int) -> None:
+@pytest.mark.parametrize(("status", "expected"), [(0, "removed"), (100, "parked")])
+def test_too_much_output_does_not_change_the_verdict(shell, client, theme, status, expected):
     client.new(theme, after=0)
-    ((_, _, became, _, reason),) = run(shell, theme, "head -c 3000000 /dev/zero").rows
-    assert (became, reason) == ("failed", "sh printed more than 1048576 bytes")
+    result = run(shell, theme, f"head -c 3000000 /dev/zero; exit {status}")
+    assert result.rows[0][2] == expected
+    assert "more than 1 MiB, so it is not appended" in result.errors
 
 
 def test_a_command_that_cannot_be_run_is_reported(

@@ -80,7 +80,7 @@ def work(
 
     \b
     COMMAND gets the session's data on standard input. The command's standard output is appended to
-    the session. The exit status decides what happens to the session:
+    the session, unless it has more than 1 MiB. The exit status decides what happens:
       0      it is removed: the work is done
       75     it is stored, and comes back as its theme's policy says
       100    it is parked
@@ -265,8 +265,9 @@ async def run(session: Session, command: tuple[str, ...]) -> Verdict:
     finally:
         begun.transport.close()
     if len(said) > _SAID_BYTES:
-        return Store(cause="failed", reason=f"{command[0]} printed more than {_SAID_BYTES} bytes")
-    if said:
+        # The command has had its effects, so its exit status counts all the same.
+        tell(f"session {session.id}: the output has more than 1 MiB, so it is not appended")
+    elif said:
         await session.append(said)
     return _verdict(command[0], begun.process.returncode or 0)
 
