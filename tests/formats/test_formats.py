@@ -128,7 +128,6 @@ async def test_the_format_stays_until_the_cluster_has_its_level(tmp_path: Path) 
     assert [one.at_ms > 0 for one in messages] == [False, False, *[True] * 6]
 
 
-@pytest.mark.quick
 @pytest.mark.live
 async def test_a_node_can_continue_with_the_data(directory: Path) -> None:
     before = {  # without the results of finished runs, which may have expired

@@ -22,6 +22,7 @@ JOURNALS = {
 }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("name", "whole"), JOURNALS.values(), ids=JOURNALS.keys())
 async def test_a_run_can_continue_from_each_record(
     ritornello_server: LocalServer, name: str, whole: list[str]

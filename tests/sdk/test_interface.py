@@ -32,6 +32,7 @@ def test_the_interface_matches_the_listing(pytestconfig: pytest.Config) -> None:
         )
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("module", MODULES)
 def test_the_parsed_interface_matches_the_imported_module(module: str) -> None:
     imported = importlib.import_module(module)

@@ -35,6 +35,7 @@ def drain_two_machines(moved: int, leading: int, cluster: Cluster) -> None:
         raise ViolationError("two of three nodes run, but nothing is committed")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("moved", "leading"), list(permutations(range(3), 2)))
 def test_a_cluster_goes_on_while_a_node_has_an_unknown_address(moved: int, leading: int) -> None:
     play(partial(drain_two_machines, moved, leading), plan=LIGHT)

@@ -258,6 +258,7 @@ def test_junk_in_a_field_is_handled(number: int) -> None:
     pair.check()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("number", range(len(VALID)))
 def test_a_wrong_number_of_fields_is_malformed(number: int) -> None:
     valid = plain(VALID[number])

@@ -152,6 +152,7 @@ def test_the_schema_accepts_the_same_ports_as_the_server(host: str, port: str) -
             assert accepts(json_schema(), {"node": {name: stripped}}) or port.startswith("0")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("setting", TABLE, ids=lambda one: one.full_name)
 @given(
     value=st.one_of(

@@ -312,6 +312,7 @@ def test_terms_below_the_base_are_forgotten() -> None:
     assert len(files._outline._runs) <= 2  # noqa: SLF001
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(200))
 def test_large_damage_is_detected_or_harmless(seed: int) -> None:
     """Overwrites, copies or shuffles parts of the first two segments."""

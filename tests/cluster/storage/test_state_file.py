@@ -276,6 +276,7 @@ def test_the_variable_limit_of_old_sqlite_releases_is_respected(
         assert listing_of(file) == listing(whole(log.machine))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("level", "expected"),
     [
@@ -720,6 +721,7 @@ def test_damaged_record_bytes_are_detected_or_harmless(path: Path, bits: int) ->
     assert refused > 100
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "statement",
     [

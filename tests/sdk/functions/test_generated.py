@@ -50,6 +50,7 @@ def test_a_run_finishes_wherever_its_worker_dies() -> None:
     _try(changed.check, range(40))
 
 
+@pytest.mark.slow
 def test_a_run_does_what_plain_asyncio_does() -> None:
     _try(oracle.check, range(100))
 
