@@ -85,7 +85,7 @@ test: $(EXTRAS)
 endif
 
 .PHONY: test-all
-test-all: test $(EXTRAS) site ## Run `make test`, and then each other test that CI runs (15 minutes)
+test-all: test $(EXTRAS) site ## Run `make test`, and then each other test that CI runs (20 minutes)
 	$(BIN)/python -m tests.suite --tier=rest --second-try $(SUITE)
 
 # `.ci/release --list` shows the parts, and the commit at which each has passed.

@@ -14,10 +14,12 @@ VERSIONS = re.findall(r"Python :: (3\.\d+)", (ROOT / "pyproject.toml").read_text
 _PYTHON = ".venv-3.13/bin/python"  # `prepare_release` installs it
 _SUITE = "-m tests.suite --second-try --complete"
 _PURE = "-m tests.suite -m 'not live' -n2 --timeout=3600"
-# Browsers and clients in other languages do not depend on the Python.
+# Browsers and clients in other languages do not depend on the Python. Wagtail and the ways to
+# install have environments of their own.
 _AS_IN_CI = (
     "--tier=quick --tier=rest --ignore=tests/browser --ignore=tests/clients "
-    "-k 'not (doors and typescript)'"
+    "--ignore=tests/sdk/django/test_wagtail.py --ignore=tests/test_install.py "
+    "-k 'not (doors and (typescript or console))'"
 )
 _PROCESSES = "tests/sdk/cli tests/sdk/test_{folder,interrupts,isolation,processes}.py"
 
