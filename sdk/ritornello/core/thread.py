@@ -35,7 +35,7 @@ def new_loop() -> asyncio.AbstractEventLoop:
         running = asyncio.get_running_loop()
     except RuntimeError:
         return asyncio.new_event_loop()
-    if _is_gevent() and not _is_loop_hidden():
+    if _is_gevent():
         # gevent runs all threads in one OS thread, where asyncio allows only one running loop.
         raise RuntimeError("under gevent, a client cannot open inside asyncio: use ritornello.sync")
     if type(running).__module__.partition(".")[0] != "uvloop":
@@ -48,21 +48,6 @@ def new_loop() -> asyncio.AbstractEventLoop:
 def _is_gevent() -> bool:
     gevent = sys.modules.get("gevent.monkey")
     return gevent is not None and gevent.is_module_patched("threading")
-
-
-def hide_loop_from_greenlets() -> None:
-    """Under gevent, let no other greenlet see the event loop that this one will run.
-
-    They could not run a loop of their own, and Django would refuse all their queries.
-    """
-    if _is_gevent():
-        gevent = sys.modules["gevent"]
-        _hidden_loops(gevent.get_hub())[gevent.getcurrent()] = None
-
-
-def _is_loop_hidden() -> bool:
-    gevent = sys.modules["gevent"]
-    return gevent.getcurrent() in _hidden_loops(gevent.get_hub())
 
 
 @cache
@@ -143,7 +128,9 @@ class CoreThread:
         self._thread.start()
 
     def _run(self) -> None:
-        hide_loop_from_greenlets()
+        if _is_gevent():  # Django refuses all queries while it sees a running loop
+            gevent = sys.modules["gevent"]
+            _hidden_loops(gevent.get_hub())[gevent.getcurrent()] = None
         asyncio.set_event_loop(self.loop)
         try:
             self.loop.run_forever()

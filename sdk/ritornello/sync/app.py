@@ -9,7 +9,6 @@ from typing import TYPE_CHECKING, Any, ParamSpec, TypeVar, Unpack, overload
 
 from ritornello import functions as waiting
 from ritornello.core import forks
-from ritornello.core.thread import hide_loop_from_greenlets
 from ritornello.errors import RunParked, SessionNotFound
 from ritornello.fields import Seconds
 from ritornello.front import run, running_loop
@@ -172,7 +171,6 @@ class FunctionWorker(WorkerShell[App]):
         if any(one.is_async for one in self._parts.served):
             if running_loop() is not None:
                 raise RuntimeError("in an event loop, write `await app.aio.worker().run()`")
-            hide_loop_from_greenlets()
             asyncio.run(self._run_both(handle_signals=handle_signals))
             return
         worker = Worker(self._app.client(), concurrency=self._concurrency, options=self._options)

@@ -72,7 +72,6 @@ has_begun = threading.Event()
 app = ritornello.sync.App(URL, hooks=[Beginning()])
 
 
-@app.aio.function
 async def patch_last():
     async def patch():
         set_up()
@@ -103,7 +102,6 @@ async def double(number):
     return 2 * await app.aio.step(asyncio.sleep, 0, number)
 
 
-@app.aio.function(attempts=2, pause=0.001)
 async def with_tasks():
     found = await asyncio.gather(double(1), double(2))
     async with asyncio.TaskGroup() as group:
@@ -119,9 +117,14 @@ async def with_tasks():
     return found
 
 
+if NEIGHBOUR != "gevent":  # a worker under gevent can have only `def` functions
+    patch_last = app.aio.function(patch_last)
+    with_tasks = app.aio.function(attempts=2, pause=0.001)(with_tasks)
+
 with app.working():
     has_begun.wait()  # so that the worker opens the client
     if TURN == "last" and NEIGHBOUR != "gevent":
         patch_last.sync.start().result()
     assert with_threads.start().result() == ["refused", "refused"]
-    assert with_tasks.sync.start().result() == [2, 4, 6, 8, 10, 12, "late"]
+    if NEIGHBOUR != "gevent":
+        assert with_tasks.sync.start().result() == [2, 4, 6, 8, 10, 12, "late"]
