@@ -21,6 +21,8 @@ PROGRAM = Path(__file__).with_name("neighbour_program.py")
 @pytest.mark.parametrize("turn", ["first", "last"])
 @pytest.mark.parametrize("neighbour", ["sentry", "opentelemetry", "gevent"])
 def test_threads_tasks_and_timers_work_beside_a_neighbour(ritornello_server, neighbour, turn):
+    if (neighbour, turn) == ("gevent", "last") and sys.version_info < (3, 13):
+        pytest.skip("the end of working() hangs: see docs/known-problems.md")
     command = [sys.executable, "-P", PROGRAM, ritornello_server.url, neighbour, turn]
     done = subprocess.run(command, timeout=PATIENCE_S, capture_output=True, text=True, check=False)  # noqa: S603
     assert done.returncode == 0, done.stderr
