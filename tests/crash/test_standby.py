@@ -7,6 +7,7 @@ import shlex
 import signal
 import sys
 import time
+import urllib.error
 import urllib.request
 from contextlib import closing, suppress
 from pathlib import Path
@@ -74,8 +75,12 @@ def until(condition):
 def get(region, path, port=7601):
     def read():
         opener = urllib.request.build_opener(urllib.request.ProxyHandler({}))
-        with suppress(OSError), opener.open(f"http://127.0.0.1:{port}{path}", timeout=10) as answer:
-            return answer.read().decode()
+        with suppress(OSError):
+            try:
+                with opener.open(f"http://127.0.0.1:{port}{path}", timeout=10) as answer:
+                    return answer.read().decode()
+            except urllib.error.HTTPError as refusal:
+                refusal.close()  # from Python 3.14 on, it warns otherwise
         return ""
 
     return region.call(read)
