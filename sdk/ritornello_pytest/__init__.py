@@ -142,9 +142,9 @@ def _add_warnings(item: pytest.Item, report: "pytest.TestReport") -> None:
         report.outcome = "failed"
         report.longrepr = "\n".join(f"{one.filename}:{one.lineno}: {one.message}" for one in found)
         return
-    for one in filterfalse(_is_ignored, found):
+    for warning in filterfalse(_is_ignored, found):
         fields = {
-            "warning_message": one,
+            "warning_message": warning,
             "when": "runtest",
             "nodeid": item.nodeid,
             "location": None,

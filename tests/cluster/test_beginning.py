@@ -1,4 +1,4 @@
-"""Which node begins a new cluster, and who has a vote in it."""
+"""The first leader and the first voters of a new cluster."""
 
 from random import Random
 from unittest.mock import Mock

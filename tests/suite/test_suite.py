@@ -115,7 +115,7 @@ def test_only_a_live_test_gets_a_second_try(suite, before, words, expected, is_f
 
 
 def test_the_second_try_does_not_need_the_cache_that_other_runs_share(suite, tmp_path):
-    (tmp_path / ".pytest_cache").touch()  # a file, so nothing can be stored there
+    (tmp_path / ".pytest_cache").touch()  # pytest cannot use a file as its cache
     passes = "\ndef test_first_only(): open('calls', 'a').write('call')"
     status, _ = suite(f"pytestmark = pytest.mark.live{dedent(FAILS_ONCE)}{passes}", "--second-try")
     assert (status, (tmp_path / "calls").read_text()) == (0, "call")

@@ -87,7 +87,8 @@ def phases_of(name: str) -> frozenset[Phase]:
 
 def is_group_free(session: Session) -> bool:
     """Whether its group lets a session begin. `AcquireSession` checks only a part."""
-    group, groups = session.group, session.theme.groups
+    group = session.group
+    groups = session.theme.groups
     is_full = 0 < session.theme.policy.max_active_per_group <= groups.active(group)
     return not (is_full or groups.is_paused(group) or groups.is_behind(group, session.session_id))
 

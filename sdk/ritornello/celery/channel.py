@@ -64,7 +64,9 @@ class Channel(virtual.Channel):
             self._temporary[queue] = arguments  # only its binding tells whether it has notices
             return queue_declare_ok_t(queue, 0, 0)
         if not passive and (setting := internals.durable_setting_of(queue)):
-            raise refusal(setting, "remove it; commands and events reach only those who listen")
+            raise refusal(
+                setting, "remove it; commands and events reach only running workers and monitors"
+            )
         refusals.check_queue(queue, arguments, self._options)
         return queue_declare_ok_t(queue, self._size(queue), 0)
 
@@ -109,7 +111,7 @@ class Channel(virtual.Channel):
     def queue_delete(
         self, queue: str, if_unused: bool = False, if_empty: bool = False, **_: Any
     ) -> None:
-        # With a condition, nothing is purged: a task can arrive just after the check.
+        # A conditional delete must not purge, because a task can arrive just after the check.
         if not (if_unused or if_empty):
             self._purge(queue)
         elif self._size(queue):

@@ -1,8 +1,10 @@
 """Messages that do not fit one chunk. They are format 2, and all others stay in format 1.
 
 A large task is a line with its size, and then its JSON, in several chunks. The size shows whether
-the task is whole. The line is no JSON, so workers that know only format 1 park the task. They must
-not take it: after a doubtful start they store a task again, and would lose one that needs chunks.
+the task is whole. The line is no JSON, so a worker that knows only format 1 parks the task.
+
+Such a worker could otherwise lose the task. If the cluster does not confirm a task's start, the
+worker stores the task again as one chunk, and the cluster refuses a chunk of this size.
 """
 
 import re

@@ -30,7 +30,8 @@ _JSON_TEXT = re.compile(r'"(?:[^"\\]|\\.)*+"')
 _UUID = re.compile(r"[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}", re.IGNORECASE)
 # A longer exponent would make a huge text, and no float has one.
 _NUMBER = re.compile(r"[+-]?([0-9]+(\.[0-9]*)?|\.[0-9]+)([eE][+-]?[0-9]{1,3})?")
-_PLAIN_MAGNITUDES = range(-3, 7)  # from 0.001 to below 10,000,000; Java has the narrowest range
+# From 0.001 to below 10,000,000, even Java writes numbers without an exponent.
+_PLAIN_MAGNITUDES = range(-3, 7)
 
 
 class _Task(msgspec.Struct):

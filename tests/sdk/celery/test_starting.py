@@ -47,7 +47,7 @@ def test_a_worker_that_froze_during_a_removal_reports_the_loss(
     check = check_for(receive(connection, 1)[0])
     assert check.why_not() is None  # the pool does not get this answer
 
-    # After the freeze, the cluster no longer knows who has removed the task.
+    # After the freeze, the cluster has forgotten the removal's idempotency key.
     ritornello_server.clock.advance(600)
     later_s = starting.now_s() + 600
     monkeypatch.setattr(starting, "now_s", lambda: later_s)
