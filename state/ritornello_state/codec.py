@@ -288,12 +288,6 @@ decode_values: Final[Callable[[bytes], Any]] = partial(msgpack.unpackb, use_list
 encode_value: Final[Callable[[Any], bytes]] = _pack
 
 
-def array_header(length: int) -> bytes:
-    """The bytes that make an array of the `length` encoded values after them."""
-    header: bytes = _packer.pack_array_header(length)
-    return header
-
-
 def fingerprint(value: Any) -> bytes:  # noqa: ANN401 - any decoded operation
     """Hash a decoded operation (16 bytes, BLAKE2b, RFC 7693), to recognise a repeated request.
 

@@ -225,8 +225,7 @@ class Declaring:
                     self._extend(pulse, limits.WORKER_GRACE_MS)
             self._expire_workers(tables.limits.tick_page)
 
-        if tables.deletions.by_key.size:
-            tables.expire_deletions(tables.limits.tick_page)
+        tables.expire_deletions(tables.limits.tick_page)
         return now_ms
 
     def _expiring(self, until_ms: int) -> Pulse | None:

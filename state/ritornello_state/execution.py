@@ -225,7 +225,7 @@ class Executor:
         if theme is None:
             tables.check_theme(theme_id)
         elif key is not None:
-            existing_id = theme.keys.get(key)
+            existing_id = tables.id_by_key(theme, key)
             if existing_id is not None:
                 existing = tables.open_session(existing_id)
                 if existing.phase is not DONE or on_conflict != OnConflict.BRING_FORWARD:
@@ -827,12 +827,10 @@ class Executor:
         session.chunks = [result_data] if result_data else []
         tables.resize(session, growth_bytes)
 
-        # A small result counts with a discount, which `_settle` adds to `tables.spared_bytes`.
-        # So the growth of that total is this result's discount.
-        spared_bytes = tables.spared_bytes
+        # `_settle` adds the result to the theme's total, with its discount.
+        before_bytes = tables.results_bytes(session.theme)
         self._settle(session, _FINISH)
-        spared_bytes = tables.spared_bytes - spared_bytes
-        session.theme.finished_bytes += tables.counted_bytes(session.size_bytes, spared_bytes)
+        session.theme.finished_bytes += tables.results_bytes(session.theme) - before_bytes
         if not keep_ms:
             tables.expire_key(session)
         return session.revision
@@ -1230,7 +1228,7 @@ class Executor:
             raise Refused(Malformed("a target is an id, or a theme and a key"))
         theme_id, key = target
         theme = self._tables.themes.get(theme_id)
-        return 0 if theme is None else theme.keys.get(key) or 0
+        return 0 if theme is None else self._tables.id_by_key(theme, key) or 0
 
     def _notice_count(self, session: Session) -> int:
         return self._tables.notices.get(session.session_id) or 0

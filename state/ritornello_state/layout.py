@@ -260,7 +260,6 @@ def policy_fields(
 _new_hash: Final = blake2b(digest_size=8).copy  # faster than calling blake2b each time
 _STORED: Final = int(STORED)
 _int_of: Final = int.from_bytes
-_SESSION_HEAD: Final = codec.array_header(3) + codec.encode_value(records.SESSION)
 
 
 def _session_fields(session: records.Session) -> tuple[Any, ...]:
@@ -317,12 +316,12 @@ def digest(record: records.Record, fields: tuple[Any, ...]) -> int:
     return _hash(codec.encode_value((records.SESSION, fields, data_digest)))
 
 
-def digest_of_session(encoded_fields: bytes, chunks: tuple[bytes, ...]) -> int:
-    """The same as `digest`, from a session's item. Packing needs the encoded fields too."""
+def digest_of_session(fields: tuple[Any, ...], chunks: tuple[bytes, ...]) -> int:
+    """The same as `digest`, from a session's item."""
     data_digest = 0
     for chunk in chunks:
         data_digest = _hash(data_digest.to_bytes(8, "big") + chunk)
-    return _hash(_SESSION_HEAD + encoded_fields + codec.encode_value(data_digest))
+    return _hash(codec.encode_value((records.SESSION, fields, data_digest)))
 
 
 def _hash(data: bytes) -> int:

@@ -6,7 +6,7 @@
   session that was created and removed between two captures is in neither capture.
 * A *snapshot* for a lagging follower needs all records, also in pieces.
 * The *digest* needs the records that changed since it was last computed.
-* *Packing* needs the sessions that have not changed since a checkpoint stored them.
+* *Packing* needs the records that have not changed since a checkpoint stored them.
 * A *transaction* needs the earlier fields of the records that it changes, for a rollback.
 
 Before a record changes, its mark is compared with the ledger's. If the marks are equal, the record
@@ -22,7 +22,7 @@ from typing import Any, Final, NamedTuple
 
 from ritornello_state import layout
 from ritornello_state.layout import DIGEST_MASK, Item
-from ritornello_state.records import CHECK, NEVER, SESSION, Record, Session
+from ritornello_state.records import CHECK, NEVER, Record, Session
 
 PIECE_BYTES: Final = 1 << 20
 
@@ -252,13 +252,18 @@ class Ledger:
         session.captured = self.capture_count  # a capture of the whole state has the packed form
         self._unpacked[session] = None
 
+    def on_rebuilt(self, record: Record) -> None:
+        """Track a group or a deletion that was packed until now."""
+        mark_stored(record)
+        record.captured = self.capture_count  # a capture of the whole state has the packed form
+
     def on_committed(self, records: list[dict[Record, None]]) -> None:
         """Track the records of a capture that was stored."""
         self.stored += filter(None, [*records, self._unpacked])
         self._unpacked = {}
 
-    def take_unchanged(self, count: int) -> list[Session] | None:
-        """Release up to `count` stored records, and return the unchanged sessions among them.
+    def take_unchanged(self, count: int) -> list[Record] | None:
+        """Release up to `count` stored records, and return the unchanged ones among them.
 
         Returns None if no record is left, or while a capture is open.
         """
@@ -266,14 +271,13 @@ class Ledger:
             return None
 
         stored = self.stored
-        dirty = self._dirty[SESSION]
-        unchanged: list[Session] = []
+        unchanged: list[Record] = []
         while stored and count > 0:
             count -= 1
             record, _ = stored[-1].popitem()
             if not stored[-1]:
                 stored.pop()
-            if isinstance(record, Session) and record not in dirty:
+            if record not in self._dirty[record.kind]:
                 unchanged.append(record)
         return unchanged
 
@@ -372,6 +376,13 @@ class Ledger:
         capture.clear()
         if not self._undigested:
             self._undigested = {}  # frees the memory of an emptied dict
+
+
+def mark_stored(record: Record) -> Record:
+    """Give a record without chunks the bookkeeping that packing has dropped, and return it."""
+    record.saved = 0
+    record.digest = layout.digest_of_fields(record.kind, layout.fields_of(record))
+    return record
 
 
 def _by_kind() -> list[dict[Record, None]]:

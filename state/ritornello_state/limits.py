@@ -71,13 +71,20 @@ DELETION_BYTES: Final = 400  # less than a session, so removing a session always
 RECEIPT_OVERHEAD_BYTES: Final = 500  # per result in the receipt
 SHORTENED_MAX: Final = 1000  # results in one ShortenKeep, for the same reason as `ERASED_MAX`
 
-# From level 10 on, a small result counts with its packed size: see `benchmarks.results`.
+# From level 10 on, a small result counts with its packed size: see `discounts`.
 SMALL_RESULT_BYTES: Final = 3000  # a larger result may stay unpacked
 RESULT_OVERHEAD_BYTES: Final = 230
 RESULT_HISTORY_BYTES: Final = 20  # per history entry; a result has at least one entry
 RESULT_KEY_BYTES: Final = 80  # a key's entry in the index, without the index's copy of the key
 # Replaces `DELETION_BYTES`, so that a deletion stays smaller than a result.
 RESULT_DELETION_BYTES: Final = 240
+
+# The overheads of a small result from level 12 on. `benchmarks.memory` measures what it needs.
+DENSE_OVERHEAD_BYTES: Final = 100
+DENSE_HISTORY_BYTES: Final = 10
+DENSE_KEY_BYTES: Final = 12
+DENSE_GROUP_BYTES: Final = 80  # 10 to 140 are needed: only the groups of one theme share a block
+DENSE_DELETION_BYTES: Final = 100
 
 # From level 10 on, a cluster with functions reserves a part of `state_bytes` for open runs.
 STARTS_PERCENT: Final = 90  # new runs may fill this much

@@ -8,7 +8,7 @@ one in CHECK. Any problem raises `DamagedStateError` with the name of the item.
 from collections import defaultdict
 from collections.abc import Callable, Iterable
 from dataclasses import replace
-from itertools import compress, groupby
+from itertools import groupby
 from operator import attrgetter
 from typing import Any
 
@@ -20,17 +20,16 @@ from ritornello_state.limits import (
     COUNTER_MAX,
     LIMIT_RANGES,
     LIMITS,
-    NAME_CHARS_MAX,
     SEQUENCE_MAX,
     THEME_MAX,
     TIME_MAX_MS,
     Range,
 )
 from ritornello_state.links import ON_VALUE
+from ritornello_state.loading_sessions import add_group, add_sessions, check_key, grow, owner_of
 from ritornello_state.machine import StateMachine
 from ritornello_state.members import FUNCTIONS_LEVEL, LIMITS_LEVEL, members_of
 from ritornello_state.ordered import OrderedInts
-from ritornello_state.packing import PACKED_MAX_BYTES, session_of
 from ritornello_state.policy import (
     POLICY_RANGES,
     RANGES_BELOW_LEVEL_3,
@@ -39,15 +38,13 @@ from ritornello_state.policy import (
     History,
     Policy,
 )
-from ritornello_state.preparing import DUE_MAX_MS, Bounds, Packed, Prepared, prepare
+from ritornello_state.preparing import DUE_MAX_MS, Bounds, Prepared, prepare
 from ritornello_state.results import unpack_result
 from ritornello_state.tables import Tables
 from ritornello_state.transitions import DONE
 
 _number = attrgetter("number")
 _STARTED_MAX_US = 2 * TIME_MAX_MS * 1000
-_CONSUMER_ID = layout.FIELDS[records.SESSION].index("consumer_id")
-_SAME_KEY = "another session has the same key"
 
 
 def load(items: Iterable[layout.Item]) -> StateMachine:
@@ -78,7 +75,7 @@ class Loader:
             records.RECEIPT: _receipt,
             records.MESSAGE: _message,
             records.NAME: _name,
-            records.GROUP: _group,
+            records.GROUP: add_group,
             records.VALUE: _value,
             records.PARENT: _parent,
             records.LINK: _link,
@@ -97,6 +94,8 @@ class Loader:
             if are_sessions:
                 self.add(prepare(consecutive, self.bounds))
                 continue
+            if self._tables is not None and self._kind == records.SESSION:
+                self._complete_indexes(self._tables)
             for item in consecutive:
                 try:
                     self._feed(item)
@@ -117,18 +116,19 @@ class Loader:
         tables = self._for_sessions()
         self._kind = records.SESSION
         tables.ledger.known_digest += prepared.digest
-        self._places[tables.sleeping] += prepared.sleeping
+        add_sessions(tables, prepared, self._places)
 
-        for theme_id, packed in prepared.packed.items():
-            theme = _add_packed(tables, theme_id, packed)
-            if packed.parked:
-                self._places[theme.parked] += packed.parked
-            if packed.ready:
-                self._places[theme.ready] += packed.ready
-                tables.awake.add(theme)
+    def _complete_indexes(self, tables: Tables) -> None:
+        """Sort what the sessions have added, because the records after them need the indexes."""
+        for index, places in self._places.items():
+            index.take_all(places)
+        self._places.clear()
 
-        for fields, chunks, digest in prepared.unpacked:
-            _add_unpacked(tables, fields, chunks, digest)
+        for bucket_number in tables.packed_keys.buckets:
+            for session_id in tables.packed_keys.sort(bucket_number):
+                check_key(tables, session_id)
+        for session_id in tables.unpacked:
+            check_key(tables, session_id)
 
     def _for_sessions(self) -> Tables:
         if self._tables is None or self._kind > records.SESSION:
@@ -162,7 +162,7 @@ class Loader:
         return StateMachine(tables=tables)
 
     def _feed(self, item: layout.Item) -> None:
-        kind, identity, fields, *_ = item
+        kind, identity, fields = item[:3]
         if fields is None:
             raise ValueError("unexpected deletion")
 
@@ -192,11 +192,6 @@ class Loader:
         tables = self._tables
         if tables is None:
             raise ValueError("META is not the first item")
-
-        # The records after the sessions may need complete indexes.
-        for index, places in self._places.items():
-            index.take_all(places)
-        self._places.clear()
 
         if kind == records.CHECK:
             digest, applied_index = fields
@@ -351,7 +346,7 @@ def _message(tables: Tables, fields: tuple[Any, ...]) -> records.Message:
     require(type(name) is str and type(data) is bytes, "invalid name or data")
     at_ms = checked_int(time[0], tables.now_ms) if time else records.NEVER
     message = records.Message(session_id, checked_int(number, COUNTER_MAX), name, data, at_ms)
-    tables.keep_message(_owner(tables, session_id), message)
+    tables.keep_message(owner_of(tables, session_id), message)
     return message
 
 
@@ -364,30 +359,19 @@ def _name(tables: Tables, fields: tuple[Any, ...]) -> records.ThemeName:
     return theme_name
 
 
-def _group(tables: Tables, fields: tuple[Any, ...]) -> records.SessionGroup:
-    session_id, name = fields
-    session = _owner(tables, session_id)
-    require(session_id not in session.theme.grouped, "duplicate")
-    require(type(name) is str and 0 < len(name) <= NAME_CHARS_MAX, "invalid name")
-    group = tables.add_group(session, name)
-    tables.enter_group(session)
-    _grow(tables, session, group.size_bytes)
-    return group
-
-
 def _value(tables: Tables, fields: tuple[Any, ...]) -> records.Value:
     session_id, name, at_ms, data = fields
     require(type(name) is str and type(data) is bytes, "invalid name or data")
     require(name not in tables.values_of(session_id), "duplicate")
     value = records.Value(session_id, name, data, checked_int(at_ms, tables.now_ms))
-    _grow(tables, _owner(tables, session_id), value.size_bytes)
+    grow(tables, owner_of(tables, session_id), value.size_bytes)
     tables.attach(value)
     return value
 
 
 def _parent(tables: Tables, fields: tuple[Any, ...]) -> records.Parent:
     session_id, generation = fields
-    require(_owner(tables, session_id).phase is not DONE, "its session is done")
+    require(owner_of(tables, session_id).phase is not DONE, "its session is done")
     require(session_id not in tables.links.parents, "duplicate")
     parent = records.Parent(session_id, checked_int(generation, SEQUENCE_MAX))
     tables.attach(parent)
@@ -470,6 +454,7 @@ def _deletion(tables: Tables, fields: tuple[Any, ...]) -> records.Deletion:
     )
     require(tables.deletions.find(deletion) is None, "duplicate")
     tables.attach(deletion)
+    tables.deletions.pack(deletion)
     return deletion
 
 
@@ -486,7 +471,7 @@ def _turn(tables: Tables, fields: tuple[Any, ...]) -> records.Turn:
 
 def _inbox(tables: Tables, fields: tuple[Any, ...]) -> records.Inbox:
     session_id, first_unseen, start_number, start = fields
-    require(_owner(tables, session_id).phase is not DONE, "its session is done")
+    require(owner_of(tables, session_id).phase is not DONE, "its session is done")
     require(session_id not in tables.inboxes, "duplicate")
     require(start is None or type(start) is bytes, "the start is not bytes")
     checked_int(first_unseen, COUNTER_MAX)
@@ -495,80 +480,3 @@ def _inbox(tables: Tables, fields: tuple[Any, ...]) -> records.Inbox:
     inbox = records.Inbox(session_id, first_unseen, start_number, start)
     tables.attach(inbox)
     return inbox
-
-
-def _grow(tables: Tables, session: records.Session, by_bytes: int) -> None:
-    tables.resize(session, by_bytes)
-    if session.phase is DONE:
-        session.theme.done_bytes += by_bytes
-
-
-def _owner(tables: Tables, session_id: int) -> records.Session:
-    """The session of a record. It stays packed, unless such records make it too large."""
-    session = tables.session(session_id)
-    if session is None:
-        raise ValueError(f"there is no session {session_id}")
-    return tables.open_session(session_id) if session.size_bytes > PACKED_MAX_BYTES else session
-
-
-def _add_packed(tables: Tables, theme_id: int, packed: Packed) -> records.Theme:
-    """Add packed sessions to everything but the indexes of their phases."""
-    ids = packed.ids
-    keys = packed.keys
-    theme = _theme_of(tables, ids[0], theme_id)
-    duplicate_id = tables.packed.add_all(ids, packed.sessions)
-    if duplicate_id is not None or not tables.unpacked.keys().isdisjoint(ids):
-        raise damaged(
-            records.SESSION, duplicate_id or min(tables.unpacked.keys() & ids), "duplicate"
-        )
-
-    key = theme.keys.add_all(filter(None, keys), compress(ids, keys))
-    if key is not None:
-        session_id = max(
-            [
-                candidate_id
-                for candidate_id, candidate_key in zip(ids, keys, strict=True)
-                if candidate_key == key
-            ]
-        )
-        raise damaged(records.SESSION, session_id, _SAME_KEY)
-
-    theme.roll.add_all(ids)
-    size_bytes = sum(packed.sizes)
-    tables.size_bytes += size_bytes
-    theme.size_bytes += size_bytes
-    for done_bytes, spared_bytes in packed.results:
-        tables.count_results(theme, done_bytes, spared_bytes)
-    for phase, count in enumerate(packed.counts):
-        theme.counts[phase] += count
-    return theme
-
-
-def _add_unpacked(
-    tables: Tables, fields: tuple[Any, ...], chunks: tuple[bytes, ...], digest: int
-) -> None:
-    session_id = fields[0]
-    consumer_id = fields[_CONSUMER_ID]
-    theme = _theme_of(tables, session_id, fields[1])
-    if tables.has_session(session_id):
-        raise damaged(records.SESSION, session_id, "duplicate")
-
-    session = session_of(fields, chunks, digest, tables.themes)
-    tables.unpacked[session_id] = session
-    if session.key is not None and not theme.keys.put(session.key, session_id):
-        raise damaged(records.SESSION, session_id, _SAME_KEY)
-    if consumer_id is not None:
-        if type(consumer_id) is not bytes or consumer_id not in tables.consumers:
-            raise damaged(records.SESSION, session_id, "its consumer is missing")
-        session.consumer = tables.consumers[consumer_id]
-
-    theme.roll.add_all([session_id])
-    tables.size_bytes += session.size_bytes
-    theme.size_bytes += session.size_bytes
-    tables.enter(session)
-
-
-def _theme_of(tables: Tables, session_id: int, theme_id: int) -> records.Theme:
-    if theme_id not in tables.themes:
-        raise damaged(records.SESSION, session_id, f"there is no theme {theme_id}")
-    return tables.themes[theme_id]

@@ -9,7 +9,7 @@ These methods are in `execution`, `upkeep` and `declaring`.
 from collections.abc import Callable, Container, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from functools import partial
-from itertools import chain
+from itertools import chain, starmap
 from typing import Any, Final
 
 from ritornello_state import codec, layout
@@ -576,11 +576,11 @@ class StateMachine:
 
     def theme_bytes(self, theme: Theme) -> int:
         """The part of `size_bytes` that a theme's sessions have."""
-        return self._tables.counted_bytes(theme.size_bytes, theme.spared_bytes)
+        return theme.size_bytes - theme.discounts.bytes_at(self._tables.level)
 
     def results_bytes(self, theme: Theme) -> int:
         """The part of `size_bytes` that a theme's results have."""
-        return self._tables.counted_bytes(theme.done_bytes, theme.spared_bytes)
+        return self._tables.results_bytes(theme)
 
     @property
     def session_count(self) -> int:
@@ -597,7 +597,7 @@ class StateMachine:
         if isinstance(target, int):
             return tables.unpacked.get(target) or tables.session(target)
         theme = tables.themes.get(target[0])
-        session_id = None if theme is None else theme.keys.get(target[1])
+        session_id = None if theme is None else tables.id_by_key(theme, target[1])
         return None if session_id is None else tables.session(session_id)
 
     def session_in(self, session_id: int, phases: Container[Phase] | None) -> Session | None:
@@ -651,7 +651,7 @@ class StateMachine:
     def sessions(self) -> Iterator[Session]:
         """All sessions, in no particular order."""
         tables = self._tables
-        return chain(tables.unpacked.values(), map(tables.unpack, tables.packed.values()))
+        return chain(tables.unpacked.values(), starmap(tables.unpack, tables.packed.items()))
 
     def listed(
         self, theme_id: int, after: int, count: int, phases: Container[Phase] | None = None

@@ -31,6 +31,7 @@ SIGNED_LEVEL: Final = 11  # adds `Signed`
 RANDOM_IDS_LEVEL: Final = 11  # the session ids of a new cluster begin at random
 INBOXES_LEVEL: Final = 12  # adds `Handled`; a verdict covers only the messages that its holder got
 INTERRUPTIONS_LEVEL: Final = 12  # an interrupted session keeps its place in the queue
+DENSE_LEVEL: Final = 12  # small results count as less again: see `discounts`
 
 SPREAD_BITS: Final = 40  # the number of low bits of a cluster's id that offset its session ids
 

@@ -6,59 +6,109 @@ packed when a checkpoint has it and it is not active. An operation on it makes i
 A packed session has the same values as its item in the checkpoint, and its digest. It exists only
 in memory, so nodes may pack different sessions, and this format may change in any release.
 
-A node can have millions of results, and timestamps would take half the space of a small result. So
-a result stores its times as differences from its end, which are shorter.
+A node can have millions of small sessions, and timestamps would take much of their space. So times
+are stored as differences from the last change, which are shorter. The id is left out, because the
+caller knows it, and so are the fields of a lease.
 """
 
 from collections.abc import Sequence
 from typing import Any, Final
 
-from ritornello_state import codec, layout, limits
+from ritornello_state import codec, layout
 from ritornello_state.limits import CHUNK_OVERHEAD_BYTES, SESSION_OVERHEAD_BYTES
-from ritornello_state.records import ID_BITS, SESSION, HistoryEntry, Session, Theme
-from ritornello_state.transitions import DONE, Phase
+from ritornello_state.records import ID_BITS, HistoryEntry, Session, Theme
+from ritornello_state.transitions import Phase
 
 # For larger sessions, packing would save little memory, and each use would copy their data.
 PACKED_MAX_BYTES: Final = 4096
 
-_HEAD: Final = codec.array_header(4)
 _PHASES: Final = tuple(Phase)
-_PHASE: Final = layout.FIELDS[SESSION].index("phase")
-_CREATED: Final = layout.FIELDS[SESSION].index("created_ms")
 
 
 def pack(session: Session) -> bytes:
     """Pack a session that is not active, and has not changed since the last checkpoint."""
-    fields = layout.fields_of(session)
-    if session.phase is DONE:
-        fields = mirror_times(fields)
-    return codec.encode_value((fields, session.chunks, session.digest, fields[_PHASE]))
+    return pack_item(layout.fields_of(session), session.chunks, session.digest)
 
 
-def pack_item(encoded_fields: bytes, chunks: tuple[bytes, ...], digest: int, phase: int) -> bytes:
+def pack_item(fields: tuple[Any, ...], chunks: Sequence[bytes], digest: int) -> bytes:
     """The same as `pack`, from the values of a session's item."""
-    return _HEAD + encoded_fields + codec.encode_value((chunks, digest, phase))[1:]
+    (
+        _,
+        theme_id,
+        key,
+        phase,
+        priority,
+        epoch,
+        revision,
+        attempts,
+        created_ms,
+        updated_ms,
+        due_ms,
+        touched_ms,
+        _,
+        _,
+        _,
+        trace,
+        history,
+        _,
+    ) = fields
+
+    values = (
+        theme_id,  # the first four are for `head_of`
+        key,
+        priority,
+        revision,
+        epoch,
+        attempts,
+        updated_ms,
+        updated_ms - created_ms,
+        due_ms - updated_ms,
+        updated_ms - touched_ms,
+        trace,
+        _mirror_times(history, updated_ms) if history else None,
+        chunks,
+        digest,
+        phase,  # the last byte, for `phase_of`
+    )
+    return codec.encode_value(values)
 
 
-def mirror_times(fields: tuple[Any, ...]) -> tuple[Any, ...]:
-    """Subtract the other times of a session from `updated_ms`. A second call restores them."""
-    created_ms, end_ms, due_ms, touched_ms, *others, history, chunk_count = fields[_CREATED:]
-    entries = [
-        (cause, reason, times, end_ms - first_ms, end_ms - last_ms)
+def unpack(themes: dict[int, Theme], session_id: int, packed: bytes) -> Session:
+    """Make an object of a packed session. See `session_of`."""
+    values = codec.decode_values(packed)
+    theme_id, key, priority, revision, epoch, attempts, updated_ms = values[:7]
+    since_created_ms, until_due_ms, since_touched_ms = values[7:10]
+    trace, history, chunks, digest, phase = values[10:]
+
+    fields = (
+        session_id,
+        theme_id,
+        key,
+        phase,
+        priority,
+        epoch,
+        revision,
+        attempts,
+        updated_ms - since_created_ms,
+        updated_ms,
+        updated_ms + until_due_ms,
+        updated_ms - since_touched_ms,
+        0,  # lease_ms
+        0,  # progress_ms
+        None,  # consumer_id
+        trace,
+        _mirror_times(history, updated_ms) if history else (),
+        len(chunks),
+    )
+    return session_of(fields, chunks, digest, themes)
+
+
+def _mirror_times(history: tuple[Any, ...], updated_ms: int) -> list[tuple[Any, ...]]:
+    """Subtract the times of a history from `updated_ms`. A second call restores them."""
+    return [
+        (cause, reason, times, updated_ms - first_ms, updated_ms - last_ms)
         for cause, reason, times, first_ms, last_ms in history
     ]
-    times_ms = end_ms - created_ms, end_ms, end_ms - due_ms, end_ms - touched_ms
-    return (*fields[:_CREATED], *times_ms, *others, entries, chunk_count)
-
-
-def spared_bytes(key: bytes | None, chunks: Sequence[bytes], history_entries: int) -> int:
-    """The discount on the size of a small result, whether this node has packed it or not."""
-    if chunks and len(chunks[0]) > limits.SMALL_RESULT_BYTES:
-        return 0
-    spared = SESSION_OVERHEAD_BYTES - limits.RESULT_OVERHEAD_BYTES
-    spared += CHUNK_OVERHEAD_BYTES * len(chunks)
-    spared += (limits.HISTORY_OVERHEAD_BYTES - limits.RESULT_HISTORY_BYTES) * history_entries
-    return spared if key is None else spared - limits.RESULT_KEY_BYTES - len(key)
 
 
 def phase_of(packed: bytes) -> Phase:
@@ -66,16 +116,10 @@ def phase_of(packed: bytes) -> Phase:
     return _PHASES[packed[-1]]
 
 
-def fields_of(packed: bytes) -> tuple[Any, ...]:
-    """The fields of a packed session that is not done, in the order of `layout.FIELDS`."""
-    fields: tuple[Any, ...] = codec.decode_values(packed)[0]
-    return fields
-
-
-def unpack(packed: bytes, themes: dict[int, Theme]) -> Session:
-    """Make an object of a packed session. See `session_of`."""
-    fields, chunks, digest, phase = codec.decode_values(packed)
-    return session_of(mirror_times(fields) if phase == DONE else fields, chunks, digest, themes)
+def head_of(packed: bytes) -> tuple[int, bytes | None, int, int]:
+    """The theme's id, the key, the priority and the revision of a packed session."""
+    head: tuple[int, bytes | None, int, int] = codec.decode_values(packed)[:4]
+    return head
 
 
 def session_of(

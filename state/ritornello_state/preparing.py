@@ -1,14 +1,14 @@
 """Checks, hashes and packs the sessions of a checkpoint, for `loading`.
 
-This is most of the work of loading a large state. It needs no tables, and its result has only plain
-values. So several processes can share it.
+This is most of the work of loading a large state. It needs no tables, and its result can be
+pickled. So several processes can share it.
 """
 
 from collections.abc import Iterable
-from typing import Any, NamedTuple
+from typing import Any, Final, NamedTuple
 
-from ritornello_state.codec import encode_value
 from ritornello_state.damage import checked_int, damaged, require
+from ritornello_state.discounts import Discounts
 from ritornello_state.layout import FIELDS, digest_of_session
 from ritornello_state.limits import (
     CHUNK_OVERHEAD_BYTES,
@@ -21,17 +21,17 @@ from ritornello_state.limits import (
     TRACE_BYTES_MAX,
 )
 from ritornello_state.operations import Cause
-from ritornello_state.packing import PACKED_MAX_BYTES, mirror_times, pack_item, spared_bytes
+from ritornello_state.packing import PACKED_MAX_BYTES, pack_item
 from ritornello_state.policy import POLICY_RANGES
 from ritornello_state.records import ID_BITS, PRIORITY_SHIFT, SCHEDULE_KEY, SESSION
 from ritornello_state.transitions import ACTIVE, DONE, PARKED, READY, STORED, WAITING, Phase
 
-DUE_MAX_MS = 2 * TIME_MAX_MS
+DUE_MAX_MS: Final = 2 * TIME_MAX_MS
 
-_STORED_PHASES = {int(phase): phase for phase in (STORED, ACTIVE, PARKED, DONE, WAITING)}
-_LEASE_MAX_MS = POLICY_RANGES["lease_ms"].maximum
-_PROGRESS_MAX_MS = POLICY_RANGES["progress_ms"].maximum
-_CAUSES = frozenset(map(int, Cause))
+_STORED_PHASES: Final = {int(phase): phase for phase in (STORED, ACTIVE, PARKED, DONE, WAITING)}
+_LEASE_MAX_MS: Final = POLICY_RANGES["lease_ms"].maximum
+_PROGRESS_MAX_MS: Final = POLICY_RANGES["progress_ms"].maximum
+_CAUSES: Final = frozenset(map(int, Cause))
 
 
 class Bounds(NamedTuple):
@@ -43,22 +43,24 @@ class Bounds(NamedTuple):
 
 
 class Packed(NamedTuple):
-    """Packed sessions of one theme. The first four lists have an entry for each session."""
+    """Packed sessions of one theme. The first three lists have an entry for each session."""
 
     ids: list[int]
     keys: list[bytes | None]
-    sessions: list[bytes]
     sizes: list[int]
     ready: list[int]  # entries for `Theme.ready`
     parked: list[int]  # entries for `Theme.parked`
     counts: list[int]  # by phase
-    results: list[tuple[int, int]]  # the size and the `spared_bytes` of each result
+    result_sizes: list[int]
+    discounts: Discounts
 
 
 class Prepared(NamedTuple):
     """Valid sessions, which `Loader.add` takes."""
 
     packed: dict[int, Packed]  # by theme
+    ids: list[int]  # of the packed sessions of all themes
+    sessions: list[bytes]  # the packed form for each of `ids`
     sleeping: list[int]  # entries of the packed sessions for `Tables.sleeping`
     # Fields, chunks and digest of each session that is active or large.
     unpacked: list[tuple[tuple[Any, ...], tuple[bytes, ...], int]]
@@ -66,12 +68,12 @@ class Prepared(NamedTuple):
 
     @property
     def session_count(self) -> int:
-        return len(self.unpacked) + sum([len(packed.ids) for packed in self.packed.values()])
+        return len(self.unpacked) + len(self.ids)
 
 
 def prepare(items: Iterable[tuple[Any, ...]], bounds: Bounds) -> Prepared:
     """Prepare sessions from the values of their items. Raises `DamagedStateError`."""
-    prepared = Prepared({}, [], [], 0)
+    prepared = Prepared({}, [], [], [], [], 0)
     digest = 0
     for item in items:
         try:
@@ -81,7 +83,7 @@ def prepare(items: Iterable[tuple[Any, ...]], bounds: Bounds) -> Prepared:
         except Exception as error:
             # A damaged item can raise any exception.
             raise damaged(SESSION, item[1], error) from error
-    return Prepared(prepared.packed, prepared.sleeping, prepared.unpacked, digest)
+    return prepared._replace(digest=digest)
 
 
 def _prepare(item: tuple[Any, ...], bounds: Bounds, prepared: Prepared) -> int:
@@ -162,24 +164,25 @@ def _prepare(item: tuple[Any, ...], bounds: Bounds, prepared: Prepared) -> int:
     if phase is DONE and place <= horizon:
         raise ValueError("done, but its result has expired")
 
-    encoded = encode_value(fields)
-    digest = digest_of_session(encoded, chunks)
+    digest = digest_of_session(fields, chunks)
     if phase is ACTIVE or size_bytes > PACKED_MAX_BYTES:
         prepared.unpacked.append((fields, chunks, digest))
         return digest
 
     packed = prepared.packed.get(theme_id)
     if packed is None:
-        packed = Packed([], [], [], [], [], [], [0] * len(Phase), [])
+        packed = Packed([], [], [], [], [], [0] * len(Phase), [], Discounts())
         prepared.packed[theme_id] = packed
-    ids, keys, sessions, sizes, ready, parked, counts, results = packed
+    ids, keys, sizes, ready, parked, counts, result_sizes, discounts = packed
     if phase is DONE:
-        encoded = encode_value(mirror_times(fields))
-        results.append((size_bytes, spared_bytes(key, chunks, len(history))))
+        result_sizes.append(size_bytes)
+        discounts.add_result(key, chunks, len(history))
+
     ids.append(session_id)
     keys.append(key)
-    sessions.append(pack_item(encoded, chunks, digest, stored_phase))
     sizes.append(size_bytes)
+    prepared.ids.append(session_id)
+    prepared.sessions.append(pack_item(fields, chunks, digest))
 
     # The same as `Tables.enter`, without an object.
     if phase is PARKED:

@@ -8,6 +8,8 @@ its theme and its consumer, and these know sessions only by id.
 
 from typing import ClassVar, Final, NamedTuple
 
+from ritornello_state.blocks import Blocks
+from ritornello_state.discounts import Discounts
 from ritornello_state.errors import Failure
 from ritornello_state.groups import Groups
 from ritornello_state.limits import (
@@ -108,6 +110,7 @@ class Theme(Record):
     __slots__ = (
         "counts",
         "defaults",
+        "discounts",
         "done_bytes",
         "expiry",
         "finished_bytes",
@@ -116,6 +119,7 @@ class Theme(Record):
         "history",
         "keep_ms",
         "keys",
+        "packed_groups",
         "parked",
         "paused",
         "policy",
@@ -123,7 +127,6 @@ class Theme(Record):
         "roll",
         "served",
         "size_bytes",
-        "spared_bytes",
         "started_us",
         "theme_id",
         "throttled_until_ms",
@@ -145,10 +148,13 @@ class Theme(Record):
         # When the next session would start if all earlier ones had kept the policy's pace; 0
         # without a pace. This is a leaky bucket, as in the generic cell rate algorithm.
         self.started_us = 0
-        self.grouped: Shards[int, SessionGroup] = Shards()  # by the ids of sessions with a group
+
+        # By the ids of sessions with a group. For a packed session, only the group's name is kept.
+        self.grouped: Shards[int, SessionGroup] = Shards()
+        self.packed_groups = Blocks()
 
         # Derived from the sessions, and not stored:
-        self.keys: Shards[bytes, int] = Shards()  # key -> session id
+        self.keys: Shards[bytes, int] = Shards()  # key -> id, only for unpacked sessions
         # priority << 128 | due_ms << 64 | id; at most the first session of each group
         self.ready = OrderedInts()
         self.groups = Groups(self.ready, 0)
@@ -161,13 +167,26 @@ class Theme(Record):
         self.counts = [0] * len(Phase)  # number of sessions by phase
         self.size_bytes = 0
         self.done_bytes = 0  # the part of `size_bytes` that belongs to results
-        self.spared_bytes = 0  # the discount on `done_bytes` from level 10 on
+        self.discounts = Discounts()  # on `done_bytes`
         # The size of all results since this node loaded the theme. Only forecasts use it.
         self.finished_bytes = 0
 
         self.history = 0  # a `History`, from the policy or the deciding declaration
         self.keep_ms = 0  # copied from the deciding declaration
         self.roll = Roll()  # ids of the theme's sessions, and of some removed sessions
+
+    def group_of(self, session_id: int) -> str:
+        """The name of a session's group, or empty."""
+        record = self.grouped.get(session_id) if self.grouped.size else None
+        if record is not None:
+            return record.name
+        name = self.packed_groups.get(session_id) if self.packed_groups.size else None
+        return "" if name is None else name.decode()
+
+    def group_bytes(self, session_id: int) -> int:
+        """How much the group of a session adds to the session's size."""
+        name = self.group_of(session_id)
+        return GROUP_OVERHEAD_BYTES + len(name) if name else 0
 
     @property
     def has_room(self) -> bool:
@@ -187,7 +206,7 @@ class Theme(Record):
         ranks = self.groups.ranks
 
         # If groups take turns, `ranks` decides which group is next.
-        if ranks is not None and session_id in self.grouped:
+        if ranks is not None and self.group_of(session_id):
             return (ranks.first() or 0) & ID_MASK
         return session_id
 
@@ -220,7 +239,7 @@ class Theme(Record):
 
         if policy.max_active:
             count = min(count, policy.max_active - self.counts[ACTIVE])
-        if policy.max_active_per_group and self.grouped.size:
+        if policy.max_active_per_group and (self.grouped.size or self.packed_groups.size):
             count = min(count, policy.max_active_per_group * len(self.ready))
         if policy.in_order:
             count = min(count, len(self.ready))
@@ -433,9 +452,7 @@ class Session(Record):
     @property
     def group(self) -> str:
         """The name of the session's group, or empty."""
-        grouped = self.theme.grouped
-        record = grouped.get(self.session_id) if grouped.size else None
-        return "" if record is None else record.name
+        return self.theme.group_of(self.session_id)
 
     @property
     def due_ms(self) -> int:
@@ -451,10 +468,7 @@ class Session(Record):
         """The total size of the session's chunks, messages and values; chunks have no overhead."""
         overhead_bytes = SESSION_OVERHEAD_BYTES + CHUNK_OVERHEAD_BYTES * len(self.chunks)
         overhead_bytes += sum([entry.size_bytes for entry in self.history])
-        grouped = self.theme.grouped
-        group = grouped.get(self.session_id) if grouped.size else None
-        if group is not None:
-            overhead_bytes += group.size_bytes
+        overhead_bytes += self.theme.group_bytes(self.session_id)
         return self.size_bytes - overhead_bytes - len(self.key or b"") - len(self.trace)
 
     @property

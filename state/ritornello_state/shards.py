@@ -6,7 +6,7 @@ million entries. So a large `Shards` consists of many dicts, which become full a
 The order of the entries differs between processes, so no result may depend on it.
 """
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterator
 from typing import Final, Generic, TypeVar
 
 K = TypeVar("K")
@@ -48,18 +48,6 @@ class Shards(Generic[K, V]):
         if size >= _SPLIT_AT and len(parts) == 1:
             self._split()
         return True
-
-    def add_all(self, keys: Iterable[K], values: Iterable[V]) -> K | None:
-        """Add new keys with different values. Stops at a key that is not new, and returns it."""
-        parts = self.parts
-        count = len(self.parts)
-        for key, value in zip(keys, values, strict=True):
-            if parts[(hash(key) >> _RUN_BITS) % count].setdefault(key, value) is not value:
-                return key
-            self.size += 1
-        if self.size > _SPLIT_AT and count == 1:
-            self._split()
-        return None
 
     def _split(self) -> None:
         (whole,) = self.parts

@@ -11,30 +11,34 @@ only a limited number of sessions, so the horizon may be behind the clock. The h
 the state, so that all nodes agree on it. A Tick spends no time on sessions that are not due.
 
 A session is either in `unpacked` or in `packed`. The indexes know only ids, so they are the same
-for both. Use `open_session` for a session that may change, and `session` to read one.
+for both. Only the key and the group move with the session. Use `open_session` for a session that
+may change, and `session` to read one.
 
 Call `Ledger.will_change` before methods that change a session or theme, such as `add_chunk`.
 """
 
-from collections.abc import Container, Iterable, Mapping, Sequence
+from collections.abc import Container, Iterable, Iterator, Mapping, Sequence
 from dataclasses import replace
-from itertools import chain, repeat
+from functools import partial
+from itertools import chain, starmap
 from typing import Final
 
 from ritornello_state import packing, records
+from ritornello_state.blocks import Blocks
 from ritornello_state.deletions import ERASURE, Deletions
+from ritornello_state.discounts import Discounts
 from ritornello_state.errors import Failure, LimitExceeded, Malformed, Refused
 from ritornello_state.events import EventKind, RawEvent
 from ritornello_state.expiries import Expiries
+from ritornello_state.fingerprints import Fingerprints
 from ritornello_state.leases import LeaseCalendar
-from ritornello_state.ledger import Ledger, Undo
+from ritornello_state.ledger import Ledger, Undo, mark_stored
 from ritornello_state.limits import (
     CHUNK_OVERHEAD_BYTES,
     DELETION_BYTES,
     FUNCTION_BYTES,
     LINK_BYTES,
     PARENT_BYTES,
-    RESULT_DELETION_BYTES,
     THEME_MAX,
     Limits,
 )
@@ -78,6 +82,7 @@ from ritornello_state.records import (
 )
 from ritornello_state.results import Created, Result
 from ritornello_state.shards import Shards
+from ritornello_state.timetable import Timetable
 from ritornello_state.transitions import (
     ACTIVE,
     DONE,
@@ -127,7 +132,7 @@ class Tables:
         self.level = 2
 
         self.unpacked: dict[int, Session] = {}  # all active, large or recently used sessions
-        self.packed: Shards[int, bytes] = Shards()  # the other sessions
+        self.packed = Blocks()  # the other sessions
         self.themes: dict[int, Theme] = {}
         self.consumers: dict[bytes, Consumer] = {}
         self.windows: dict[str, Window] = {}
@@ -145,13 +150,12 @@ class Tables:
         self.deletions = Deletions()
 
         # Derived from the fields above, and not stored:
-        self.size_bytes = 0  # before the discounts of level 10: see `used_bytes`
-        # The discount for small results. It is summed at all levels, so that reaching level 10
-        # takes no time.
-        self.spared_bytes = 0
+        self.size_bytes = 0  # before the discounts: see `used_bytes`
+        self.discounts = Discounts()
+        self.packed_keys = Fingerprints()  # `Theme.keys` has the keys of unpacked sessions
         self.notices: Shards[int, int] = Shards()  # the number of notices, by session id; never 0
 
-        self.sleeping = OrderedInts()  # due_ms << 64 | id
+        self.sleeping = Timetable()  # due_ms << 64 | id
         self.throttled = OrderedInts()  # throttled_until_ms << 32 | theme id
         self.expiring = OrderedInts()  # expiry of the first parked session << 32 | theme id
         self.leases = LeaseCalendar(self.unpacked.get, self.consumers.get)
@@ -179,12 +183,11 @@ class Tables:
     @property
     def used_bytes(self) -> int:
         """The size that `state_bytes` limits."""
-        deletions_bytes = (DELETION_BYTES - RESULT_DELETION_BYTES) * self.deletions.by_key.size
-        return self.counted_bytes(self.size_bytes, self.spared_bytes + deletions_bytes)
+        return self.size_bytes - self.discounts.bytes_at(self.level)
 
-    def counted_bytes(self, size_bytes: int, spared_bytes: int) -> int:
-        """The size that counts against the limit. The discount applies from level 10 on."""
-        return size_bytes - spared_bytes if self.level >= RESULTS_LEVEL else size_bytes
+    def results_bytes(self, theme: Theme) -> int:
+        """The part of `used_bytes` that a theme's results have."""
+        return theme.done_bytes - theme.discounts.bytes_at(self.level)
 
     def bound_bytes(self, percent: int) -> int:
         """A share of `state_bytes`, or all of it if no space is reserved for open runs."""
@@ -192,15 +195,18 @@ class Tables:
             return self.limits.state_bytes * percent // 100
         return self.limits.state_bytes
 
-    def count_results(self, theme: Theme, done_bytes: int, spared_bytes: int) -> None:
-        theme.done_bytes += done_bytes
-        theme.spared_bytes += spared_bytes
-        self.spared_bytes += spared_bytes
+    def count_results(self, theme: Theme, done_bytes: int, discounts: Discounts, by: int) -> None:
+        """Add results to the totals (`by` = 1), or subtract them (`by` = -1)."""
+        theme.done_bytes += by * done_bytes
+        theme.discounts.add(discounts, by)
+        self.discounts.add(discounts, by)
 
     def _count_result(self, done: Session, by: int) -> None:
-        """Add a result to the totals (`by` = 1), or subtract it (`by` = -1)."""
-        spared_bytes = packing.spared_bytes(done.key, done.chunks, len(done.history))
-        self.count_results(done.theme, by * done.size_bytes, by * spared_bytes)
+        discounts = Discounts()
+        discounts.add_result(done.key, done.chunks, len(done.history))
+        if done.group:
+            discounts.add_group(done.chunks)
+        self.count_results(done.theme, done.size_bytes, discounts, by)
 
     # Sessions
 
@@ -213,7 +219,23 @@ class Tables:
         if session is not None:
             return session
         packed = self.packed.get(session_id)
-        return None if packed is None else self.unpack(packed)
+        return None if packed is None else self.unpack(session_id, packed)
+
+    def id_by_key(self, theme: Theme, key: bytes) -> int | None:
+        """The id of the session with this theme and key, if there is one."""
+        session_id = theme.keys.get(key)
+        if session_id is not None:
+            return session_id
+        ids = self.packed_ids_by_key(theme.theme_id, key)
+        return ids[0] if ids else None
+
+    def packed_ids_by_key(self, theme_id: int, key: bytes) -> list[int]:
+        """The packed sessions with this theme and key. Only a damaged checkpoint has several."""
+        return [
+            session_id
+            for session_id in self.packed_keys.candidates(theme_id, key)
+            if packing.head_of(self.packed.get(session_id) or b"")[:2] == (theme_id, key)
+        ]
 
     def is_done(self, session_id: int) -> bool:
         """Whether a session is done, without unpacking it. The session must exist."""
@@ -244,26 +266,33 @@ class Tables:
     def open_session(self, session_id: int) -> Session:
         """Return a session that may be changed. Raises KeyError if it does not exist."""
         session = self.unpacked.get(session_id)
-        if session is None:
-            packed = self.packed.pop(session_id)
-            if packed is None:
-                raise KeyError(session_id)
-            session = self.unpack(packed)
-            self.unpacked[session_id] = session
-            self.ledger.on_unpacked(session)
+        if session is not None:
+            return session
+
+        packed = self.packed.pop(session_id)
+        if packed is None:
+            raise KeyError(session_id)
+        session = self.unpack(session_id, packed)
+        self.unpacked[session_id] = session
+        self.ledger.on_unpacked(session)
+
+        theme = session.theme
+        if session.key is not None:
+            self.packed_keys.remove(theme.theme_id, session.key, session_id)
+            theme.keys.put(session.key, session_id)
+        group_name = theme.packed_groups.pop(session_id)
+        if group_name is not None:
+            self.ledger.on_rebuilt(self.add_group(session, group_name.decode()))
         return session
 
-    def unpack(self, packed: bytes) -> Session:
+    def unpack(self, session_id: int, packed: bytes) -> Session:
         """Make an object of a packed session, without changing the tables."""
-        session = packing.unpack(packed, self.themes)
+        session = packing.unpack(self.themes, session_id, packed)
         if session.phase is not PARKED and session.place <= self.horizon:
             session.phase = READY
 
-        # The group, the messages and the values are records of their own, and are not packed.
-        grouped = session.theme.grouped
-        group = grouped.get(session.session_id) if grouped.size else None
-        if group is not None:
-            session.size_bytes += group.size_bytes
+        # The group, the messages and the values are records of their own.
+        session.size_bytes += session.theme.group_bytes(session_id)
         if self.messages.size:
             session.size_bytes += sum([message.size_bytes for message in self.messages_of(session)])
         if self.values.size:
@@ -271,20 +300,41 @@ class Tables:
         return session
 
     def pack(self, count: int) -> bool:
-        """Look at `count` records of stored checkpoints, and pack the sessions among them.
+        """Look at `count` records of stored checkpoints, and pack the sessions and deletions.
 
         Returns whether another call may find more.
         """
         settled = self.ledger.take_unchanged(count)
-        for session in settled or ():
-            if (
-                session.phase is not ACTIVE
-                and session.size_bytes <= packing.PACKED_MAX_BYTES
-                and self.unpacked.get(session.session_id) is session  # not removed or packed
+        for record in settled or ():
+            if isinstance(record, Deletion):
+                self.deletions.pack(record)
+            elif (
+                isinstance(record, Session)
+                and record.phase is not ACTIVE
+                and record.size_bytes <= packing.PACKED_MAX_BYTES
+                and self.unpacked.get(record.session_id) is record  # not removed or packed
             ):
-                del self.unpacked[session.session_id]
-                self.packed.put(session.session_id, packing.pack(session))
+                self._pack_session(record)
         return settled is not None and bool(self.ledger.stored)
+
+    def _pack_session(self, session: Session) -> None:
+        """The reverse of `open_session`."""
+        session_id = session.session_id
+        del self.unpacked[session_id]
+        self.packed.put(session_id, packing.pack(session))
+
+        theme = session.theme
+        if session.key is not None:
+            theme.keys.pop(session.key)
+            self.packed_keys.add(theme.theme_id, session.key, session_id)
+        if theme.grouped.size:
+            self.pack_group(session)
+
+    def pack_group(self, session: Session) -> None:
+        """Pack the group of a packed session. The checkpoint with the session has its group too."""
+        group = session.theme.grouped.pop(session.session_id)
+        if group is not None:
+            session.theme.packed_groups.put(session.session_id, group.name.encode())
 
     def keep(self, session: Session) -> None:
         """Add a new session. Its phase must already be set."""
@@ -499,9 +549,9 @@ class Tables:
         if packed is None or packing.phase_of(packed) is not STORED:
             return None
 
-        _, theme_id, key, _, priority, _, revision = packing.fields_of(packed)[:7]
+        theme_id, key, priority, revision = packing.head_of(packed)
         theme = self.themes[theme_id]
-        if theme.grouped.size and session_id in theme.grouped:
+        if session_id in theme.packed_groups:
             return None
 
         theme.counts[STORED] -= 1
@@ -629,6 +679,8 @@ class Tables:
 
     def discard(self, record: Attached) -> None:
         """The reverse of `add`."""
+        if isinstance(record, Deletion) and self.deletions.is_packed(record):
+            self.ledger.on_rebuilt(record)
         self.ledger.will_remove(record)
         self._detach(record)
 
@@ -644,6 +696,7 @@ class Tables:
         elif isinstance(record, Deletion):
             self.deletions.add(record)
             self.size_bytes += DELETION_BYTES
+            self.discounts.count_deletion(1)
         elif isinstance(record, Turn):
             self.themes[record.theme_id].groups.set_turn(record.name, record)
         elif isinstance(record, Inbox):
@@ -665,6 +718,7 @@ class Tables:
         elif isinstance(record, Deletion):
             self.deletions.remove(record)
             self.size_bytes -= DELETION_BYTES
+            self.discounts.count_deletion(-1)
         elif isinstance(record, Turn):
             self.themes[record.theme_id].groups.set_turn(record.name, None)
         elif isinstance(record, Inbox):
@@ -837,13 +891,7 @@ class Tables:
 
         # `in_order` needs the *line*: an index of the unfinished sessions of each group.
         if policy.in_order and not previous.in_order:
-            theme.groups.start_line(
-                [
-                    (group.name, group.session_id)
-                    for group in theme.grouped.values()
-                    if self.has_session(group.session_id) and not self.is_done(group.session_id)
-                ]
-            )
+            theme.groups.start_line(self._unfinished_with_group(theme))
         elif previous.in_order and not policy.in_order:
             theme.groups.end_line()
 
@@ -854,6 +902,21 @@ class Tables:
         if policy.max_starts_per_minute != previous.max_starts_per_minute:
             theme.started_us = 0
             self.throttle(theme)
+
+    def _unfinished_with_group(self, theme: Theme) -> list[tuple[str, int]]:
+        """The group's name and the id of each such session of a theme."""
+        unfinished = [
+            (group.name, group.session_id)
+            for group in theme.grouped.values()
+            if self.has_session(group.session_id) and not self.is_done(group.session_id)
+        ]
+        unfinished_count = theme.unfinished
+        for session_id, name in theme.packed_groups.items():
+            if len(unfinished) == unfinished_count:
+                break  # the rest are results, of which there can be millions
+            if not self.is_done(session_id):
+                unfinished.append((name.decode(), session_id))
+        return unfinished
 
     def count_start(self, theme: Theme) -> None:
         """Update the pace of a theme that has handed out a session."""
@@ -1167,9 +1230,12 @@ class Tables:
     def everything(self) -> list[Iterable[Record]]:
         """All current records by kind."""
         answers = [list(window.answers.values()) for window in self.windows.values()]
-        themes = dict(self.themes)
-        # mypyc would turn a generator expression into a list, and so unpack all sessions at once.
-        copies = map(packing.unpack, list(self.packed.values()), repeat(themes))
+        groups = [group for theme in self.themes.values() for group in theme.grouped.values()]
+
+        # mypyc would turn a generator expression into a list, and so unpack all records at once.
+        copies = starmap(partial(packing.unpack, dict(self.themes)), self.packed.items())
+        group_copies = chain.from_iterable(list(map(_copies_of_groups, self.themes.values())))
+        deletion_copies = map(mark_stored, self.deletions.copies())
 
         by_kind: dict[int, Iterable[Record]] = {
             records.THEME: list(self.themes.values()),
@@ -1180,9 +1246,7 @@ class Tables:
             records.SESSION: chain(list(self.unpacked.values()), copies),
             records.MESSAGE: list(chain.from_iterable(self.messages.values())),
             records.NAME: list(self.names.values()),
-            records.GROUP: [
-                group for theme in self.themes.values() for group in theme.grouped.values()
-            ],
+            records.GROUP: chain(groups, map(mark_stored, group_copies)),
             records.VALUE: [value for values in self.values.values() for value in values.values()],
             records.PARENT: list(self.links.parents.values()),
             records.LINK: [
@@ -1196,7 +1260,7 @@ class Tables:
             ],
             records.WORKER: list(self.workers.values()),
             records.PULSE: list(self.pulses.values()),
-            records.DELETION: list(self.deletions.by_key.values()),
+            records.DELETION: chain(list(self.deletions.unpacked.values()), deletion_copies),
             records.TURN: [
                 turn for theme in self.themes.values() for turn in theme.groups.turns.values()
             ],
@@ -1214,7 +1278,8 @@ class Tables:
         parts += [*self.messages.parts, *self.receipts.parts, *self.expiries.parts]
         parts += [*self.values.parts, *self.notices.parts, *self.links.parents.parts]
         parts += [*self.links.by_child.parts, *self.links.ordered.parts, *self.inboxes.parts]
-        parts += [*self.deletions.by_key.parts, *self.deletions.expiries.parts]
+        parts += [*self.deletions.unpacked.parts, *self.deletions.expiries.parts]
+        parts += [*self.deletions.packed.parts, *self.packed_keys.buckets.values()]
 
         for theme in self.themes.values():
             if theme.population > _PART_SESSIONS:
@@ -1222,6 +1287,7 @@ class Tables:
                 parts += [*theme.groups.by_name.parts, *theme.groups.places.parts]
                 parts += () if theme.groups.line is None else theme.groups.line.parts
                 parts += [*theme.parked.parts, *theme.groups.turns.parts]
+                parts += theme.packed_groups.parts
                 parts += () if theme.groups.ranks is None else theme.groups.ranks.parts
             parts += [theme, *theme.grouped.parts]
             theme.grouped = Shards()  # groups refer to their theme
@@ -1229,3 +1295,12 @@ class Tables:
         sessions = list(self.unpacked.values())
         starts = range(0, len(sessions), _PART_SESSIONS)
         return parts + [sessions[start : start + _PART_SESSIONS] for start in starts]
+
+
+def _copies_of_groups(theme: Theme) -> Iterator[SessionGroup]:
+    """Records for the groups that are packed now."""
+    return starmap(partial(_unpack_group, theme), theme.packed_groups.items())
+
+
+def _unpack_group(theme: Theme, session_id: int, name: bytes) -> SessionGroup:
+    return SessionGroup(session_id, theme, name.decode())

@@ -158,6 +158,12 @@ def everything(machine: StateMachine) -> list[Item]:
     return [item for piece in machine.capture_everything().pieces() for item in piece]
 
 
+def indexed_keys(machine: StateMachine) -> int:
+    """The number of entries in both indexes of keys."""
+    buckets = machine._tables.packed_keys.buckets  # noqa: SLF001 - no answer shows a forgotten entry
+    return sum(map(len, buckets.values())) + sum(theme.keys.size for theme in machine.themes())
+
+
 def contents(machine: StateMachine) -> dict[tuple[int, object], object]:
     """All records of a machine, without its recorded answers and its index in the log.
 

@@ -531,6 +531,11 @@ class Model:
         is_small_result = one.phase is Phase.DONE and len(b"".join(one.chunks)) <= 3000
         if not (self.knows_results and is_small_result):
             return one.size_bytes
+        if self.knows_inboxes:
+            size_bytes = 100 + one.data_bytes + len(one.trace)
+            size_bytes += sum(10 + len(entry.reason) for entry in one.history)
+            size_bytes += 12 + len(one.key) if one.key else 0
+            return size_bytes + (80 + len(one.group) if one.group else 0)
         size_bytes = 230 + one.data_bytes + len(one.trace)
         size_bytes += sum(20 + len(entry.reason) for entry in one.history)
         size_bytes += 80 + 2 * len(one.key) if one.key else 0

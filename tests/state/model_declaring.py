@@ -89,9 +89,8 @@ class DeclaringModel(Model):
 
     @property
     def size_bytes(self) -> int:
-        size_bytes = super().size_bytes + (240 if self.knows_results else 400) * len(
-            self.state.deletions
-        )
+        deletion_bytes = 100 if self.knows_inboxes else 240 if self.knows_results else 400
+        size_bytes = super().size_bytes + deletion_bytes * len(self.state.deletions)
         for function in self.state.functions.values():
             size_bytes += limits.FUNCTION_BYTES
             for *_, body in function.declarations.values():

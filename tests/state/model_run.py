@@ -63,7 +63,7 @@ from ritornello_state.records import (
 )
 from ritornello_state.results import unpack_result
 from tests.state.disk import Disk
-from tests.state.driver import level_entry
+from tests.state.driver import indexed_keys, level_entry
 from tests.state.model import (
     CASES,
     Asked,
@@ -565,7 +565,7 @@ class Run:
             results = model.of_theme(theme_id, Phase.DONE)
             assert machine.results_bytes(theme) == sum(map(model.counted, results))
             assert list(machine.ready_ids(theme_id)) == model.ready_ids(theme_id)
-            assert theme.keys.size == sum(one.key is not None for one in sessions)
+        assert indexed_keys(machine) == sum(one.key is not None for one in state.sessions.values())
         for one in machine.sessions():
             assert _show(machine.session(one.session_id)) == shown[one.session_id]
             modelled = state.sessions[one.session_id]

@@ -219,8 +219,9 @@ def test_record_changes_lists_all_fields() -> None:
     own = {name for name in RECORD_CHANGES[Theme] if "." not in name}
     derived = {"counts", "groups", "keys", "ready", "throttled_until_ms", "roll", "size_bytes"}
     derived |= {"history", "keep_ms", "parked", "expiry"}
-    derived |= {"done_bytes", "spared_bytes", "finished_bytes"}
-    elsewhere = {"grouped", "policy", "started_us"}  # `started_us` is part of the policy's record
+    derived |= {"done_bytes", "discounts", "finished_bytes"}
+    # `started_us` is part of the policy's record.
+    elsewhere = {"grouped", "packed_groups", "policy", "started_us"}
     assert set(Theme.__slots__) - derived - elsewhere == own
 
 

@@ -221,7 +221,8 @@ def test_runs_treat_messages_as_at_level_11(introduction: Operation, call: bytes
 
     def apply(*operations: Operation) -> None:
         assert new.apply(*operations) == old.apply(*operations)
-        assert new.machine.size_bytes == old.machine.size_bytes
+        # These sizes are before the discounts of results, which differ between the levels.
+        assert new.machine._tables.size_bytes == old.machine._tables.size_bytes  # noqa: SLF001
 
     apply(introduction, op.SetPolicy(THEME, (("keep_parked_ms", 1),)))
     for now_ms in range(1, 500 if IS_LONG else 30):

@@ -8,11 +8,29 @@ from itertools import islice
 
 import pytest
 
-from ritornello_state import Phase, Session, StateMachine, Theme, load
-from ritornello_state.operations import Acquire, Append, New, Remove, Send, SetLimits
+from ritornello_state import (
+    DamagedStateError,
+    Phase,
+    Session,
+    StateMachine,
+    Theme,
+    fingerprints,
+    load,
+)
+from ritornello_state.limits import YEAR_MS
+from ritornello_state.operations import (
+    Acquire,
+    Append,
+    Declare,
+    Finish,
+    New,
+    Remove,
+    Send,
+    SetLimits,
+)
 from tests.profiles import SEED
 from tests.state.disk import Disk, whole
-from tests.state.driver import LEVEL_5, Driver, contents, everything, replay, rich_batches
+from tests.state.driver import LEVEL_5, LEVEL_12, Driver, contents, everything, replay, rich_batches
 from tests.state.model_steps import random_batches
 
 RICH_BATCHES = rich_batches()
@@ -48,6 +66,8 @@ def compare(seed: int, batches: int) -> set[Phase]:
         store_and_pack(always, disk)
         assert always.digest() == never.digest() == disk.digest, (seed, index)
         assert shown(always) == shown(never), (seed, index)
+        assert always.size_bytes == never.size_bytes, (seed, index)
+        assert sorted(always.deletions()) == sorted(never.deletions()), (seed, index)
         assert listed(always) == listed(never), (seed, index)
         phases |= {
             one.phase for one in always.sessions() if one is not always.session(one.session_id)
@@ -58,7 +78,9 @@ def compare(seed: int, batches: int) -> set[Phase]:
 
 
 @pytest.mark.slow
-def test_a_machine_that_always_packs_is_equal_to_one_that_never_does() -> None:
+@pytest.mark.parametrize("mask", [fingerprints.FINGERPRINT_MASK, 0], ids=["usual", "colliding"])
+def test_a_machine_that_always_packs_is_equal_to_one_that_never_does(mask, monkeypatch) -> None:
+    monkeypatch.setattr(fingerprints, "FINGERPRINT_MASK", mask)
     phases = set().union(*(compare(seed, 200) for seed in range(4)))
     assert phases == set(Phase) - {Phase.NOTHING, Phase.ACTIVE}
 
@@ -148,6 +170,24 @@ def test_removed_sessions_leave_no_memory_behind() -> None:
     assert used_bytes[2] - used_bytes[1] < 5 * count
 
 
+@pytest.mark.parametrize("sizes", [(1, 1), (1, 5000), (5000, 1), (5000, 5000)])
+def test_loading_tells_equal_keys_from_equal_fingerprints(sizes, monkeypatch) -> None:
+    monkeypatch.setattr(fingerprints, "FINGERPRINT_MASK", 0)
+    driver = Driver()
+    for theme, key, size in (7, b"a", sizes[0]), (8, b"a", 1), (7, b"b", sizes[1]):
+        driver.succeed(New(theme, key, bytes(size), repeat_after_ms=0))
+    items = list(everything(driver.machine))
+    loaded = load(items)
+    assert [loaded.session(target).session_id for target in ((7, b"a"), (8, b"a"))] == [1, 2]
+    assert loaded.session((8, b"b")) is None
+
+    def with_key_a(item):
+        return item._replace(fields=tuple(b"a" if one == b"b" else one for one in item.fields))
+
+    with pytest.raises(DamagedStateError, match="another session has the same key"):
+        load(map(with_key_a, items))
+
+
 def test_large_sessions_are_not_packed() -> None:
     machine = filled(1, bytes(4096)).machine
     store_and_pack(machine, Disk())
@@ -175,6 +215,26 @@ def test_a_capture_of_the_whole_state_has_a_packed_session_as_it_was() -> None:
     capture = driver.machine.capture_everything()
     driver.apply(Append(1, None, b"more"), Remove(1, None), Remove(2, None))
     assert contents(load(item for piece in capture.pieces() for item in piece)) == before
+
+
+def test_a_capture_of_the_whole_state_has_packed_groups_and_deletions_as_they_were() -> None:
+    driver, disk = Driver(replay([LEVEL_12])), Disk()
+    driver.succeed(Declare(b"worker", new=((7, "ship", 2, 1000, b"{}"),)))
+    for session_id in (1, 2, 3):
+        driver.succeed(New(7, group="Zoë"))
+        driver.succeed(Finish(session_id, 1, b"", 1000))
+    driver.succeed(Remove(1, None))
+    store_and_pack(driver.machine, disk)
+    before = contents(driver.machine)
+    assert driver.machine.deletions_of(1)
+
+    capture = driver.machine.capture_everything()
+    driver.succeed(Remove(2, None))
+    driver.advance(10 * YEAR_MS)
+    assert (driver.machine.session_count, list(driver.machine.deletions())) == (0, [])
+    assert contents(load(item for piece in capture.pieces() for item in piece)) == before
+    store_and_pack(driver.machine, disk)
+    assert contents(load(disk)) == contents(driver.machine)
 
 
 @pytest.mark.slow

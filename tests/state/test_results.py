@@ -5,17 +5,19 @@ import tracemalloc
 
 import pytest
 
-from ritornello_state import Failure, Operation, load
+from ritornello_state import Failure, Operation, fingerprints, load
 from ritornello_state import operations as op
 from ritornello_state.limits import DAY_MS, MIB, STARTS_PERCENT
-from tests.state.driver import LEVEL_9, LEVEL_10, Driver, everything, replay
+from tests.state.driver import LEVEL_9, LEVEL_10, LEVEL_12, Driver, everything, replay
 
 DECLARE = op.Declare(b"worker", new=((7, "ship", 2, DAY_MS, b"{}"),))
 START = op.New(7, data=b"call", repeat_after_ms=0)
 
 
-def with_results(count: int, key_bytes: int, result: bytes = b'{"ok":true}') -> Driver:
-    driver = Driver(replay([LEVEL_10]))
+def with_results(
+    count: int, key_bytes: int, result: bytes = b'{"ok":true}', level: bytes = LEVEL_12
+) -> Driver:
+    driver = Driver(replay([level]))
     driver.tick(1_800_000_000_000)
     ids = range(1, count + 1)
     driver.apply(*(op.New(7, b"%0*d" % (key_bytes, one) if key_bytes else None) for one in ids))
@@ -24,14 +26,25 @@ def with_results(count: int, key_bytes: int, result: bytes = b'{"ok":true}') -> 
     return driver
 
 
-def test_a_day_of_100_runs_a_second_with_keys_fits_a_node_of_12_gb() -> None:
+def test_a_day_of_100_runs_a_second_with_keys_fits_a_node_of_5_gb() -> None:
     day_bytes = 100 * 86_400 * with_results(1, 36).machine.size_bytes
-    assert day_bytes < 12e9 / 3 * STARTS_PERCENT / 100
+    assert day_bytes < 5e9 / 3 * STARTS_PERCENT / 100
+
+
+def test_existing_results_count_as_less_when_the_level_rises() -> None:
+    driver = with_results(1, 36, level=LEVEL_10)
+    assert driver.machine.size_bytes == 413
+    driver.apply_bytes(LEVEL_12)
+    assert driver.machine.size_bytes == load(everything(driver.machine)).size_bytes == 169
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize(("key_bytes", "result_bytes"), [(0, 11), (36, 11), (200, 1000)])
-def test_a_result_counts_about_what_it_needs(key_bytes: int, result_bytes: int) -> None:
+def test_a_result_counts_about_what_it_needs(
+    key_bytes: int, result_bytes: int, monkeypatch
+) -> None:
+    # Few buckets, so that they are as full as those of a large state.
+    monkeypatch.setattr(fingerprints, "FINGERPRINT_MASK", 2**19 - 1)
     driver = with_results(4000, key_bytes, bytes(result_bytes))
     machine = load(everything(driver.machine))  # packed, so the next items have new objects
     tracemalloc.start()
@@ -45,8 +58,9 @@ def test_a_result_counts_about_what_it_needs(key_bytes: int, result_bytes: int) 
     assert 0.75 < needed_bytes / loaded.size_bytes < 1.1
 
 
-def test_removing_the_smallest_result_frees_room() -> None:
-    driver = with_results(1, 0, b"")
+@pytest.mark.parametrize("level", [LEVEL_10, LEVEL_12], ids=["10", "12"])
+def test_removing_the_smallest_result_frees_room(level) -> None:
+    driver = with_results(1, 0, b"", level)
     driver.succeed(DECLARE)
     before = driver.machine.size_bytes
     driver.succeed(op.Remove(1, None))

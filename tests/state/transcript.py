@@ -99,7 +99,7 @@ from ritornello_state.records import (
     WINDOW,
 )
 from tests.state.disk import Disk
-from tests.state.driver import level_entry
+from tests.state.driver import indexed_keys, level_entry
 from tests.state.words import (
     START_MS,
     Arguments,
@@ -281,12 +281,17 @@ def _indexes(machine: StateMachine) -> dict[str, object]:
         "next due": machine.next_due_ms,
         "bytes": machine.size_bytes,
         "sessions": {one.session_id: (one.phase, one.size_bytes) for one in machine.sessions()},
+        "number of keys": indexed_keys(machine),
+        "keys": {
+            one.session_id: machine.session((one.theme.theme_id, one.key)).session_id
+            for one in machine.sessions()
+            if one.key
+        },
         "themes": {
             theme.theme_id: (
                 theme.counts,
                 machine.results_bytes(theme),
                 theme.size_bytes,
-                theme.keys.parts,
                 list(theme.ready),
             )
             for theme in machine.themes()

@@ -468,7 +468,7 @@ def _signed_id_row(fields: Row) -> Row:
 
 
 def _unsigned_id_fields(row: Row) -> Row:
-    return (unsigned(row[0]), *row[1:])
+    return row if row[0] >= 0 else (unsigned(row[0]), *row[1:])
 
 
 def _message_fields(row: Row) -> Row:

@@ -22,7 +22,7 @@ from typing import BinaryIO
 
 from ritornello_cluster.storage import state_reading
 from ritornello_cluster.storage.state_reading import Span, connect, read_sessions
-from ritornello_state import packing, preparing
+from ritornello_state import discounts, packing, preparing
 from ritornello_state.preparing import Bounds, Prepared, prepare
 from ritornello_system.cgroups import cores
 
@@ -39,7 +39,8 @@ _PIPE_BYTES = 1 << 20
 _PIECES_MAX = 8
 # A helper must run the same code as the node, even if the package was upgraded since its start.
 _CODE = [
-    Path(module.__file__ or "").stat().st_mtime_ns for module in (packing, preparing, state_reading)
+    Path(module.__file__ or "").stat().st_mtime_ns
+    for module in (discounts, packing, preparing, state_reading)
 ]
 
 
