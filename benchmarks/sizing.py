@@ -48,9 +48,9 @@ async def started(directory: Path) -> dict[str, float]:
         return {"start_s": time.perf_counter() - begin_s, "memory_mib": memory_mib("VmRSS")}
 
 
-def memory_mib(name: str) -> float:
-    """A memory value of this process from `/proc`."""
-    status = Path("/proc/self/status").read_text(encoding="ascii")
+def memory_mib(name: str, process: int | str = "self") -> float:
+    """A memory value of a process from `/proc`."""
+    status = Path(f"/proc/{process}/status").read_text(encoding="ascii")
     (line,) = (line for line in status.splitlines() if line.startswith(name))
     return int(line.split()[1]) / 1024
 

@@ -13,10 +13,11 @@ from benchmarks import brokers, run_costs
 from benchmarks.function_peers import loads, report
 from benchmarks.function_peers.measuring import Plan, started
 from benchmarks.function_peers.serve_ritornello import ritornello
+from benchmarks.memory import fill
+from benchmarks.memory_kinds import KINDS
 from benchmarks.peers.__main__ import LOADS, compile_load, main, measure
 from benchmarks.peers.ritornello import Ritornello
 from benchmarks.programs import SystemFailed
-from benchmarks.results import fill
 from ritornello.testing import LocalServer
 from ritornello_cluster import Node, NodeSettings
 
@@ -101,11 +102,13 @@ async def test_the_costs_of_a_run_are_counted(tmp_path: Path, monkeypatch) -> No
     assert all(counts[one] > 0 for one in ("Commits", "Fsyncs", "Frames of clients", "Wake-ups"))
 
 
-async def test_the_benchmark_of_results_fills_a_node(tmp_path: Path) -> None:
+async def test_the_benchmark_of_memory_fills_a_node(tmp_path: Path) -> None:
     async with Node(NodeSettings(tmp_path, tunes_collector=False)) as node:
         await node.wait_until_ready()
-        await fill(node, "group", 3)
-        assert [one.phase.name for one in node.machine.sessions()] == ["DONE"] * 3
+        for kind in KINDS.values():
+            await fill(node, kind, 1)
+        phases = sorted(one.phase.name for one in node.machine.sessions())
+        assert phases == ["DONE"] * 3 + ["READY"] + ["STORED"] * 2
 
 
 @pytest.mark.parametrize(

@@ -13,7 +13,7 @@ _SETTINGS = (
 )
 
 
-def _command(*words: bytes) -> bytes:
+def encode_command(*words: bytes) -> bytes:
     """A command (RESP). `TAG` stands for a whole word with its size."""
     sized = (one if one == TAG else b"$%d\r\n%s\r\n" % (len(one), one) for one in words)
     return b"*%d\r\n%s" % (len(words), b"".join(sized))
@@ -22,7 +22,7 @@ def _command(*words: bytes) -> bytes:
 def _durable(*commands: bytes) -> bytes:
     """Commands that are answered when a replica has them, too."""
     answers = len(commands) + 1
-    return packed(b"".join(commands) + _command(b"WAIT", b"1", b"0"), answers)
+    return packed(b"".join(commands) + encode_command(b"WAIT", b"1", b"0"), answers)
 
 
 class Redis(Peer):
@@ -53,24 +53,26 @@ class Redis(Peer):
         return self._port
 
     def hello(self, _callers: range) -> bytes:
-        return _command(b"XGROUP", b"CREATE", b"work", b"all", b"$", b"MKSTREAM")
+        return encode_command(b"XGROUP", b"CREATE", b"work", b"all", b"$", b"MKSTREAM")
 
     def write(self, _caller: int) -> list[bytes]:
-        return [_durable(_command(b"SET", KEY, DATA))]
+        return [_durable(encode_command(b"SET", KEY, DATA))]
 
     def lifecycle(self, caller: int) -> list[bytes]:
         group = (b"GROUP", b"all", b"caller-%d" % caller)
-        append = _durable(_command(b"APPEND", TAG, DATA))
+        append = _durable(encode_command(b"APPEND", TAG, DATA))
         return [
-            _durable(_command(b"XADD", b"work", b"*", b"data", DATA)),
-            _durable(_command(b"XREADGROUP", *group, b"COUNT", b"1", b"STREAMS", b"work", b">")),
+            _durable(encode_command(b"XADD", b"work", b"*", b"data", DATA)),
+            _durable(
+                encode_command(b"XREADGROUP", *group, b"COUNT", b"1", b"STREAMS", b"work", b">")
+            ),
             append,
             append,
             _durable(
-                _command(b"MULTI"),
-                _command(b"XACK", b"work", b"all", TAG),
-                _command(b"XDEL", b"work", TAG),
-                _command(b"DEL", TAG),
-                _command(b"EXEC"),
+                encode_command(b"MULTI"),
+                encode_command(b"XACK", b"work", b"all", TAG),
+                encode_command(b"XDEL", b"work", TAG),
+                encode_command(b"DEL", TAG),
+                encode_command(b"EXEC"),
             ),
         ]
