@@ -280,7 +280,7 @@ class Replica:
         self.describe: Callable[[], Condition] = lambda: UNKNOWN  # set by `Node`
         # Whether this node has clients that may wait for changes.
         self.has_clients: Callable[[], bool] = lambda: False
-        self._had_clients = False  # what `has_clients` returned at the last periodic check
+        self._had_clients = False  # what `has_clients` has last returned
 
         # Peers
         self.conditions: dict[str, Condition] = {}  # by peer, if the peer sends its condition
@@ -608,6 +608,8 @@ class Replica:
                     self._unapplied_batches[self._seen_index] = batch
             if self.on_logged is not None and not self.is_leader:
                 self._show_logged(self.on_logged)
+            if log.records and not (self._had_clients or self.is_leader):
+                self._report_clients()  # or the leader would let the commit of these entries wait
 
             queue.pump()  # the next batches are sent before the committed ones are applied
             self._turn_is_due = False
@@ -915,9 +917,7 @@ class Replica:
             self._history.check()
             self._copying.check()
 
-        if self.has_clients() != self._had_clients:
-            self._had_clients = not self._had_clients
-            self._report_to(list(self.conditions))
+        self._report_clients()
         self.on_periodic_check()
 
         if self.checkpoints.pending_bytes or self.queue.no_room is not None:
@@ -949,6 +949,12 @@ class Replica:
             if step_ms:
                 # The clock has jumped forward, so leases could expire before the next heartbeats.
                 self.reaper.give_grace(step_ms)
+
+    def _report_clients(self) -> None:
+        """Tell the peers if the first client has come, or the last one has left."""
+        if self.has_clients() != self._had_clients:
+            self._had_clients = not self._had_clients
+            self._report_to(list(self.conditions))
 
     def _report_to(self, peers: list[str]) -> None:
         if peers:

@@ -12,6 +12,7 @@ from ritornello_cluster.consensus.replication import (
     CALLERS_S,
     COMMIT_DELAY_S,
     RACE_PERIODS,
+    SMALL_ENTRY_BYTES,
     SPARE_PERIOD_S,
 )
 from ritornello_state import Created, Operation, Result, encode
@@ -57,7 +58,9 @@ class Quiet:
         first_s = applied_s[self.leader.name]
         return answers[0], {name: at_s - first_s for name, at_s in applied_s.items()}
 
-    def write_often(self, each: Callable[[int], object] = bool) -> list[float]:
+    def write_often(
+        self, each: Callable[[int], object] = bool, operation: Operation = STORED
+    ) -> list[float]:
         """Write through the leader, one write after the other. Returns how long each took.
 
         `each` is called after each answer, with the number of answers.
@@ -72,7 +75,7 @@ class Quiet:
                 world.at(NETWORK_S, write)
 
         def write() -> None:
-            self.leader.replica.queue.submit(encode(STORED), partial(answered, world.now_s), 5.0)
+            self.leader.replica.queue.submit(encode(operation), partial(answered, world.now_s), 5.0)
 
         write()
         while len(took_s) < WRITES:
@@ -89,6 +92,11 @@ class Quiet:
         """How many of the leader's entries each follower lacks."""
         last_index = self.leader.replica.member.log.last_index
         return {one: last_index - one.replica.member.log.last_index for one in self.followers}
+
+    def unapplied(self) -> list[int]:
+        """For each follower, how many more entries the leader has applied."""
+        applied_index = self.leader.replica.applied_index
+        return [applied_index - one.replica.applied_index for one in self.followers]
 
     def _note(self, applied_s: dict[str, float], name: str, _: object) -> None:
         applied_s.setdefault(name, self.cluster.world.now_s)
@@ -112,6 +120,69 @@ def test_one_write_after_the_other_costs_two_messages() -> None:
         assert quiet.cluster.network.delivered - before < 2.3 * WRITES
         quiet.cluster.run(SPARE_PERIOD_S + 2 * NETWORK_S)
         assert set(quiet.lags().values()) == {0}
+
+
+def test_due_work_costs_two_messages_if_no_follower_has_clients() -> None:
+    with quiet_cluster() as quiet:
+        quiet.cluster.run(CALLERS_S)
+        before = quiet.cluster.network.delivered
+        quiet.write_often(operation=DUE)
+        assert quiet.cluster.network.delivered - before < 2.3 * WRITES
+
+
+def test_followers_without_clients_apply_small_entries_in_bulk() -> None:
+    with quiet_cluster() as quiet:
+        quiet.cluster.run(CALLERS_S)
+        indexes = set()
+        quiet.write_often(
+            lambda _: indexes.update(one.replica.applied_index for one in quiet.followers)
+        )
+        assert len(indexes) < WRITES / 10
+        quiet.cluster.run(SPARE_PERIOD_S + 3 * NETWORK_S)
+        assert quiet.unapplied() == [0, 0]
+
+
+def test_the_majority_applies_large_entries_one_by_one() -> None:
+    with quiet_cluster() as quiet:
+        quiet.cluster.run(CALLERS_S)
+        large = New(1, data=bytes(SMALL_ENTRY_BYTES), repeat_after_ms=3_600_000)
+        unapplied = []
+        quiet.write_often(lambda _: unapplied.append(min(quiet.unapplied())), large)
+        assert max(unapplied) == 1
+
+
+@pytest.mark.parametrize("visitor", ["client", "caller"])
+def test_a_follower_with_a_visitor_keeps_up_beside_a_spare_one(visitor: str) -> None:
+    with quiet_cluster() as quiet:
+        quiet.cluster.run(CALLERS_S)
+        quiet.write_often()
+        lags = quiet.lags()
+        node = min(lags, key=lags.get)
+        if visitor == "client":
+            node.replica.conditions[quiet.leader.name] = UNKNOWN
+            node.replica.has_clients = lambda: True
+        quiet.write(node if visitor == "caller" else quiet.leader, STORED)
+
+        unapplied = []
+        quiet.write_often(lambda _: unapplied.append(quiet.unapplied()))
+        most = dict(zip(quiet.followers, map(max, *unapplied), strict=True))
+        assert most.pop(node) == 1
+        assert min(most.values()) > 1
+
+
+def test_a_new_client_of_the_majority_does_not_wait_for_the_period() -> None:
+    with quiet_cluster() as quiet:
+        unapplied = []
+
+        def connect(answers: int) -> None:
+            unapplied.append(min(quiet.unapplied()))
+            if answers == 10:
+                quiet.set_clients(are_waiting=True)
+
+        quiet.cluster.run(CALLERS_S)
+        quiet.write_often(connect)
+        assert unapplied[9] > 1
+        assert max(unapplied[11:]) == 1
 
 
 @pytest.mark.parametrize("fault", [SimNode.kill, partial(SimNode.pause, pause_s=0.3)])

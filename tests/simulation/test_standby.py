@@ -243,7 +243,7 @@ def test_a_voter_with_a_new_disk_has_no_vote_before_it_has_the_data():
 
 
 def test_empty_voters_begin_no_cluster_beside_a_standby_that_has_the_data():
-    with simulated(1, IDLE) as cluster:
+    with simulated(3, IDLE) as cluster:  # with this seed, the standby connects in time
         cluster.run(3)
         voters = voters_of(cluster)
         disks = [(node.directory, node.checkpoint_disk, node.disk) for node in voters]

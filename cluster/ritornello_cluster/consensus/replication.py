@@ -12,6 +12,10 @@ A commit needs only a majority. A follower that answers after the majority, and 
 one message and one fsync for many batches, and the leader serves the majority first. If a faster
 follower fails, the spare one answers first at the end of the period, and takes its place. The
 switch delays one commit.
+
+A follower of the majority needs each entry at once. But if it has no clients, nobody waits until it
+has applied them. So its commit index waits for the end of the period too. It then applies many
+small batches in a row, which takes less time than applying each between two fsyncs.
 """
 
 from collections import deque
@@ -31,6 +35,9 @@ SPARE_PERIOD_S: Final = 0.02
 RACE_PERIODS: Final = 10
 # A follower counts as having callers for this long after it has forwarded a batch.
 CALLERS_S: Final = 1.0
+# The commit of a larger entry does not wait. A follower that applied a whole period of such
+# entries in a row would delay its acknowledgements.
+SMALL_ENTRY_BYTES: Final = 1024
 
 
 class Progress:
@@ -55,9 +62,11 @@ class Progress:
         if self.match_index:
             self.next_index = self.match_index + 1
         self.is_probing = True
+        self.may_wait = False  # whether the follower has neither clients nor callers
         self.is_spare = False
         self.needs_snapshot = False
         self.probed_index = 0  # `previous_index` of the last message with entries
+        self.got_small_entry = False  # whether that message had only one small entry
         self.commit_told = 0  # the last commit index that was sent to the follower
         self.in_flight: deque[tuple[int, int]] = deque()  # last index and size of each message
         self.in_flight_bytes = 0
@@ -143,6 +152,7 @@ class Replication:
         progress = self.progress[peer]
         progress.awaited_index = index
         progress.forwarded_s = self._host.time()
+        progress.may_wait = False
         progress.is_spare = False
 
     def on_reported(self, peer: str, *, has_clients: bool) -> None:
@@ -150,6 +160,7 @@ class Replication:
         progress = self.progress_of(peer)
         progress.has_clients = has_clients
         if has_clients:
+            progress.may_wait = False
             progress.is_spare = False
 
     def on_acknowledged(self, peer: str, match_index: int, voters: Collection[str]) -> None:
@@ -166,8 +177,9 @@ class Replication:
                 if self.progress[voter].match_index >= match_index:
                     copies += 1
             is_late = 2 * copies > 1 + len(voters)
-            may_wait = is_late and not progress.has_clients
-            progress.is_spare = may_wait and self._host.time() >= progress.forwarded_s + CALLERS_S
+            has_callers = self._host.time() < progress.forwarded_s + CALLERS_S
+            progress.may_wait = not (progress.has_clients or has_callers)
+            progress.is_spare = is_late and progress.may_wait
             progress.match_index = match_index
 
         if progress.next_index <= progress.match_index:
@@ -227,7 +239,7 @@ class Replication:
                 self._host.call_later(SPARE_PERIOD_S, self._end_period)
 
     def _end_period(self) -> None:
-        """Send the entries that spare followers have waited for."""
+        """Send the entries and the commit index that followers have waited for."""
         self._spares_wait = False
         if not self._is_leading:
             return
@@ -235,6 +247,8 @@ class Replication:
         for peer, progress in self.progress.items():
             if progress.is_connected:
                 self._pump(peer, progress)
+                if progress.got_small_entry and progress.commit_told < self._commit_index:
+                    self._heartbeat(peer, progress)
         self.pump(self._commit_index)  # begins the next period, if a window was too small
 
     @property
@@ -259,7 +273,8 @@ class Replication:
         """Tell the followers what is committed: with the next entry, or after `COMMIT_DELAY_S`.
 
         A follower is told at once if it does not know yet that the entry at `urgent_index` is
-        committed, or an entry whose result its callers wait for.
+        committed, or an entry whose result its callers wait for. A follower without clients and
+        callers may wait for the end of the period instead.
         """
         if not self._is_leading:
             return
@@ -271,12 +286,19 @@ class Replication:
             if progress.is_spare and progress.next_index <= self._log.last_index:
                 # The commit index will go with the entries that wait for this spare follower.
                 continue
+            if self._commit_may_wait(progress):
+                continue
 
             if told_index < max(urgent_index, progress.awaited_index):
                 self._heartbeat(peer, progress)
             elif not self._commit_is_due:
                 self._commit_is_due = True
                 self._host.call_later(COMMIT_DELAY_S, self._on_commit_due, self._commit_index)
+
+    def _commit_may_wait(self, progress: Progress) -> bool:
+        """Whether it is enough if `_end_period` tells this follower the commit index."""
+        may_wait = progress.may_wait and progress.got_small_entry
+        return may_wait and self._spares_wait and not progress.is_spare
 
     def _on_commit_due(self, index: int) -> None:
         self._commit_is_due = False
@@ -302,7 +324,11 @@ class Replication:
                 return
 
             entries = log.run_from(progress.next_index, self._message_bytes)
-            payload = self._encode(progress.next_index - 1, entries)
+            is_small = len(entries) == 1 and len(entries[0][0]) <= SMALL_ENTRY_BYTES
+            if not (is_small and self._commit_may_wait(progress)):
+                progress.commit_told = self._commit_index
+            progress.got_small_entry = is_small
+            payload = self._encode(progress.next_index - 1, entries, progress.commit_told)
             progress.probed_index = progress.next_index - 1
             progress.next_index = entries[-1][1] + 1
             progress.in_flight.append((entries[-1][1], len(payload)))
@@ -313,22 +339,22 @@ class Replication:
         """Send the commit index without entries. The follower also checks if the logs match."""
         log = self._log
         previous_index = max(progress.next_index - 1, log.base_index)
-        self._send(peer, progress, self._encode(previous_index, []))
+        progress.commit_told = self._commit_index
+        self._send(peer, progress, self._encode(previous_index, [], self._commit_index))
 
-    def _encode(self, previous_index: int, entries: list[LogEntry]) -> bytes:
+    def _encode(self, previous_index: int, entries: list[LogEntry], commit_index: int) -> bytes:
         """Encode entries, and cache the result, because followers often get the same message."""
         last_index = entries[-1][1] if entries else previous_index
-        key = (self._term, previous_index, last_index, self._commit_index)
+        key = (self._term, previous_index, last_index, commit_index)
         if self._last_encoded[0] != key:
             previous_term = self._log.term_at(previous_index)
             if previous_term is None:
                 raise ValueError(f"the entry at {previous_index} is not in the log")
             content = tuple([(entry[2], entry[0]) for entry in entries])
-            message = Append(self._term, previous_index, previous_term, self._commit_index, content)
+            message = Append(self._term, previous_index, previous_term, commit_index, content)
             self._last_encoded = (key, encode(message))
         return self._last_encoded[1]
 
     def _send(self, peer: str, progress: Progress, payload: bytes) -> None:
         progress.sent_s = self._host.time()
-        progress.commit_told = self._commit_index
         self._network.send(peer, payload)
