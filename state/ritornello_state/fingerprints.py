@@ -1,6 +1,6 @@
-"""Finds packed sessions by their keys, with 8 bytes for each.
+"""Finds packed results by their keys, with 8 bytes for each.
 
-A packed session has its key already, so this index keeps only a *fingerprint* of theme and key.
+A packed result has its key already, so this index keeps only a *fingerprint* of theme and key.
 Some of its bits choose a bucket. The others are in the bucket's entry, above the session's id.
 
 Different keys can have the same fingerprint, and fingerprints differ between processes. So the

@@ -127,8 +127,14 @@ class Loader:
         for bucket_number in tables.packed_keys.buckets:
             for session_id in tables.packed_keys.sort(bucket_number):
                 check_key(tables, session_id)
-        for session_id in tables.unpacked:
-            check_key(tables, session_id)
+
+        # The keys of open sessions have their own index, so compare them with those of results.
+        candidates = tables.packed_keys.candidates
+        for theme_id, theme in tables.themes.items():
+            for part in theme.keys.parts if theme.counts[DONE] else ():
+                for key, session_id in part.items():
+                    if candidates(theme_id, key):
+                        check_key(tables, session_id)
 
     def _for_sessions(self) -> Tables:
         if self._tables is None or self._kind > records.SESSION:

@@ -5,6 +5,7 @@ of `loading` is not: compiled code would raise TypeError for many damaged items.
 """
 
 from collections import defaultdict
+from itertools import compress
 from typing import Any
 
 from ritornello_state import layout, records
@@ -45,7 +46,7 @@ def add_sessions(
 
 
 def check_key(tables: Tables, session_id: int) -> None:
-    """Raise `DamagedStateError` if a packed session has the same key as this other one."""
+    """Raise `DamagedStateError` if this session has the key of another, packed result."""
     session = tables.session(session_id)
     if session is not None and session.key is not None:
         ids = tables.packed_ids_by_key(session.theme.theme_id, session.key)
@@ -93,15 +94,19 @@ def _add_packed(tables: Tables, theme_id: int, packed: Packed) -> records.Theme:
     """Add packed sessions to their theme, except for the indexes of their phases."""
     ids = packed.ids
     theme = _theme_of(tables, ids[0], theme_id)
-    for session_id, key in zip(ids, packed.keys, strict=True):
-        if key is not None:
+    for session_id, key, is_done in zip(ids, packed.keys, packed.are_done, strict=True):
+        if key is None:
+            continue
+        if is_done:
             tables.packed_keys.append(theme_id, key, session_id)
+        elif not theme.keys.put(key, session_id):
+            raise damaged(records.SESSION, session_id, _SAME_KEY)
 
     theme.roll.add_all(ids)
     size_bytes = sum(packed.sizes)
     tables.size_bytes += size_bytes
     theme.size_bytes += size_bytes
-    tables.count_results(theme, sum(packed.result_sizes), packed.discounts, 1)
+    tables.count_results(theme, sum(compress(packed.sizes, packed.are_done)), packed.discounts, 1)
     for phase, count in enumerate(packed.counts):
         theme.counts[phase] += count
     return theme

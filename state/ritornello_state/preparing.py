@@ -43,15 +43,15 @@ class Bounds(NamedTuple):
 
 
 class Packed(NamedTuple):
-    """Packed sessions of one theme. The first three lists have an entry for each session."""
+    """Packed sessions of one theme. The first four lists have an entry for each session."""
 
     ids: list[int]
     keys: list[bytes | None]
     sizes: list[int]
+    are_done: list[bool]
     ready: list[int]  # entries for `Theme.ready`
     parked: list[int]  # entries for `Theme.parked`
     counts: list[int]  # by phase
-    result_sizes: list[int]
     discounts: Discounts
 
 
@@ -171,16 +171,16 @@ def _prepare(item: tuple[Any, ...], bounds: Bounds, prepared: Prepared) -> int:
 
     packed = prepared.packed.get(theme_id)
     if packed is None:
-        packed = Packed([], [], [], [], [], [0] * len(Phase), [], Discounts())
+        packed = Packed([], [], [], [], [], [], [0] * len(Phase), Discounts())
         prepared.packed[theme_id] = packed
-    ids, keys, sizes, ready, parked, counts, result_sizes, discounts = packed
+    ids, keys, sizes, are_done, ready, parked, counts, discounts = packed
     if phase is DONE:
-        result_sizes.append(size_bytes)
         discounts.add_result(key, chunks, len(history))
 
     ids.append(session_id)
     keys.append(key)
     sizes.append(size_bytes)
+    are_done.append(phase is DONE)
     prepared.ids.append(session_id)
     prepared.sessions.append(pack_item(fields, chunks, digest))
 

@@ -154,7 +154,7 @@ class Theme(Record):
         self.packed_groups = Blocks()
 
         # Derived from the sessions, and not stored:
-        self.keys: Shards[bytes, int] = Shards()  # key -> id, only for unpacked sessions
+        self.keys: Shards[bytes, int] = Shards()  # key -> id, except for packed results
         # priority << 128 | due_ms << 64 | id; at most the first session of each group
         self.ready = OrderedInts()
         self.groups = Groups(self.ready, 0)

@@ -11,8 +11,8 @@ only a limited number of sessions, so the horizon may be behind the clock. The h
 the state, so that all nodes agree on it. A Tick spends no time on sessions that are not due.
 
 A session is either in `unpacked` or in `packed`. The indexes know only ids, so they are the same
-for both. Only the key and the group move with the session. Use `open_session` for a session that
-may change, and `session` to read one.
+for both. Only the group and a result's key move with the session. Use `open_session` for a session
+that may change, and `session` to read one.
 
 Call `Ledger.will_change` before methods that change a session or theme, such as `add_chunk`.
 """
@@ -24,7 +24,6 @@ from itertools import chain, starmap
 from typing import Final
 
 from ritornello_state import packing, records
-from ritornello_state.blocks import Blocks
 from ritornello_state.deletions import ERASURE, Deletions
 from ritornello_state.discounts import Discounts
 from ritornello_state.errors import Failure, LimitExceeded, Malformed, Refused
@@ -51,6 +50,7 @@ from ritornello_state.members import (
     Members,
 )
 from ritornello_state.ordered import OrderedInts
+from ritornello_state.packed import PackedSessions
 from ritornello_state.policy import DEFAULT_POLICY, NAMED_POLICY, POLICY_RANGES, Policy
 from ritornello_state.records import (
     HELD_MS,
@@ -132,7 +132,7 @@ class Tables:
         self.level = 2
 
         self.unpacked: dict[int, Session] = {}  # all active, large or recently used sessions
-        self.packed = Blocks()  # the other sessions
+        self.packed = PackedSessions()  # the other sessions
         self.themes: dict[int, Theme] = {}
         self.consumers: dict[bytes, Consumer] = {}
         self.windows: dict[str, Window] = {}
@@ -152,7 +152,7 @@ class Tables:
         # Derived from the fields above, and not stored:
         self.size_bytes = 0  # before the discounts: see `used_bytes`
         self.discounts = Discounts()
-        self.packed_keys = Fingerprints()  # `Theme.keys` has the keys of unpacked sessions
+        self.packed_keys = Fingerprints()  # of packed results; `Theme.keys` has all other keys
         self.notices: Shards[int, int] = Shards()  # the number of notices, by session id; never 0
 
         self.sleeping = Timetable()  # due_ms << 64 | id
@@ -230,7 +230,7 @@ class Tables:
         return ids[0] if ids else None
 
     def packed_ids_by_key(self, theme_id: int, key: bytes) -> list[int]:
-        """The packed sessions with this theme and key. Only a damaged checkpoint has several."""
+        """The packed results with this theme and key. Only a damaged checkpoint has several."""
         return [
             session_id
             for session_id in self.packed_keys.candidates(theme_id, key)
@@ -277,7 +277,7 @@ class Tables:
         self.ledger.on_unpacked(session)
 
         theme = session.theme
-        if session.key is not None:
+        if session.key is not None and packing.phase_of(packed) is DONE:
             self.packed_keys.remove(theme.theme_id, session.key, session_id)
             theme.keys.put(session.key, session_id)
         group_name = theme.packed_groups.pop(session_id)
@@ -324,7 +324,7 @@ class Tables:
         self.packed.put(session_id, packing.pack(session))
 
         theme = session.theme
-        if session.key is not None:
+        if session.key is not None and session.phase is DONE:
             theme.keys.pop(session.key)
             self.packed_keys.add(theme.theme_id, session.key, session_id)
         if theme.grouped.size:

@@ -4,7 +4,7 @@ import gc
 import sys
 import tracemalloc
 from collections.abc import Callable, Iterator
-from itertools import islice
+from itertools import islice, product
 
 import pytest
 
@@ -170,12 +170,14 @@ def test_removed_sessions_leave_no_memory_behind() -> None:
     assert used_bytes[2] - used_bytes[1] < 5 * count
 
 
-@pytest.mark.parametrize("sizes", [(1, 1), (1, 5000), (5000, 1), (5000, 5000)])
-def test_loading_tells_equal_keys_from_equal_fingerprints(sizes, monkeypatch) -> None:
+@pytest.mark.parametrize("done", list(product([False, True], repeat=2)))
+def test_loading_tells_equal_keys_from_equal_fingerprints(done, monkeypatch) -> None:
     monkeypatch.setattr(fingerprints, "FINGERPRINT_MASK", 0)
-    driver = Driver()
-    for theme, key, size in (7, b"a", sizes[0]), (8, b"a", 1), (7, b"b", sizes[1]):
-        driver.succeed(New(theme, key, bytes(size), repeat_after_ms=0))
+    driver = Driver(replay([LEVEL_12]))
+    for theme, key, is_done in (7, b"a", done[0]), (8, b"a", True), (7, b"b", done[1]):
+        driver.succeed(New(theme, key, repeat_after_ms=None if is_done else 0))
+        if is_done:
+            driver.succeed(Finish((theme, key), 1, b"", 1000))
     items = list(everything(driver.machine))
     loaded = load(items)
     assert [loaded.session(target).session_id for target in ((7, b"a"), (8, b"a"))] == [1, 2]
