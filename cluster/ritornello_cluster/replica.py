@@ -609,7 +609,8 @@ class Replica:
             if self.on_logged is not None and not self.is_leader:
                 self._show_logged(self.on_logged)
             if log.records and not (self._had_clients or self.is_leader):
-                self._report_clients()  # or the leader would let the commit of these entries wait
+                # Without this report, the leader would delay the commit index for a new client.
+                self._report_clients()
 
             queue.pump()  # the next batches are sent before the committed ones are applied
             self._turn_is_due = False

@@ -29,7 +29,7 @@ class Fingerprints:
     __slots__ = ("buckets",)
 
     def __init__(self) -> None:
-        self.buckets: dict[int, array[int]] = {}  # each is sorted, and none is empty
+        self.buckets: dict[int, array[int]] = {}  # each bucket is sorted and not empty
 
     def candidates(self, theme_id: int, key: bytes) -> list[int]:
         """The ids of the sessions that may have this theme and key."""
@@ -88,7 +88,7 @@ class Fingerprints:
 
 
 def _fingerprint(theme_id: int, key: bytes) -> int:
-    # The hash of bytes has a secret seed, so nobody can choose keys that fill one bucket.
+    # The hash of bytes has a secret seed, so callers cannot choose keys that fill one bucket.
     return hash((theme_id, key)) & FINGERPRINT_MASK
 
 

@@ -131,7 +131,9 @@ class Loader:
         # The keys of open sessions have their own index, so compare them with those of results.
         candidates = tables.packed_keys.candidates
         for theme_id, theme in tables.themes.items():
-            for part in theme.keys.parts if theme.counts[DONE] else ():
+            if not theme.counts[DONE]:
+                continue
+            for part in theme.keys.parts:
                 for key, session_id in part.items():
                     if candidates(theme_id, key):
                         check_key(tables, session_id)

@@ -59,7 +59,7 @@ class Prepared(NamedTuple):
     """Valid sessions, which `Loader.add` takes."""
 
     packed: dict[int, Packed]  # by theme
-    ids: list[int]  # of the packed sessions of all themes
+    ids: list[int]  # the ids of the packed sessions of all themes
     sessions: list[bytes]  # the packed form for each of `ids`
     sleeping: list[int]  # entries of the packed sessions for `Tables.sleeping`
     # Fields, chunks and digest of each session that is active or large.

@@ -152,7 +152,7 @@ class Tables:
         # Derived from the fields above, and not stored:
         self.size_bytes = 0  # before the discounts: see `used_bytes`
         self.discounts = Discounts()
-        self.packed_keys = Fingerprints()  # of packed results; `Theme.keys` has all other keys
+        self.packed_keys = Fingerprints()  # packed results; `Theme.keys` has all other keys
         self.notices: Shards[int, int] = Shards()  # the number of notices, by session id; never 0
 
         self.sleeping = Timetable()  # due_ms << 64 | id

@@ -1,8 +1,8 @@
 """Ids in the order of their times, with 16 bytes for each.
 
 A *place* is `time_ms << 64 | id`. In `OrderedInts`, it would be an object, and need 56 bytes. Here,
-each part is a pair of arrays: one for the times, and one for the ids. That is slower, so it is only
-for indexes in which millions of entries wait for hours.
+each part is a pair of arrays: one for the times, and one for the ids. Arrays are slower, so use
+them only for indexes in which millions of entries wait for hours.
 """
 
 from array import array
@@ -90,7 +90,7 @@ class Timetable:
         self._delete(position, offset, offset + 1)
 
     def pop_until(self, bound: int, count: int) -> list[int]:
-        """Remove and return up to `count` of the smallest places, none of them above `bound`."""
+        """Remove and return up to `count` of the smallest places that are at most `bound`."""
         popped: list[int] = []
         while len(popped) < count and self.parts and self.parts[0].place_at(0) <= bound:
             part = self.parts[0]
