@@ -30,8 +30,10 @@ def add_sessions(
     if duplicate_id is not None or not tables.unpacked.keys().isdisjoint(prepared.ids):
         duplicate_id = duplicate_id or min(tables.unpacked.keys() & prepared.ids)
         raise damaged(records.SESSION, duplicate_id, "duplicate")
-    for place in prepared.sleeping:
-        tables.sleeping.add(place)
+
+    places[tables.sleeping.open] += prepared.open_places
+    for place in sorted(prepared.result_places):  # a timetable appends faster than it inserts
+        tables.sleeping.results.add(place)
 
     for theme_id, packed in prepared.packed.items():
         theme = _add_packed(tables, theme_id, packed)

@@ -1,6 +1,6 @@
 """A sorted set of ints, for deadlines and queues.
 
-Indexes by time or priority use this set, except for the largest ones: see `timetable`. Each int
+Indexes by time or priority use this set, except for the expiries in a `timetable`. Each int
 encodes its order (`due_ms << 64 | session_id`), so comparisons are fast, and there are no objects
 for the garbage collector. A heap would be smaller, but cannot remove entries early: each time a
 session is rescheduled, its old entry would stay in the heap until the old due time.

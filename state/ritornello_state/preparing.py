@@ -61,7 +61,9 @@ class Prepared(NamedTuple):
     packed: dict[int, Packed]  # by theme
     ids: list[int]  # the ids of the packed sessions of all themes
     sessions: list[bytes]  # the packed form for each of `ids`
-    sleeping: list[int]  # entries of the packed sessions for `Tables.sleeping`
+    # The entries of the packed sessions for `Tables.sleeping`.
+    open_places: list[int]
+    result_places: list[int]
     # Fields, chunks and digest of each session that is active or large.
     unpacked: list[tuple[tuple[Any, ...], tuple[bytes, ...], int]]
     digest: int  # the sum for all sessions
@@ -73,7 +75,7 @@ class Prepared(NamedTuple):
 
 def prepare(items: Iterable[tuple[Any, ...]], bounds: Bounds) -> Prepared:
     """Prepare sessions from the values of their items. Raises `DamagedStateError`."""
-    prepared = Prepared({}, [], [], [], [], 0)
+    prepared = Prepared({}, [], [], [], [], [], 0)
     digest = 0
     for item in items:
         try:
@@ -188,8 +190,10 @@ def _prepare(item: tuple[Any, ...], bounds: Bounds, prepared: Prepared) -> int:
     if phase is PARKED:
         if key != SCHEDULE_KEY:
             parked.append(place)
+    elif phase is DONE:
+        prepared.result_places.append(place)
     elif place > horizon:
-        prepared.sleeping.append(place)
+        prepared.open_places.append(place)
     else:
         phase = READY
         ready.append(priority << PRIORITY_SHIFT | place)

@@ -82,7 +82,7 @@ from ritornello_state.records import (
 )
 from ritornello_state.results import Created, Result
 from ritornello_state.shards import Shards
-from ritornello_state.timetable import Timetable
+from ritornello_state.sleeping import Sleeping
 from ritornello_state.transitions import (
     ACTIVE,
     DONE,
@@ -155,7 +155,7 @@ class Tables:
         self.packed_keys = Fingerprints()  # packed results; `Theme.keys` has all other keys
         self.notices: Shards[int, int] = Shards()  # the number of notices, by session id; never 0
 
-        self.sleeping = Timetable()  # due_ms << 64 | id
+        self.sleeping = Sleeping()
         self.throttled = OrderedInts()  # throttled_until_ms << 32 | theme id
         self.expiring = OrderedInts()  # expiry of the first parked session << 32 | theme id
         self.leases = LeaseCalendar(self.unpacked.get, self.consumers.get)
@@ -416,12 +416,13 @@ class Tables:
                 session.phase = READY
                 theme.ready.add(session.priority << PRIORITY_SHIFT | place)
                 self.awake.add(theme)
+            elif session.phase is DONE:
+                self._count_result(session, 1)
+                self.sleeping.results.add(place)
             else:
                 if session.phase is READY:
                     session.phase = STORED
-                elif session.phase is DONE:
-                    self._count_result(session, 1)
-                self.sleeping.add(place)
+                self.sleeping.open.add(place)
 
         theme.counts[session.phase] += 1
         if theme.grouped.size:
@@ -450,10 +451,11 @@ class Tables:
             place = session.place
             if phase is READY:
                 theme.ready.remove(session.priority << PRIORITY_SHIFT | place)
+            elif phase is DONE:
+                self._count_result(session, -1)
+                self.sleeping.results.remove(place)
             else:
-                self.sleeping.remove(place)
-                if phase is DONE:
-                    self._count_result(session, -1)
+                self.sleeping.open.remove(place)
 
     def enter_group(self, session: Session) -> None:
         """Add a session to the indexes of its group, if it has a group."""
@@ -569,7 +571,7 @@ class Tables:
             if self.links.holds(session.session_id):
                 self._hold(session)
                 return None
-            self.sleeping.add(place)  # `drop` expects the session in this index
+            self.sleeping.results.add(place)  # `drop` expects the session in this index
             self.drop(session)
         else:
             if source is WAITING:
@@ -589,7 +591,7 @@ class Tables:
         self.ledger.will_change(session)
         self.expire_key(session)
         session.due_ms = HELD_MS
-        self.sleeping.add(session.place)
+        self.sleeping.results.add(session.place)
 
     def add_chunk(self, session: Session, data: bytes) -> None:
         session.chunks.append(data)

@@ -1,4 +1,4 @@
-"""Compares `Blocks`, `Fingerprints` and `Timetable` with a dict or a list, in random histories."""
+"""Compares the dense tables with a dict or a list, in random histories."""
 
 from bisect import insort
 from random import Random
@@ -10,6 +10,7 @@ from ritornello_state.blocks import Blocks
 from ritornello_state.fingerprints import Fingerprints
 from ritornello_state.limits import COUNTER_MAX
 from ritornello_state.records import HELD_MS, ID_BITS, ID_MASK
+from ritornello_state.sleeping import Sleeping
 from ritornello_state.timetable import Timetable
 from tests.profiles import SEED
 
@@ -110,3 +111,21 @@ def test_a_timetable_is_like_a_sorted_list(times):
 
     assert timetable.pop_until(HELD_MS << ID_BITS | ID_MASK, len(model) + 1) == model
     assert (timetable.first(), timetable.parts) == (None, [])
+
+
+@pytest.mark.parametrize("results_share", [0, 0.02, 0.5, 1])
+def test_open_sessions_and_results_fall_due_in_one_order(results_share):
+    random, sleeping = Random(SEED), Sleeping()
+    model = [random.randrange(50) << ID_BITS | session_id for session_id in range(1, 3000)]
+    for place in model:
+        (sleeping.results if random.random() < results_share else sleeping.open).add(place)
+
+    model.sort()
+    while model:
+        assert sleeping.first() == model[0]
+        bound = random.choice(model[:100]) - random.randrange(2)
+        count = random.choice([0, 1, 7, 5000])
+        expected = [place for place in model[:count] if place <= bound]
+        assert sleeping.pop_until(bound, count) == expected
+        del model[: len(expected)]
+    assert (sleeping.first(), sleeping.parts) == (None, [])
