@@ -51,11 +51,14 @@ def test_a_result_counts_about_what_it_needs(
     try:
         loaded = load(everything(machine))
         gc.collect()
-        snapshot = tracemalloc.take_snapshot()
+        with_state_bytes, _ = tracemalloc.get_traced_memory()
+        # Count only what the state frees, because the interpreter's own tables can grow meanwhile.
+        del loaded
+        gc.collect()
+        needed_bytes = with_state_bytes - tracemalloc.get_traced_memory()[0]
     finally:
         tracemalloc.stop()
-    needed_bytes = sum(one.size for one in snapshot.statistics("filename"))
-    assert 0.75 < needed_bytes / loaded.size_bytes < 1.1
+    assert 0.75 < needed_bytes / machine.size_bytes < 1.1
 
 
 @pytest.mark.parametrize("level", [LEVEL_10, LEVEL_12], ids=["10", "12"])
