@@ -26,7 +26,8 @@ from ritornello_state.limits import (
     Range,
 )
 from ritornello_state.links import ON_VALUE
-from ritornello_state.loading_sessions import add_group, add_sessions, check_key, grow, owner_of
+from ritornello_state.loading_keys import complete_keys
+from ritornello_state.loading_sessions import add_group, add_sessions, grow, owner_of
 from ritornello_state.machine import StateMachine
 from ritornello_state.members import FUNCTIONS_LEVEL, LIMITS_LEVEL, members_of
 from ritornello_state.ordered import OrderedInts
@@ -123,20 +124,7 @@ class Loader:
         for index, places in self._places.items():
             index.take_all(places)
         self._places.clear()
-
-        for bucket_number in tables.packed_keys.buckets:
-            for session_id in tables.packed_keys.sort(bucket_number):
-                check_key(tables, session_id)
-
-        # The keys of open sessions have their own index, so compare them with those of results.
-        candidates = tables.packed_keys.candidates
-        for theme_id, theme in tables.themes.items():
-            if not theme.counts[DONE]:
-                continue
-            for part in theme.keys.parts:
-                for key, session_id in part.items():
-                    if candidates(theme_id, key):
-                        check_key(tables, session_id)
+        complete_keys(tables)
 
     def _for_sessions(self) -> Tables:
         if self._tables is None or self._kind > records.SESSION:

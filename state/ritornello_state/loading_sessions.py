@@ -12,6 +12,7 @@ from ritornello_state import layout, records
 from ritornello_state.damage import damaged
 from ritornello_state.discounts import Discounts
 from ritornello_state.limits import NAME_CHARS_MAX
+from ritornello_state.loading_keys import SAME_KEY
 from ritornello_state.ordered import OrderedInts
 from ritornello_state.packing import PACKED_MAX_BYTES, session_of
 from ritornello_state.preparing import Packed, Prepared
@@ -19,13 +20,12 @@ from ritornello_state.tables import Tables
 from ritornello_state.transitions import DONE
 
 _CONSUMER_ID = layout.FIELDS[records.SESSION].index("consumer_id")
-_SAME_KEY = "another session has the same key"
 
 
 def add_sessions(
     tables: Tables, prepared: Prepared, places: defaultdict[OrderedInts, list[int]]
 ) -> None:
-    """Add sessions. The caller must add `places` to their indexes, and sort the keys."""
+    """Add sessions. The caller must add `places` to their indexes, and `complete_keys`."""
     duplicate_id = tables.packed.add_all(prepared.ids, prepared.sessions)
     if duplicate_id is not None or not tables.unpacked.keys().isdisjoint(prepared.ids):
         duplicate_id = duplicate_id or min(tables.unpacked.keys() & prepared.ids)
@@ -45,15 +45,6 @@ def add_sessions(
 
     for fields, chunks, digest in prepared.unpacked:
         _add_unpacked(tables, fields, chunks, digest)
-
-
-def check_key(tables: Tables, session_id: int) -> None:
-    """Raise `DamagedStateError` if this session has the key of another, packed result."""
-    session = tables.session(session_id)
-    if session is not None and session.key is not None:
-        ids = tables.packed_ids_by_key(session.theme.theme_id, session.key)
-        if ids and ids != [session_id]:
-            raise damaged(records.SESSION, session_id, _SAME_KEY)
 
 
 def add_group(tables: Tables, fields: tuple[Any, ...]) -> records.SessionGroup:
@@ -102,7 +93,7 @@ def _add_packed(tables: Tables, theme_id: int, packed: Packed) -> records.Theme:
         if is_done:
             tables.packed_keys.append(theme_id, key, session_id)
         elif not theme.keys.put(key, session_id):
-            raise damaged(records.SESSION, session_id, _SAME_KEY)
+            raise damaged(records.SESSION, session_id, SAME_KEY)
 
     theme.roll.add_all(ids)
     size_bytes = sum(packed.sizes)
@@ -126,7 +117,7 @@ def _add_unpacked(
     session = session_of(fields, chunks, digest, tables.themes)
     tables.unpacked[session_id] = session
     if session.key is not None and not theme.keys.put(session.key, session_id):
-        raise damaged(records.SESSION, session_id, _SAME_KEY)
+        raise damaged(records.SESSION, session_id, SAME_KEY)
     if consumer_id is not None:
         if type(consumer_id) is not bytes or consumer_id not in tables.consumers:
             raise damaged(records.SESSION, session_id, "its consumer is missing")

@@ -16,34 +16,34 @@ from ritornello_state.transitions import DONE
 class PackedSessions:
     """Packed sessions by id."""
 
-    __slots__ = ("_open", "_results")
+    __slots__ = ("_open", "results")
 
     def __init__(self) -> None:
         self._open: Shards[int, bytes] = Shards()
-        self._results = Blocks()
+        self.results = Blocks()
 
     def __contains__(self, session_id: int) -> bool:
-        return session_id in self._open or session_id in self._results
+        return session_id in self._open or session_id in self.results
 
     @property
     def size(self) -> int:
-        return self._open.size + self._results.size
+        return self._open.size + self.results.size
 
     @property
     def parts(self) -> list[dict[int, bytes]]:
-        return self._open.parts + self._results.parts
+        return self._open.parts + self.results.parts
 
     def get(self, session_id: int) -> bytes | None:
-        return self._open.get(session_id) or self._results.get(session_id)
+        return self._open.get(session_id) or self.results.get(session_id)
 
     def pop(self, session_id: int) -> bytes | None:
         """Remove a session, and return it. Returns None if it is missing."""
-        return self._open.pop(session_id) or self._results.pop(session_id)
+        return self._open.pop(session_id) or self.results.pop(session_id)
 
     def put(self, session_id: int, packed: bytes) -> None:
         """Add a new session."""
         if phase_of(packed) is DONE:
-            self._results.put(session_id, packed)
+            self.results.put(session_id, packed)
         else:
             self._open.put(session_id, packed)
 
@@ -55,15 +55,26 @@ class PackedSessions:
             if phase_of(packed) is DONE:
                 result_ids.append(session_id)
                 results.append(packed)
-            elif session_id in self._results or not self._open.put(session_id, packed):
+            elif session_id in self.results or not self._open.put(session_id, packed):
                 return session_id
 
         for session_id in result_ids:
             if session_id in self._open:
                 return session_id
-        return self._results.add_all(result_ids, results)
+        return self.results.add_all(result_ids, results)
+
+    def open_among(self, values: Blocks) -> list[tuple[int, bytes]]:
+        """The items of `values` whose ids belong to open sessions."""
+        # Either table can have millions of entries, so read the smaller one.
+        if values.size < self._open.size:
+            return [item for item in values.items() if item[0] in self._open]
+        return [
+            (session_id, value)
+            for session_id in chain.from_iterable(self._open.parts)
+            if (value := values.get(session_id)) is not None
+        ]
 
     def items(self) -> Iterator[tuple[int, bytes]]:
         """The ids and sessions as they are now, in no order."""
         copies = [part.copy().items() for part in self._open.parts]
-        return chain(chain.from_iterable(copies), self._results.items())
+        return chain(chain.from_iterable(copies), self.results.items())

@@ -10,8 +10,8 @@ up to which Ticks have done this: sessions up to it are ready, later ones are no
 only a limited number of sessions, so the horizon may be behind the clock. The horizon is part of
 the state, so that all nodes agree on it. A Tick spends no time on sessions that are not due.
 
-A session is either in `unpacked` or in `packed`. The indexes know only ids, so they are the same
-for both. Only the group and a result's key move with the session. Use `open_session` for a session
+A session is either in `unpacked` or in `packed`. Packing also moves its group and a result's key to
+other tables. All other indexes know only ids, and do not change. Use `open_session` for a session
 that may change, and `session` to read one.
 
 Call `Ledger.will_change` before methods that change a session or theme, such as `add_chunk`.
@@ -906,18 +906,14 @@ class Tables:
             self.throttle(theme)
 
     def _unfinished_with_group(self, theme: Theme) -> list[tuple[str, int]]:
-        """The group's name and the id of each such session of a theme."""
+        """The group's name and the id of each open session of a theme that has a group."""
         unfinished = [
             (group.name, group.session_id)
             for group in theme.grouped.values()
             if self.has_session(group.session_id) and not self.is_done(group.session_id)
         ]
-        unfinished_count = theme.unfinished
-        for session_id, name in theme.packed_groups.items():
-            if len(unfinished) == unfinished_count:
-                break  # the rest are results, of which there can be millions
-            if not self.is_done(session_id):
-                unfinished.append((name.decode(), session_id))
+        for session_id, name in self.packed.open_among(theme.packed_groups):
+            unfinished.append((name.decode(), session_id))
         return unfinished
 
     def count_start(self, theme: Theme) -> None:

@@ -171,13 +171,16 @@ def test_removed_sessions_leave_no_memory_behind() -> None:
 
 
 @pytest.mark.parametrize("done", list(product([False, True], repeat=2)))
-def test_loading_tells_equal_keys_from_equal_fingerprints(done, monkeypatch) -> None:
+@pytest.mark.parametrize("more_keys", [0, 4])
+def test_loading_tells_equal_keys_from_equal_fingerprints(done, more_keys, monkeypatch) -> None:
     monkeypatch.setattr(fingerprints, "FINGERPRINT_MASK", 0)
     driver = Driver(replay([LEVEL_12]))
     for theme, key, is_done in (7, b"a", done[0]), (8, b"a", True), (7, b"b", done[1]):
         driver.succeed(New(theme, key, repeat_after_ms=None if is_done else 0))
         if is_done:
             driver.succeed(Finish((theme, key), 1, b"", 1000))
+    for number in range(more_keys):  # then open sessions have more keys than results
+        driver.succeed(New(7, b"%d" % number))
     items = list(everything(driver.machine))
     loaded = load(items)
     assert [loaded.session(target).session_id for target in ((7, b"a"), (8, b"a"))] == [1, 2]

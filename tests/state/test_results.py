@@ -98,3 +98,18 @@ def test_new_runs_are_refused_first_and_steps_last(operation: Operation, percent
     assert not is_refused(percent - 0.5)
     assert not is_refused(99.5, level=LEVEL_9)
     assert not is_refused(99.5, declare=op.Barrier())
+
+
+@pytest.mark.parametrize("ungrouped", [0, 5])
+def test_in_order_finds_packed_sessions_among_the_results_of_their_group(ungrouped) -> None:
+    driver = Driver(replay([LEVEL_12]))
+    driver.succeed(op.New(7, group="a"))
+    driver.succeed(op.Finish(1, 1, b"", DAY_MS))
+    for group, after_ms in ("a", 0), ("a", 0), ("b", DAY_MS), ("b", 0):
+        driver.succeed(op.New(7, group=group, repeat_after_ms=after_ms))
+    for _ in range(ungrouped):
+        driver.succeed(op.New(8, repeat_after_ms=0))
+
+    driver.machine = load(everything(driver.machine))
+    driver.succeed(op.SetPolicy(7, (("in_order", 1),)))
+    assert [one.session_id for one in driver.succeed(op.Acquire((7,), 9, b"worker"))] == [2]
