@@ -27,11 +27,14 @@ _HEAD = """\
 | parked | was set aside until somebody unparks or removes it |
 | done | has finished; its result is kept for a while |
 
-The table lists all transitions. Any other operation is refused as `wrong_phase`, or as
+The table lists all transitions. In another phase, an operation is refused as `wrong_phase`, or as
 `lease_lost` if it has an old epoch. *By* says who sends the operation: an *operator* acts for the
 holder and sends the epoch, a *producer* sends no epoch, and the *cluster* acts by itself. When a
 consumer leaves, a `Release` does the `Store` for each session that it held. If a `Send` creates a
 session, it does a `New` first.
+
+`Await` is a `Store` that waits for a message. `AcquireSession` takes one given session. `Claim`
+resumes a held session on a new connection.
 
 `make docs` writes this page from `state/ritornello_state/transitions.py`.
 """

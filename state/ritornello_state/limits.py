@@ -215,8 +215,8 @@ class NodeLimits:
         65_536,
         1,
         16_777_216,
-        "How many operations may wait for a batch. Further operations are refused as overloaded, "
-        "except those that end a session.",
+        "How many operations may wait for a batch. Further operations are refused as overloaded. "
+        "Heartbeats and operations that end a session have twice the room.",
     )
     intake_bytes: int = bounded(
         64 * MIB, MIB, 16 * GIB, "How many bytes of operations may wait for a batch."
