@@ -51,7 +51,7 @@ _SAME_SIGNAL_S = 0.5
 _CANNOT_START = {
     ExitStatus.IN_USE: "the data directory is in use",
     ExitStatus.SETTINGS: "the data directory cannot be used",
-    ExitStatus.DISK: "the node's data is damaged or incomplete",
+    ExitStatus.DISK: "the node's data is damaged, incomplete, or from a later release",
     ExitStatus.NODE_FAILED: "the operating system reports an error",
 }
 _ALONE_S = 1.0  # after this time without a majority, stop waiting for sessions to be stored
