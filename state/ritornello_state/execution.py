@@ -193,7 +193,9 @@ class Executor:
 
     # Operations, in the order of the transition table
 
-    def new(self, operation: tuple[Any, ...], group: str = "") -> Created:
+    def new(
+        self, operation: tuple[Any, ...], group: str = "", *, keeps_result: bool = False
+    ) -> Created:
         # This is a hot path, so the checks stay in one function, which saves calls.
         _, theme_id, key, data, priority, repeat_after_ms, on_conflict, consumer_id, trace = (
             operation
@@ -257,7 +259,7 @@ class Executor:
         if theme is None:
             theme = tables.open_theme(theme_id)
         if replaced is not None:
-            self._free_key(replaced)
+            self._free_key(replaced, keeps_result=keeps_result)
 
         now_ms = tables.now_ms
         session_id = tables.last_session_id + 1
@@ -303,9 +305,9 @@ class Executor:
                 return True
         return False
 
-    def _free_key(self, done: Session) -> None:
-        """Free the key of a session that is done. The session stays only if a parent needs it."""
-        if self._links.holds(done.session_id):
+    def _free_key(self, done: Session, *, keeps_result: bool) -> None:
+        """Free the key of a session that is done. It stays with `keeps_result`, or for a parent."""
+        if keeps_result or self._links.holds(done.session_id):
             _NEW.check(DONE, DONE)
             self._ledger.will_change(done)
             self._tables.free_key(done)
@@ -861,7 +863,8 @@ class Executor:
             )
             on_conflict = OnConflict.BRING_FORWARD
             created = self.new(
-                (New.code, theme_id, key, start, PRIORITY_DEFAULT, 0, on_conflict, None, b"")
+                (New.code, theme_id, key, start, PRIORITY_DEFAULT, 0, on_conflict, None, b""),
+                keeps_result=self.inboxes.keeps_result(theme_id, start),
             )
             session = self._unpacked[created.session_id]
         else:
@@ -890,8 +893,7 @@ class Executor:
             session = self._by_key((resend.theme_id, resend.key))
             if session is not None and session.phase is DONE:
                 # The result stays for the clients that wait for it.
-                self._ledger.will_change(session)
-                self._tables.free_key(session)
+                self._free_key(session, keeps_result=True)
                 session = None
             if session is None:
                 session = self._start_session(resend)

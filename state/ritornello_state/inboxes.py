@@ -78,6 +78,14 @@ class Inboxes:
         inbox = self._tables.inboxes.get(session.session_id)
         return inbox is None or inbox.start is None
 
+    def keeps_result(self, theme_id: int, start: bytes) -> bool:
+        """Whether a result stays under its id when a message with this `start` takes its key.
+
+        Runs keep their results for a day by default, so theirs would fill the state. A result has
+        no call any more, so `start` must say whether this is a run.
+        """
+        return self._tables.level >= INBOXES_LEVEL and not self._is_call(theme_id, start)
+
     def hand_out(self, session: Session) -> None:
         """Record that a new holder gets all messages of a session."""
         session_id = session.session_id
@@ -166,17 +174,19 @@ class Inboxes:
         self._tables.add(inbox)
 
     def _is_run(self, session: Session) -> bool:
-        if self._tables.is_declared_run(session):
+        return bool(session.chunks) and self._is_call(session.theme.theme_id, session.chunks[0])
+
+    def _is_call(self, theme_id: int, data: bytes) -> bool:
+        if self._tables.is_declared_call(theme_id, data):
             return True
 
         # Workers up to 0.6.0 do not declare their functions. So their runs can be recognised
         # only by the call in the session's data.
-        theme_name = self._tables.names.get(session.theme.theme_id)
-        if theme_name is None or not session.chunks:
+        theme_name = self._tables.names.get(theme_id)
+        if theme_name is None:
             return False
-        call = session.chunks[0]
         head = f'{{"function":"{theme_name.name}"'.encode()
-        return call.startswith(head) and call.startswith(_AFTER_FUNCTION, len(head))
+        return data.startswith(head) and data.startswith(_AFTER_FUNCTION, len(head))
 
 
 def _may_have_missed_holder(session: Session) -> bool:

@@ -353,7 +353,8 @@ class Send(Operation):
     """Add a message to a session. Returns `Sent`.
 
     With `start`, the target must be a theme and a key. If no session has this key, or that session
-    is done, a new session is created, due now, with `start` as its data.
+    is done, a new session is created, due now, with `start` as its data. From level 12 on, the
+    result of a plain session then loses only its key.
     """
 
     target: Target

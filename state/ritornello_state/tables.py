@@ -245,8 +245,12 @@ class Tables:
 
     def is_declared_run(self, session: Session) -> bool:
         """Whether an open session is a run of a declared function."""
-        is_declared = session.theme.theme_id in self.functions
-        return is_declared and bool(session.chunks) and b'"function"' in session.chunks[0]
+        chunks = session.chunks
+        return bool(chunks) and self.is_declared_call(session.theme.theme_id, chunks[0])
+
+    def is_declared_call(self, theme_id: int, data: bytes) -> bool:
+        """Whether a session with this first chunk would be a run of a declared function."""
+        return theme_id in self.functions and b'"function"' in data
 
     def session_in(self, session_id: int, phases: Container[Phase] | None) -> Session | None:
         """Like `session`, but returns None quickly if the session's phase is not in `phases`."""
@@ -365,7 +369,7 @@ class Tables:
             self.key_epoch = session.epoch
 
     def free_key(self, session: Session) -> None:
-        """Free the key of a finished session that is kept for a parent."""
+        """Free the key of a finished session. The session stays under its id."""
         if session.key is not None:
             session.theme.keys.pop(session.key)
             self.key_epoch = max(self.key_epoch, session.epoch)

@@ -104,7 +104,8 @@ TRANSITIONS: Final[tuple[Transition, ...]] = (
         Act.NEW,
         _PRODUCER,
         DONE,
-        "on_conflict=return_existing; or bring_forward, and linked: it loses its key",
+        "on_conflict=return_existing. It stays without its key after bring_forward if it is "
+        "linked, and after a Send with start if it is linked or no run",
     ),
     Transition(
         DONE, Act.NEW, _PRODUCER, NOTHING, "on_conflict=bring_forward; then a new one is created"

@@ -813,7 +813,7 @@ class Model:
             raise Fail(MALFORMED)
         return self._new(operation)
 
-    def _new(self, operation: New) -> Created:
+    def _new(self, operation: New, *, is_for_message: bool = False) -> Created:
         limits, state, data = self.limits, self.state, operation.data
         if not 0 <= operation.priority <= PRIORITY_MAX:
             raise Fail(MALFORMED)
@@ -858,7 +858,8 @@ class Model:
         else:
             self._check_room(operation.theme, operation.group)
             session.consumer = self._record_consumer(operation.consumer)
-        if holder is not None and self.parents(holder):
+        keeps_result = is_for_message and self.knows_inboxes and not self.is_run(session)
+        if holder is not None and (keeps_result or self.parents(holder)):
             self._free_key(holder)
             self._move(Phase.DONE, Act.NEW, holder)
         elif holder is not None:
@@ -1166,7 +1167,7 @@ class Model:
         _check_limit("session_bytes", data_bytes, limits.session_bytes)
         self._check_share(added_bytes, 95)
         if new is not None:
-            session = self.state.sessions[self._new(new).session_id]
+            session = self.state.sessions[self._new(new, is_for_message=True).session_id]
         number = self._accept(session, name, data, operation.start)
         return Sent(session.session_id, number, created=new is not None)
 

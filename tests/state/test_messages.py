@@ -199,6 +199,41 @@ def test_a_message_is_reported_if_its_holder_may_never_have_got_it(cause: Cause)
     assert driver.do(op.Remove(CHAT, None)).dropped_messages == 1
 
 
+# Results
+
+
+def with_a_result(level: bytes) -> tuple[Any, int]:
+    """A state whose chat has finished with a `keep` of a second, and the id of that session."""
+    driver = Driver(replay([level]))
+    driver.results(op.New(*CHAT), op.Finish(CHAT, 1, b"result", 1000))
+    return driver, driver.machine.last_session_id
+
+
+@pytest.mark.parametrize("is_loaded", [False, True], ids=["fresh", "loaded"])
+def test_a_message_with_start_takes_only_the_key_of_a_result(*, is_loaded: bool) -> None:
+    driver, done_id = with_a_result(LEVEL_12)
+    if is_loaded:
+        driver.machine = load(everything(driver.machine))
+    send = op.Send(CHAT, "said", start=b"new")
+
+    assert isinstance(driver.do(op.Txn((send, FAILS))), TxnAborted)
+    assert driver.machine.session(CHAT).session_id == done_id
+
+    driver.succeed(send)
+    result = driver.machine.session(done_id)
+    assert (result.key, list(result.chunks)) == (None, [b"result"])
+
+    driver.succeed(op.Tick(1000))
+    assert driver.machine.session(done_id) is None
+    assert list(driver.machine.session(CHAT).chunks) == [b"new"]
+
+
+def test_a_message_with_start_deletes_a_result_at_level_11() -> None:
+    driver, done_id = with_a_result(LEVEL_11)
+    driver.succeed(op.Send(CHAT, "said", start=b"new"))
+    assert driver.machine.session(done_id) is None
+
+
 # Runs of functions
 
 DECLARE = op.Declare(b"worker", new=((THEME, "ship", 0, 0, b"{}"),))
