@@ -52,6 +52,12 @@ async def test_the_answer_and_the_log_name_dropped_messages(http, caplog):
     await until(lambda: "theme chat has dropped 1 message" in caplog.text)
 
 
+async def test_the_log_names_a_removal_as_a_cause_of_dropped_messages(http, caplog):
+    await http.post(f"{ANN}/send?name=said&start=", b"first")
+    await http.delete(ANN)
+    await until(lambda: "removed it without holding it" in caplog.text)
+
+
 async def test_the_log_names_the_messages_of_an_expired_session(ritornello_server, http, caplog):
     await hold_with_a_late_message(http)
     await http.post(f"{ANN}/park", epoch=1)

@@ -141,6 +141,7 @@ class Endings:
                 if session_id not in waiting:
                     continue
                 # A session that finishes without `keep` is gone at once, together with its result.
+                # The events look the same if this batch has removed or replaced a kept result.
                 if kind is EventKind.DONE and not self._gateway.session_id(session_id):
                     for ending in list(waiting[session_id]):
                         self._answer(ending, ResultNotKept())

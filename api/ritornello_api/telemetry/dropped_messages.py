@@ -37,8 +37,9 @@ class DroppedMessages:
             if not self._is_celery_queue(self._gateway.state.theme_name(theme_id)):
                 _log.warning(
                     "theme %s has dropped %d message(s) that no holder got, because their session "
-                    "has ended (last: %s). To keep such messages, send them with `start`, or let "
-                    "the holder use `receive()` or `handled`",
+                    "has ended (last: %s). If somebody has erased it, or removed it without "
+                    "holding it, that is expected. Otherwise send such messages with `start`, or "
+                    "let the holder use `receive()` or `handled`",
                     self._gateway.theme_label(theme_id),
                     count,
                     session_text(last_ids[theme_id]),

@@ -145,7 +145,10 @@ class ResultNotKept(SessionNotFound):
     """The answer to a client that has waited for a session whose result is gone already."""
 
     def __str__(self) -> str:
-        return "the session has finished, but its result was not kept: finish it with `keep`"
+        return (
+            "the session has finished, but its result is gone. Either its holder did not finish "
+            "it with `keep`, or it was removed, or a new session with its key has replaced it"
+        )
 
 
 def of_failure(failure: Failure) -> Problem:

@@ -9,6 +9,7 @@ from ritornello_api.holding.endings import Ending, Endings
 from ritornello_cluster.failures import Overloaded, Stopping
 from ritornello_state import operations as op
 from tests.api.fakes import FakeCluster
+from tests.state.driver import LEVEL_12
 
 
 class Setting:
@@ -43,6 +44,15 @@ def test_a_session_that_has_ended_is_answered_at_once(at: Setting) -> None:
     at.cluster.do(op.Park(1, 1), op.Remove(2, 1))
     assert at.wait(1)[1][0].phase == "parked"
     assert at.wait(2)[1] == [None]
+
+
+def test_the_error_for_a_replaced_result_names_that_cause(at: Setting) -> None:
+    at.cluster.machine.apply(at.cluster.machine.applied_index + 1, LEVEL_12)
+    new = op.New(7, b"key", on_conflict=op.OnConflict.BRING_FORWARD)
+    (created,) = at.cluster.do(new)
+    _, answers = at.wait(created.session_id)
+    at.cluster.do(op.Finish(created.session_id, created.epoch, b"result", 60_000), new)
+    assert "has replaced it" in str(answers[0])
 
 
 def test_after_the_timeout_the_answer_is_the_current_session(at: Setting) -> None:
