@@ -46,6 +46,18 @@ def test_a_session_from_creation_to_removal(shell: Shell, theme: int) -> None:
     assert shell.good("sessions", "list", theme).out == ""
 
 
+def test_show_lists_the_messages(shell: Shell, client: Client, theme: int) -> None:
+    client.send((theme, "ann"), "said", "[red]Hi\x1b[2J", start="old")
+
+    shown = shell.good("sessions", "show", f"{theme}/ann")
+    assert shown.rows[1:] == [["0", "3 B", "old"]]
+    assert shown.errors.startswith("0\tsaid\t[red]Hi")
+
+    drawn = shell.at_terminal("sessions", "show", f"{theme}/ann").out
+    assert "[red]Hi" in drawn
+    assert "\x1b[2J" not in shown.errors + drawn
+
+
 def test_json_output_contains_binary_data(shell: Shell, theme: int) -> None:
     created = shell.good("--json", "new", theme, "--file", "-", stdin=b"\xff\x00").json
     assert created["created"] is True

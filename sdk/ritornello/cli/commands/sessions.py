@@ -34,7 +34,7 @@ from ritornello.models import Phase, SessionView
 from ritornello.runs.records import call_of
 from ritornello.sync import Client
 
-_SHOWN_BYTES = 200  # chunks are cut to this size in a table
+_SHOWN_BYTES = 200  # chunks and messages are cut to this size in a table
 _COLUMNS = ("id", "theme", "key", "phase", "attempts", "due", "size", "last cause")
 
 
@@ -151,7 +151,7 @@ def find(client: Client, *, key: str, is_part: bool, is_json: bool) -> None:
 @click.option("--data", "only_data", is_flag=True, help="Print only the session's data, unchanged.")
 @with_client
 def show(client: Client, *, session: str, only_data: bool, is_json: bool) -> None:
-    """Show a session with its data and history.
+    """Show a session with its data, history and messages.
 
     \b
     Examples:
@@ -193,6 +193,21 @@ def show(client: Client, *, session: str, only_data: bool, is_json: bool) -> Non
             for number, chunk in enumerate(view.chunks)
         ]
         output.table(("chunk", "size", "data"), pieces)
+
+    if view.messages:
+        _print_messages(view)
+
+
+def _print_messages(session: SessionView) -> None:
+    rows = [
+        (message.number, message.name, output.text_of(message.data[:_SHOWN_BYTES]))
+        for message in session.messages
+    ]
+    if output.is_terminal():
+        output.table(("message", "name", "data"), rows)
+    else:
+        # On standard output, a script would take these lines for chunks.
+        output.note("\n".join("\t".join(map(output.plain, row)) for row in rows))
 
 
 def _celery_task(session: SessionView) -> tuple[object, ...] | None:
