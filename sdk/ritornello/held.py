@@ -26,6 +26,7 @@ _workers_log = logging.getLogger("ritornello.worker")
 # Reasons in the history
 TOLD_TO_STOP = "the worker or task was stopped"
 _NO_VERDICT = "it was left without a verdict"  # never change this: existing histories contain it
+_GIVE_VERDICT = "Call its remove() or store(). To queue work for a worker, pass after=0 to new()"
 
 
 class NoVerdictWarning(UserWarning):
@@ -302,7 +303,7 @@ class HeldSession:
     def _warn(self) -> None:
         new_state = "parked" if is_left_too_often(self.history) else "stored"
         warnings.warn(
-            f"session {self.id} was left without a verdict, so it is {new_state}",
+            f"session {self.id} was left without a verdict, so it is {new_state}. {_GIVE_VERDICT}",
             NoVerdictWarning,
             stacklevel=3,
         )
@@ -329,7 +330,8 @@ class HeldSession:
         elif self._release("the program dropped it without a verdict"):
             with contextlib.suppress(Exception):  # `__del__` cannot raise warnings as errors
                 warnings.warn(
-                    f"session {self.id} was garbage-collected without a verdict, so it is stored",
+                    f"session {self.id} was garbage-collected without a verdict, so it is stored. "
+                    f"{_GIVE_VERDICT}",
                     NoVerdictWarning,
                     stacklevel=2,
                     source=self,

@@ -70,7 +70,7 @@ async def test_a_long_poll_wakes_when_a_session_becomes_due(client: Client) -> N
 
 
 async def test_a_session_left_without_a_verdict_is_stored_with_a_warning(client: Client) -> None:
-    with pytest.warns(NoVerdictWarning, match="without a verdict"):
+    with pytest.warns(NoVerdictWarning, match=r"without a verdict.*remove\(\).*after=0"):
         async with client.new(THEME, b"x") as session:
             await session.append(b"y")
     assert await history(client, session) == [("failed", "it was left without a verdict")]

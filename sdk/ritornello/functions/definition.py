@@ -161,6 +161,7 @@ class Definition:
         self.on_give_up = None if on_give_up is None else self._check_give_up_handler(on_give_up)
 
         self.has_warned = False  # whether the log already says that no worker takes its runs
+        self.has_logged_misfit = False  # whether it says that a dead worker's run does not fit
         self.lacks: set[str] = set()  # logged reasons why tasks do not fit this code
         self.repeats = 0  # starts in this process that have got an existing run
 
@@ -275,6 +276,7 @@ class Definition:
             f"{parked}was cancelled, or its result has expired: {self.name} has "
             f'keep="{time_text(self.keep_s)}"'
             " in this program. To keep results longer, set a longer `keep` in @app.function. "
+            "A result is also deleted when `send(start=...)` starts a new run with its key. "
             "A cluster that was made from a backup or a standby also lacks the latest runs"
         )
 

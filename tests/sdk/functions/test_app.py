@@ -331,6 +331,7 @@ async def test_runs_of_a_missing_function_are_logged(
         await ended(app, run)
         await waiting.until(lambda: "no worker takes the due runs of ship (1)" in caplog.text)
     assert "no function for the sleeping runs of remind (1)" in caplog.text
+    assert caplog.text.count("If they are plain sessions, they need a handler") == 2
     assert "send" not in caplog.text
 
 
@@ -656,7 +657,22 @@ async def test_a_parked_run_has_no_result(app: ritornello.App) -> None:
 
     async with working(app):
         run = await ship.start(key="order-1")
-        with pytest.raises(RunParked, match=r"order-1 of ship.*no such address"):
+        with pytest.raises(RunParked, match=r"order-1 of ship.*no such address") as raised:
+            await run.result(timeout=60)
+    assert "After a fix, continue it with `run.unpark()`" in raised.value.__notes__[0]
+
+
+async def test_a_result_that_a_message_has_deleted_names_that_cause(app: ritornello.App) -> None:
+    @app.function
+    async def echo() -> str:
+        return await app.receive("said", type=str)
+
+    async with working(app):
+        run = await echo.start(key="ann")
+        await run.send("said", "hi")
+        assert await run.result(timeout=60) == "hi"
+        await echo.send("ann", "said", "again", start=())
+        with pytest.raises(SessionNotFound, match=r"deleted when `send\(start="):
             await run.result(timeout=60)
 
 

@@ -35,6 +35,22 @@ async def test_code_that_ends_before_recorded_steps_is_refused(
         assert await run.result() == "shipped"
 
 
+async def test_another_argument_may_mean_changed_code(ritornello_server: LocalServer) -> None:
+    app, cents = ritornello.App(), 100
+
+    @app.function(attempts=1)
+    async def sell() -> None:
+        await app.step(str, cents)
+        await app.sleep("1h")
+
+    async with ritornello_server.run(app) as running:
+        run = await sell.start()
+        await running.advance(0)
+        cents = 200
+        with pytest.raises(RunParked, match="from a step; if the code has changed"):
+            await run.result()
+
+
 async def test_a_removed_named_step_changes_nothing_else(ritornello_server: LocalServer) -> None:
     app, is_new = ritornello.App(), False
 

@@ -102,6 +102,26 @@ async def test_a_run_fails_only_when_no_live_worker_may_fit(ritornello_server: L
     assert done == [("check", "1"), ("reserve", "1")]
 
 
+@pytest.mark.parametrize("has_died", [True, False])
+async def test_a_hand_back_is_logged_once_and_only_after_a_death(
+    ritornello_server: LocalServer, caplog: pytest.LogCaptureFixture, has_died: bool
+) -> None:
+    app, refund = release(None, is_new=False)
+    async with ritornello_server.run(app) as running, ritornello_server.client() as client:
+        session = await client.new("refund", '{"function":"refund","args":["1"]}')
+        await session.append('{"n":1,"step":"audit"}')
+        if has_died:
+            await session.store(1, cause="failed", reason="the worker's process died")
+        else:
+            await session.store(1, cause="shutdown")
+
+        async with absent(ritornello_server):
+            await running.advance(20)
+            assert (await (await refund.get(id=session.id)).status()).summary == WAITS
+    assert caplog.text.count("a killed worker counts as live") == has_died
+    assert ("was the step audit" in caplog.text) == has_died
+
+
 @pytest.mark.parametrize(
     "chunks",
     [

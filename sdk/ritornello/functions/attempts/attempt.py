@@ -21,7 +21,7 @@ from ritornello.functions.attempts.giving_up import give_up
 from ritornello.functions.attempts.rounds import Rounds
 from ritornello.functions.attempts.staying import stay
 from ritornello.functions.core.admission import Arrival, may_stay, refusal_of, turned_away
-from ritornello.functions.core.allowance import TIMEOUT, kind_of
+from ritornello.functions.core.allowance import DEATH, TIMEOUT, kind_of
 from ritornello.functions.core.ending import (
     HAND_BACK_S,
     STORED,
@@ -74,6 +74,10 @@ _TOO_LATE = (
 )
 _NO_SCHEDULE = "ended the schedule of %s, because no worker has had it for %s"
 _NO_TASK = "no live worker has code that fits %s. Such tasks wait %s for one, and then fail"
+_MISFIT_AFTER_DEATH = (
+    "%s has lost its worker, and does not fit this worker's code. It fails unless another worker "
+    "fits. That can take 90 seconds, because a killed worker counts as live for so long"
+)
 _AFTER_FAILURE = {
     Next.RETRY: "will be retried",
     Next.PARK: "is parked",
@@ -358,7 +362,21 @@ class Attempt:
             if lack not in self._definition.lacks:
                 self._definition.lacks.add(lack)
                 log.warning(_NO_TASK, self._run, time_text(HAND_BACK_S), exc_info=report.error)
+        if others and report.error and report.misfit in {Misfit.CODE, Misfit.EARLY_ERROR}:
+            self._log_misfit_after_death(report.error)
         return ending
+
+    def _log_misfit_after_death(self, error: Exception) -> None:
+        """Warn once for each function, because the only other worker may be the dead one.
+
+        Without a death, a hand-back is an ordinary part of a deployment.
+        """
+        last = last_end(self._world.view)
+        has_died = last is not None and kind_of(last.cause, last.reason) == DEATH
+        if has_died and not self._definition.has_logged_misfit:
+            self._definition.has_logged_misfit = True
+            hide_ours(error)
+            log.warning(_MISFIT_AFTER_DEATH, self._run, exc_info=error)
 
     async def _others_for(self, report: Report) -> int | None:
         """Count the live workers that may fit the run. Logs a missing secret once."""

@@ -23,6 +23,7 @@ from ritornello.errors import (
     IdempotencyMismatch,
     RitornelloError,
     RunNotFound,
+    RunParked,
     SessionNotFound,
     WrongPhase,
 )
@@ -82,6 +83,10 @@ _LATE_S = 1.0  # added to the timeout of a request, so that its answer can arriv
 _REPEATED_S = 3_600
 _WAITS_FOR_GROUP_TEXT = (
     "%s waits for its group: `ritornello runs list --group %s` shows the other runs"
+)
+_STAYS_PARKED = (
+    "A run stays parked, even if its code changes. After a fix, continue it with `run.unpark()` "
+    "or `ritornello runs unpark`, or start a new run with another key"
 )
 
 
@@ -320,7 +325,11 @@ class RunBase(CallerBase):
                 raise RunNotFound({**error.fields, "detail": f"{self!r} was cancelled"}) from None
             raise
         if isinstance(state, Linked):
-            return await self.read_in(state)
+            try:
+                return await self.read_in(state)
+            except RunParked as error:
+                error.add_note(_STAYS_PARKED)  # programs expect the text to end with the reason
+                raise
 
         summary = status_of(self._opener.session(state)).summary
         if await self._waits_for_group(state):

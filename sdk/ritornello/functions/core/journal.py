@@ -39,7 +39,10 @@ _MIXED = (
     "if the function loops over a set, sort the set, or name its steps with "
     "app.step.options(name=...)"
 )
-_OTHER_VALUE = f"a random number, or anything else that can differ, must come from a step; {_MIXED}"
+_OTHER_VALUE = (
+    "a random number, or anything else that can differ, must come from a step; if the code has "
+    f"changed since the run began, use app.patched() or the earlier code; {_MIXED}"
+)
 _MOVED = (
     "the function must use the same cluster as before. If the cluster has new addresses, name an "
     "old one too"

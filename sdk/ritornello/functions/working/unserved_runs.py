@@ -16,7 +16,8 @@ def log_unserved_runs(client: Client, definitions: list[Definition]) -> None:
     """Log runs for which this app has no function, since a function may have been renamed.
 
     Due runs without a worker are logged as a warning. Sleeping runs are logged as information,
-    because they may belong to another app.
+    because they may belong to another app. The list of themes does not tell runs from plain
+    sessions, so both texts name both.
     """
     own_themes = {definition.theme for definition in definitions}
 
@@ -34,6 +35,7 @@ def log_unserved_runs(client: Client, definitions: list[Definition]) -> None:
         if asleep:
             log.info(
                 "this app has no function for the sleeping runs of %s: another app must run them. "
+                "If they are plain sessions, they need a handler instead. "
                 "If a function was renamed, keep its old name with function(name=...)",
                 ", ".join(asleep),
             )
@@ -41,8 +43,9 @@ def log_unserved_runs(client: Client, definitions: list[Definition]) -> None:
         due = [f"{view.theme_name} ({view.ready})" for view in others if view.lacks_worker]
         if due:
             log.warning(
-                "no worker takes the due runs of %s: start one. If a function was renamed, keep "
-                "its old name with function(name=...)",
+                "no worker takes the due runs of %s: start one. "
+                "If they are plain sessions, they need a handler instead. "
+                "If a function was renamed, keep its old name with function(name=...)",
                 ", ".join(due),
             )
 
