@@ -53,6 +53,8 @@ _WORD = re.compile(rb"[A-Z]?[a-z]*[0-9]*|[A-Z]+[0-9]*")
 _WORD_BYTES = 24  # 32 characters of Base64, decoded
 _ADVICE = {"data": "send text as `text`", "start": "send the Base64 of its text"}
 _FIRST_FIELD = re.compile(rb'\s*\{\s*"([a-z_]+)"\s*:')
+# The bounds keep the check cheap for large data. No request has more fields, or longer names.
+_FORM = re.compile(rb"(?:[a-z_]{1,32}=[^&]*+&?){1,32}")
 _EITHER = "send the fields either in the body or in the query"
 _OWN_JSON = ". To store JSON of your own, put it into the field `json`, beside the other fields"
 _NO_DATA = f"this request takes no data: send its fields as {JSON} or {MSGPACK}"
@@ -190,10 +192,14 @@ def base64_hint(
 
 
 def fields_hint(kind: type[Request], data: bytes) -> str | None:
-    """Return a hint if data was probably meant as JSON fields.
+    """Return a hint if data was probably meant as fields, in a form or in JSON.
 
-    `curl` and `fetch` send another content type by default.
+    `curl` and `fetch` do not send the content type of JSON by default.
     """
+    if _FORM.fullmatch(data):
+        names = {pair.partition(b"=")[0].decode() for pair in data.split(b"&") if pair}
+        if names.issubset(body_type(kind).__struct_fields__):
+            return "the body was read as data; to send fields, put them into the query"
     first = _FIRST_FIELD.match(data)
     if first is None or first[1].decode() not in body_type(kind).__struct_fields__:
         return None

@@ -45,6 +45,7 @@ from ritornello_state.operations import Target
 
 EPOCH = "Ritornello-Epoch"
 SESSION = "Ritornello-Session"
+PHASE = "Ritornello-Phase"
 CONSUMER = "Ritornello-Consumer"
 TIMEOUT = "Ritornello-Timeout"
 APPLIED_INDEX = "Ritornello-Applied-Index"
@@ -190,8 +191,8 @@ class Call:
             if kind in ALWAYS_RESOLVED:
                 self.front.names.resolve(self.principal, decoded)
 
-        if data[:1] == b"{" and media in _DEFAULT_CONTENT_TYPES:
-            self.note = bodies.fields_hint(kind, data)
+        if data and media in _DEFAULT_CONTENT_TYPES:
+            self.note = bodies.fields_hint(kind, data) or self.note
         if "Idempotency-Key" in headers:
             decoded.idempotency_key = self.idempotency_key
         return decoded
@@ -493,6 +494,7 @@ class Call:
             "ETag": self._etag(etags.of_view(view, self.media)),
             EPOCH: str(view.epoch),
             SESSION: view.id,
+            PHASE: view.phase,
             APPLIED_INDEX: str(self.front.gateway.applied_index),
         }
 

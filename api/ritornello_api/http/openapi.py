@@ -117,7 +117,7 @@ _HEADERS: dict[str, tuple[str, Any]] = {
         requests.ConsumerName,
     ),
     "Ritornello-Timeout": (
-        "How long the operation may take. The server's own limit applies too.",
+        "How long the operation may take, not counting `wait`. The server's own limit applies too.",
         requests.Duration,
     ),
     "traceparent": (
@@ -140,6 +140,10 @@ _RESPONSE_HEADERS: dict[str, tuple[str, Any]] = {
     "Location": ("The session's path.", {"type": "string", "format": "uri-reference"}),
     "Ritornello-Epoch": ("The session's current epoch.", _INTEGER),
     "Ritornello-Session": ("The session's id.", {"type": "string"}),
+    "Ritornello-Phase": (
+        "The session's `phase`. Its data is a result only if this is `done`.",
+        {"type": "string"},
+    ),
     "Ritornello-Applied-Index": (
         "Index of the last log entry whose effects are in the response.",
         _INTEGER,
@@ -151,8 +155,8 @@ _RESPONSE_HEADERS: dict[str, tuple[str, Any]] = {
 }
 # The error statuses with which a header is sent. RFC 9110 requires the first two.
 _ERROR_HEADERS = {"WWW-Authenticate": (401,), "Upgrade": (426,), "Retry-After": (429, 503)}
-# Headers that a response may omit.
-_OPTIONAL_HEADERS = frozenset({"ETag", "Ritornello-Epoch", "Retry-After"})
+# Headers that a response may omit. Nodes before 0.9.0 do not send the phase.
+_OPTIONAL_HEADERS = frozenset({"ETag", "Ritornello-Epoch", "Ritornello-Phase", "Retry-After"})
 
 _VIEW = answers.SessionView(
     id="1a",

@@ -26,7 +26,7 @@ _PREFLIGHT_S = 600
 # Headers that scripts may read in responses and send in requests, in addition to standard headers.
 _EXPOSED = (
     "ETag, Location, Retry-After, WWW-Authenticate, Ritornello-Applied-Index, Ritornello-Epoch, "
-    "Ritornello-Request-Id, Ritornello-Session"
+    "Ritornello-Phase, Ritornello-Request-Id, Ritornello-Session"
 )
 _ALLOWED = (
     "Accept, Authorization, Content-Encoding, Content-Type, Idempotency-Key, If-Match, "

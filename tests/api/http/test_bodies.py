@@ -136,6 +136,36 @@ async def test_fields_that_are_sent_as_data_cause_a_note(caller: Client, default
     assert "add the header 'Content-Type: application/json'" in refused.json["detail"]
 
 
+FORM = {"Content-Type": "application/x-www-form-urlencoded"}
+
+
+async def test_fields_that_are_sent_as_a_form_cause_a_note(caller: Client) -> None:
+    note = "the body was read as data; to send fields, put them into the query"
+    made = (await caller.post(NEW, b"key=z&repeat_after=0", headers=FORM)).json
+    assert made["note"] == note
+    path = f"/v1/sessions/{made['id']}"
+    assert (await caller.get(path, headers=BYTES)).body == b"key=z&repeat_after=0"
+
+    refused = await caller.post(f"{path}/finish", b"epoch=1&keep=1h", headers=FORM)
+    assert refused.json["detail"] == note
+    held = {**FORM, "Ritornello-Epoch": str(made["epoch"])}
+    finished = await caller.post(f"{path}/finish", b"handled=1&keep=1h", headers=held)
+    assert finished.json["note"] == note
+
+
+async def test_a_form_of_ones_own_causes_no_note(caller: Client) -> None:
+    for data in (b"key=z&colour=red", b"colour=red&key=z", b"key", b"key=z&\xff=1"):
+        answer = await caller.post(NEW, data, headers=FORM)
+        assert (answer.status, answer.json.get("note")) == (201, None)
+    as_bytes = {"Content-Type": "application/octet-stream"}
+    assert "note" not in (await caller.post(NEW, b"key=z", headers=as_bytes)).json
+
+
+async def test_data_in_the_body_does_not_hide_the_note_about_base64(caller: Client) -> None:
+    answer = await caller.post("/v1/themes/7/keys/k/send?name=a&start=ship", b"hi", headers=FORM)
+    assert "`start` was read as Base64" in answer.json["note"]
+
+
 @pytest.mark.parametrize(
     ("fields", "advice"),
     [
@@ -318,6 +348,17 @@ async def test_a_single_acquired_session_can_be_returned_as_bytes(caller: Client
     assert answer.headers["Ritornello-Session"] == session_id
     assert answer.headers["Ritornello-Epoch"] == "1"
     assert (await caller.post("/v1/acquire?themes=7", headers=BYTES)).status == 204
+
+
+async def test_a_header_tells_the_bytes_of_a_result_from_those_of_the_input(caller: Client) -> None:
+    path = f"/v1/sessions/{await caller.stored(data=b'input')}"
+    early = await caller.get(f"{path}?wait=0.01", headers=BYTES)
+    assert (early.body, early.headers["Ritornello-Phase"]) == (b"input", "ready")
+    taken = await caller.post(f"{path}/acquire", headers=BYTES)
+    assert taken.headers["Ritornello-Phase"] == "active"
+    await caller.post(f"{path}/finish?epoch=1&keep=1h", b"result")
+    done = await caller.get(f"{path}?wait=5", headers=BYTES)
+    assert (done.body, done.headers["Ritornello-Phase"]) == (b"result", "done")
 
 
 # Large and compressed bodies

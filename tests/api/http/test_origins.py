@@ -154,6 +154,7 @@ async def test_an_allowed_site_may_read_the_answers(
         ):
             assert answer.headers["Access-Control-Allow-Origin"] == origins[0]
             assert "Ritornello-Epoch" in answer.headers["Access-Control-Expose-Headers"]
+            assert "Ritornello-Phase" in answer.headers["Access-Control-Expose-Headers"]
             assert "Origin" in answer.headers["Vary"]
 
 

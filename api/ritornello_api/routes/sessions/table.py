@@ -5,7 +5,7 @@ from typing import Any
 from msgspec import Struct
 
 from ritornello_api.http.bodies import JSON, SESSION
-from ritornello_api.http.calls import APPLIED_INDEX, EPOCH
+from ritornello_api.http.calls import APPLIED_INDEX, EPOCH, PHASE
 from ritornello_api.http.calls import SESSION as SESSION_HEADER
 from ritornello_api.http.route import (
     CONSISTENCY,
@@ -80,7 +80,7 @@ _LISTING = (
 )
 
 _REVISED = ("ETag",)
-_SHOWN = ("ETag", EPOCH, SESSION_HEADER, APPLIED_INDEX)
+_SHOWN = ("ETag", EPOCH, SESSION_HEADER, PHASE, APPLIED_INDEX)
 
 _VERBS: tuple[tuple[str, Handler, type[requests.Request], Any, tuple[int, ...]], ...] = (
     ("append", operations.append, requests.Append, RevisionAnswer, _STORING),
