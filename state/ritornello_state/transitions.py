@@ -104,8 +104,8 @@ TRANSITIONS: Final[tuple[Transition, ...]] = (
         Act.NEW,
         _PRODUCER,
         DONE,
-        "on_conflict=return_existing. It stays without its key after bring_forward if it is "
-        "linked, and after a Send with start if it is linked or no run",
+        "on_conflict=return_existing. A linked result also outlasts bring_forward, and a plain "
+        "one outlasts a Send with start. Both then lose their key",
     ),
     Transition(
         DONE, Act.NEW, _PRODUCER, NOTHING, "on_conflict=bring_forward; then a new one is created"
