@@ -51,22 +51,21 @@ def demo() -> None:
 
     try:
         output.say("Starting a server and two workers ...")
-        with Cluster(1) as cluster, _workers(cluster.urls[0]) as workers:
-            _show(cluster.urls, workers)
+        with Cluster(1) as cluster, _workers(cluster.urls[0]):
+            _show(cluster.urls)
     except (ServerMissing, NodeFailed) as error:
         raise click.ClickException(str(error)) from None
     output.say(_NEXT)
 
 
-def _show(urls: list[str], workers: subprocess.Popen[str]) -> None:
+def _show(urls: list[str]) -> None:
     source = inspect.getsource(demo_shop.ship.__wrapped__)
     output.say(f"They run this function:\n\n{indent(source, '  ')}")
 
     demo_shop.app.join(tuple(urls), None, None)
-    run = demo_shop.ship.start("1 Main Street", key="order-1")
     output.say("$ python -c 'from shop import ship; ship.start(\"1 Main Street\")'")
 
-    Thread(target=_follow, args=(workers,), daemon=True).start()
+    run = demo_shop.ship.start("1 Main Street", key="order-1")
     returned = run.result(timeout=_RUN_S)
     output.say(f"The run has returned {returned!r}.")
 
@@ -82,9 +81,13 @@ def _follow(workers: subprocess.Popen[str]) -> None:
             os.kill(int(step[1]), signal.SIGKILL)
             output.say(f"  worker {step[1]} was killed, in the middle of this step")
 
+    # The reader closes the pipe, because a close in another thread could break its read.
+    if workers.stdout is not None:
+        workers.stdout.close()
+
 
 @contextmanager
-def _workers(url: str) -> Iterator[subprocess.Popen[str]]:
+def _workers(url: str) -> Iterator[None]:
     """Run two workers, with a parent that notices when one of them dies."""
     command = ("-m", "ritornello", "--url", url, "run", f"{demo_shop.__name__}:app")
     environment = {
@@ -100,13 +103,16 @@ def _workers(url: str) -> Iterator[subprocess.Popen[str]]:
             stderr=log,
             text=True,
         )
+        follower = Thread(target=_follow, args=(process,), daemon=True)
+        follower.start()
 
         try:
             try:
-                yield process
+                yield
             finally:
                 process.terminate()
                 process.wait(_END_S)
+                follower.join(_END_S)
         except BaseException:
             log.seek(0)
             output.note(log.read().rstrip())
