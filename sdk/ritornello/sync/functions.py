@@ -79,7 +79,12 @@ class Function(FunctionBase, StartBase[P, Run[R]], Generic[P, R]):
     """A durable function. A direct call runs the function in this process, without a server."""
 
     def __call__(self, *args: P.args, **kwargs: P.kwargs) -> R:
-        """Call the function like any other: nothing is recorded, and no server is needed."""
+        """Call the function like any other: no run starts, and no server is needed.
+
+        If a run's own code calls it, its steps and sleeps belong to that run. Elsewhere, nothing
+        is recorded. The guard warns of that in a step. Outside of tests, it also warns inside
+        `app.working()` or `app.lifespan`, where `start` is easy to forget.
+        """
         self._check_direct_call()
         with within(current.get()):  # so that `check_thread` accepts this thread
             returned: R = self.__wrapped__(*args, **kwargs)

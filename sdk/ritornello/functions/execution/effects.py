@@ -39,9 +39,9 @@ _REPEATED = (
 )
 _WRITE = re.compile(r"\s*(insert|update|delete|merge|replace)\b", re.IGNORECASE)
 
-# Logs, imports and exports of traces may be repeated. Sentry and the rest of OpenTelemetry do not
-# belong here, because their wrappers also surround real mistakes.
-_REPEATABLE = ("logging.", "importlib.", "opentelemetry.sdk.")
+# Logs, imports, exports of traces and questions about the machine may be repeated. Sentry and the
+# rest of loguru and OpenTelemetry do not belong here: their wrappers also surround real mistakes.
+_REPEATABLE = ("logging.", "loguru._handler.", "importlib.", "opentelemetry.sdk.", "platform.")
 # These modules of ours only pass on the program's calls.
 _PASSING_ON = (
     __name__,

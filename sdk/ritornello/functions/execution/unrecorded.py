@@ -25,11 +25,12 @@ _IN_STEP = (
 )
 _WITHOUT_RUN = (
     "{call} in {function} is not recorded, because no run executes this code, so a crash would "
-    "lose the work. Use `start` of the durable function, instead of calling it directly"
+    "lose the work. If that matters, use `start` of the durable function, instead of a direct call"
 )
 _LEFT = (
     "{function} returns before its task {task} has ended, so the rest of that task can be lost. "
-    "Await or cancel the task first. For work that must outlive the run, start another function"
+    "Await or cancel the task first. If it belongs to a `gather` that has failed, use a TaskGroup "
+    "or return_exceptions=True. For work that must outlive the run, start another function"
 )
 
 # The apps that are inside `app.working()`. A fixture may end that block in another context, so a

@@ -4,6 +4,8 @@
 import asyncio
 import importlib
 import logging
+import platform
+import runpy
 import socket
 import ssl
 import subprocess
@@ -143,6 +145,7 @@ def test_what_may_be_repeated_gets_no_warning(ritornello_server, shown, url, tmp
         without_steps.start().result()
         log.error("shipped")
         importlib.import_module("lazy_prices")
+        platform.architecture()  # starts a process like `platform()`, but has no cache
         app.client().new("audit", b"")
         with socket.socket(type=socket.SOCK_DGRAM) as metrics:
             metrics.bind(("127.0.0.1", 0))
@@ -152,6 +155,25 @@ def test_what_may_be_repeated_gets_no_warning(ritornello_server, shown, url, tmp
     with ritornello_server.run(app):
         ship.start().result()
     assert not shown
+
+
+def test_loguru_hides_only_the_effects_of_its_sinks(ritornello_server, shown, tmp_path):
+    # These stand in for loguru's functions, of which the guard sees only the modules' names.
+    source = tmp_path / "calling.py"
+    source.write_text("def call(function): function()")
+    emit = runpy.run_path(str(source), run_name="loguru._handler")["call"]
+    catch = runpy.run_path(str(source), run_name="loguru._logger")["call"]
+    app = ritornello.sync.App()
+
+    @app.function
+    def ship():
+        app.now()
+        emit(lambda: subprocess.call(["true"]))
+        catch(lambda: subprocess.call(["true"]))  # warns: ship starts a process
+
+    with ritornello_server.run(app):
+        ship.start().result()
+    assert_marked_lines_warn(test_loguru_hides_only_the_effects_of_its_sinks, shown)
 
 
 @pytest.mark.parametrize("guard", ["off", "broken"])

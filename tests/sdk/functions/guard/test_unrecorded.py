@@ -7,6 +7,7 @@ import os
 import random
 import time
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
 
 import pytest
 
@@ -108,6 +109,28 @@ async def test_tasks_at_the_return(ritornello_server, shown):
     assert_marked_lines_warn(test_tasks_at_the_return, shown)
 
 
+async def test_an_error_of_gather_leaves_its_other_tasks(ritornello_server, shown):
+    app = ritornello.App()
+    mails = []
+
+    async def mail():
+        await app.sleep("1h")  # warns: return_exceptions=True
+        await app.step(lambda: mails.append("sent"))
+
+    @app.function(final=ValueError)
+    async def ship(is_patient):
+        with suppress(ValueError):
+            await asyncio.gather(app.step(int, "x"), mail(), return_exceptions=is_patient)
+
+    async with ritornello_server.run(app):
+        await (await ship.start(is_patient=True)).result()
+        assert mails == ["sent"]
+        assert not shown
+        await (await ship.start(is_patient=False)).result()
+    assert mails == ["sent"]
+    assert_marked_lines_warn(test_an_error_of_gather_leaves_its_other_tasks, shown)
+
+
 def test_an_option_with_the_name_of_a_parameter(ritornello_server, shown):
     def mail(to, priority=0):
         return to, priority
@@ -139,6 +162,9 @@ def test_conditions(ritornello_server, shown):
             return 2
         if time.time() > 0:
             log.debug("late")
+        seeded = random.Random(1)
+        if seeded.random() > 1:
+            return 7
         _rare = random.random() > 1
         if _rare or app.random() > 1 or os.environ.get("NO_SUCH_SWITCH"):
             return 3
