@@ -35,6 +35,7 @@ from ritornello.functions.calling.starter import Startable
 from ritornello.functions.execution.current import CurrentRun
 from ritornello.functions.hooks import Hooks, NotDone
 from ritornello.outbox.courier import Courier
+from ritornello.outbox.databases import LIMIT_LOCKS
 from ritornello.outbox.rows import NAME, TABLE, Row, check_place, row_of
 from ritornello.verdicts import Park
 
@@ -269,7 +270,7 @@ class _Table:
         # In MySQL, `IN` with several values may wait for uncommitted rows.
         batches = [[uid] for uid in uids] if self._is_mysql else [uids]
         statement = statement.where(self._table.c.uid.in_(sql.bindparam("uids")))
-        with self._transaction() as connection:
+        with self._transaction(locks_rows=True) as connection:
             return sum(connection.execute(statement, {"uids": batch}).rowcount for batch in batches)
 
     def _execute(self, statement: sql.Executable) -> Sequence[Any]:
@@ -279,7 +280,7 @@ class _Table:
             empty_delete = self._table.delete().where(sql.false()).returning(self._table.c.id)
             statement = statement.add_cte(empty_delete.cte("on_the_primary"))
 
-        with self._transaction() as connection:
+        with self._transaction(locks_rows=not statement.is_select) as connection:
             if self._is_mysql and statement.is_select and connection is not self._bind:
                 # The program's isolation level may read uncommitted rows, or wait for them.
                 connection.exec_driver_sql("SET TRANSACTION ISOLATION LEVEL READ COMMITTED")
@@ -287,10 +288,12 @@ class _Table:
             return cursor.all() if statement.is_select else ()
 
     @contextmanager
-    def _transaction(self) -> Iterator[Connection]:
+    def _transaction(self, *, locks_rows: bool = False) -> Iterator[Connection]:
         bind = self._bind
         if isinstance(bind, Engine):
             with bind.begin() as connection:
+                if locks_rows and self.vendor == "postgresql":
+                    _scalar(connection, LIMIT_LOCKS)
                 yield connection
         elif bind.in_transaction():
             yield bind

@@ -2,13 +2,13 @@
 
 import logging
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import closing, contextmanager
+from contextlib import closing, contextmanager, suppress
 from functools import cache, partial
 from typing import Any, ParamSpec
 
 from django.apps import apps
 from django.core.exceptions import ImproperlyConfigured
-from django.db import DEFAULT_DB_ALIAS, connections, transaction
+from django.db import DEFAULT_DB_ALIAS, IntegrityError, connections, transaction
 
 from ritornello.django.conf import project_app, setting
 from ritornello.django.connections import has_default_database
@@ -16,6 +16,7 @@ from ritornello.django.nesting import drop_rolled_back, follow
 from ritornello.django.sharing import is_testing
 from ritornello.functions.calling.starter import Startable
 from ritornello.outbox.courier import Courier
+from ritornello.outbox.databases import LIMIT_LOCKS
 from ritornello.outbox.marks import refusal_in
 from ritornello.outbox.rows import NAME, TABLE, Row, ascii_json, check_place, row_of, start_in
 
@@ -277,19 +278,31 @@ class _Table:
         return function
 
     def name(self, proposal: Row) -> str:
-        row, _ = _rows(self._alias).get_or_create(uid=NAME, defaults=proposal._asdict())
+        rows = _rows(self._alias)
+        if (row := rows.filter(uid=NAME).first()) is None:
+            with suppress(IntegrityError), self._transaction():  # another relay may be faster
+                rows.create(**proposal._asdict())
+            row = rows.get(uid=NAME)
         return str(row.start)
 
     def delete(self, uids: Sequence[str]) -> None:
-        with transaction.atomic(self._alias):
+        with self._transaction():
             for batch in self._batches(uids):
                 _rows(self._alias).filter(uid__in=batch).delete()
 
     def update(self, uids: Sequence[str], old_error: str | None, **columns: object) -> int:
         rows = _rows(self._alias).filter(error=old_error)
         batches = self._batches(uids)
-        with transaction.atomic(self._alias):
+        with self._transaction():
             return sum(rows.filter(uid__in=batch).update(**columns) for batch in batches)
+
+    @contextmanager
+    def _transaction(self) -> Iterator[None]:
+        is_own = connections[self._alias].get_autocommit()  # or else it is part of a test's
+        with transaction.atomic(self._alias):
+            if is_own and self.vendor == "postgresql":
+                self.scalar(LIMIT_LOCKS)
+            yield
 
     def _batches(self, uids: Sequence[str]) -> list[Sequence[str]]:
         # In MySQL, `IN` may wait for uncommitted rows, so rows are changed one by one.

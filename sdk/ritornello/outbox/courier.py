@@ -13,6 +13,7 @@ from ritornello.errors import ClientClosed, Forbidden
 from ritornello.functions.base import AppBase
 from ritornello.functions.hooks import Hooks
 from ritornello.names import OUTBOX_THEME
+from ritornello.outbox.databases import LOCKED, has_code
 from ritornello.outbox.relay import Relay, text_of
 from ritornello.outbox.rows import TABLE, Row, Table
 from ritornello.outbox.schemas import Schemas
@@ -183,8 +184,16 @@ def _complain(relay: Relay, error: Exception) -> None:
     cure = ""
     if isinstance(error, Forbidden):
         cure = f". The token needs the scope operate, and the theme {OUTBOX_THEME}"
+    elif has_code(error, LOCKED):
+        cure = (
+            ". Another connection holds a lock, and its machine may be gone. End it: see "
+            "pg_stat_activity and pg_terminate_backend, or information_schema.innodb_trx and KILL"
+        )
     elif TABLE in text_of(error):
-        cure = ". Has the migration for this table run? May this user read and change it?"
+        cure = (
+            ". Has the migration for this table run? Does this user have the rights SELECT, "
+            "INSERT, UPDATE and DELETE for it?"
+        )
     text = f"cannot start the runs in {TABLE} for now: {text_of(error)}{cure}"
     relay.complain(repr(type(error)), text)
 

@@ -9,15 +9,20 @@ pause and its mark: another relay of the cluster may be starting it.
 
 Each try renews the mark, so a cluster that cannot start a row would hold it for ever. A cluster
 that sees such a renewal adds itself to the mark as its *heir*. Then the mark is left to expire.
+
+A relay without the right UPDATE writes no marks, but respects those of others.
 """
 
+import logging
 import re
 from collections import defaultdict
+from functools import cache
 from typing import NamedTuple
 
 from ritornello.core.clock import now_s
 from ritornello.errors import RitornelloError
-from ritornello.outbox.rows import Row, Table, wall_ms
+from ritornello.outbox.databases import DENIED, has_code
+from ritornello.outbox.rows import TABLE, Row, Table, wall_ms
 
 UNKNOWN = "unknown"  # in place of an id, which servers up to 0.7.0 do not send
 
@@ -25,6 +30,7 @@ _LASTS_S = 30  # well above the timeout of a start
 # After an outage of the database, all marks have expired. Their relays get this time to come back.
 _GRACE_S = 3.0
 _CLOCK_S = 1.0  # how long a reading of the database's clock is used
+_DENIED_S = 60.0  # between tries without the right, because the database may log each one
 _CLOCKS = {
     "postgresql": "/*NO LOAD BALANCE*/ SELECT floor(extract(epoch FROM now()))",
     "mysql": "SELECT UNIX_TIMESTAMP()",
@@ -35,6 +41,8 @@ _NOT_MARKED = (
     "updated rows have not changed. Turn off row-level security for the table, and read it from "
     "the primary"
 )
+
+_log = logging.getLogger("ritornello.outbox")
 
 
 class Mark(NamedTuple):
@@ -68,8 +76,10 @@ def error_of(refusal: str | None, mark: Mark | None) -> str:
 class Marker:
     """Writes the marks of one relay, and judges those of other clusters."""
 
-    def __init__(self, table: Table) -> None:
+    def __init__(self, table: Table, *, is_test: bool) -> None:
         self._table = table
+        # A test has one cluster, and a denied mark would abort the test's own transaction.
+        self._writes_from_s = float("inf") if is_test else -float("inf")
         self._clock_s = 0
         self._clock_read_s = -float("inf")
         self._grace_ends_s: dict[Mark, float] = {}
@@ -94,10 +104,13 @@ class Marker:
         self._awaited[row.function] = row.uid, mark.at_s
         if uid == row.uid and at_s < mark.at_s and not mark.heir:
             error = error_of(refusal_in(row.error), mark._replace(heir=cluster))
-            self._table.update([row.uid], row.error, error=error)
+            self._write([row.uid], row.error, error)
 
     def mark(self, rows: list[Row], cluster: str) -> list[Row] | None:
-        """Return the rows with fresh marks, or None if one has changed since it was read."""
+        """Return the rows with fresh marks, or None if one has changed since it was read.
+
+        A relay that writes no marks gets the rows as they are.
+        """
         fresh = Mark(cluster, self._database_s())
         marked: list[Row] = []
         changes: dict[tuple[str | None, str], list[str]] = defaultdict(list)
@@ -111,12 +124,30 @@ class Marker:
                 changes[row.error, error].append(row.uid)
 
         for (old_error, error), uids in changes.items():
-            if self._table.update(sorted(uids), old_error, error=error) < len(uids):
+            count = self._write(sorted(uids), old_error, error)
+            if count is None:
+                return rows
+            if count < len(uids):
                 if rows == self._failed_rows:
                     raise RitornelloError(_NOT_MARKED)
                 self._failed_rows = rows
                 return None
         return marked
+
+    def _write(self, uids: list[str], old_error: str | None, error: str) -> int | None:
+        """Return how many rows got the mark, or None if this relay writes no marks."""
+        if now_s() < self._writes_from_s:
+            return None
+        try:
+            return self._table.update(uids, old_error, error=error)
+        except Exception as failure:
+            if not has_code(failure, DENIED):
+                raise
+
+        self._table.delete([""])  # matches no row, but stops a relay that may only read
+        self._writes_from_s = now_s() + _DENIED_S
+        _warn_once(self._table.place)
+        return None
 
     def _database_s(self) -> int:
         """The database's time. It is never ahead, and at most two seconds older than this call."""
@@ -127,3 +158,13 @@ class Marker:
             self._clock_s = int(answer) if answer else wall_ms() // 1000
             self._clock_read_s = asked_s
         return self._clock_s
+
+
+@cache
+def _warn_once(place: str) -> None:
+    _log.warning(
+        "this database user lacks the right UPDATE for %s in %s. Runs still start. But until you "
+        "grant it, two clusters that share the table could both start a row",
+        TABLE,
+        place,
+    )

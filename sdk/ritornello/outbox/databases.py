@@ -1,0 +1,23 @@
+"""Locks and rights in PostgreSQL and MySQL, whatever the library and the driver are."""
+
+# A relay's machine may vanish before its COMMIT. PostgreSQL would keep its locks for hours, and all
+# other relays would wait in silence. These limits end with the transaction, so they suit any pool.
+# Autocommit would break programs whose listeners begin a transaction, as for SET LOCAL.
+# MySQL has no limit for just one transaction, but it ends a wait with an error by default.
+LIMIT_LOCKS = (
+    "/*NO LOAD BALANCE*/ SELECT set_config('idle_in_transaction_session_timeout', '10s', true), "
+    "set_config('lock_timeout', '20s', true)"
+)
+
+# The codes of errors: strings in PostgreSQL, and numbers in MySQL.
+DENIED = ("42501", 1142, 1143)
+LOCKED = ("55P03", 1205)
+
+
+def has_code(error: Exception, codes: tuple[str | int, ...]) -> bool:
+    """Whether the database has answered with one of these codes. Its texts may be translated."""
+    cause = error.__cause__ or error  # both libraries wrap the driver's error
+    first = next(iter(cause.args), None)
+    found = [getattr(cause, name, None) for name in ("sqlstate", "pgcode", "errno")]
+    found.append(first.get("C") if isinstance(first, dict) else first)  # pg8000 has a dict
+    return any(code in codes for code in found)
