@@ -56,7 +56,7 @@ _LINE_BYTES_MAX = 1 << 20
 _HOPELESS = {ExitStatus.SETTINGS, ExitStatus.DISK}
 _CAUSES: dict[int, str] = {
     ExitStatus.SETTINGS: "its settings are wrong, see its messages above",
-    ExitStatus.DISK: "its data is damaged or incomplete, see: "
+    ExitStatus.DISK: "its data is damaged, incomplete, or from a later release, see: "
     "ritornello-server recover --data-directory {}",
     # If the process of a cluster is killed, its nodes notice that and stop, which can take a while.
     ExitStatus.IN_USE: "another process uses its data directory, perhaps an earlier node that is "

@@ -40,8 +40,8 @@ _MIXED = (
     "app.step.options(name=...)"
 )
 _OTHER_VALUE = (
-    "a random number, or anything else that can differ, must come from a step; if the code has "
-    f"changed since the run began, use app.patched() or the earlier code; {_MIXED}"
+    "a random number, or anything that can differ, must come from a step; if the code has changed, "
+    "use app.patched(); if the function loops over a set, sort it, or name its steps"
 )
 _MOVED = (
     "the function must use the same cluster as before. If the cluster has new addresses, name an "
