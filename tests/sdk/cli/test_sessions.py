@@ -51,7 +51,7 @@ def test_show_lists_the_messages(shell: Shell, client: Client, theme: int) -> No
 
     shown = shell.good("sessions", "show", f"{theme}/ann")
     assert shown.rows[1:] == [["0", "3 B", "old"]]
-    assert shown.errors.startswith("0\tsaid\t[red]Hi")
+    assert shown.errors.startswith("0\tsaid\t11 B\t[red]Hi")
 
     drawn = shell.at_terminal("sessions", "show", f"{theme}/ann").out
     assert "[red]Hi" in drawn

@@ -200,11 +200,16 @@ def show(client: Client, *, session: str, only_data: bool, is_json: bool) -> Non
 
 def _print_messages(session: SessionView) -> None:
     rows = [
-        (message.number, message.name, output.text_of(message.data[:_SHOWN_BYTES]))
+        (
+            message.number,
+            message.name,
+            output.size(len(message.data)),
+            output.text_of(message.data[:_SHOWN_BYTES]),
+        )
         for message in session.messages
     ]
     if output.is_terminal():
-        output.table(("message", "name", "data"), rows)
+        output.table(("message", "name", "size", "data"), rows)
     else:
         # On standard output, a script would take these lines for chunks.
         output.note("\n".join("\t".join(map(output.plain, row)) for row in rows))
