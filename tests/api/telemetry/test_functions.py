@@ -242,11 +242,13 @@ async def test_full_workers_are_named_with_their_step(memory: Node, http: Client
             await one.append(msgspec.json.encode(note))
         await memory.advance(65)
         await eventually(lambda: warnings_of(http), [("workers_full", "charge")])
-        [told] = (await http.get("/v1/cluster")).json["warnings"]
-        assert told["text"] == (
-            "Runs wait for 1 full worker (web-1), busy with 2 runs of charge in the step pay for "
-            "up to 70 s"
-        )
+
+        async def texts() -> list[str]:
+            return [one["text"] for one in (await http.get("/v1/cluster")).json["warnings"]]
+
+        # The first text may be from the middle of `advance`.
+        text = "Runs wait for 1 full worker (web-1), busy with 2 runs of charge in the step pay"
+        await eventually(texts, [f"{text} for up to 70 s"])
         run = (await http.get(f"/v1/runs/{held[0].id}")).json
         assert (run["step"], run["step_ms"]) == ("pay", pytest.approx(begun_ms, abs=100))
 

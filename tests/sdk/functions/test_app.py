@@ -331,7 +331,7 @@ async def test_runs_of_a_missing_function_are_logged(
         await ended(app, run)
         await waiting.until(lambda: "no worker takes the due runs of ship (1)" in caplog.text)
     assert "no function for the sleeping runs of remind (1)" in caplog.text
-    assert caplog.text.count("If they are plain sessions, they need a handler") == 2
+    assert caplog.text.count("A theme without a function needs a handler") == 2
     assert "send" not in caplog.text
 
 

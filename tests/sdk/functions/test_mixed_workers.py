@@ -118,7 +118,7 @@ async def test_a_hand_back_is_logged_once_and_only_after_a_death(
         async with absent(ritornello_server):
             await running.advance(20)
             assert (await (await refund.get(id=session.id)).status()).summary == WAITS
-    assert caplog.text.count("a killed worker counts as live") == has_died
+    assert caplog.text.count("a killed worker still counts as live") == has_died
     assert ("was the step audit" in caplog.text) == has_died
 
 

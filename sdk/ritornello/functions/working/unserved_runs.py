@@ -17,7 +17,7 @@ def log_unserved_runs(client: Client, definitions: list[Definition]) -> None:
 
     Due runs without a worker are logged as a warning. Sleeping runs are logged as information,
     because they may belong to another app. The list of themes does not tell runs from plain
-    sessions, so both texts name both.
+    sessions, so the texts mention handlers too.
     """
     own_themes = {definition.theme for definition in definitions}
 
@@ -35,7 +35,7 @@ def log_unserved_runs(client: Client, definitions: list[Definition]) -> None:
         if asleep:
             log.info(
                 "this app has no function for the sleeping runs of %s: another app must run them. "
-                "If they are plain sessions, they need a handler instead. "
+                "A theme without a function needs a handler instead. "
                 "If a function was renamed, keep its old name with function(name=...)",
                 ", ".join(asleep),
             )
@@ -44,7 +44,7 @@ def log_unserved_runs(client: Client, definitions: list[Definition]) -> None:
         if due:
             log.warning(
                 "no worker takes the due runs of %s: start one. "
-                "If they are plain sessions, they need a handler instead. "
+                "A theme without a function needs a handler instead. "
                 "If a function was renamed, keep its old name with function(name=...)",
                 ", ".join(due),
             )
