@@ -81,8 +81,8 @@ class Inboxes:
     def keeps_result(self, theme_id: int, start: bytes) -> bool:
         """Whether a result stays under its id when a message with this `start` takes its key.
 
-        Runs keep their results for a day by default, so theirs would fill the state. A result has
-        no call any more, so `start` must say whether this is a run.
+        Runs keep their results for a day by default, so theirs would fill the state. The result
+        has replaced the run's call, so only `start` shows whether the key belongs to a run.
         """
         return self._tables.level >= INBOXES_LEVEL and not self._is_call(theme_id, start)
 

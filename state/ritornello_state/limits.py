@@ -71,9 +71,10 @@ DELETION_BYTES: Final = 400  # less than a session, so removing a session always
 RECEIPT_OVERHEAD_BYTES: Final = 500  # per result in the receipt
 SHORTENED_MAX: Final = 1000  # results in one ShortenKeep, for the same reason as `ERASED_MAX`
 
+SMALL_RESULT_BYTES: Final = 3000  # a larger result may stay unpacked
+
 # What a small result counts at levels 10 and 11: see `discounts`. Nodes of earlier releases count
 # the same, so these values must not change.
-SMALL_RESULT_BYTES: Final = 3000  # a larger result may stay unpacked
 RESULT_OVERHEAD_BYTES: Final = 230
 RESULT_HISTORY_BYTES: Final = 20  # per history entry; a result has at least one entry
 RESULT_KEY_BYTES: Final = 80

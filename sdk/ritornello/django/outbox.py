@@ -298,7 +298,7 @@ class _Table:
 
     @contextmanager
     def _transaction(self) -> Iterator[None]:
-        is_own = connections[self._alias].get_autocommit()  # or else it is part of a test's
+        is_own = connections[self._alias].get_autocommit()  # false inside a test's transaction
         with transaction.atomic(self._alias):
             if is_own and self.vendor == "postgresql":
                 self.scalar(LIMIT_LOCKS)

@@ -18,6 +18,6 @@ def has_code(error: Exception, codes: tuple[str | int, ...]) -> bool:
     """Whether the database has answered with one of these codes. Its texts may be translated."""
     cause = error.__cause__ or error  # both libraries wrap the driver's error
     first = next(iter(cause.args), None)
-    found = [getattr(cause, name, None) for name in ("sqlstate", "pgcode", "errno")]
-    found.append(first.get("C") if isinstance(first, dict) else first)  # pg8000 has a dict
-    return any(code in codes for code in found)
+    reported = [getattr(cause, name, None) for name in ("sqlstate", "pgcode", "errno")]
+    reported.append(first.get("C") if isinstance(first, dict) else first)  # pg8000 has a dict
+    return any(code in codes for code in reported)

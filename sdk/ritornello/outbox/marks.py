@@ -1,10 +1,10 @@
 """Keeps relays of two clusters from starting the same row. Neither sees the other's receipt.
 
-A relay starts only rows that have the *mark* of its cluster. That is the last line of the column
-`error`. All relays of a cluster share its marks, so none of them waits for a dead one.
+A relay starts only rows that have the *mark* of its cluster. The mark is the last line of the
+column `error`. All relays of a cluster share its marks, so they do not wait for a dead relay.
 
 A mark expires, because its cluster may be gone for good. Its time is by the database's clock, so
-the clocks of relays may differ. That time is not in `retry_ms`, because a refused row needs both a
+the clocks of relays may differ. The time is not in `retry_ms`, because a refused row needs both a
 pause and its mark: another relay of the cluster may be starting it.
 
 Each try renews the mark, so a cluster that cannot start a row would hold it for ever. A cluster

@@ -81,8 +81,8 @@ class Function(FunctionBase, StartBase[P, Run[R]], Generic[P, R]):
     def __call__(self, *args: P.args, **kwargs: P.kwargs) -> R:
         """Call the function like any other: no run starts, and no server is needed.
 
-        If a run's own code calls it, its steps and sleeps belong to that run. Elsewhere, nothing
-        is recorded. The guard warns of that in a step. Outside of tests, it also warns inside
+        If a run's own code calls it, its steps and sleeps belong to that run. Elsewhere, they are
+        not recorded. The guard warns of such a call in a step. Outside of tests, it also warns in
         `app.working()` or `app.lifespan`, where `start` is easy to forget.
         """
         self._check_direct_call()

@@ -76,7 +76,7 @@ _NO_SCHEDULE = "ended the schedule of %s, because no worker has had it for %s"
 _NO_TASK = "no live worker has code that fits %s. Such tasks wait %s for one, and then fail"
 _MISFIT_AFTER_DEATH = (
     "%s has lost its worker, and does not fit this worker's code. This attempt fails unless "
-    "another worker fits. That can take 90 seconds, because a killed worker still counts as live"
+    "another worker fits. The run can wait 90 seconds, as a killed worker still counts as live"
 )
 _AFTER_FAILURE = {
     Next.RETRY: "will be retried",
