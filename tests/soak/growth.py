@@ -71,11 +71,18 @@ def _of_folder(folder: Path) -> Sample:
     return found
 
 
+def _baseline(name: str, samples: list[Sample]) -> float:
+    """The value of a measure without the peaks of kills."""
+    values = [sample[name] for sample in samples]
+    # A node has about ten more open files while it leads, so their median depends on the elections.
+    return min(values) if name.endswith("open files") else median(values)
+
+
 def growths(samples: list[Sample]) -> Iterator[Growth]:
-    """Compare the middle fifth of the time with the last one. Medians ignore the peaks of kills."""
+    """Compare the middle fifth of the time with the last one."""
     fifth = max(1, len(samples) // 5)
     before, after = (
-        {name: median(one[name] for one in part) for name in samples[0]}
+        {name: _baseline(name, part) for name in samples[0]}
         for part in (samples[-3 * fifth :][:fifth], samples[-fifth:])
     )
     ended = after.pop("ended") - before["ended"]

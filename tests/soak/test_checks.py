@@ -13,10 +13,11 @@ from tests.soak.load import lost_steps
         ("memory MiB", lambda runs: min(100, runs / 500), False),
         ("memory MiB", lambda runs: 300 if runs == 178_000 else 100, False),
         ("open files", lambda runs: 30 + runs // 6000, True),
+        ("open files", lambda runs: 35 if runs > 150_000 else 25, False),
         ("history MiB", lambda runs: runs * 250 / MIB, False),
         ("history MiB", lambda runs: runs * 600 / MIB, True),
     ],
-    ids=["leak", "cache", "peak", "sockets", "summaries", "details"],
+    ids=["leak", "cache", "peak", "sockets", "leader", "summaries", "details"],
 )
 def test_only_steady_growth_fails(measure, after_runs, fails):
     counts = range(0, 180_000, 2000)
