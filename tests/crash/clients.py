@@ -2,6 +2,7 @@
 
 import asyncio
 import time
+from collections import Counter
 from collections.abc import Coroutine
 from random import Random
 from types import TracebackType
@@ -42,7 +43,7 @@ class Load:
         self.cluster = cluster
         self.is_active = True
         self.pending = 0
-        self.unknown = 0
+        self.unknown: Counter[tuple[str, str]] = Counter()  # by process and error code
         self.last_acknowledged_s = time.monotonic()
         self.longest_gap_s = 0.0  # between two acknowledgements
         # Each client has its own random numbers, so it does not depend on the others' timing.
@@ -99,7 +100,7 @@ class Load:
     ) -> None:
         """Submit an operation. `then` gets the result, or the answer with the failure."""
         self.pending += 1
-        server.submit(operation, self._answered(then), is_ending=is_ending)
+        server.submit(operation, self._answered(server.process_name, then), is_ending=is_ending)
 
     def write(self, server: Server, count: int) -> None:
         """Write `count` numbers through a node at once."""
@@ -110,14 +111,15 @@ class Load:
         up = self.cluster.up
         return random.choice(up) if up else None
 
-    def _answered(self, then: Any) -> Then:
+    def _answered(self, process_name: str, then: Any) -> Then:
         def answered(answer: Answer) -> None:
             self.pending -= 1
             if "result" in answer:
                 self._acknowledged()
                 then(unpack_result(_tupled(answer["result"])))
             else:
-                self.unknown += answer["outcome"] == "unknown"
+                if answer["outcome"] == "unknown":
+                    self.unknown[process_name, answer["code"]] += 1
                 then(answer)
 
         return answered

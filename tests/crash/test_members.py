@@ -36,6 +36,6 @@ async def test_members_change_under_load(directory: Path) -> None:
             for server in (cluster.leader, cluster.followers[0]):
                 assert await cluster.remove(server) == Status.STOPPED, server.last_log_line
                 await cluster.progress()
-        assert load.unknown == 0, f"{load.unknown} operations ended as unknown"
+        assert not load.unknown
         assert load.longest_gap_s < 10  # 0.3 s on an idle machine
         assert len(await cluster.check()) == 3

@@ -27,7 +27,7 @@ async def test_no_operation_ends_as_unknown_during_a_rolling_restart(directory: 
                 await server.wait_started()
                 await cluster.progress()
         assert cluster.leader_changes, "leadership did not move"
-        assert load.unknown == 0, f"{load.unknown} operations ended as unknown"
+        assert not load.unknown
         # A leadership transfer takes only a moment. The limit allows for a busy machine.
         assert load.longest_gap_s < 2.0, load.longest_gap_s
         await cluster.check()

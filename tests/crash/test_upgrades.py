@@ -75,7 +75,7 @@ async def test_a_cluster_is_upgraded_under_load(
                 for operation in (NameTheme(theme, f"theme-{theme}"), New(theme)):
                     load.submit(cluster.up[0], operation, lambda _: None)
                 await cluster.progress()
-        assert load.unknown == 0, f"{load.unknown} operations ended as unknown"
+        assert not load.unknown
         await cluster.check()
 
 
@@ -91,7 +91,7 @@ async def test_an_unfinished_upgrade_can_be_rolled_back(directory: Path, first: 
                 for server in upgraded:
                     await replace(cluster, server, root)
             assert last.starts == 1
-        assert load.unknown == 0, f"{load.unknown} operations ended as unknown"
+        assert not load.unknown
         await cluster.check()
 
 
