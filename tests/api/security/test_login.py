@@ -245,7 +245,11 @@ async def test_known_keys_work_through_an_outage_but_not_for_ever(node, issuer):
         await until_status(node, old, 503)
     issuer.is_up.set()
     await until_status(node, issuer.token(), 200)
-    assert "login_failing" not in await warnings(node)
+    # On a busy machine, another fetch may time out meanwhile.
+    async with client(node, token=PROGRAM) as caller:
+        await caller.get_until(
+            "/v1/cluster", lambda answer: "login_failing" not in str(answer.json["warnings"])
+        )
 
 
 @pytest.mark.parametrize(

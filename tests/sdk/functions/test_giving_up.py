@@ -12,6 +12,7 @@ import ritornello.sync
 from ritornello import GivenUp, Park
 from ritornello.errors import RunParked
 from ritornello.testing import LocalServer
+from tests import waiting
 from tests.sdk.functions.working import until, working
 
 pytestmark = pytest.mark.live
@@ -270,14 +271,16 @@ async def test_a_run_is_parked_after_its_last_timeout_before_the_queue_goes_on(
     @app.function(timeout=1, attempts=1)
     async def pay(number: int) -> None:
         if number:
-            phases.append(await app.step(phase_of_first))
+            await app.step(note_phase_of_first)
         else:
             await asyncio.Event().wait()
 
-    async def phase_of_first() -> str:
-        return (await first.status()).phase
+    # On a busy machine, the other runs may time out too. That does not stop a `def` step.
+    def note_phase_of_first() -> None:
+        with ritornello.sync.Client(ritornello_server.url) as client:
+            phases.append(client.get(first.id).phase)
 
-    first, *_, last = await pay.start_many([(one,) for one in range(6)])
+    first, *_ = await pay.start_many([(one,) for one in range(6)])
     async with app.working(concurrency=1):
-        await last.result(60)
+        await waiting.until(lambda: len(phases) == 5)
     assert phases[2:] == ["parked"] * 3  # the place may be free before the run is stored
