@@ -90,6 +90,7 @@ def _ended_children() -> object:
     if sys.platform != "win32":
         usage = resource.getrusage(resource.RUSAGE_CHILDREN)
         # The usage lacks a subprocess that nobody waits for, as after `os.popen`.
-        with suppress(ChildProcessError, AttributeError):  # macOS has `waitid` from Python 3.13 on
-            zombie = os.waitid(os.P_ALL, 0, os.WEXITED | os.WNOHANG | os.WNOWAIT)
+        if hasattr(os, "waitid"):  # macOS has it from Python 3.13 on
+            with suppress(ChildProcessError):
+                zombie = os.waitid(os.P_ALL, 0, os.WEXITED | os.WNOHANG | os.WNOWAIT)
     return usage, zombie
