@@ -11,7 +11,7 @@ from ritornello import functions as waiting
 from ritornello.core import forks
 from ritornello.errors import RunParked, SessionNotFound
 from ritornello.fields import Seconds
-from ritornello.front import run, running_loop
+from ritornello.front import LOOK_S, run, running_loop
 from ritornello.functions.app import add_handlers
 from ritornello.functions.attempts.attempt import Attempt
 from ritornello.functions.base import AppBase
@@ -147,7 +147,8 @@ class App(AppBase):
                 yield
         finally:
             worker.stop()
-            thread.join()
+            while thread.is_alive():
+                thread.join(LOOK_S)  # a signal does not always interrupt `join`
         if errors:
             raise errors[0]
 

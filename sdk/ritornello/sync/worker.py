@@ -241,7 +241,9 @@ class Worker(WorkerBase[Handle, Middleware]):
         try:
             self._deliveries.put(None)
             for thread in self._threads:
-                thread.join(max(end_s - time.monotonic(), 0))
+                # Wait `LOOK_S` at a time, because a signal does not always interrupt `join`.
+                while thread.is_alive() and (left_s := end_s - time.monotonic()) > 0:
+                    thread.join(min(left_s, LOOK_S))
         finally:
             self._give_back(begun_s)
 

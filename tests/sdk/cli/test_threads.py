@@ -58,6 +58,16 @@ def hang():
 async def hang():
     await app.aio.step(time.sleep, 300)""",
 )
+SIGNALS_ITS_THREAD = """
+@function()
+def impatient():
+    print("begun", flush=True)
+    while not os.path.exists("go"):
+        time.sleep(0.05)
+    time.sleep(1)  # the main thread begins to wait for this one
+    signal.raise_signal(signal.SIGTERM)
+    time.sleep(300)
+"""
 ALARMS = """
 def ring(*_):
     raise TimeoutError
@@ -177,6 +187,16 @@ def test_a_blocked_worker_that_is_told_to_stop_does_not_restart(worker, start, t
         (tmp_path / "go").touch()
         patient.result(LONG_S)
         process.wait(LONG_S)
+
+
+def test_a_stopping_worker_notices_a_signal_that_reaches_another_thread(worker, start, tmp_path):
+    with worker(SIGNALS_ITS_THREAD, "--grace", 300) as process:
+        start("impatient")
+        wait_for_line(process, "begun")
+        process.terminate()
+        wait_for_line(process, "stopping")
+        (tmp_path / "go").touch()
+        assert process.wait(LONG_S) == 130
 
 
 @pytest.mark.parametrize("more", [pytest.param("", id="def"), pytest.param(ASYNC, id="both")])
