@@ -173,10 +173,17 @@ time.clock_gettime = lambda number: clock(number) + 3600 * (
 def test_a_kill_after_a_suspend_is_no_failure(shop: Shop, monkeypatch: pytest.MonkeyPatch) -> None:
     (shop.folder / "sitecustomize.py").write_text(SUSPENDABLE)
     monkeypatch.setenv("PYTHONPATH", str(shop.folder), prepend=os.pathsep)
-    run = shop.start("slow", "gil", 60)
     with shop.run("--isolate") as process:
-        wait_for_line(process, "begun.*")
-        (shop.folder / "woken").touch()
+        wait_for_line(process, "shop:app runs")
+
+        # The parent process learns of the run only after the suspend.
+        process.send_signal(signal.SIGSTOP)
+        try:
+            run = shop.start("slow", "gil", 60)
+            wait_for_line(process, "begun.*")
+            (shop.folder / "woken").touch()
+        finally:
+            process.send_signal(signal.SIGCONT)
         assert wait_for_line(process, ".*killed run.*")[0].endswith("its machine was suspended")
         assert shop.when(run, lambda view: view.history).history[0].cause == "shutdown"
 

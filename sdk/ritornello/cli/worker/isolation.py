@@ -21,7 +21,7 @@ from typing import Any, NamedTuple
 import msgspec
 
 from ritornello.cli.worker.process_table import kill_session
-from ritornello.core.clock import awake_s, now_s
+from ritornello.core.clock import awake_s, now_s, suspended_s
 from ritornello.core.requests import Held, Stage
 from ritornello.fields import StoreCause
 from ritornello.handlers import AnyWorker
@@ -64,6 +64,7 @@ class Isolation:
         self._runs_left = runs_max or inf
         self.stop_s = inf  # when the run must be returned. Signal handlers can set this
         self._run: tuple[HeldSession, str, dict[Hashable, Kill]] | None = None
+        self._suspended_s = 0.0  # how long the machine had been suspended before the current run
         self._lock = threading.RLock()  # keeps reports about a run from being sent after its end
 
     def begin(self, worker: AnyWorker) -> None:
@@ -89,6 +90,7 @@ class Isolation:
             if is_alone:
                 label = f"run {one_line(session.key or session.id)} of {function}"
                 self._run = (session, label, limits)
+                self._suspended_s = suspended_s()
                 session.limiter = partial(self._limit, limits)
                 self._report()
 
@@ -144,7 +146,8 @@ class Isolation:
         else:  # the function has ended, and only its verdict is left
             kill = Kill(now_s() + held.lease_s, _LEASE_ENDS)
 
-        self.tell({"busy": Busy(session.id, label, kill), "last_ones": held.last_ones})
+        busy = Busy(session.id, label, kill)
+        self.tell({"busy": busy, "last_ones": held.last_ones, "suspended_s": self._suspended_s})
         if kill.at_s <= now_s():
             time.sleep(SPARE_S)
             kill_session(os.getpgrp())  # the worker's session has the same id

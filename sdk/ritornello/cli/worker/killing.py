@@ -37,7 +37,6 @@ class Killer:
         self._pid = pid
         self._reported: dict[str, Any] = {}  # the fields that the worker has sent
         self._last_report_s = 0.0
-        self._suspended_s = 0.0  # how long the machine had been suspended before the current run
         self.busy: Busy | None = None
         self.stop_s = inf  # when a run must be returned, because the command stops
         self.is_killed = False  # whether the worker was killed for the reason in `busy.kill`
@@ -62,8 +61,6 @@ class Killer:
                 self._last_report_s = now_s()
 
                 if "busy" in fields:
-                    if self.busy is None:
-                        self._suspended_s = suspended_s()
                     self.busy = msgspec.convert(fields["busy"], Busy | None)
                     if self.busy is None:
                         writer.write(b"\n")  # the next run may begin
@@ -138,7 +135,7 @@ class Killer:
             return None
         if self.busy is not None and self.is_killed:
             # If the machine was suspended, the pause has used up the run's time.
-            if suspended_s() - self._suspended_s > SUSPEND_S:
+            if suspended_s() - self._reported.get("suspended_s", inf) > SUSPEND_S:
                 self.busy = self.busy._replace(kill=_SUSPENDED)
             loss = Loss(loss.consumers, self.busy.kill.reason, self.busy.id, self.busy.kill.cause)
         if self.busy is not None:
