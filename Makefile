@@ -85,13 +85,13 @@ test: $(EXTRAS)
 endif
 
 .PHONY: test-all
-test-all: test $(EXTRAS) site ## Run `make test`, and then each other test that CI runs (20 minutes)
+test-all: test $(EXTRAS) site ## Run `make test`, and then each other test that CI runs (20 to 40 minutes)
 	$(BIN)/python -m tests.suite --tier=rest --second-try $(SUITE)
 
 # `.ci/release --list` shows the parts, and the commit at which each has passed.
 PARTS ?=
 .PHONY: test-release
-test-release: ## Check a release, or run some PARTS of that check; goes on where it stopped (2 to 3 hours)
+test-release: ## Check a release, or run some PARTS of that check; goes on where it stopped (3 to 6 hours)
 	.ci/release $(PARTS:%='%')
 
 MINUTES ?= 60

@@ -38,7 +38,7 @@ def test_a_build_between_releases_has_its_own_version() -> None:
     first, second, *_ = found("CHANGELOG.md", r"^## \[(.*)\]")
     if first == "Unreleased":
         # pip, npm and Helm all accept this spelling.
-        assert re.fullmatch(r"\d+\.\d+\.\d+-dev\.\d+", VERSION), "write one such as 0.9.0-dev.1"
+        assert re.fullmatch(r"\d+\.\d+\.\d+-dev\.\d+", VERSION), "write one such as 0.10.0-dev.1"
         assert Version(VERSION) > Version(second)
     else:
         assert first == VERSION

@@ -1,4 +1,4 @@
-"""The parts of `make test-release`. Together they may take three hours on two cores.
+"""The parts of `make test-release`. Together they may take six hours on two cores.
 
 Each is a script for bash, which can use the functions of `.ci/machine.sh`. All seeds are fixed.
 """
@@ -147,12 +147,12 @@ _ON_ONE_CORE = {
     "crash": f"{_PYTHON} {_SUITE} -n0 --tier=long tests/crash",
 }
 _OTHER_SETUPS = {
+    "macos": _MACOS,
     "python-3.12": _between("3.12"),
     "python-3.14": _between("3.14"),
     "lowest-live": _lowest(f"{_SUITE} -m live"),
     "python-3.15-live": _newest(f"{_SUITE} -m live"),
     "earlier": _EARLIER,
-    "macos": _MACOS,
     "celery-previous": _PREVIOUS_CELERY,
 }
 # These check delays and backlogs, so they fail if they get too little CPU time.
