@@ -173,6 +173,7 @@ def test_a_worker_warns_of_another_scripts_function_with_the_same_name(python: P
     assert "double was last defined in shop.py, and now in other.py" in log_of("other.py")
 
 
+@pytest.mark.skipif(sys.platform != "linux", reason="0.7.0 has folders only on Linux")
 @pytest.mark.needs("history")
 @pytest.mark.parametrize("is_server_old", [True, False])
 def test_a_program_of_0_7_0_shares_the_folder(
