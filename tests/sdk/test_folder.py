@@ -27,6 +27,7 @@ from ritornello.errors import FolderError
 from ritornello.testing import LocalServer
 from ritornello.testing.ports import free_ports
 from tests.archives import unpack_commit
+from tests.macos import only_linux
 from tests.markers import files_in, marker, places_in
 from tests.sdk.cli.commands import Shell
 from tests.sdk.docs.pages import PAGES, run_shell, sections
@@ -173,7 +174,7 @@ def test_a_worker_warns_of_another_scripts_function_with_the_same_name(python: P
     assert "double was last defined in shop.py, and now in other.py" in log_of("other.py")
 
 
-@pytest.mark.skipif(sys.platform != "linux", reason="0.7.0 has folders only on Linux")
+@only_linux  # 0.7.0 refuses a folder on other systems
 @pytest.mark.needs("history")
 @pytest.mark.parametrize("is_server_old", [True, False])
 def test_a_program_of_0_7_0_shares_the_folder(

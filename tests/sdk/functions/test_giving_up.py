@@ -275,7 +275,7 @@ async def test_a_run_is_parked_after_its_last_timeout_before_the_queue_goes_on(
         else:
             await asyncio.Event().wait()
 
-    # On a busy machine, the other runs may time out too. That does not stop a `def` step.
+    # A `def` step, so that it notes the phase even if a busy machine lets its own run time out.
     def note_phase_of_first() -> None:
         with ritornello.sync.Client(ritornello_server.url) as client:
             phases.append(client.get(first.id).phase)
