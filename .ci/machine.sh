@@ -62,7 +62,8 @@ prepare_release() {
     install_programs
     find_seaweedfs || true # the parts that need these fail without them
     find_oauth2_proxy || true
-    make_with 3.13 venv
+    command -v npm >/dev/null || lacks npm
+    make_with 3.13 venv tests/clients/node_modules/.installed
 }
 
 # Makes targets with a version of Python: make_with 3.13 test

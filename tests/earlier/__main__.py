@@ -14,7 +14,7 @@ from tests.archives import unpack_commit
 from tests.earlier.names import Tests
 from tests.earlier.plugin import function_of
 from tests.earlier.releases import RELEASES, ROOT, listed
-from tests.earlier.trees import public_tests, run, use_todays_product
+from tests.earlier.trees import NODE_MODULES, public_tests, run, use_todays_product
 from tests.earlier.verdict import problems, unlisted
 
 PUBLIC_MIN = 800  # test functions of 0.6.0; with fewer, the rule has stopped working
@@ -67,6 +67,8 @@ def main() -> None:
     parser.add_argument("-k", dest="words", default="", help="only tests with this in their name")
     parser.add_argument("options", nargs="*", help="for pytest, after --")
     said = parser.parse_args()
+    if not (ROOT / NODE_MODULES / ".installed").exists():
+        sys.exit(f"The Node.js examples need packages. Run: make {NODE_MODULES}/.installed")
     today, seen, found = Tests(ROOT), Seen(), []
     for release in RELEASES:
         with TemporaryDirectory(prefix=f"ritornello-{release}-") as root:

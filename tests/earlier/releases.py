@@ -12,6 +12,7 @@ RELEASES = (
     "db40ddb",  # level 7
     "2182d9a",  # 0.7.0, level 10
     "6336c95",  # 0.8.0, level 11
+    "3c37055",  # 0.9.0, level 12
 )
 
 

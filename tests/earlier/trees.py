@@ -13,6 +13,7 @@ from tests.earlier.releases import ROOT
 
 _PRODUCT = ("api", "cluster", "state", "sdk")
 _FOLDERS = ("tests/api", "tests/examples", "tests/sdk")  # the others test what users never call
+NODE_MODULES = "tests/clients/node_modules"  # for the Node.js examples; they are not committed
 
 
 def public_tests(source: Tests, root: Path) -> list[tuple[str, str]]:
@@ -44,6 +45,7 @@ def use_todays_product(source: Tests, root: Path) -> None:
     for module in RIGS:
         file = f"{module.replace('.', '/')}.py"
         shutil.copy(ROOT / file, root / file)
+    (root / NODE_MODULES).symlink_to(ROOT / NODE_MODULES)
     shutil.copy(Path(__file__).parent / "plugin.py", root / "earlier_plugin.py")
 
 

@@ -46,7 +46,7 @@ def _between(version: str) -> str:
 
 
 _PACKAGES = f"""
-make_with 3.13 release PIECES= tests/clients/node_modules/.installed
+make_with 3.13 release PIECES=
 {_PYTHON} {_SUITE} -n0 --tier=long tests/release
 """
 # Compiling takes minutes, so this uses the wheel of the part `packages`, if that has run.
