@@ -108,7 +108,8 @@ class SecretsCheck:
 
         definition = self._definitions.get(name)
         may_return = definition is None or definition.schedule is not None
-        if may_return and await is_schedule_aside(self._reader, name):
+        # A theme without a name has no declaration, and the server refuses to look for one.
+        if may_return and not name.isdigit() and await is_schedule_aside(self._reader, name):
             searched.problems.append(
                 Problem(id=SCHEDULE, key=SCHEDULE, is_certain=False, why=_ASIDE)
             )

@@ -247,6 +247,12 @@ def test_all_rows_of_an_outbox_count(ritornello_server):
     assert result.out.startswith("ritornello_outbox: 3 read, 3 need a missing secret\n")
 
 
+def test_a_theme_without_a_name_is_read_too(ritornello_server):
+    Shell(ritornello_server.url).good("new", 7)
+    result = check(ritornello_server, "--secrets")
+    assert (result.status, result.out.splitlines()[-1]) == (0, "7: 1 read")
+
+
 def test_other_functions_count_and_a_token_cannot_hide_the_own_ones(tmp_path, monkeypatch):
     whole, own, other = new_token(), new_token(), new_token()
     tokens = entry(whole) + entry(own, "own", '["read"]', 'themes = ["order"]')
