@@ -12,6 +12,7 @@ from urllib.request import Request, urlopen
 
 import pytest
 
+from ritornello.errors import LeaseLost
 from ritornello.sync import Client
 from ritornello_api.process import release
 from ritornello_api.routes.sessions import listing
@@ -120,6 +121,9 @@ def test_control_characters_in_data_are_not_printed(shell: Shell, theme: int) ->
         (("sessions", "unpark", "1", "--reason", "a"), 2, "need --parked"),
         (("sessions", "remove", "--parked", "7", "--older-than", "2020-01-01"), 2, "is a date"),
         (("sessions", "list", "-1"), 2, "No such option"),
+        (("sessions", "send", "7/nothing", "add"), 3, "7/nothing"),
+        (("sessions", "send", "1", "add", "--start", ""), 2, "--start needs a THEME/KEY"),
+        (("sessions", "remove", "--parked", "7", "--force"), 2, "use --yes"),
         (("new", "5000000000"), 2, "theme is 5000000000"),
         (("new", "7", "--after", "-1"), 2, "the time is -1; it must be 0 or more"),
         (("new", "7", "--data", "a", "--file", "-"), 2, "not both"),
@@ -154,7 +158,55 @@ def test_a_held_session_is_not_changed(shell: Shell, client: Client, theme: int)
             result = shell("sessions", verb, f"{theme}/k")
             assert (result.status, result.out) == (4, ""), result
             assert f"{theme}/k: a worker holds it: try again when it is stored" in result.errors
+            assert ("--force" in result.errors) == (verb != "unpark")
         session.remove()
+
+
+@pytest.mark.parametrize("was_active", [False, True])
+@pytest.mark.parametrize(
+    ("words", "phases"),
+    [(("store", "--after", "1h"), ["stored"]), (("park",), ["parked"]), (("remove",), [])],
+)
+def test_force_takes_a_session_from_its_latest_holder(
+    shell, client, theme, monkeypatch, words, phases, was_active
+) -> None:
+    """The session gets a new holder right after the command has read it."""
+    first = client.new(theme, key="k")
+    if not was_active:
+        first.store(after=0)
+    get = Client.get
+    holders = []
+
+    def get_outdated(self: Client, target: Any) -> Any:
+        view = get(self, target)
+        if not holders:
+            if was_active:
+                first.store(after=0)
+            holders.append(client.take(view.id))
+        return view
+
+    monkeypatch.setattr(Client, "get", get_outdated)
+    shell.good("sessions", *words, f"{theme}/k", "--force")
+    with pytest.raises(LeaseLost):
+        holders[0].append("too late")
+    assert [view.phase for view in client.list(theme)] == phases
+
+
+def test_send_starts_a_session_and_numbers_its_messages(
+    shell: Shell, client: Client, theme: int
+) -> None:
+    send = ("sessions", "send", f"{theme}/ada", "add")
+    for _ in range(2):
+        sent = shell.good(*send, "--data", "book", "--start", "[]", "--idempotency-key", theme)
+        assert sent.out == "0\n"
+    assert shell.good("--json", *send, "--file", "-", stdin=b"\xff").json["number"] == 1
+
+    cart = client.get((theme, "ada"))
+    assert cart.data == b"[]"
+    assert [(message.name, message.data) for message in cart.messages] == [
+        ("add", b"book"),
+        ("add", b"\xff"),
+    ]
 
 
 def test_removing_a_session_at_a_terminal_asks_for_confirmation(

@@ -1,16 +1,12 @@
 """Creates a session."""
 
-import os
-import sys
-from pathlib import Path
 from typing import Any
 
 import click
 
 from ritornello.cli import output
 from ritornello.cli.calling import THEME, Seconds, utf8, with_client
-from ritornello.cli.commands.sessions import about
-from ritornello.cli.piped import note_unread_input
+from ritornello.cli.commands.sessions import about, read_data
 from ritornello.names import theme_name
 from ritornello.sync import Client
 
@@ -60,15 +56,7 @@ def new(
       ritornello new ship --after 1h --file order.json
       tar c orders | ritornello new ship --file -
     """
-    if data is not None and file is not None:
-        raise click.UsageError("give --data or --file, not both")
-
-    chunk = os.fsencode(data or "")  # the original bytes from the shell
-    if file is not None:
-        chunk = sys.stdin.buffer.read() if file == "-" else Path(file).read_bytes()
-    elif data is None:
-        note_unread_input()
-
+    chunk = read_data(data, file)
     name = str(theme_name(theme) or theme)
     with about(name if key is None else f"{name}/{key}"):
         created = client.new(theme, chunk, key=key, **options)

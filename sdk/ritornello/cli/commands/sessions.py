@@ -2,13 +2,18 @@
 
 import contextlib
 import json
+import os
 import sys
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from functools import partial
 from itertools import islice
+from pathlib import Path
+from typing import Any, TypeVar
 
 import click
 
+from ritornello import fields as build
+from ritornello.calls import stored_of
 from ritornello.cli import output
 from ritornello.cli.calling import THEME, Seconds, confirm, say_done, say_one, utf8, with_client
 from ritornello.cli.parked import (
@@ -19,8 +24,10 @@ from ritornello.cli.parked import (
     list_matching,
     of_theme,
 )
+from ritornello.cli.piped import note_unread_input
 from ritornello.errors import (
     BadRequest,
+    LeaseLost,
     RequestError,
     RevisionMismatch,
     RitornelloError,
@@ -28,14 +35,20 @@ from ritornello.errors import (
     TxnAborted,
     WrongPhase,
 )
-from ritornello.fields import Target, is_theme, theme_of
+from ritornello.fields import Fields, Target, is_theme, theme_of
 from ritornello.front import run
-from ritornello.models import Phase, SessionView
+from ritornello.models import Phase, SessionView, Stored
 from ritornello.runs.records import call_of
 from ritornello.sync import Client
 
+T = TypeVar("T")
+
 _SHOWN_BYTES = 200  # chunks and messages are cut to this size in a table
 _COLUMNS = ("id", "theme", "key", "phase", "attempts", "due", "size", "last cause")
+
+_force = click.option(
+    "--force", "is_forced", is_flag=True, help="If a worker holds the session, take it away."
+)
 
 
 @click.group()
@@ -64,7 +77,7 @@ def target_of(text: str) -> Target:
 
 
 @contextlib.contextmanager
-def about(session: str) -> Iterator[None]:
+def about(session: str, *, has_force: bool = False) -> Iterator[None]:
     """Add the name of the session, and advice, to errors."""
     try:
         yield
@@ -72,10 +85,23 @@ def about(session: str) -> Iterator[None]:
         detail = error.detail
         if isinstance(error, WrongPhase) and error.phase == "active":
             detail = "a worker holds it: try again when it is stored"
+            if has_force:
+                detail += ", or take it from the worker with --force"
         elif isinstance(error, SessionNotFound | BadRequest) and is_theme(session):
             detail += f" (to list a theme: `ritornello sessions list {session}`)"
         error.detail = f"{output.plain(session)}: {detail}"
         raise
+
+
+def read_data(data: str | None, file: str | None) -> bytes:
+    """The bytes that --data or --file give."""
+    if data is not None and file is not None:
+        raise click.UsageError("give --data or --file, not both")
+    if file is not None:
+        return sys.stdin.buffer.read() if file == "-" else Path(file).read_bytes()
+    if data is None:
+        note_unread_input()
+    return os.fsencode(data or "")  # the original bytes from the shell
 
 
 def _row(session: SessionView) -> tuple[object, ...]:
@@ -233,51 +259,157 @@ def _celery_task(session: SessionView) -> tuple[object, ...] | None:
 
 @sessions.command()
 @click.argument("session", callback=utf8)
-@click.option("--after", type=Seconds(min=0), default=0.0, help="Time from now.")
-@click.option("--reason", callback=utf8, help="A reason, for the history.")
+@click.argument("name", callback=utf8)
+@click.option("--data", help="The message's data, as text.")
+@click.option(
+    "--file",
+    type=click.Path(exists=True, dir_okay=False, allow_dash=True),
+    help="A file with the message's data; - is standard input.",
+)
+@click.option(
+    "--start",
+    metavar="DATA",
+    help="If THEME/KEY does not exist or is done, create it with this data.",
+)
+@click.option(
+    "--idempotency-key", callback=utf8, help="Repeating the command with this key sends nothing."
+)
 @with_client
-def store(client: Client, *, session: str, after: float, reason: str | None, is_json: bool) -> None:
-    """Change the time at which a session is due. This fails while a worker holds the session.
+def send(
+    client: Client,
+    *,
+    session: str,
+    name: str,
+    data: str | None,
+    file: str | None,
+    start: str | None,
+    idempotency_key: str | None,
+    is_json: bool,
+) -> None:
+    """Send the message NAME to a session, and print the message's number.
+
+    This also works while a worker holds the session. For a run, use `ritornello runs send`.
 
     \b
-    Example:
-      ritornello sessions store ship/order-1 --after 1h
+    Examples:
+      ritornello sessions send cart/ada add --data book
+      ritornello sessions send cart/ada add --file item.json --start '[]'
     """
+    target = target_of(session)
+    if start is not None and isinstance(target, str):
+        raise click.UsageError("--start needs a THEME/KEY, not an ID")
+
+    content = read_data(data, file)
+    first_chunk = None if start is None else os.fsencode(start)
     with about(session):
-        say_one(client.store(target_of(session), after, reason=reason or ""), is_json=is_json)
+        number = client.send(
+            target, name, content, start=first_chunk, idempotency_key=idempotency_key
+        )
+
+    if is_json:
+        output.say_json({"session": session, "number": number})
+    else:
+        output.say(str(number))
+
+
+@sessions.command()
+@click.argument("session", callback=utf8)
+@click.option("--after", type=Seconds(min=0), default=0.0, help="Time from now.")
+@click.option("--reason", callback=utf8, help="A reason, for the history.")
+@_force
+@with_client
+def store(
+    client: Client,
+    *,
+    session: str,
+    after: float,
+    reason: str | None,
+    is_forced: bool,
+    is_json: bool,
+) -> None:
+    """Change the time at which a session is due.
+
+    Without --force, this fails while a worker holds the session.
+
+    \b
+    Examples:
+      ritornello sessions store ship/order-1 --after 1h
+      ritornello sessions store ship/order-1 --force --reason "its worker hangs"
+    """
+
+    def store_as_holder(view: SessionView) -> Stored:
+        request = build.store(_as_holder("store", view), after, "requested", reason or "")
+        return stored_of(_ask(client, request))
+
+    target = target_of(session)
+    with about(session, has_force=True):
+        if is_forced:
+            stored = _change_latest(client, client.get(target), store_as_holder)
+        else:
+            stored = client.store(target, after, reason=reason or "")
+    say_one(stored, is_json=is_json)
 
 
 @sessions.command()
 @click.argument("session", callback=utf8)
 @click.option("--reason", callback=utf8, help="A reason, for the history.")
+@_force
 @with_client
-def park(client: Client, *, session: str, reason: str | None, is_json: bool) -> None:
-    """Set a session aside until it is unparked. This fails while a worker holds the session.
+def park(
+    client: Client, *, session: str, reason: str | None, is_forced: bool, is_json: bool
+) -> None:
+    """Set a session aside until it is unparked.
+
+    Without --force, this fails while a worker holds the session.
 
     \b
     Example:
       ritornello sessions park ship/order-1 --reason "the address is wrong"
     """
-    with about(session):
+    with about(session, has_force=True):
         view = client.get(target_of(session))
-        while not _park(client, view, reason or ""):
-            view = client.get(view.id)
+        _change_latest(client, view, partial(_park, client, reason or "", is_forced=is_forced))
     say_done(view.id, "parked", is_json=is_json)
 
 
-def _park(client: Client, view: SessionView, reason: str) -> bool:
-    """Take and park a session in one request, so that the audit log records the parking.
+def _park(client: Client, reason: str, view: SessionView, *, is_forced: bool) -> None:
+    if is_forced and view.phase == "active":
+        _ask(client, {**_as_holder("park", view), "reason": reason})
+        return
 
-    Returns False if the session has changed since `view` was read.
-    """
+    # Take and park the session in one request, so that the audit log records the parking.
     take = {"op": "take", "id": view.id, "if_revision": view.revision}
     park = {"op": "park", "id": view.id, "epoch": view.epoch + 1, "reason": reason}
-    (answer,) = run(client.ask_all([{"op": "txn", "operations": [take, park]}]))
+    _ask(client, {"op": "txn", "operations": [take, park]})
 
+
+def _as_holder(operation: str, view: SessionView) -> Fields:
+    """A request for a session, with the epoch of its holder if it has one."""
+    request: Fields = {"op": operation, "id": view.id}
+    if view.phase == "active":
+        request["epoch"] = view.epoch
+    return request
+
+
+def _ask(client: Client, request: Fields) -> Any:  # noqa: ANN401 - depends on the request
+    (answer,) = run(client.ask_all([request]))
     error = (answer.cause or answer) if isinstance(answer, TxnAborted) else answer
-    if isinstance(error, RitornelloError) and not isinstance(error, RevisionMismatch):
+    if isinstance(error, RitornelloError):
         raise error
-    return not isinstance(error, RevisionMismatch)
+    return answer
+
+
+def _change_latest(client: Client, view: SessionView, change: Callable[[SessionView], T]) -> T:
+    """Change a session. If that fails because `view` is outdated, read it again, and retry."""
+    while True:
+        try:
+            return change(view)
+        except (RevisionMismatch, LeaseLost, WrongPhase) as error:
+            latest = client.get(view.id)
+            has_moved = (latest.phase, latest.epoch) != (view.phase, view.epoch)
+            if not has_moved and not isinstance(error, RevisionMismatch):
+                raise
+            view = latest
 
 
 @sessions.command()
@@ -314,6 +446,7 @@ def unpark(
 @sessions.command()
 @click.argument("session", required=False, callback=utf8)
 @of_theme
+@_force
 @with_client
 def remove(
     client: Client,
@@ -323,11 +456,13 @@ def remove(
     reason: str | None,
     older_s: float | None,
     is_sure: bool,
+    is_forced: bool,
     is_json: bool,
 ) -> None:
     """Remove a session with its data, or all parked sessions of a theme.
 
-    This fails while a worker holds the session. On a terminal, the command asks for confirmation.
+    Without --force, this fails while a worker holds the session. On a terminal, the command asks
+    for confirmation.
 
     \b
     Examples:
@@ -337,10 +472,14 @@ def remove(
     session_filter = SessionFilter(reason, older_s)
     match choose_target(session, theme, session_filter):
         case str(name):
-            with about(name):
-                _remove(client, name, is_sure=is_sure)
+            with about(name, has_force=True):
+                _remove(client, name, is_sure=is_sure, is_forced=is_forced)
             say_done(name, "removed", is_json=is_json)
         case number:
+            if is_forced:
+                raise click.UsageError(
+                    "--force is for an active session; to skip the question, use --yes"
+                )
             preview = partial(_warn_if_runs, client)
             parked = Parked(client, number, session_filter, is_sure=is_sure, preview=preview)
             parked.change(client.remove_parked, "removed", is_json=is_json)
@@ -356,14 +495,14 @@ def _warn_if_runs(client: Client, views: list[SessionView]) -> None:
             )
 
 
-def _remove(client: Client, session: str, *, is_sure: bool) -> None:
+def _remove(client: Client, session: str, *, is_sure: bool, is_forced: bool) -> None:
     """Remove a session.
 
     Asks for confirmation: the user may have passed a theme's number by mistake, and a session may
     have the same number as its id.
     """
     target = target_of(session)
-    if is_sure or not sys.stdin.isatty():
+    if not is_forced and (is_sure or not sys.stdin.isatty()):
         client.remove(target)
         return
 
@@ -372,5 +511,8 @@ def _remove(client: Client, session: str, *, is_sure: bool) -> None:
     if view.key is not None:
         description += f", key {output.plain(view.key)}"
     description += f" ({view.phase}, {output.size(view.size_bytes)})"
-    confirm(f"Remove {description}?", is_sure=False)
-    client.remove(view.id, if_revision=view.revision)
+    confirm(f"Remove {description}?", is_sure=is_sure)
+    if is_forced:
+        _change_latest(client, view, lambda latest: _ask(client, _as_holder("remove", latest)))
+    else:
+        client.remove(view.id, if_revision=view.revision)
