@@ -72,6 +72,7 @@ class SessionView(Struct, frozen=True, kw_only=True):
     theme_name: str = ""  # empty if the cluster knows no name
     group: str = ""  # empty if none
     value: bytes | None = None  # a published value, if the request named it. Not for users
+    worker: str = ""  # in reads and lists, the name of the app's worker that holds the session
 
     @property
     def data(self) -> bytes:

@@ -353,10 +353,15 @@ class Consumers:
         self._count = 0
         gateway.work_watchers.append(self)
 
-    def connect(self, listener: ConsumerListener) -> Consumer:
-        """Create the consumer of a new connection, with a name that is never used again."""
+    def connect(self, listener: ConsumerListener, worker_id: bytes = b"") -> Consumer:
+        """Create the consumer of a new connection, with a name that is never used again.
+
+        The name ends with `worker_id` if that fits, so all nodes know which worker holds a session.
+        """
         self._count += 1
         name = self.gateway.consumer(b"%d" % self._count)
+        if worker_id and len(name) + 1 + len(worker_id) <= self.gateway.state.limits.consumer_bytes:
+            name += b"/" + worker_id
         return Consumer(name, listener, self)
 
     def store(self, session: Held, holder: bytes | None, cause: Cause, reason: str) -> None:

@@ -15,7 +15,7 @@ from itertools import islice
 from operator import attrgetter, itemgetter
 from typing import Any, Literal, NamedTuple, Protocol
 
-from msgspec import UNSET
+from msgspec import UNSET, UnsetType
 
 from ritornello_api.node.readonly import Function, Message, Session, State, Theme
 from ritornello_api.node.stays import Stays
@@ -279,7 +279,18 @@ class Gateway:
         session = self.state.session(target)
         if session is None:
             return None
-        return self._view_of(session) if part is None else self._part_of(session, part)
+        view = self._view_of(session) if part is None else self._part_of(session, part)
+        view.worker = self.worker_name(session)
+        return view
+
+    def worker_name(self, session: Session) -> str | UnsetType:
+        """The name of the worker that holds a session, if that worker is registered."""
+        if session.consumer is None:
+            return UNSET
+        # A worker's consumer is named `node/incarnation/number/worker_id`. In any other name, the
+        # last part has no slash, so it is not the id of a worker.
+        worker = self.state.workers.get(session.consumer.consumer_id.split(b"/", 3)[-1])
+        return worker.name if worker is not None and worker.name else UNSET
 
     def _part_of(self, session: Session, part: Part) -> SessionView:
         machine = self.state

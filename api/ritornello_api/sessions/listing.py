@@ -266,7 +266,8 @@ class _Collector:
             return False
         name = self._gateway.state.theme_name(session.theme.theme_id)
         view = view_of(session, name, with_chunks=False)
+        view.worker = self._gateway.worker_name(session)
         self.views.append(view)
-        self._left_bytes -= _VIEW_BYTES + len(view.key or "")
+        self._left_bytes -= _VIEW_BYTES + len(view.key or "") + len(view.worker or "")
         self._left_bytes -= sum(_ENTRY_BYTES + len(entry.reason) for entry in view.history)
         return True

@@ -34,6 +34,7 @@ from ritornello_api.websocket.frames import (
 from ritornello_api.websocket.outbox import Outbox
 from ritornello_api.websocket.service import Service
 from ritornello_api.words.answers import MessageView
+from ritornello_api.words.identifiers import WORKER_ID
 from ritornello_state import Cause
 
 _log = logging.getLogger(__name__)
@@ -88,7 +89,9 @@ class Connection:
             on_stuck=self._on_stuck,
         )
 
-        self._consumer = front.consumers.connect(self)
+        worker = request.headers.get("Ritornello-Worker", "")
+        worker_id = principal.worker_id(worker) if WORKER_ID.fullmatch(worker) else b""
+        self._consumer = front.consumers.connect(self, worker_id)
         if front.tracing is not None:
             self._out.trace = front.tracing.connection(request.headers)
         self._service = Service(
@@ -99,7 +102,7 @@ class Connection:
             Actor.of(principal, request.remote),
             self._may_have_capacity.set,
         )
-        self._service.worker = request.headers.get("Ritornello-Worker", "")
+        self._service.worker = worker
 
     @property
     def name(self) -> str:

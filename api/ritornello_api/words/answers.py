@@ -155,6 +155,7 @@ class SessionView(Struct, kw_only=True):
     chunks: list[bytes] | UnsetType = UNSET
     messages: list[MessageView] | UnsetType = UNSET  # absent if there are no messages
     value: bytes | UnsetType = UNSET  # the value that was asked for, if the session has it
+    worker: str | UnsetType = UNSET  # name of the registered worker that holds it; only in reads
 
 
 class SessionAnswer(_Numbered, kw_only=True):

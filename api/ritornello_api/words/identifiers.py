@@ -21,6 +21,8 @@ A_NAME: Final = "a letter or '_', then up to 99 letters, digits, '_', '.' and '-
 A_THEME: Final = f"a theme is a number up to {THEME_MAX}, or a name: {A_NAME}"
 NAMED_THEMES: Final = 2**31  # lowest number for a theme with a name
 
+WORKER_ID: Final = re.compile(r"[A-Za-z0-9._-]{1,64}")
+
 _hexadecimal: Final = "%x".__mod__  # compiled f-strings with a format are slow
 _THEME_NAME: Final = re.compile(r"[A-Za-z_][A-Za-z0-9_.-]{0,99}")
 

@@ -246,3 +246,26 @@ async def test_declarations_need_level_7(tmp_path: Path, level: int) -> None:
         assert "level 7" in (await caller.get("/v1/functions/ship")).json["detail"]
         refused = await caller.patch("/v1/themes/7/policy", json={"history": "keep"})
         assert "does not know this field or setting yet" in refused.json["detail"]
+
+
+@pytest.mark.parametrize(
+    ("header", "consumer_bytes", "name"),
+    [("a", 160, "h:a"), ("a", 30, None), ("unknown", 160, None), ("a b", 160, None)],
+)
+async def test_an_active_session_names_its_worker(
+    node: Any, caller: Client, header: str, consumer_bytes: int, name: str | None
+) -> None:
+    await caller.patch("/v1/cluster/limits", json={"consumer_bytes": consumer_bytes})
+    await declare(caller, "a")
+    async with connect(node, worker=header) as worker:
+        held = await worker.ask("new", theme="mail")
+        path = f"/v1/sessions/{held['id']}"
+        assert (await caller.get(path)).json.get("worker") == name
+
+        consumer = worker.hello["consumer"]
+        assert " " not in consumer, "the witness of a worker splits at a space"
+        (listed,) = (await caller.get(f"/v1/sessions?consumer={consumer}")).json["sessions"]
+        assert listed.get("worker") == name
+
+        await worker.ask("store", id=held["id"], epoch=held["epoch"])
+        assert "worker" not in (await caller.get(path)).json

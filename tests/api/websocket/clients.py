@@ -129,10 +129,17 @@ class Client:
 
 @asynccontextmanager
 async def connect(
-    running: Any, protocol: str = JSON, *, token: str | None = None, **options: Any
+    running: Any,
+    protocol: str = JSON,
+    *,
+    token: str | None = None,
+    worker: str = "",
+    **options: Any,
 ) -> AsyncIterator[Client]:
     """Connect, and read the server's `hello`. At the end, close with code 1000 if still open."""
     headers = {} if token is None else {"Authorization": f"Bearer {token}"}
+    if worker:
+        headers["Ritornello-Worker"] = worker
     async with ClientSession() as session:
         socket = await session.ws_connect(
             f"{running.url}/v1/operate",

@@ -1,7 +1,6 @@
 """Workers: they declare their functions, renew their records, and leave."""
 
 import asyncio
-import re
 from collections.abc import Iterator
 from functools import partial
 from typing import Annotated
@@ -13,7 +12,7 @@ from ritornello_api.functions.declarations import Declaration, Schedule, declare
 from ritornello_api.functions.schedules import RemovedBy, bring_back, end_unserved, plan_of
 from ritornello_api.http.calls import Call, number_in
 from ritornello_api.node.readonly import Worker
-from ritornello_api.words.identifiers import theme_number
+from ritornello_api.words.identifiers import WORKER_ID, theme_number
 from ritornello_api.words.problems import Refusal, bad_request, refusal
 from ritornello_state import encode
 from ritornello_state.declaring import hash_of
@@ -25,7 +24,6 @@ from ritornello_state.policy import History
 PAGE = 100
 PAGE_MAX = 1000
 
-_ID = re.compile(r"[A-Za-z0-9._-]{1,64}")
 _AT_ONCE = 2000  # functions of workers to read before the event loop can do other work
 # Workers with schedules renew often, because that is how they learn of changes.
 _CHECK_MS = 3_000
@@ -117,7 +115,7 @@ def function_theme(call: Call, name: str) -> int:
 
 def _worker_id(call: Call) -> bytes:
     text = call.parameters["worker"]
-    if not _ID.fullmatch(text):
+    if not WORKER_ID.fullmatch(text):
         raise bad_request(
             f"{text[:80]!a} is not the id of a worker: write 1 to 64 ASCII letters, digits, '.', "
             "'-' and '_'"
