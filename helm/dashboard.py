@@ -49,6 +49,15 @@ PANELS: tuple[Panel, ...] = (
         "If it grows, the theme needs more workers.",
     ),
     Panel(
+        "Failed attempts by theme",
+        "ops",
+        {
+            "theme {{theme}}": "topk(10, max by (theme) "
+            "(rate(ritornello_theme_failed_attempts_total{SELECTOR}[$__rate_interval])) > 0)"
+        },
+        "Includes attempts that lost their worker.",
+    ),
+    Panel(
         "Ended runs",
         "ops",
         {"{{function}} {{outcome}}": _rate("ritornello_function_runs_total", _OUTCOMES) + " > 0"},

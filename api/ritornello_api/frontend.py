@@ -90,7 +90,9 @@ class FrontEnd:
         self.activity = Activity(
             gateway, self.metrics.functions, self.metrics.http, self.websockets
         )
-        self.warnings = WarningList(gateway, self.node_id, self.metrics.files)
+        self.warnings = WarningList(
+            gateway, self.node_id, self.metrics.files, self.activity.failures
+        )
         gateway.work_watchers.append(DroppedMessages(gateway, self.warnings.is_celery_queue))
 
         self.tracing: Tracing | None = None  # None if tracing is off

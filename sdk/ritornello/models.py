@@ -211,6 +211,7 @@ class ClusterWarning(Struct, frozen=True, kw_only=True):
     node: str | None = None  # the node that needs attention
     theme: str | None = None  # the theme that needs attention: its name, or else its number
     since_ms: int = 0
+    session: str | None = None  # the id of a session that is an example of the problem
 
 
 class ClusterView(Struct, frozen=True, kw_only=True):

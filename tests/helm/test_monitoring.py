@@ -41,6 +41,7 @@ HEALTHY = {
     'ritornello_reaped_sessions_total{cause="stale"}': "5x20",
     'ritornello_sessions{phase="parked"}': "0x20",
     'ritornello_warnings{code="workers_full"}': "0x20",
+    'ritornello_warnings{code="sessions_failing"}': "0x20",
     ATTEMPTS % "returned": "0+10x20",
     ATTEMPTS % "failed": "0+1x20",
     ATTEMPTS % "parked": "0x20",
@@ -74,6 +75,9 @@ FIRING = {
     "RitornelloStateFilling": {'ritornello_warnings{code="state_filling"}': {FOLLOWER: "1x20"}},
     "RitornelloWarning": {'ritornello_warnings{code="disk_slow"}': {FOLLOWER: "1x20"}},
     "RitornelloLeasesLost": {'ritornello_reaped_sessions_total{cause="stale"}': {LEADER: "0+2x20"}},
+    "RitornelloSessionsFailing": {
+        'ritornello_warnings{code="sessions_failing"}': {FOLLOWER: "1x20"}
+    },
     "RitornelloSessionsParked": {'ritornello_sessions{phase="parked"}': "1x20"},
     "RitornelloFunctionFailing": {ATTEMPTS % "failed": {FOLLOWER: "0+10x20"}},
     "RitornelloFunctionFailing, at once": {ATTEMPTS % "parked": "0+10x20"},

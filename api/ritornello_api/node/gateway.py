@@ -20,6 +20,7 @@ from msgspec import UNSET, UnsetType
 from ritornello_api.node.readonly import Function, Message, Session, State, Theme
 from ritornello_api.node.stays import Stays
 from ritornello_api.node.views import answer_of, linked_view, view_of
+from ritornello_api.node.worker_themes import WorkerThemes
 from ritornello_api.words.answers import (
     Answer,
     LinkedAnswer,
@@ -51,7 +52,7 @@ _number = attrgetter("number")
 _LINKED_BYTES = 4 * MIB  # limit for the data in an answer to Link; its first session may exceed it
 
 REMOVED = "removed"  # the reported cause if a session no longer exists
-_FAILURES = frozenset((Cause.FAILED, Cause.DISCONNECTED, Cause.STALE))
+FAILURES = frozenset((Cause.FAILED, Cause.DISCONNECTED, Cause.STALE))
 NAMED = b"~/"  # prefix for names of HTTP consumers; other names begin with a node's id
 
 ThemeOrder = Literal["parked", "waiting"]
@@ -138,6 +139,8 @@ class Gateway:
         self.work_watchers: list[Watcher] = []  # not called for batches with only `_WRITES`
         self.stays = Stays()
         self.relay_watchers: list[Callable[[bytes], object]] = [self.stays.add]  # must not raise
+        self.worker_themes = WorkerThemes(lambda: self.state, self.relay)
+        self.relay_watchers.append(self.worker_themes.on_relayed)
         # While this is true, the leader sends each change to this node at once.
         self.has_clients: Callable[[], bool] = lambda: False
 
@@ -528,7 +531,7 @@ class Gateway:
         if session is None or not session.history:
             return False
         last = session.history[-1]
-        return last.cause in _FAILURES and last.last_ms == session.updated_ms
+        return last.cause in FAILURES and last.last_ms == session.updated_ms
 
     def held_data(self, themes: Collection[int]) -> Iterator[tuple[int, Sequence[bytes]]]:
         """The theme and the chunks of each session that a consumer holds in these themes."""

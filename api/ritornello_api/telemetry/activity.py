@@ -17,6 +17,7 @@ from typing import NamedTuple
 
 from ritornello_api.node.gateway import Gateway, ThemeView
 from ritornello_api.runs import causes
+from ritornello_api.telemetry.failures import Failures
 from ritornello_api.telemetry.functions import FunctionMeters
 from ritornello_api.telemetry.meters import HttpMeter, WebSocketMeters
 from ritornello_api.words.requests import Acquire
@@ -107,6 +108,7 @@ class Activity:
         self._functions = functions
         self._http = http
         self._websockets = websockets
+        self.failures = Failures(gateway)
         self.is_counting = False
         # Add notes only while `is_counting`: only then do events remove outdated notes.
         self.notes = causes.Notes()
@@ -150,6 +152,7 @@ class Activity:
         for kind, session_id, theme, _, _ in events:
             if (kind is _STORED or kind is _PARKED) and self._gateway.has_failed(session_id):
                 self._failed[theme] += 1
+                self.failures.on_failed(theme, session_id)
 
             # A run stops being parked only when it is stored or removed. Then its note is outdated.
             if notes.size and (kind is _STORED or kind is _REMOVED):

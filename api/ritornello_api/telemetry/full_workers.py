@@ -1,4 +1,4 @@
-"""The warning about runs that wait because all their workers are full."""
+"""The warning about sessions and runs that wait because all their workers are full."""
 
 import asyncio
 from collections import defaultdict
@@ -6,17 +6,18 @@ from itertools import islice
 
 from ritornello_api.node.gateway import Gateway
 from ritornello_api.runs.journals import Pacer, read
-from ritornello_api.telemetry.warnings import ClusterWarning, of_workers
+from ritornello_api.telemetry import warnings
+from ritornello_api.telemetry.warnings import ClusterWarning
 
 _RUNS_MAX = 1000  # running runs to read
 
 
 async def full_workers(gateway: Gateway, late: set[int]) -> tuple[set[int], ClusterWarning | None]:
-    """Find the late themes that have only full workers, and the step that fills these."""
+    """Find the late themes with only full workers, and the step or handler that fills these."""
     full: dict[str, set[int]] = {}  # the themes of each worker
     for worker in list(gateway.state.workers.values()):
         if late and worker.worker_id in gateway.state.workers:
-            themes = {theme for theme, _ in worker.declared}
+            themes = gateway.worker_themes.of(worker)
             if not 0 < worker.slots <= gateway.state.pulse(worker.worker_id).active:
                 late = late - themes
             # The record of a dead worker stays for a while, but its runs are no longer active.
@@ -31,12 +32,19 @@ async def full_workers(gateway: Gateway, late: set[int]) -> tuple[set[int], Clus
     if not names:
         return set(), None
 
-    served = set[int]().union(*full.values())
+    served = set[int]().union(*(full[name] for name in names))
+    blocked = late & served
+    functions = set(filter(gateway.is_declared, served))
+    warning = warnings.of_full_workers(names, are_runs=blocked <= functions)
+    busiest = max(gateway.themes(served), key=lambda view: view.active, default=None)
+    if busiest is not None and busiest.theme not in functions:
+        return blocked, warnings.of_busy_handler(warning, busiest.name or str(busiest.theme))
+
     pacer = Pacer()
     steps: dict[tuple[str, str], list[int]] = defaultdict(list)
-    for theme, chunks in list(islice(gateway.held_data(served), _RUNS_MAX)):
+    for theme, chunks in list(islice(gateway.held_data(functions), _RUNS_MAX)):
         timeline = await read(chunks, pacer)
         if timeline and timeline.slow and timeline.worker in names:
             since_ms, step = min(timeline.slow.values())
             steps[gateway.state.theme_name(theme), step].append(since_ms)
-    return late & served, of_workers(names, steps, gateway.time_ms)
+    return blocked, warnings.of_slow_steps(warning, steps, gateway.time_ms) if steps else warning

@@ -38,6 +38,7 @@ from ritornello_api.process import release
 from ritornello_api.security.files import Watched
 from ritornello_api.sessions.recent_events import RecentEvents
 from ritornello_api.telemetry import logs
+from ritornello_api.telemetry.activity import Activity
 from ritornello_api.telemetry.functions import FunctionMeter, FunctionMeters
 from ritornello_api.telemetry.health import Health
 from ritornello_api.telemetry.meters import (
@@ -57,7 +58,7 @@ from ritornello_cluster.meters import NodeMeters, Survey
 
 CONTENT_TYPE = CONTENT_TYPE_PLAIN_0_0_4
 PREFIX = "ritornello_"
-# Only the busiest themes have metrics of their own, because each theme adds six lines to a scrape.
+# Only the busiest themes have metrics of their own, because each theme adds 7 lines to a scrape.
 THEMES_MAX = 100
 
 _TURN_S = 0.002  # a scrape blocks the event loop for about this long at a time
@@ -73,6 +74,7 @@ class Measured(Protocol):
 
     node_id: str
     health: Health
+    activity: Activity
     warnings: WarningList
     consumers: Consumers
     waiters: Waiters
@@ -182,6 +184,13 @@ def _of_themes(field: str) -> Read:
     return lambda r: {
         r.metrics.label(view.theme): getattr(view, field) for view in r.survey.busiest
     }
+
+
+def _failed_attempts(r: Reading) -> dict[str | int, int]:
+    # Busy themes are listed from 0 on, so that Prometheus sees their first failure as an increase.
+    busiest = (view.theme for view in r.survey.busiest)
+    counts = r.front.activity.failures.counts(busiest, latest=THEMES_MAX)
+    return {r.metrics.label(theme): count for theme, count in counts.items()}
 
 
 def _reloads(field: str, transport_counter: str) -> Read:
@@ -458,6 +467,12 @@ METRICS: tuple[Declared, ...] = (
         "theme_oldest_due_seconds{theme}",
         "How long the oldest due session of a theme has waited.",
         _of_themes("oldest_due_s"),
+    ),
+    _counter(
+        "theme_failed_attempts_total{theme}",
+        "Attempts of a theme that failed or lost their worker. Each node counts those of the whole "
+        "cluster, so aggregate their rates with max.",
+        _failed_attempts,
     ),
     _counter(
         "reaped_sessions_total{cause}",

@@ -25,6 +25,7 @@ from ritornello_api.security.files import Watched
 from ritornello_api.security.tls import ServerTls
 from ritornello_api.telemetry import warnings
 from ritornello_api.telemetry.activity import wall_ms
+from ritornello_api.telemetry.failures import Failures
 from ritornello_api.telemetry.forecast import Forecast
 from ritornello_api.telemetry.full_workers import full_workers
 from ritornello_api.telemetry.last_backup import LastBackup
@@ -55,6 +56,7 @@ class _Notes(Struct):
     # Whether the node understands ETags with a session's id, and cookies with the cluster's id.
     knows_ids: bool = False
     last_backup_ms: int = 0  # see `LastBackup`
+    failing_ids: tuple[int, ...] = ()  # sessions that keep failing, for nodes that have missed that
 
 
 class _Sample(NamedTuple):
@@ -78,7 +80,9 @@ class _Seen:
 class WarningList:
     """The warnings that a node knows. Use it once the node has started."""
 
-    def __init__(self, gateway: Gateway, node_id: str, files: Mapping[str, Watched[Any]]) -> None:
+    def __init__(
+        self, gateway: Gateway, node_id: str, files: Mapping[str, Watched[Any]], failures: Failures
+    ) -> None:
         """`files` has the front end's tokens and TLS files, by their names in the metrics."""
         self.counts: dict[str, int] = dict.fromkeys(CODES, 0)  # warnings by code, for the metric
         self.lasting: list[str] = []  # codes of the warnings that are not just due to a restart
@@ -98,6 +102,7 @@ class WarningList:
         self._full: tuple[set[int], ClusterWarning | None] = set(), None  # see `full_workers`
         self._forecast = Forecast()
         self._failing: list[int] = []  # themes whose schedule has failed
+        self._failures = failures
         self._unserved = UnservedRuns(gateway)
         self._themes_due_s = 0.0  # when to read the themes again
 
@@ -198,9 +203,10 @@ class WarningList:
 
         blocked, full = self._full
         if full and any(map(may_theme, blocked)):
-            # A token that may not see the busy function gets the warning without names.
+            # A token that may not see the busy theme gets the warning without names.
             may_see = not full.theme or may_theme(theme_number(full.theme) or 0)
-            yield full if may_see else warnings.WORKERS_FULL
+            are_runs = all(map(self._gateway.is_declared, filter(may_theme, blocked)))
+            yield full if may_see else warnings.of_full_workers(are_runs=are_runs)
 
         for troubled in self._gateway.themes(islice(filter(may_theme, self._themes), THEMES_MAX)):
             is_stuck = troubled.oldest_due_ms == self._themes[troubled.theme]
@@ -215,6 +221,7 @@ class WarningList:
         for theme in islice(filter(may_theme, self._failing), THEMES_MAX):
             name = str(self._gateway.theme_label(theme))
             yield from warnings.of_schedule(name, plan_of(self._gateway, theme).error)
+        yield from islice(self._failures.current(may_theme), THEMES_MAX)
         yield from self._unserved.current(may_theme)[:THEMES_MAX]
 
     def _with_since(self, warning: ClusterWarning) -> ClusterWarning:
@@ -259,6 +266,11 @@ class WarningList:
         self._standby_lags_s = meters.standby_lag_s
         self._forecast.update(gateway.state, gateway.time_ms)
 
+        others = gateway.other_members()
+        for member in others:
+            for session_id in _notes_of(member).failing_ids:
+                self._failures.consider(session_id)
+
         current = self.current()
         self.counts = dict.fromkeys(CODES, 0) | Counter(warning.code for warning in current)
         lasting_ms = self._gateway.time_ms - _LASTING_MS
@@ -274,12 +286,16 @@ class WarningList:
             if warning.node == self._node_id and warning.code != "standby_behind"
         ]
         to_share += map(self._with_since, warnings.of_standbys(self._standby_lags_s))
+        failing = islice(self._failures.examples(), THEMES_MAX)
         notes = _Notes(
-            to_share, self._backup_ms, knows_ids=True, last_backup_ms=self.last_backup.time_ms
+            to_share,
+            self._backup_ms,
+            knows_ids=True,
+            last_backup_ms=self.last_backup.time_ms,
+            failing_ids=tuple(session.session_id for session in failing),
         )
         gateway.tell_members(msgspec.msgpack.encode(notes))
 
-        others = gateway.other_members()
         connected = [member for member in others if member.is_connected]
         if connected or not others:  # otherwise, this node has just started
             self.has_earlier_nodes = not all(_notes_of(member).knows_ids for member in connected)

@@ -9,8 +9,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from math import inf
 from typing import Literal, get_args
 
-from msgspec import Struct
-from msgspec.structs import replace
+from msgspec import UNSET, Struct, UnsetType
 
 from ritornello_api.node.gateway import ThemeView
 from ritornello_cluster import MemberStatus
@@ -40,6 +39,7 @@ Code = Literal[
     "peer_certificate_expires",
     "schedule_failing",
     "secret_missing",
+    "sessions_failing",
     "sessions_parked",
     "standby_behind",
     "state_filling",
@@ -54,6 +54,7 @@ Level = Literal["bad", "warn", "info"]
 LEVELS: tuple[Level, ...] = get_args(Level)  # worst first
 
 IDLE_MS = MINUTE_MS  # if sessions are due for longer and no session is active, there is no worker
+FAILURES_MIN = 5  # consecutive failures from which a session counts as failing
 STATE_HIGH = 0.8  # used share of the state
 STARTS_FULL = 0.995  # used share of the capacity for new runs
 
@@ -93,10 +94,10 @@ class ClusterWarning(Struct, frozen=True):
     node: str | None = None  # the node that the warning is about
     theme: str | None = None  # name, or number of a theme without a name
     since_ms: int = 0
+    session: str | UnsetType = UNSET  # id of a session that is an example of the problem
 
 
 Found = Iterator[ClusterWarning]
-WORKERS_FULL = ClusterWarning("workers_full", "warn", "Runs wait for full workers", "Add workers.")
 
 
 # About one node
@@ -447,6 +448,27 @@ def of_theme(
             )
 
 
+def of_failing(name: str, session: str, reason: str, *, is_function: bool) -> ClusterWarning:
+    """Report a theme whose sessions keep failing. `session` is the id of an example."""
+    noun = "run" if is_function else "session"
+    text = f"{noun.title()}s of {name} keep failing, such as {noun} {session}"
+    limit = (
+        "limit the function's `attempts`"
+        if is_function
+        else f"run `ritornello themes policy {name} max_attempts=20`"
+    )
+    return ClusterWarning(
+        "sessions_failing",
+        "warn",
+        f"{text}: {one_line(reason[:300])}" if reason else text,
+        f"It has failed at least {FAILURES_MIN} times in a row. `ritornello {noun}s show "
+        f"{session}` lists the errors. Fix the cause, and the next retry ends the warning. To park "
+        f"{noun}s that keep failing, {limit}.",
+        theme=name,
+        session=session,
+    )
+
+
 def _celery_advice(theme: str) -> str:
     queue = theme.partition(".")[2]
     if re.search(r"-[0-9a-f]{12}$", queue):  # the theme has a hash in place of an unusual name
@@ -454,20 +476,38 @@ def _celery_advice(theme: str) -> str:
     return f"For Celery, that is `celery -A APP worker -Q {queue}`."
 
 
-def of_workers(
-    names: list[str], steps: Mapping[tuple[str, str], list[int]], now_ms: int
+def of_full_workers(names: Sequence[str] = (), *, are_runs: bool) -> ClusterWarning:
+    """Report full workers, without what fills them. `are_runs`: only runs wait for them."""
+    workers = "full workers"
+    if names:
+        first_names = one_line(", ".join(sorted(names)[:3])) + ", ..." * bool(names[3:])
+        workers = f"{_many(len(names), 'full worker')} ({first_names})"
+    text = f"{'Runs' if are_runs else 'Sessions'} wait for {workers}"
+    return ClusterWarning("workers_full", "warn", text, "Add workers.")
+
+
+def of_busy_handler(full: ClusterWarning, name: str) -> ClusterWarning:
+    """Add the theme whose handler fills the workers to the warning `full`."""
+    return ClusterWarning(
+        "workers_full",
+        "warn",
+        f"{full.text}, busy with sessions of {name}",
+        f"`ritornello sessions list {name} --phase active` shows them. If the handler hangs, give "
+        f"it a `timeout`. Otherwise add workers, or limit {name} with `max_active`.",
+        theme=name,
+    )
+
+
+def of_slow_steps(
+    full: ClusterWarning, steps: Mapping[tuple[str, str], list[int]], now_ms: int
 ) -> ClusterWarning:
-    """Report full workers. `steps` says since when runs are in each slow step of a function."""
-    first_names = one_line(", ".join(sorted(names)[:3])) + ", ..." * bool(names[3:])
-    text = f"Runs wait for {_many(len(names), 'full worker')} ({first_names})"
-    if not steps:
-        return replace(WORKERS_FULL, text=text)
+    """Add the busiest step to the warning `full`. `steps` says since when runs are in each step."""
     (name, step), begun_ms = max(steps.items(), key=lambda step_and_times: len(step_and_times[1]))
     return ClusterWarning(
         "workers_full",
         "warn",
-        f"{text}, busy with {_many(len(begun_ms), 'run')} of {name} in the step {one_line(step)} "
-        f"for up to {_duration(now_ms - min(begun_ms))}",
+        f"{full.text}, busy with {_many(len(begun_ms), 'run')} of {name} in the step "
+        f"{one_line(step)} for up to {_duration(now_ms - min(begun_ms))}",
         f"`ritornello runs list {name} --phase running` shows them. If the step hangs, give it a "
         f"`timeout`. To leave room for other functions, limit {name} with `max_active`.",
         theme=name,

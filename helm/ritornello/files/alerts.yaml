@@ -159,6 +159,14 @@ groups:
           summary: "Workers lost {{ $value | humanize }} sessions in 10 minutes, because they did not respond."
           description: Look for crashes and hangs in the logs of the workers.
           runbook: docs/operations.md#warnings
+      - alert: RitornelloSessionsFailing
+        expr: max(ritornello_warnings{SELECTOR,code="sessions_failing"}) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "Sessions keep failing in {{ $value }} theme(s)."
+          description: "`ritornello status` names each theme, an example session and its error. ritornello_theme_failed_attempts_total counts the failures."
+          runbook: docs/operations.md#when-sessions-keep-failing
       - alert: RitornelloSessionsParked
         expr: max(ritornello_sessions{SELECTOR,phase="parked"}) > 0
         for: 5m
@@ -190,6 +198,6 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: Runs wait, because all their workers are full.
-          description: "`ritornello status` names the workers, and the step that fills them."
+          summary: Sessions or runs wait, because all their workers are full.
+          description: "`ritornello status` names the workers, and the step or handler that fills them."
           runbook: docs/operations.md#warnings

@@ -11,7 +11,7 @@ import pytest
 from ritornello_state.members import DEFAULTS_LEVEL, LINKS_LEVEL
 from tests.api.http.client import Answer, Client, client, token_holders
 from tests.api.in_memory import in_memory
-from tests.api.servers import REPLICA, server
+from tests.api.servers import REPLICA, running, server, three_nodes
 from tests.api.websocket.clients import connect
 from tests.waiting import until
 
@@ -269,3 +269,37 @@ async def test_an_active_session_names_its_worker(
 
         await worker.ask("store", id=held["id"], epoch=held["epoch"])
         assert "worker" not in (await caller.get(path)).json
+
+
+def themes_in(answer: Answer) -> dict[str, list[str]]:
+    return {worker["id"]: worker["themes"] for worker in answer.json.get("workers", [])}
+
+
+async def test_a_token_sees_the_workers_that_handle_its_themes(tmp_path: Path) -> None:
+    async with token_holders(tmp_path, a="admin", b='operate ["mail"]') as (_, admin, limited):
+        await admin.put("/v1/workers/a", json={"functions": {"ship": PLAIN}, "themes": ["mail", 7]})
+        await admin.put("/v1/workers/b", json={"themes": ["pay"]})
+        assert (await limited.put("/v1/workers/c", json={"themes": ["pay"]})).status == 403
+
+        every = {"a": ["7", "mail", "ship"], "b": ["pay"]}
+        assert themes_in(await admin.get("/v1/workers")) == every
+        assert themes_in(await limited.get("/v1/workers")) == {"a": ["mail"]}
+        assert (await admin.get("/v1/functions/mail")).problem == (404, "function_not_found")
+
+
+async def test_every_node_lists_the_themes_of_a_worker(tmp_path: Path) -> None:
+    def is_listed(answer: Answer) -> bool:
+        return themes_in(answer) == {"a": ["mail"]}
+
+    settings = three_nodes(tmp_path)
+    async with running(settings) as nodes, client(nodes[0]) as first, client(nodes[2]) as third:
+        await until(lambda: all(nodes[0].front.gateway.status().peers.values()))
+        await until(lambda: nodes[0].front.gateway.knows_declarations)
+        await first.put("/v1/workers/a", json={"themes": ["mail"]})
+        await third.get_until("/v1/workers", is_listed)
+
+        await nodes[2].leave()
+        async with running(settings[2:]) as (restarted,), client(restarted) as caller:
+            await until(lambda: all(nodes[0].front.gateway.status().peers.values()))
+            await first.post("/v1/workers/a/renew", json={"themes": ["mail"]})
+            await caller.get_until("/v1/workers", is_listed)

@@ -265,6 +265,21 @@ async def test_full_workers_are_named_with_their_step(memory: Node, http: Client
     await eventually(codes, {"no_workers", "sessions_parked"})
 
 
+async def test_full_workers_are_named_with_their_handler(memory: Node, http: Client) -> None:
+    fields = {"name": "web-1", "slots": 1, "active": 1, "themes": ["import", "mail"]}
+    await http.put("/v1/workers/a", json=fields)
+    async with ritornello.Client(memory.url) as worker:
+        held = await worker.new("import")
+        await worker.new("mail", after=0)
+        await memory.advance(65)
+        await eventually(lambda: warnings_of(http), [("workers_full", "import")])
+        (warning,) = (await http.get("/v1/cluster")).json["warnings"]
+        await held.remove()
+    assert (
+        warning["text"] == "Sessions wait for 1 full worker (web-1), busy with sessions of import"
+    )
+
+
 async def test_runs_that_wait_for_a_secret_are_a_warning(memory: Node, http: Client) -> None:
     async def hand_back(name: str, reason: str) -> None:
         (run,) = (await http.post(f"/v1/acquire?themes={name}")).json["sessions"]

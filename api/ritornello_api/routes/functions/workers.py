@@ -14,6 +14,7 @@ from ritornello_api.http.calls import Call, number_in
 from ritornello_api.node.readonly import Worker
 from ritornello_api.words.identifiers import WORKER_ID, theme_number
 from ritornello_api.words.problems import Refusal, bad_request, refusal
+from ritornello_api.words.requests import Theme
 from ritornello_state import encode
 from ritornello_state.declaring import hash_of
 from ritornello_state.limits import WORKER_CHARS_MAX, WORKER_RENEWS_MS
@@ -31,10 +32,14 @@ _CHECKS_PER_S = 50  # the rate of all workers together
 
 _Text = Annotated[str, Meta(max_length=WORKER_CHARS_MAX)]
 _Count = Annotated[int, Meta(ge=0, le=2**31 - 1)]
+_Themes = Annotated[list[Theme], Meta(max_length=4096)]
 
 
 class WorkerFields(Struct, kw_only=True):
-    """A worker, and its functions by name. It has `active` runs now, and `slots` at most."""
+    """A worker, and its functions by name. It has `active` sessions now, and `slots` at most.
+
+    `themes` are the themes for which it has handlers.
+    """
 
     name: _Text = ""
     host: _Text = ""
@@ -42,12 +47,14 @@ class WorkerFields(Struct, kw_only=True):
     slots: _Count = 0
     active: _Count = 0
     functions: dict[str, Declaration] = {}
+    themes: _Themes = []
 
 
 class RenewFields(Struct, kw_only=True):
-    """How many runs the worker has now."""
+    """How many sessions the worker has now. Repeat its `themes`: a restarted node lacks them."""
 
     active: _Count = 0
+    themes: _Themes = []
 
 
 class PlanView(Struct, kw_only=True):
@@ -82,7 +89,10 @@ class LeftAnswer(Struct):
 
 
 class WorkerView(Struct, kw_only=True):
-    """A live worker. `functions` has the hash of each of its declarations."""
+    """A live worker. `functions` has the hash of each of its declarations.
+
+    `themes` has the themes of its functions and handlers: their names, or else their numbers.
+    """
 
     id: str
     name: str
@@ -93,6 +103,7 @@ class WorkerView(Struct, kw_only=True):
     started_ms: int
     seen_ms: int
     functions: dict[str, str]
+    themes: list[str]
 
 
 class WorkersAnswer(Struct, kw_only=True):
@@ -123,6 +134,13 @@ def _worker_id(call: Call) -> bytes:
     return call.principal.worker_id(text)
 
 
+def _handled_themes(call: Call, themes: _Themes) -> tuple[int, ...]:
+    """The numbers of themes that the caller may use. Raises `Refusal`."""
+    numbers = tuple(call.front.names.number(str(theme), call.principal) for theme in themes)
+    call.principal.require_themes(*numbers)
+    return numbers
+
+
 async def _require_level(call: Call) -> None:
     if not call.front.gateway.knows_declarations:
         await call.catch_up()
@@ -138,6 +156,7 @@ async def declare(call: Call) -> web.Response:
     """
     worker_id = _worker_id(call)
     fields = await call.fields(WorkerFields)
+    handled = _handled_themes(call, fields.themes)
     declarations = [
         (
             function_theme(call, name),
@@ -189,6 +208,7 @@ async def declare(call: Call) -> web.Response:
             raise
         # The cluster has forgotten one of the declarations meanwhile, so send all in full.
         await submit(encode(Declare(*worker_fields, (), tuple(declarations))))
+    gateway.worker_themes.announce(worker_id, handled)
     return _answer_renewal(call, worker_id, old_schedules)
 
 
@@ -199,11 +219,14 @@ async def renew(call: Call) -> web.Response:
     """
     worker_id = _worker_id(call)
     fields = await call.fields(RenewFields)
+    handled = _handled_themes(call, fields.themes)
     await _require_level(call)
     worker = call.front.gateway.state.workers.get(worker_id)
     if worker is not None:  # the token may have lost a theme
         call.principal.require_themes(*(theme for theme, _ in worker.declared))
     await call.submit(encode(Renew(worker_id, fields.active)), is_ending=True)
+    if handled:
+        call.front.gateway.worker_themes.announce(worker_id, handled)
     return _answer_renewal(call, worker_id, {})
 
 
@@ -280,13 +303,14 @@ async def workers_of(call: Call, theme: int | None, after: str, limit: int) -> W
         worker = gateway.state.workers.get(worker_id)
         if worker is None:
             continue
-        if _is_wanted(call, worker, theme):
+        themes = gateway.worker_themes.of(worker)
+        if _is_wanted(call, worker, themes, theme):
             if len(views) == limit:
                 return WorkersAnswer(workers=views, cursor=last_id.decode())
-            views.append(_view_of(call, worker))
+            views.append(_view_of(call, worker, themes))
             last_id = worker_id
 
-        work += 1 + len(worker.declared)
+        work += 1 + len(themes)
         if work >= _AT_ONCE:
             work = 0
             await asyncio.sleep(0)
@@ -299,13 +323,13 @@ def _visible(call: Call, worker: Worker) -> Iterator[tuple[int, str]]:
     )
 
 
-def _is_wanted(call: Call, worker: Worker, theme: int | None) -> bool:
-    if theme is None and call.principal.may_all_themes:
-        return True
-    return any(theme in {None, declared_theme} for declared_theme, _ in _visible(call, worker))
+def _is_wanted(call: Call, worker: Worker, themes: set[int], function: int | None) -> bool:
+    if function is None:
+        return call.principal.may_all_themes or any(map(call.principal.may_theme, themes))
+    return any(function == declared_theme for declared_theme, _ in _visible(call, worker))
 
 
-def _view_of(call: Call, worker: Worker) -> WorkerView:
+def _view_of(call: Call, worker: Worker, themes: set[int]) -> WorkerView:
     gateway = call.front.gateway
     pulse = gateway.state.pulse(worker.worker_id)
     return WorkerView(
@@ -321,4 +345,7 @@ def _view_of(call: Call, worker: Worker) -> WorkerView:
             gateway.state.theme_name(theme): body_hash
             for theme, body_hash in _visible(call, worker)
         },
+        themes=sorted(
+            str(gateway.theme_label(theme)) for theme in filter(call.principal.may_theme, themes)
+        ),
     )

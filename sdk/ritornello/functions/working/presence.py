@@ -179,11 +179,13 @@ class Presence:
         """Declare or renew. Returns None if there is no answer to plan by."""
         declarations = self._declarations
         active, slots = self._worker.load
+        themes = self._handled_themes()
         has_expired = False
         try:
             if self._declared is declarations:
                 try:
-                    return self._adopt(await self._ask("POST", "/renew", {"active": active}))
+                    renewal = {"active": active, "themes": themes}
+                    return self._adopt(await self._ask("POST", "/renew", renewal))
                 except RitornelloError as error:
                     if error.code != "worker_not_found":
                         raise
@@ -196,6 +198,7 @@ class Presence:
                 "slots": slots,
                 "active": active,
                 "functions": declarations,
+                "themes": themes,
             }
             answer = await self._ask("PUT", "", fields)
         except RitornelloError as error:
@@ -219,6 +222,11 @@ class Presence:
         self._refusal = ""
         # After an outage, workers with newer code may have expired too, and need time to return.
         return None if has_expired else self._adopt(answer)
+
+    def _handled_themes(self) -> list[int]:
+        """The worker's themes that are not functions. Earlier servers ignore them."""
+        functions = {definition.theme for definition in self._definitions.values()}
+        return [theme for theme in self._worker._themes if theme not in functions]  # noqa: SLF001
 
     async def _ask(self, method: str, suffix: str, fields: dict[str, Any]) -> _Answer:
         ask = Ask(method, f"/v1/workers/{self.id}{suffix}", fields=fields, final=_NO_WORKERS)
@@ -255,7 +263,10 @@ class Presence:
         if error.code != self._refusal:
             self._refusal = error.code
             level = logging.DEBUG if error.code in TOO_OLD else logging.WARNING
-            log.log(level, "this worker runs its functions without declaring them: %s", error)
+            if self._definitions:
+                log.log(level, "this worker runs its functions without declaring them: %s", error)
+            else:
+                log.log(level, "this worker is missing from the list of workers: %s", error)
 
     async def _plan(self, answer: _Answer | None) -> None:
         """Plan new schedules, and check the others. Raises the first error, after trying all."""

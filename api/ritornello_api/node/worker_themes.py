@@ -1,0 +1,65 @@
+"""Knows the themes for which workers have handlers.
+
+A worker's record in the state has only its functions. The worker names its other themes with each
+renewal, and the node that gets them relays them. So a node that has restarted, or has missed a
+relay, knows them after the next renewal.
+"""
+
+from collections.abc import Callable
+from contextlib import suppress
+
+from msgspec import DecodeError, Struct, msgpack
+
+from ritornello_api.node.readonly import State, Worker
+
+
+class _Handled(Struct, tag=True):
+    worker_id: bytes
+    themes: tuple[int, ...]
+    log_index: int  # the state had the worker at this index
+
+
+_decode = msgpack.Decoder(_Handled).decode
+
+
+class WorkerThemes:
+    """The themes of the workers of all nodes."""
+
+    def __init__(self, state: Callable[[], State], relay: Callable[[bytes], None]) -> None:
+        self._state = state
+        self._relay = relay
+        self._handled: dict[bytes, _Handled] = {}
+        self._prune_above = 0
+
+    def of(self, worker: Worker) -> set[int]:
+        """The themes of a worker's functions and handlers."""
+        themes = {theme for theme, _ in worker.declared}
+        handled = self._handled.get(worker.worker_id)
+        return themes if handled is None else themes.union(handled.themes)
+
+    def announce(self, worker_id: bytes, themes: tuple[int, ...]) -> None:
+        """Tell all nodes the themes of a registered worker's handlers."""
+        handled = _Handled(worker_id, themes, self._state().applied_index)
+        self._add(handled)
+        self._relay(msgpack.encode(handled))
+
+    def on_relayed(self, data: bytes) -> None:
+        with suppress(DecodeError):  # nodes relay other things too
+            self._add(_decode(data))
+
+    def _add(self, handled: _Handled) -> None:
+        previous = self._handled.get(handled.worker_id)
+        if previous is None or previous.log_index <= handled.log_index:
+            self._handled[handled.worker_id] = handled
+        if len(self._handled) > self._prune_above:
+            self._prune()
+
+    def _prune(self) -> None:
+        """Forget the workers that have gone, but not those that this node has yet to learn of."""
+        state = self._state()
+        self._handled = {
+            worker_id: handled
+            for worker_id, handled in self._handled.items()
+            if worker_id in state.workers or handled.log_index > state.applied_index
+        }
+        self._prune_above = 2 * len(self._handled)

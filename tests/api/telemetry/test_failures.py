@@ -1,0 +1,121 @@
+"""Sessions that keep failing are a warning, and each theme counts its failures."""
+
+from collections.abc import AsyncIterator
+from pathlib import Path
+
+import pytest
+
+from tests.api.http.client import Client, client, token_holders
+from tests.api.in_memory import in_memory
+from tests.api.servers import running, three_nodes
+from tests.api.telemetry.test_metrics import parsed
+from tests.api.telemetry.test_warnings import eventually, quick  # noqa: F401 - a fixture
+from tests.waiting import until
+
+pytestmark = pytest.mark.live
+
+FAIL = "store?cause=failed&reason=no%0Aroute"
+
+
+@pytest.fixture
+async def http() -> AsyncIterator[Client]:
+    async with in_memory() as node, client(node) as caller:
+        yield caller
+
+
+async def attempt(http: Client, session: str, *verdicts: str) -> None:
+    for verdict in verdicts:
+        epoch = (await http.post(f"/v1/sessions/{session}/acquire")).json["epoch"]
+        assert (await http.post(f"/v1/sessions/{session}/{verdict}", epoch=epoch)).status == 200
+
+
+async def session_after(http: Client, verdicts: list[str], theme: str = "mail") -> str:
+    session: str = (await http.post(f"/v1/themes/{theme}/sessions?repeat_after=0")).json["id"]
+    await attempt(http, session, *verdicts)
+    return session
+
+
+async def failing(http: Client) -> dict[str, str]:
+    """The example session of each theme with the warning."""
+    warnings = (await http.get("/v1/cluster")).json["warnings"]
+    return {one["theme"]: one["session"] for one in warnings if one["code"] == "sessions_failing"}
+
+
+@pytest.mark.parametrize("end", ["store", "finish", "park", "reset_failures", "remove"])
+async def test_five_failures_in_a_row_are_a_warning_until_they_end(http: Client, end: str) -> None:
+    session = await session_after(http, [FAIL] * 4 + ["store?cause=shutdown"])
+    assert await failing(http) == {}
+    await attempt(http, session, FAIL)
+    (warning,) = (await http.get("/v1/cluster")).json["warnings"]
+    assert warning["text"].startswith(
+        f"Sessions of mail keep failing, such as session {session}: no"
+    )
+    assert "\n" not in warning["text"]
+    assert (await http.get("/readyz")).status == 200
+
+    path = f"/v1/sessions/{session}"
+    epoch = (await http.post(f"{path}/acquire")).json["epoch"]
+    assert await failing(http) == {"mail": session}, "a retry has not succeeded yet"
+    if end == "remove":
+        await http.delete(path, epoch=epoch)
+    else:
+        await http.post(f"{path}/{end}" + ("?keep=60" if end == "finish" else ""), epoch=epoch)
+    assert await failing(http) == {}
+
+
+async def test_polling_is_no_failure_and_all_failures_are_counted(http: Client) -> None:
+    await session_after(http, ["store"] * 6, "poll")
+    flaky = await session_after(http, [FAIL, "store"] * 5 + [FAIL])
+    assert await failing(http) == {}
+
+    await http.delete(f"/v1/sessions/{flaky}")
+    metrics = parsed((await http.get("/metrics")).body.decode())
+    assert metrics.value("theme_failed_attempts_total", theme="mail") == 6
+    assert metrics.value("theme_failed_attempts_total", theme="poll") == 0
+
+
+async def test_an_unparked_session_starts_from_no_failures(http: Client) -> None:
+    await http.patch("/v1/themes/mail/policy", json={"max_attempts": 6})
+    session = await session_after(http, [FAIL] * 6)
+    assert (await http.post(f"/v1/sessions/{session}/unpark")).status == 200
+    await attempt(http, session, FAIL)
+    assert await failing(http) == {}
+
+
+async def test_the_warning_lasts_while_one_of_many_sessions_still_fails(http: Client) -> None:
+    sooner = [f"{FAIL}&repeat_after=10"] * 5
+    recovering = [await session_after(http, sooner) for _ in range(10)]
+    last = await session_after(http, [f"{FAIL}&repeat_after=3600"] * 5)
+    recovering += [await session_after(http, sooner) for _ in range(10)]
+    for session in recovering:
+        await attempt(http, session, "store")
+    assert await failing(http) == {"mail": last}
+
+
+async def test_only_functions_that_never_give_up_get_the_warning(http: Client) -> None:
+    functions = {
+        name: {"parameters": [], "attempts": attempts, "keep_ms": 0}
+        for name, attempts in (("limited", 20), ("endless", None))
+    }
+    await http.put("/v1/workers/a", json={"functions": functions})
+    runs = {name: await session_after(http, [FAIL] * 5, name) for name in functions}
+    assert await failing(http) == {"endless": runs["endless"]}
+
+
+async def test_a_token_sees_only_the_failures_of_its_themes(tmp_path: Path) -> None:
+    async with token_holders(tmp_path, a="admin", b='read ["mail"]') as (node, admin, limited):
+        await until(lambda: node.front.activity.is_counting)
+        sessions = {name: await session_after(admin, [FAIL] * 5, name) for name in ("mail", "pay")}
+        assert await failing(admin) == sessions
+        assert await failing(limited) == {"mail": sessions["mail"]}
+
+
+async def test_a_restarted_node_gets_an_example_from_its_peers(tmp_path: Path) -> None:
+    settings = three_nodes(tmp_path)
+    async with running(settings) as nodes, client(nodes[0]) as first, client(nodes[2]) as third:
+        await until(lambda: all(node.front.activity.is_counting for node in nodes))
+        expected = {"mail": await session_after(first, [FAIL] * 5)}
+        await eventually(lambda: failing(third), expected)
+        await nodes[2].leave()
+        async with running(settings[2:]) as (restarted,), client(restarted) as caller:
+            await eventually(lambda: failing(caller), expected)
