@@ -6,7 +6,7 @@ import os
 import socket
 import sys
 import threading
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Collection, Iterable
 from contextlib import suppress
 from contextvars import Context, copy_context
 from dataclasses import dataclass, replace
@@ -14,7 +14,7 @@ from math import inf
 from typing import Any, ClassVar, Generic, TypeVar
 
 from ritornello import fields as build
-from ritornello import limits
+from ritornello import limits, suspects
 from ritornello.core.core import Intake
 from ritornello.core.requests import Held
 from ritornello.errors import RitornelloError
@@ -24,7 +24,7 @@ from ritornello.held import HeldSession, NotAVerdict, is_left_too_often
 from ritornello.origins import Origin
 from ritornello.runs.lines import one_line
 from ritornello.tracebacks import drop_frames, hide_ours
-from ritornello.verdicts import Verdict
+from ritornello.verdicts import Store, Verdict
 
 _log = logging.getLogger("ritornello.worker")
 
@@ -39,15 +39,26 @@ class TooManyFailures(RitornelloError):
     code = "too_many_failures"
 
 
+class _DifferentSessions(int):
+    """Marks the default of `failures_max`, so that a few bad sessions never stop a worker."""
+
+
+_FAILURES_MAX = _DifferentSessions(100)
+
+
 @dataclass(frozen=True, slots=True, kw_only=True)
 class WorkerOptions:
-    """Options of a worker. All times are in seconds."""
+    """Options of a worker. All times are in seconds.
+
+    By default, a worker stops after 100 different sessions have failed in a row. If you set
+    `failures_max`, each failed attempt counts.
+    """
 
     concurrency: int = 10  # sessions at a time
     grace_s: float = 30.0  # when the worker stops, handlers that take longer are cancelled
     handler_timeout_s: float | None = None  # time limit for a session
     progress_s: float | None = None  # maximum time between two operations on a session
-    failures_max: int | None = 100  # failures in a row before the worker stops
+    failures_max: int | None = _FAILURES_MAX  # failures in a row before the worker stops
 
     def __post_init__(self) -> None:
         if not 1 <= self.concurrency <= limits.COUNT_MAX:
@@ -85,7 +96,8 @@ class WorkerBase(Generic[Handle, Around]):
 
     _is_async: ClassVar[bool]  # whether handlers are coroutine functions
 
-    receives_messages = False  # whether messages are pushed: see `Held.has_mail`. Not for users
+    is_of_app = False  # whether an `App` has made the worker. Not for users
+    run_themes: Collection[int] = ()  # the themes of durable functions. Not for users
     worker_id = ""  # the id under which the worker declares functions. Not for users
     is_held_back = False  # whether the worker asks for no sessions yet. Not for users
 
@@ -102,7 +114,8 @@ class WorkerBase(Generic[Handle, Around]):
         self._middleware: list[tuple[Origin, Around]] = []
         self._hooks: list[tuple[Origin, Hook]] = []
 
-        self._failures = 0  # number of sessions that have failed in a row
+        self._failures = 0  # number of attempts that have failed in a row
+        self._failed_ids: set[str] = set()  # their sessions, for the default of `failures_max`
         self._slots = 0  # current maximum of sessions at a time
         self._has_started = False
         self.is_stopping = False  # Not for users
@@ -143,6 +156,12 @@ class WorkerBase(Generic[Handle, Around]):
     def _themes(self) -> list[int]:
         return [*self._by_theme]
 
+    def join_app(self, worker_id: str, run_themes: Collection[int]) -> None:
+        """Make this the worker of an app, with functions for these themes. Not for users."""
+        self.is_of_app = True
+        self.worker_id = worker_id
+        self.run_themes = run_themes
+
     def add_slots(self, count: int) -> None:
         """Add `count` to the number of sessions that are handled at a time. Not for users.
 
@@ -152,7 +171,8 @@ class WorkerBase(Generic[Handle, Around]):
             self._prepare(self._slots + count)
             self._slots += count
             if self.intake is not None and not self.is_held_back:
-                self.intake.subscribe(self._themes, self._slots, messages=self.receives_messages)
+                # Only functions need pushed messages: see `Held.has_mail`.
+                self.intake.subscribe(self._themes, self._slots, messages=bool(self.run_themes))
 
     def _adjust_slots(self, count: int) -> None:
         """Add or remove slots as threads hang or return. Stops if no new thread can start."""
@@ -215,7 +235,7 @@ class WorkerBase(Generic[Handle, Around]):
 
         self._has_started = True
         self._context = copy_context()
-        if self.receives_messages:
+        if self.is_of_app:
             self._context.run(hung_threads.set, self.hung)
 
     def _new_context(self) -> Context:
@@ -242,18 +262,48 @@ class WorkerBase(Generic[Handle, Around]):
         if not self.is_stopping:
             self._give_up(error)
 
-    def _count_outcome(self, failure: str | None) -> None:
+    def _count_outcome(self, session: HeldSession, failure: str | None) -> None:
         """Count failures in a row, and stop at the limit. `failure` is None after a success."""
+        limit = self._options.failures_max
         with self._count_lock:
-            count = 0 if failure is None else self._failures + 1
-            self._failures = count
-        if count >= (self._options.failures_max or inf):
-            detail = f"{count} {self._noun}s failed in a row, the last with {failure}"
+            if failure is None:
+                self._failures = 0
+                self._failed_ids.clear()
+                return
+
+            self._failures += 1
+            count = self._failures
+            if isinstance(limit, _DifferentSessions):
+                self._failed_ids.add(session.id)
+                count = len(self._failed_ids)
+
+        if count >= (limit or inf):
+            detail = f"{count} {self._noun_of(session)}s failed in a row, the last with {failure}"
             self._give_up(TooManyFailures(detail))
 
     def _log_exit(self, session: HeldSession, error: BaseException) -> None:
         name = type(error).__name__
         _log.error("the worker stops: the handler of %s raised %s", self._name_of(session), name)
+
+    def _admit_at_once(self, session: HeldSession) -> bool:
+        """Begin an attempt. Returns False if `_admit_after_death` must decide."""
+        # Functions apply `suspects` themselves, because their journals count their attempts.
+        if session.theme not in self.run_themes:
+            session.has_handler = True
+            if suspects.has_lost_worker(session.view):
+                return False
+        self._set_time_limits(session)
+        return True
+
+    async def _admit_after_death(self, session: HeldSession) -> bool:
+        """Begin an attempt, or hand the session back. No middleware or hook sees a hand-back."""
+        if await suspects.admit_to_handler(session, only_last_attempts=not self.is_of_app):
+            if session.is_lost:
+                raise session.core_held.over()
+            self._set_time_limits(session)
+            return True
+        await session.give(Store(suspects.HAND_BACK_S, suspects.HAND_BACK_REASON, "shutdown"))
+        return False
 
     def _set_time_limits(self, session: HeldSession) -> None:
         options = self._options
@@ -292,9 +342,11 @@ class WorkerBase(Generic[Handle, Around]):
 
         # Lost and stopped sessions neither add to the failures in a row, nor reset their count.
         if failure is not None or lacks_verdict:
-            self._count_outcome("no verdict" if error is None else type(error).__qualname__)
+            self._count_outcome(
+                session, "no verdict" if error is None else type(error).__qualname__
+            )
         elif error is None and not is_lost:
-            self._count_outcome(None)
+            self._count_outcome(session, None)
 
         for _, hook in self._hooks:
             handled = Handled(
@@ -318,16 +370,16 @@ class WorkerBase(Generic[Handle, Around]):
         if error is not None and not was_told_to_stop and not self._hooks:
             drop_frames(error)
 
-    @property
-    def _noun(self) -> str:
-        """The user's word for a piece of work. Only workers of functions get pushed messages."""
-        return "run" if self.receives_messages else "session"
+    def _noun_of(self, session: HeldSession) -> str:
+        return "run" if session.theme in self.run_themes else "session"
 
     def _name_of(self, session: HeldSession) -> str:
         """Describe a session for the log."""
         key = "" if session.key is None else f", key {session.key!r}"
-        preposition = "of" if self.receives_messages else "of theme"
-        return f"{self._noun} {session.id} {preposition} {self._names[session.theme]}{key}"
+        theme = self._names[session.theme]
+        if session.theme in self.run_themes:
+            return f"run {session.id} of {theme}{key}"
+        return f"session {session.id} of theme {theme}{key}"
 
     def _log_no_verdict(self, session: HeldSession, error: NotAVerdict | None) -> None:
         """Log each missing verdict, because the handler will do the same work again."""
@@ -339,7 +391,8 @@ class WorkerBase(Generic[Handle, Around]):
 
         name = getattr(handle, "__qualname__", None) or one_line(repr(handle))
         returned = "None" if error is None else error.answer
-        advice = "; a middleware must return the handler's verdict" if self._middleware else ""
+        has_own_middleware = self._middleware and not self.is_of_app
+        advice = "; a middleware must return the handler's verdict" if has_own_middleware else ""
         _log.error(
             "handler %s returned %s instead of a verdict for %s, which is %s: "
             "return ritornello.Remove() when the work is done, or else Store() or Park()%s",

@@ -4,6 +4,7 @@ import contextlib
 import logging
 import warnings
 from collections.abc import Callable, Collection, Hashable, Iterable, Sequence
+from itertools import takewhile
 from json import JSONDecodeError
 from typing import Any, ClassVar
 
@@ -17,6 +18,7 @@ from ritornello.front import Front
 from ritornello.inbox import Inbox
 from ritornello.models import Cause, SessionMessage, SessionView, Trace, json_of
 from ritornello.names import theme_name
+from ritornello.runs.failures import PAUSES
 from ritornello.verdicts import Finish, Park, Remove, Store, Verdict
 
 _log = logging.getLogger("ritornello")
@@ -26,6 +28,7 @@ _workers_log = logging.getLogger("ritornello.worker")
 # Reasons in the history
 TOLD_TO_STOP = "the worker or task was stopped"
 _NO_VERDICT = "it was left without a verdict"  # never change this: existing histories contain it
+_EXITED = "its handler has raised SystemExit"  # nor this
 _GIVE_VERDICT = "Call its remove() or store(). To queue work for a worker, pass after=0 to new()"
 
 
@@ -59,12 +62,23 @@ def is_left_too_often(history: Iterable[Cause]) -> bool:
     return times + 1 >= limits.NO_VERDICT_MAX
 
 
+def _verdict_after_exit(history: Sequence[Cause]) -> Store:
+    """A first exit is no failure, because a signal handler may have caused it.
+
+    Further exits count, or one session could end each worker for ever.
+    """
+    recent = takewhile(lambda entry: entry.cause not in PAUSES, reversed(history))
+    is_repeated = any(entry.reason == _EXITED for entry in recent)
+    return Store(None, _EXITED, "failed" if is_repeated else "shutdown")
+
+
 class HeldSession:
-    """A session that this client holds."""
+    """A session that this client holds: the base of `Session` and `sync.Session`."""
 
     # Exceptions that stop the program or the task, and do not mean that the work has failed
     _stops: ClassVar[tuple[type[BaseException], ...]] = (KeyboardInterrupt, SystemExit)
     _is_user = False  # whether this object counts in `Held.users`
+    has_handler = False  # whether a worker has passed it to a handler. Not for users
     is_reported = False  # whether the session's failure was already logged. Not for users
     trouble = ""  # reason recorded for a failure; by default, the error's type. Not for users
     # Set if the process can be killed for this session. `limiter(key, seconds, reason)` sets a time
@@ -292,6 +306,8 @@ class HeldSession:
             verdict = Park(_NO_VERDICT) if is_parked else Store(None, _NO_VERDICT, "failed")
         elif not was_told_to_stop or not isinstance(error, self._stops):
             verdict = Store(None, self.trouble or type(error).__qualname__, "failed")
+        elif isinstance(error, SystemExit) and self.has_handler:
+            verdict = _verdict_after_exit(self.history)
         else:
             verdict = Store(None, TOLD_TO_STOP, "shutdown")
 

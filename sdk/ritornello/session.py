@@ -61,6 +61,13 @@ class Session(HeldSession):
         """Report progress, and renew the lease."""
         await self._ask(self._request({"op": "touch"}, timeout))
 
+    async def reset_failures(self, *, timeout: Seconds | None = None) -> None:
+        """Forget the failures of earlier attempts, because this one has made progress.
+
+        The backoff, and the count for the theme's `max_attempts`, begin again.
+        """
+        await self._ask(self._request({"op": "reset_failures"}, timeout))
+
     async def remove(self, *, timeout: Seconds | None = None) -> None:
         """Verdict: the work is done. Deletes the session.
 

@@ -180,16 +180,16 @@ class Worker(WorkerBase[Handle, Middleware]):
             return
 
         session = Session(self._client.front, held, view)
-        self._set_time_limits(session)
+        is_admitted = self._admit_at_once(session)
         task = asyncio.get_running_loop().create_task(
-            self._handle(session, handle),
+            self._handle(session, handle, is_admitted=is_admitted),
             name=f"ritornello-session-{session.id}",
             context=self._new_context(),
         )
         self._tasks[task] = held
         task.add_done_callback(self._on_task_done)
 
-        if self.receives_messages:
+        if self.is_of_app:
             held.watch(partial(self._on_lost, ref(task)))
 
     def _on_task_done(self, task: asyncio.Task[None]) -> None:
@@ -224,7 +224,7 @@ class Worker(WorkerBase[Handle, Middleware]):
             self.hung.add(held)
             self._free_slot(held)
 
-    async def _handle(self, session: Session, handle: Handle) -> None:
+    async def _handle(self, session: Session, handle: Handle, *, is_admitted: bool) -> None:
         """Call the handler, give its verdict, and report the outcome."""
         begun_s = time.monotonic()
         verdict: Verdict | None = None
@@ -233,6 +233,8 @@ class Worker(WorkerBase[Handle, Middleware]):
 
         try:
             async with session:
+                if not is_admitted and not await self._admit_after_death(session):
+                    return
                 try:
                     verdict = await self._wrap_in_middleware(handle)(session)
                 except Park as parked:

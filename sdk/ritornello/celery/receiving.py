@@ -9,14 +9,14 @@ from itertools import takewhile
 from kombu.exceptions import OperationalError
 
 from ritornello import fields as build
-from ritornello import rest
+from ritornello import rest, suspects
 from ritornello.calls import Calls
 from ritornello.celery.broker import Broker
 from ritornello.celery.errors import ConnectionLost
 from ritornello.celery.inbox import Inbox
 from ritornello.core.core import Core
 from ritornello.core.frames import Message
-from ritornello.core.requests import FOREVER, Held, Request, Slot, Stage
+from ritornello.core.requests import FOREVER, Held, Request, Slot
 from ritornello.errors import ClientClosed, LeaseLost, RitornelloError
 from ritornello.front import run
 from ritornello.models import SessionView, ThemeView
@@ -32,8 +32,6 @@ _DEFAULTS = {
     "jitter_permille": 1000,
 }
 _PREFETCH_MAX = 1024  # the prefetch of a consumer that sets no limit
-_SUSPECT_DEATHS = 2
-_SUSPECT_PAUSE_S = 2.0
 _HAND_OVER_S = 30.0  # a task comes back if its process has not removed it in this time
 
 
@@ -118,7 +116,6 @@ class Receiver:
         self._deliver = deliver
         self._core = broker.client.core
         self._queues: dict[int, str] = {}  # by theme; cancelled queues stay
-        self._suspect: Held | None = None
         self._is_over = False
         self._intake = self._core.intake(self._on_arrival, self._on_refusal)
 
@@ -145,13 +142,11 @@ class Receiver:
         held.watch(partial(self._on_loss, held))
         delivery = Delivery(self._core, held, view)
 
-        # A task whose workers have died repeatedly is a suspect. A worker holds only one suspect at
-        # a time, so that a task that kills workers does not always interrupt the same other tasks.
-        if delivery.count("stale", "disconnected") >= _SUSPECT_DEATHS:
-            if self._suspect is not None and self._suspect.stage is Stage.HELD:
-                delivery.give_back(_SUSPECT_PAUSE_S, "its workers have died, so it waits its turn")
+        if suspects.has_lost_worker(view):
+            is_suspect = suspects.attempt_of(view) >= suspects.SUSPECT_ATTEMPT
+            if not suspects.enter(held, view, is_suspect=is_suspect):
+                delivery.give_back(suspects.HAND_BACK_S, suspects.HAND_BACK_REASON)
                 return
-            self._suspect = held
         self._inbox.put(partial(self._deliver, self._queues[view.theme], delivery))
 
     def _on_loss(self, held: Held, loss: LeaseLost) -> None:

@@ -5,7 +5,7 @@ not pass the event loop, so a blocked loop does not delay them.
 """
 
 import asyncio
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 from contextlib import suppress
 from functools import partial
 from time import monotonic
@@ -18,6 +18,7 @@ from ritornello.core.requests import Held
 from ritornello.core.thread import run_in_thread
 from ritornello.errors import RitornelloError
 from ritornello.handlers import WorkerOptions
+from ritornello.held import HeldSession
 from ritornello.models import SessionView
 from ritornello.sync.client import Client
 from ritornello.sync.worker import Worker
@@ -51,6 +52,10 @@ class MixedWorker(ritornello.worker.Worker):
     def _themes(self) -> list[int]:
         return [*super()._themes, *self.threads._themes]  # noqa: SLF001
 
+    def join_app(self, worker_id: str, run_themes: Collection[int]) -> None:
+        super().join_app(worker_id, run_themes)
+        self.threads.join_app(worker_id, run_themes)
+
     def skip_grace(self) -> None:
         super().skip_grace()
         self.threads.skip_grace()
@@ -76,8 +81,6 @@ class MixedWorker(ritornello.worker.Worker):
 
 class _Threads(Worker):
     """The threads of a `MixedWorker`. They have no connection of their own."""
-
-    receives_messages = True
 
     def __init__(self, owner: MixedWorker, client: Client, options: WorkerOptions) -> None:
         super().__init__(client, options=options)
@@ -122,8 +125,8 @@ class _Threads(Worker):
     def stop(self) -> None:
         self._owner.stop()
 
-    def _count_outcome(self, failure: str | None) -> None:
-        self._owner._count_outcome(failure)  # noqa: SLF001 - failures in a row are counted over both kinds
+    def _count_outcome(self, session: HeldSession, failure: str | None) -> None:
+        self._owner._count_outcome(session, failure)  # noqa: SLF001 - failures in a row are counted over both kinds
 
     def _give_up(self, error: RitornelloError) -> None:
         self._owner._give_up(error)  # noqa: SLF001

@@ -25,6 +25,7 @@ class Session(HeldSession):
     append = blocking(waiting.Session.append)
     replace = blocking(waiting.Session.replace)
     touch = blocking(waiting.Session.touch)
+    reset_failures = blocking(waiting.Session.reset_failures)
     remove = blocking(waiting.Session.remove)
     store = blocking(waiting.Session.store)
     park = blocking(waiting.Session.park)

@@ -188,13 +188,13 @@ class Worker(WorkerBase[Handle, Middleware]):
             for session, thread in late:
                 if self._hangs(session):
                     self._hanging.add(thread)
-                    if self.receives_messages:
+                    if self.is_of_app:
                         self.hung.add(session.core_held)
 
         for session, thread in late:
             self._late_s[session.core_held] = inf
             frame = sys._current_frames().get(thread.ident or 0)  # noqa: SLF001 - documented
-            when = f"after the {self._noun} was lost, and keeps its thread"
+            when = f"after the {self._noun_of(session)} was lost, and keeps its thread"
             if self._hangs(session):
                 when = "after its time limit"
                 if not self.hung.blocked:
@@ -211,7 +211,7 @@ class Worker(WorkerBase[Handle, Middleware]):
 
     def _left_s(self, held: Held) -> float:
         """How long a cancelled run may still take. 0 if it has no limit."""
-        left_s = held.hangs_in_s(self._client.core.now_s()) if self.receives_messages else 0
+        left_s = held.hangs_in_s(self._client.core.now_s()) if self.is_of_app else 0
         return left_s if left_s < inf else 0
 
     def _hangs(self, session: Session) -> bool:
@@ -219,7 +219,7 @@ class Worker(WorkerBase[Handle, Middleware]):
 
         The limit may have caused the loss, or may have passed after the run was cancelled.
         """
-        return session.is_overdue or (self.receives_messages and session.core_held.total_s < inf)
+        return session.is_overdue or (self.is_of_app and session.core_held.total_s < inf)
 
     def _replace(self, thread: threading.Thread, held: Held) -> None:
         can_replace = self.hung.will_restart or len(self._hanging) < self.hung.limit
@@ -291,7 +291,7 @@ class Worker(WorkerBase[Handle, Middleware]):
 
     def _handle(self, held: Held, view: SessionView, handle: Handle) -> None:
         session = Session(self._client.front, held, view)
-        self._set_time_limits(session)
+        is_admitted = self._admit_at_once(session)
         with self._lock:
             self._busy[held] = session, threading.current_thread()
 
@@ -302,6 +302,8 @@ class Worker(WorkerBase[Handle, Middleware]):
         was_told_to_stop = False
         try:
             with session:
+                if not is_admitted and not run(self._admit_after_death(session)):
+                    return
                 try:
                     verdict = self._wrap_in_middleware(handle)(session)
                 except Park as parked:
@@ -317,11 +319,11 @@ class Worker(WorkerBase[Handle, Middleware]):
             self.stop()
         except BaseException as failure:  # noqa: BLE001 - the user's code
             error = failure
-
-        with self._lock:
-            if held not in self._busy:
-                return
-            del self._busy[held]
+        finally:
+            with self._lock:
+                was_given_back = self._busy.pop(held, None) is None
+        if was_given_back:
+            return
 
         duration_s = time.monotonic() - begun_s
         self._report_outcome(

@@ -88,8 +88,7 @@ class WorkerShell(Generic[A]):
         presence = Presence(client.core, worker, definitions, names_files=has_folder)
         self._presence = presence
         self._parts.workers.add(self)
-        worker.receives_messages = True
-        worker.worker_id = presence.id
+        worker.join_app(presence.id, {definition.theme for definition in definitions})
 
         if any(definition.is_async for definition in definitions):
             await check_python()

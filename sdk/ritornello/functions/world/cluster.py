@@ -8,16 +8,15 @@ from typing import Any
 
 from msgspec.structs import replace
 
+from ritornello import suspects
 from ritornello.core.clock import now_s, suspended_s
 from ritornello.core.frames import Linked
 from ritornello.core.requests import Request, Stay
 from ritornello.errors import BadRequest, Forbidden, LeaseLost, LimitExceeded, RitornelloError
 from ritornello.fields import Fields
-from ritornello.functions.core.allowance import DEATH, Allowance, kind_of
-from ritornello.functions.core.ending import last_end
+from ritornello.functions.core.allowance import Allowance
 from ritornello.functions.core.waits import Wait
 from ritornello.functions.log import log
-from ritornello.functions.world import suspects
 from ritornello.functions.world.interface import CANCEL_S, Refusal, World
 from ritornello.functions.world.output import Emitter
 from ritornello.functions.world.slow import slow_steps
@@ -301,22 +300,18 @@ class ClusterWorld(World):
                 self.session.limiter(self, None, "")
 
     async def admit(self, attempts: int, *, is_task: bool = False) -> bool:
-        last = last_end(self.view) if self.view.history else None
-        has_died = last is not None and kind_of(last.cause, last.reason) == DEATH
-        if not has_died or self.is_test or self.failures > attempts:
+        if not suspects.has_lost_worker(self.view) or self.is_test or self.failures > attempts:
             return True
         is_suspect = self.failures >= min(suspects.SUSPECT_ATTEMPT, attempts)
-        if not suspects.enter(self, is_suspect=is_suspect):
+        if not suspects.enter(self._held, self.view, is_suspect=is_suspect):
             return False
         if is_suspect or is_task:  # other tasks need time to learn that they are suspects
-            front = self.session.front
-            await front.wait(front.core.run(lambda: asyncio.sleep(suspects.PAUSE_S)))
+            await suspects.pause(self.session.front)
         return True
 
     def leave(self) -> None:
         self._held.explain = None
         self._held.unwatch(self._watch_overdue)
-        suspects.leave(self)
 
     def note_failure(self, summary: str) -> None:
         super().note_failure(summary)
