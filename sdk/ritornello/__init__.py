@@ -1,7 +1,7 @@
-"""The client of Ritornello: durable functions, and the sessions that they are built on.
+"""The client of Ritornello: sessions, and the durable functions that are built on them.
 
-An `App` runs functions. A `Client` works on sessions, which are pieces of work that come back until
-they are done:
+An `App` runs session handlers and functions. A `Client` works on sessions, which are durable jobs
+that are redelivered until they are done:
 
     async with ritornello.Client("http://127.0.0.1:7601") as client:
         await client.new("ship", "1 Main Street", key="order-1", after=0)
@@ -43,7 +43,7 @@ from ritornello.functions import (
     step_key,
 )
 from ritornello.handlers import Handled, Hook, TooManyFailures, WorkerOptions
-from ritornello.held import NoVerdictWarning
+from ritornello.held import HeldSession, NoVerdictWarning
 from ritornello.limits import Options, Preference
 from ritornello.models import (
     Cause,
@@ -91,6 +91,7 @@ __all__ = [
     "Handle",
     "Handled",
     "Handler",
+    "HeldSession",
     "Hook",
     "Hooks",
     "Later",

@@ -43,9 +43,6 @@ class _DifferentSessions(int):
     """Marks the default of `failures_max`, so that a few bad sessions never stop a worker."""
 
 
-_FAILURES_MAX = _DifferentSessions(100)
-
-
 @dataclass(frozen=True, slots=True, kw_only=True)
 class WorkerOptions:
     """Options of a worker. All times are in seconds.
@@ -58,7 +55,7 @@ class WorkerOptions:
     grace_s: float = 30.0  # when the worker stops, handlers that take longer are cancelled
     handler_timeout_s: float | None = None  # time limit for a session
     progress_s: float | None = None  # maximum time between two operations on a session
-    failures_max: int | None = _FAILURES_MAX  # failures in a row before the worker stops
+    failures_max: int | None = _DifferentSessions(100)
 
     def __post_init__(self) -> None:
         if not 1 <= self.concurrency <= limits.COUNT_MAX:
@@ -155,6 +152,11 @@ class WorkerBase(Generic[Handle, Around]):
     @property
     def _themes(self) -> list[int]:
         return [*self._by_theme]
+
+    @property
+    def progress_s(self) -> float | None:
+        """The option with this name. Not for users."""
+        return self._options.progress_s
 
     def join_app(self, worker_id: str, run_themes: Collection[int]) -> None:
         """Make this the worker of an app, with functions for these themes. Not for users."""

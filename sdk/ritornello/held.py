@@ -19,6 +19,7 @@ from ritornello.inbox import Inbox
 from ritornello.models import Cause, SessionMessage, SessionView, Trace, json_of
 from ritornello.names import theme_name
 from ritornello.runs.failures import PAUSES
+from ritornello.runs.lines import one_line
 from ritornello.verdicts import Finish, Park, Remove, Store, Verdict
 
 _log = logging.getLogger("ritornello")
@@ -78,6 +79,7 @@ class HeldSession:
     # Exceptions that stop the program or the task, and do not mean that the work has failed
     _stops: ClassVar[tuple[type[BaseException], ...]] = (KeyboardInterrupt, SystemExit)
     _is_user = False  # whether this object counts in `Held.users`
+    verdict: Verdict | None = None  # the verdict that the holder has returned or given, if any
     has_handler = False  # whether a worker has passed it to a handler. Not for users
     is_reported = False  # whether the session's failure was already logged. Not for users
     trouble = ""  # reason recorded for a failure; by default, the error's type. Not for users
@@ -103,6 +105,12 @@ class HeldSession:
     def __repr__(self) -> str:
         theme = self.theme_name or self.theme
         return f"<{type(self).__name__} {self.id} theme={theme} epoch={self.epoch}>"
+
+    @property
+    def log_label(self) -> str:
+        """Describes the session or run in the log of an app's worker. Not for users."""
+        noun = "session" if self.has_handler else "run"
+        return f"{noun} {one_line(self.key or self.id)} of {self.theme_name or self.theme}"
 
     # Properties
 
@@ -291,6 +299,7 @@ class HeldSession:
         if seen is not None:
             fields["seen"] = seen
         self.inbox.cover(fields)
+        self.verdict = verdict
         return self._request(fields, timeout, is_verdict=True)
 
     def _default_verdict_request(

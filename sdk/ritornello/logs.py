@@ -1,10 +1,11 @@
-"""Logging: say which run has written a line.
+"""Logging: say which session or run has written a line.
 
     handler.addFilter(logs.RunFilter())                    # for `logging`
     structlog.configure(processors=[logs.add_run, ...])    # for structlog
 
-Both add the fields `run_function`, `run_id`, `run_key`, `run_attempt` and `run_step`. The app needs
-no hooks for this.
+In a function, both add the fields `run_function`, `run_id`, `run_key`, `run_attempt` and
+`run_step`. In the handler of an app, they add `session_theme`, `session_id`, `session_key` and
+`session_attempt`. The app needs no hooks for this.
 """
 
 import logging
@@ -13,27 +14,34 @@ from typing import Any
 
 from ritornello.functions.attempts.attempt import attempting
 from ritornello.functions.execution.activation import current_step
+from ritornello.functions.log import handled_session
 from ritornello.runs.lines import one_line
 
 _NAMES = ("run_function", "run_id", "run_key", "run_attempt", "run_step")
+_SESSION_NAMES = ("session_theme", "session_id", "session_key", "session_attempt")
 
 
 def fields() -> dict[str, str | int]:
-    """Return the fields of the caller's run. Empty outside of a run.
+    """Return the fields of the caller's run or session. Empty outside of functions and handlers.
 
-    `run_key` is missing for a run without a key, and `run_step` outside of a step.
+    A field for the key is missing without a key, and `run_step` outside of a step.
     """
     attempt = attempting.get()
-    work = current_step.get()
     if attempt is None:
-        return {}
-    step = None if work is None else work.record.name or work.record.step
-    pairs = zip(_NAMES, (*attempt, step), strict=True)
+        pairs = zip(_SESSION_NAMES, handled_session.get() or (), strict=False)
+    else:
+        work = current_step.get()
+        step = None if work is None else work.record.name or work.record.step
+        pairs = zip(_NAMES, (*attempt, step), strict=True)
     return {name: value for name, value in pairs if value is not None}
 
 
 def label() -> str:
-    """Not for users: the caller's run in a few words. Empty outside of a run."""
+    """Not for users: the caller's run or session in a few words, or empty."""
+    if (session := handled_session.get()) is not None:
+        theme, id, key, _ = session
+        return one_line(f"session {key or id} of {theme}")
+
     run = fields()
     if not run:
         return ""
@@ -44,9 +52,9 @@ def label() -> str:
 class RunFilter(logging.Filter):
     """Adds the fields to each record of a handler, and drops no record.
 
-    Missing fields are None. In a format, `%(run)s` is like `run order-1 of ship, step pack`, or `-`
-    outside of a run. Add the filter to a `QueueHandler` itself, because the handlers of its
-    listener work in another thread.
+    Missing fields of runs are None. In a format, `%(run)s` is like `session order-1 of parcel` or
+    `run order-1 of ship, step pack`, or else `-`. Add the filter to a `QueueHandler` itself,
+    because the handlers of its listener work in another thread.
     """
 
     def filter(self, record: logging.LogRecord) -> bool:

@@ -1,10 +1,10 @@
 """OpenTelemetry: a span for each attempt at a run or session, linked to the span that began it.
 
-For durable functions, with a span for each step too:
+For the handlers and functions of an app, with a span for each step too:
 
     app = ritornello.App(hooks=[otel.Tracing()])
 
-For sessions:
+For a `Worker`:
 
     client = ritornello.Client(urls, options=ritornello.Options(trace=otel.current))
     worker = ritornello.Worker(client)
@@ -45,11 +45,13 @@ _BAGGAGE_CHARS = 8192  # the limit of W3C Baggage
 
 
 class Tracing(Hooks):
-    """Hooks that make a span for each attempt of a run, and one inside it for each try of a step.
+    """Hooks that make a span for each attempt of a session or run, and for each try of a step.
 
     The spans are called like `process ship` and `step charge`. A step that returns its recorded
     result has no span. Attributes name the run's id, key and group, and the step. The baggage
     of a start is current in the run's function and steps.
+
+    A handler's span is linked to the span in which `App.client` has created its session.
     """
 
     def carry(self) -> Mapping[str, str]:
@@ -84,6 +86,18 @@ class Tracing(Hooks):
         work = current_step.get()
         function_name = (work and work.record.step) or name
         return _recorded(f"step {function_name}", {**_of_run(run), "ritornello.step": name})
+
+    @contextmanager
+    def handling(self, session: HeldSession) -> Iterator[None]:
+        """Not for users: the app calls it."""
+        with trace.use_span(trace.INVALID_SPAN), _span(session) as span:
+            try:
+                yield
+            finally:
+                _record_verdict(span, session.verdict)
+
+    def _trace_for_new_session(self) -> Trace | None:
+        return current()
 
 
 def current() -> Trace | None:

@@ -1,4 +1,4 @@
-"""Sentry: a scope for each attempt of a run, and one event for each attempt that fails.
+"""Sentry: a scope for each attempt of a session or run, and one event for each that fails.
 
     sentry_sdk.init(dsn)
     app = ritornello.App(hooks=[sentry.Reporting()])
@@ -17,9 +17,11 @@ from typing import Any
 import sentry_sdk
 
 from ritornello import logs
+from ritornello.errors import LeaseLost
 from ritornello.functions.attempts.attempt import Attempt
 from ritornello.functions.execution.current import CurrentRun
 from ritornello.functions.hooks import Hooks
+from ritornello.held import HeldSession
 from ritornello.tracebacks import causes_of
 
 _ERRORS_MAX = 16  # errors that an attempt remembers, each with its frames
@@ -30,11 +32,13 @@ _ENDINGS = "ritornello.functions", Attempt.__module__.rpartition(".")[2]
 
 
 class Reporting(Hooks):
-    """Hooks that report failed attempts and parked runs to Sentry.
+    """Hooks that report failed attempts, and parked sessions and runs, to Sentry.
 
     The user, tags and breadcrumbs of an attempt never reach another run. Events have the tags
     `run_function`, `run_id`, `run_key`, `run_attempt` and `run_step`, and belong to the trace in
     which the run was started. A sleep, `Later`, and errors that the function catches send nothing.
+
+    Events of handlers have `session_theme`, `session_id`, `session_key` and `session_attempt`.
     """
 
     def carry(self) -> Mapping[str, str]:
@@ -49,20 +53,12 @@ class Reporting(Hooks):
     @contextmanager
     def attempt(self, run: CurrentRun) -> Iterator[None]:
         """Not for users: the app calls it."""
-        events = _Events()
-        _events.set(events)
-        with sentry_sdk.isolation_scope() as scope:
-            scope.clear_breadcrumbs()
-            scope.add_event_processor(events.process)
+        with _own_scope(run.function) as (scope, events):
             if run.is_sealed:
                 _hide_variables()
                 # A step may call `sentry_sdk.init`, which replaces `before_send`.
                 scope.add_event_processor(_WithoutVariables(None))
 
-            for name, value in logs.fields().items():
-                scope.set_tag(name, value)
-            sentry_sdk.get_current_scope().set_transaction_name(run.function, "task")
-            scope.set_new_propagation_context()
             sentry_sdk.continue_trace(
                 {
                     header: run.context[name]
@@ -81,8 +77,18 @@ class Reporting(Hooks):
                 # gives way to the next run.
                 if events.ending:
                     sentry_sdk.capture_message(events.ending, "error")
-            finally:
-                events.clear()
+
+    @contextmanager
+    def handling(self, session: HeldSession) -> Iterator[None]:
+        """Not for users: the app calls it."""
+        with _own_scope(session.theme_name or str(session.theme)) as (_, events):
+            try:
+                yield
+            except Exception as error:
+                # Losing the session is no failure of its handler.
+                if not (isinstance(error, LeaseLost) and session.is_lost):
+                    events.fail(error)
+                raise
 
     @contextmanager
     def step(self, run: CurrentRun, name: str) -> Iterator[None]:  # noqa: ARG002
@@ -100,6 +106,24 @@ class Reporting(Hooks):
             yield
         finally:
             sentry_sdk.flush()  # a worker's process may end without `atexit`
+
+
+@contextmanager
+def _own_scope(transaction: str) -> Iterator[tuple[sentry_sdk.Scope, "_Events"]]:
+    """A new scope and trace for one attempt, with its log fields as tags."""
+    events = _Events()
+    _events.set(events)
+    with sentry_sdk.isolation_scope() as scope:
+        scope.clear_breadcrumbs()
+        scope.add_event_processor(events.process)
+        for name, value in logs.fields().items():
+            scope.set_tag(name, value)
+        sentry_sdk.get_current_scope().set_transaction_name(transaction, "task")
+        scope.set_new_propagation_context()
+        try:
+            yield scope, events
+        finally:
+            events.clear()
 
 
 def _hide_variables() -> None:

@@ -21,7 +21,8 @@ if TYPE_CHECKING:
 
 _CLUSTERS = "ritornello_clusters"  # attribute of a test item, with its clusters
 _SERVER = "ritornello_local_server"  # attribute of a test item, with its in-memory server
-_PARKED = "parked runs that the test has not looked at"  # the title in reports
+_PARKED = "parked {}s that the test has not looked at"  # the title in reports
+_LOOKS = {"run": "run.status()", "session": "client.get(id).phase"}
 _PARKED_MAX = 10  # lines for each test
 
 
@@ -42,7 +43,7 @@ def pytest_addoption(parser: "pytest.Parser") -> None:
 def ritornello_server(request: "pytest.FixtureRequest") -> "Iterator[LocalServer]":
     """A new in-memory server for each test, with a clock that you can move, and faults.
 
-    `run(app)` runs the durable functions of your app. `client()` and `sync_client()` create
+    `run(app)` runs the handlers and functions of your app. `client()` and `sync_client()` create
     clients.
     """
     from ritornello.functions.log import test_urls  # noqa: PLC0415 - only if it is used
@@ -125,16 +126,22 @@ def pytest_runtest_makereport(
             parked = vars(item).pop(_SERVER).unseen_parked()
         except Exception as error:  # noqa: BLE001 - a test's mocks must not end the whole session
             parked = [f"cannot list them: {error!r}"]
-        if len(parked) > _PARKED_MAX:
-            parked[_PARKED_MAX:] = [f"and {len(parked) - _PARKED_MAX:,} more"]
-        if parked:
-            report.sections.append((_PARKED, "\n".join(parked)))
+        sessions = [line for line in parked if line.startswith("session ")]
+        _add_parked(report, "session", sessions)
+        _add_parked(report, "run", [line for line in parked if not line.startswith("session ")])
 
     if report.failed:
         for number, cluster in enumerate(vars(item).get(_CLUSTERS, ())):
             for name, log in cluster.logs.items():
                 if log:
                     report.sections.append((f"log of {name} of cluster {number}", log))
+
+
+def _add_parked(report: "pytest.TestReport", noun: str, lines: list[str]) -> None:
+    if len(lines) > _PARKED_MAX:
+        lines[_PARKED_MAX:] = [f"and {len(lines) - _PARKED_MAX:,} more"]
+    if lines:
+        report.sections.append((_PARKED.format(noun), "\n".join(lines)))
 
 
 def _add_warnings(item: pytest.Item, report: "pytest.TestReport") -> None:
@@ -172,17 +179,22 @@ def _is_ignored(warning: warnings.WarningMessage) -> bool:
 
 
 def pytest_terminal_summary(terminalreporter: "pytest.TerminalReporter") -> None:
-    """List parked runs. A warning would fail a test that expects them, under `-W error`."""
+    """List parked work. A warning would fail a test that expects it, under `-W error`."""
+    for noun in _LOOKS:
+        _list_parked(terminalreporter, noun)
+
+
+def _list_parked(terminalreporter: "pytest.TerminalReporter", noun: str) -> None:
     parked = [
         (report.nodeid, text)
         for reports in terminalreporter.stats.values()
         for report in reports
         if getattr(report, "when", None) == "call"
         for title, text in getattr(report, "sections", ())
-        if title == _PARKED
+        if title == _PARKED.format(noun)
     ]
     if parked:
-        terminalreporter.section(_PARKED, yellow=True)
+        terminalreporter.section(_PARKED.format(noun), yellow=True)
         for test, text in parked:
             terminalreporter.line("\n  ".join([test, *text.splitlines()]))
-        terminalreporter.line("If a test expects this, let it check `run.status()`.")
+        terminalreporter.line(f"If a test expects this, let it check `{_LOOKS[noun]}`.")

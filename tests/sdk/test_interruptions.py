@@ -4,6 +4,7 @@ import pytest
 
 import ritornello.sync
 from ritornello import WorkerOptions
+from tests.sdk.apps import connections_of
 
 pytestmark = pytest.mark.live
 
@@ -33,7 +34,7 @@ def test_a_run_keeps_its_place_in_a_deployment(ritornello_server):
         app.step(old_worker.stop)
         app.step(shipped.append, order)
 
-    with app.client():
+    with connections_of(app):
         runs = [ship.start(order) for order in range(4)]
         ritornello_server.clock.advance(1)
         old_worker = app.worker(options=WorkerOptions(concurrency=1))

@@ -3,17 +3,19 @@
 import os
 import sys
 import traceback
+from collections.abc import Iterable
 from importlib import import_module
 from operator import attrgetter
 from pathlib import Path
 from types import ModuleType
 
 from ritornello.functions.base import AppBase
+from ritornello.handlers import WorkerBase
 from ritornello.runs.lines import one_line
 
 
 class NoAppError(ValueError):
-    """The app does not exist, or has no functions."""
+    """The app does not exist, or has no handlers or functions."""
 
 
 class BrokenModuleError(NoAppError):
@@ -49,6 +51,7 @@ def find(name: str) -> tuple[str, AppBase]:
         if not apps:
             raise NoAppError(
                 f"{_describe(module)} has no app: create one with `app = ritornello.App()`"
+                + _advice_for_workers(vars(module).values())
             )
         if len({id(candidate.aio) for candidate in apps.values()}) > 1:
             raise NoAppError(f"{_describe(module)} has several apps: choose {choices}")
@@ -61,13 +64,23 @@ def find(name: str) -> tuple[str, AppBase]:
         raise NoAppError(f"{_describe(module)} has no {path}{advice}") from None
     if not isinstance(app, AppBase):
         kind = type(app).__name__
-        raise NoAppError(f"{module_name}:{path} is a {kind}, not a ritornello.App")
-    if not app.definitions:
+        raise NoAppError(
+            f"{module_name}:{path} is a {kind}, not a ritornello.App{_advice_for_workers([app])}"
+        )
+    if not app.parts.work:
         raise NoAppError(
             f"{module_name}:{path} has no functions: define one with @{path}.function. If they are "
-            f"in other modules, import these in {module_name}"
+            f"in other modules, import these in {module_name}. The same holds for @{path}.handler"
         )
     return f"{module_name}:{path}", app
+
+
+def _advice_for_workers(values: Iterable[object]) -> str:
+    # `isinstance` would evaluate lazy objects.
+    has_worker = any(issubclass(type(value), WorkerBase) for value in values)
+    return (
+        ", and a Worker cannot be run: define its handlers with @app.handler" if has_worker else ""
+    )
 
 
 def _describe(module: ModuleType) -> str:

@@ -1,4 +1,4 @@
-"""Database connections in runs. Each attempt and each try of a step is like a request."""
+"""Database connections in workers. Each attempt and each try of a step is like a request."""
 
 import os
 import sys
@@ -18,7 +18,9 @@ from ritornello.django import sharing
 from ritornello.front import running_loop
 from ritornello.functions.execution.current import CurrentRun
 from ritornello.functions.hooks import Hooks, NotDone
+from ritornello.functions.log import log
 from ritornello.hanging import hung_threads
+from ritornello.held import HeldSession
 from ritornello.verdicts import Park
 
 P = ParamSpec("P")
@@ -32,6 +34,10 @@ _ACROSS = (
 _LEFT_OPEN = (
     "the step {step} has left a transaction of the database {alias!r} open, so its writes were "
     "rolled back. Use `with transaction.atomic():` inside the step"
+)
+_LEFT_OPEN_BY_HANDLER = (
+    "the handler has left a transaction of the database {alias!r} open, so its writes were rolled "
+    "back. Use `with transaction.atomic():`"
 )
 
 # The thread for the async ORM calls that a function makes between its steps.
@@ -61,6 +67,16 @@ class Connections(Hooks):
         with _request() as thread:
             _between_steps.set(thread)
             yield
+
+    @contextmanager
+    def handling(self, session: HeldSession) -> Iterator[None]:
+        with _request() as thread:
+            yield
+            alias = _in_transaction() if thread is None else thread.in_transaction
+            if alias:
+                reason = _LEFT_OPEN_BY_HANDLER.format(alias=alias)
+                log.error("%s: %s", session.log_label, reason)
+                raise NotDone(reason)
 
     @contextmanager
     def step(self, run: CurrentRun, name: str) -> Iterator[None]:  # noqa: ARG002

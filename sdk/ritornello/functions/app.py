@@ -1,4 +1,4 @@
-"""Apps and workers of durable functions, with an event loop."""
+"""Apps and their workers, with an event loop."""
 
 import asyncio
 from collections.abc import AsyncIterator, Callable, Coroutine, Iterable, Mapping
@@ -13,8 +13,10 @@ from ritornello.client import Client
 from ritornello.core.requests import Slot
 from ritornello.errors import RunParked, SessionNotFound
 from ritornello.fields import Seconds
+from ritornello.functions.app_client import AppClient
 from ritornello.functions.attempts import asking
 from ritornello.functions.attempts.attempt import Attempt
+from ritornello.functions.attempts.handling import handle_for
 from ritornello.functions.base import AppBase
 from ritornello.functions.calling.actions import change_runs, query_for
 from ritornello.functions.calling.function import Function
@@ -37,6 +39,7 @@ from ritornello.functions.execution.unrecorded import (
 )
 from ritornello.functions.messages import receive
 from ritornello.functions.options import FunctionOptions
+from ritornello.functions.parts import AppParts
 from ritornello.functions.steps import Step
 from ritornello.functions.values.arguments import Arguments
 from ritornello.functions.values.encoding import write_plain
@@ -61,7 +64,7 @@ R = TypeVar("R")
 
 
 class App(AppBase):
-    """A program's durable functions.
+    """A program's session handlers and durable functions.
 
         app = ritornello.App()
 
@@ -296,7 +299,7 @@ class App(AppBase):
     def worker(
         self, concurrency: int | None = None, options: WorkerOptions | None = None
     ) -> "FunctionWorker":
-        """Create a worker that executes this app's functions, `concurrency` runs at a time.
+        """Create a worker for this app's handlers and functions, `concurrency` calls at a time.
 
         It runs `async def` functions on the caller's event loop, and `def` functions in threads.
         """
@@ -304,12 +307,12 @@ class App(AppBase):
 
     @asynccontextmanager
     async def working(self, concurrency: int | None = None) -> AsyncIterator[None]:
-        """Run a worker during an `async with` block. Its end waits for steps in progress."""
+        """Run a worker during an `async with` block. Its end waits for work in progress."""
         worker = self.worker(concurrency, background.OPTIONS)
 
         async def work() -> None:
             if self.parts.rehearsal is None:  # a test has its own worker
-                with background.watched(self.parts):
+                with background.watched(self.parts, self.parts.noun):
                     await worker.run()
 
         task = asyncio.create_task(work())
@@ -320,8 +323,17 @@ class App(AppBase):
             worker.stop()
             await task
 
+    def client(self) -> Client:
+        """Return a client for the app's cluster. You can create it at the top of a module.
+
+        It shares the app's connections, so it follows `ritornello --url` and the server of a test.
+        It needs no `close`, and a `with` block leaves the connections open. In a durable function,
+        write with it only inside steps.
+        """
+        return AppClient(self.parts)
+
     async def opened(self) -> Client:
-        """Return the app's client, which connects and closes by itself. Not for users."""
+        """Return the client that owns the app's connections. Not for users."""
         return self._access.client
 
     async def _pause(self, seconds: float) -> None:
@@ -385,7 +397,7 @@ async def _wait_for_choice(
 
 
 class FunctionWorker(WorkerShell[App]):
-    """Executes runs of an app's functions, several at a time."""
+    """Executes the handlers and functions of an app, several at a time."""
 
     async def run(self, *, handle_signals: bool = False) -> None:
         """Work until `stop` is called, or the task is cancelled. Raises `RitornelloError`.
@@ -393,22 +405,27 @@ class FunctionWorker(WorkerShell[App]):
         With `handle_signals`, SIGTERM, SIGINT and SIGBREAK (on Windows) stop the worker. This works
         only in the main thread.
         """
-        definitions = self._parts.served
-        if all(definition.is_async for definition in definitions):
+        if all(definition.is_async for definition in self._parts.served):
             client = self._parts.aio.client
             worker = Worker(client, concurrency=self._concurrency, options=self._options)
-            add_handlers(worker, definitions)
+            add_async_work(worker, self._parts)
         else:
             # `def` functions need threads, which only the worker of `app.sync` has.
             worker = self._app.sync.worker(self._concurrency, self._options).mixed()
         await self._work(worker, handle_signals=handle_signals)
 
 
-def add_handlers(worker: Worker, definitions: list[Definition]) -> None:
-    """Let a worker run `async def` functions on the current event loop."""
-    WatchedLoop.of(asyncio.get_running_loop())  # this installs the stand-ins of its methods
-    for definition in definitions:
-        worker.handler(definition.name)(_handler_for(definition, worker))
+def add_async_work(worker: Worker, parts: AppParts) -> None:
+    """Let a worker run the `async def` handlers and functions on the current event loop."""
+    if parts.served_functions:
+        WatchedLoop.of(asyncio.get_running_loop())  # this installs the stand-ins of its methods
+    for definition in parts.served:
+        if not definition.is_async:
+            continue
+        if isinstance(definition, Definition):
+            worker.handler(definition.name)(_handler_for(definition, worker))
+        else:
+            worker.handler(definition.name)(handle_for(definition, parts, parts.hooks, worker))
 
 
 def _handler_for(definition: Definition, worker: Worker) -> Handle:

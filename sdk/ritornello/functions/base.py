@@ -6,10 +6,11 @@ import ssl
 from collections.abc import AsyncIterator, Callable, Iterable
 from contextlib import asynccontextmanager
 from datetime import UTC, datetime
-from typing import TYPE_CHECKING, Any, ClassVar, NoReturn, cast
+from typing import TYPE_CHECKING, Any, ClassVar, NoReturn, TypeVar, Unpack, cast
 
 from ritornello.core.core import Token
 from ritornello.core.nodes import folder_url
+from ritornello.fields import Seconds, Theme, themes_of
 from ritornello.functions.calling.function import KINDS as FUNCTION_KINDS
 from ritornello.functions.calling.function import FunctionBase
 from ritornello.functions.definition import Definition
@@ -17,7 +18,9 @@ from ritornello.functions.execution import operations
 from ritornello.functions.execution.activation import current, current_step
 from ritornello.functions.execution.own_thread import refuse_elsewhere
 from ritornello.functions.execution.unrecorded import refuse_without_run
+from ritornello.functions.handler_definition import HandlerDefinition, policy_defaults_of
 from ritornello.functions.hooks import Hooks, check_hooks
+from ritornello.functions.options import FunctionOptions, refuse_unknown, timeout_of
 from ritornello.functions.parts import AppParts
 from ritornello.functions.steps import IN_THREADS, is_on
 from ritornello.functions.values.secrets import Secrets
@@ -25,17 +28,19 @@ from ritornello.functions.world.access import Access
 from ritornello.functions.world.output import chunk_of
 from ritornello.functions.world.stores import store_at
 from ritornello.limits import Options
+from ritornello.models import PolicyChanges
 
 if TYPE_CHECKING:
     import ritornello.sync
 
+H = TypeVar("H", bound=Callable[[Any], Any])
 
 # The class of each style, by `is_async`. Subclasses add themselves, to avoid a circular import.
 _KINDS: dict[bool, type["AppBase"]] = {}
 
 
 class AppBase:
-    """A program's durable functions, with a client for the cluster.
+    """A program's session handlers and durable functions, with a client for the cluster.
 
     The app in the other style is a *view*: an object with the same `parts`.
     """
@@ -68,7 +73,7 @@ class AppBase:
         Without `urls`, the app uses the environment variables `RITORNELLO_URL` and
         `RITORNELLO_TOKEN`, or else the server on this machine.
 
-        With `folder` in place of `urls`, the app keeps its runs there, and starts a server for them
+        With `folder` in place of `urls`, the app keeps its data there, and starts a server for it
         when it needs one. All programs that name the folder share that server.
 
         `large_values` is a folder, or `s3://bucket/prefix`, for arguments, results and messages
@@ -79,7 +84,7 @@ class AppBase:
         default is the environment variable `RITORNELLO_SECRETS`. With `sealed`, all functions are
         sealed, except those with `sealed=False`.
 
-        `hooks` run around workers, attempts and steps, the first outermost: see `Hooks`.
+        `hooks` run around workers, handlers, attempts and steps, the first outermost.
 
         With `thread_steps`, `async def` functions do their `def` steps in threads, so that these
         block no other run. This is off by default in `ritornello.App`, and on in `sync.App`.
@@ -123,7 +128,7 @@ class AppBase:
 
     def add_hooks(self, hooks: Hooks) -> None:
         """Add hooks inside the earlier hooks of the app. Do this before a worker starts."""
-        check_hooks(hooks)
+        check_hooks(hooks, has_handlers=bool(self.parts.handlers))
         if hooks not in self.hooks:
             self.hooks.append(hooks)
 
@@ -188,6 +193,51 @@ class AppBase:
             refuse_without_run("restart")
         operations.restart(task, task.activation.definition.call_with(args, kwargs))
 
+    def handler(
+        self, *themes: Theme, timeout: Seconds | None = None, **policy: Unpack[PolicyChanges]
+    ) -> Callable[[H], H]:
+        """Decorator: let an `async def`, or in `sync.App` a `def`, handle sessions of these themes.
+
+            @app.handler("ship", timeout="5m", max_attempts=20)
+            async def ship(session: ritornello.Session) -> ritornello.Verdict:
+                await session.append(await label_for(session.data))
+                return ritornello.Remove()
+
+        The handler returns a verdict. If it raises an error, or takes longer than `timeout`, the
+        attempt fails, and the session is retried. Without `max_attempts`, retries never end.
+
+        The other options are the settings of a `Policy`. A worker sends them to the cluster when it
+        starts, as the defaults of the themes. Values from `Client.set_policy` override them.
+        """
+        if any(map(callable, themes)):
+            raise TypeError('name the theme of the handler, as in @app.handler("ship")')
+        themes_of(themes)  # raises for invalid themes
+        timeout_s = timeout_of(timeout)
+        defaults = policy_defaults_of(policy)
+        if self.parts.is_sealed:
+            raise ValueError(
+                "this app is sealed, but the sessions of handlers are not encrypted: use another "
+                "app for handlers, or write sealed=True at each function instead"
+            )
+        for hooks in self.hooks:
+            check_hooks(hooks, has_handlers=True)
+
+        def define(call: H) -> H:
+            self._check_style(call, "handler")
+            for theme in dict.fromkeys(themes):
+                self.parts.add_handler(HandlerDefinition(call, theme, timeout_s, defaults))
+            return call
+
+        return define
+
+    def _check_style(self, call: Callable[..., Any], kind: str) -> None:
+        if inspect.iscoroutinefunction(call) != self.is_async:
+            raise TypeError(
+                f"write the {kind} as `async def`, or use @app.sync.{kind}"
+                if self.is_async
+                else f"write the {kind} without `async`, or use @app.aio.{kind}"
+            )
+
     def function(self, call: Callable[..., Any] | None = None, /, **options: Any) -> Any:  # noqa: ANN401
         """Decorator: make a function durable: an `async def`, or in `sync.App` a `def`.
 
@@ -232,12 +282,8 @@ class AppBase:
         """
 
         def define(call: Callable[..., Any]) -> FunctionBase:
-            if inspect.iscoroutinefunction(call) != self.is_async:
-                raise TypeError(
-                    "write the function as `async def`, or use @app.sync.function"
-                    if self.is_async
-                    else "write the function without `async`, or use @app.aio.function"
-                )
+            self._check_style(call, "function")
+            refuse_unknown("function", options, FunctionOptions.__annotations__)
             definition = Definition(call, self._access, self.hooks, **options)
             self.parts.add(definition)
             return FUNCTION_KINDS[self.is_async](self._access, definition)

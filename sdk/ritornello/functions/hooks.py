@@ -1,4 +1,4 @@
-"""Hooks: code of a program that runs around workers, attempts and steps."""
+"""Hooks: code of a program that runs around workers, handlers, attempts and steps."""
 
 import inspect
 from collections.abc import Callable, Iterable, Mapping
@@ -9,6 +9,8 @@ import msgspec
 
 from ritornello.functions.core.interruptions import Later, found_in
 from ritornello.functions.log import log
+from ritornello.held import HeldSession
+from ritornello.models import Trace
 from ritornello.verdicts import Park
 
 if TYPE_CHECKING:
@@ -18,7 +20,7 @@ CONTEXT_BYTES = 16_384
 
 
 class Hooks:
-    """Subclass this to run your own code around workers, attempts and steps.
+    """Subclass this to run your own code around workers, handlers, attempts and steps.
 
         class Tenants(ritornello.Hooks):
             def carry(self):
@@ -32,7 +34,7 @@ class Hooks:
         app = ritornello.App(hooks=[Tenants()])
 
     The same hooks work for `def` and `async def` functions. A hook cannot swallow an error. An
-    error at the end of a hook is only logged.
+    error at the end of a hook is only logged, except in `handling`.
     """
 
     def carry(self) -> Mapping[str, str]:
@@ -62,22 +64,44 @@ class Hooks:
         """
         return nullcontext()
 
+    def handling(self, session: HeldSession) -> AbstractContextManager[object]:  # noqa: ARG002
+        """Return a context manager for each call of a session handler.
+
+        The handler sees the context variables that it sets. It gets the handler's error,
+        `TimeoutError` after the `timeout`, and a `Park` that is raised or returned. If the worker
+        stops or loses the session, it gets `asyncio.CancelledError` or `LeaseLost`.
+
+        At its end, `session.verdict` has the verdict. A returned verdict is sent only afterwards,
+        so an error of the hook fails the attempt, also at its end.
+        """
+        return nullcontext()
+
     def worker(self) -> AbstractContextManager[object]:
         """Return a context manager for the life of a worker, in the worker's own process."""
         return nullcontext()
+
+    def _trace_for_new_session(self) -> Trace | None:
+        """The default of `Options.trace` for the app's client."""
+        return None
 
 
 class NotDone(Park):
     """Raised at the end of a step's hook: the step's work is lost, so it must not be recorded."""
 
 
-def check_hooks(hooks: object) -> None:
+def check_hooks(hooks: object, *, has_handlers: bool) -> None:
     if not isinstance(hooks, Hooks):
         if isinstance(hooks, type) and issubclass(hooks, Hooks):
             raise TypeError(f"hooks must be objects: write {hooks.__name__}(), with parentheses")
         raise TypeError(f"hooks must inherit from ritornello.Hooks, and {hooks!r} does not")
 
-    for name in ("carry", "attempt", "step", "worker"):
+    names = ["carry", "attempt", "step", "worker"]
+    if has_handlers:  # an app without handlers may use this name for something else
+        names.append("handling")
+        if not callable(hooks.handling):
+            raise TypeError(f"{type(hooks).__name__}.handling hides a method of Hooks: rename it")
+
+    for name in names:
         method = getattr(hooks, name)
         full_name = f"{type(hooks).__name__}.{name}"
         undecorated = inspect.unwrap(method)
@@ -118,6 +142,8 @@ def carried_by(hooks: Iterable[Hooks]) -> dict[str, str]:
 class Around:
     """Nests one method of all hooks, the first outermost. No hook can swallow an error."""
 
+    _refusal: type[Exception] = NotDone
+
     def __init__(
         self, hooks: Iterable[Hooks], method: Callable[[Hooks], AbstractContextManager[object]]
     ) -> None:
@@ -142,7 +168,7 @@ class Around:
 
         With `may_refuse`, raises the `NotDone` of a hook, which the outer hooks get as the error.
         """
-        if not isinstance(error, Exception) or found_in(error, Later):
+        if not self._is_shown(error):
             error = None
 
         while self._entered:
@@ -153,7 +179,7 @@ class Around:
             except KeyboardInterrupt:
                 raise
             except BaseException as own:
-                if may_refuse and isinstance(own, NotDone):
+                if may_refuse and isinstance(own, self._refusal):
                     self.leave(own)
                     raise
                 # Other errors are only logged, because a step that was done must be recorded.
@@ -161,6 +187,9 @@ class Around:
                     log.exception("a hook of %s has failed at its end", type(hooks).__name__)
             if error is not None:
                 error.__traceback__ = trace
+
+    def _is_shown(self, error: BaseException | None) -> bool:
+        return isinstance(error, Exception) and not found_in(error, Later)
 
     def __enter__(self) -> None:
         try:
@@ -171,3 +200,15 @@ class Around:
 
     def __exit__(self, _: object, error: BaseException | None, __: object) -> None:
         self.leave(error, may_refuse=error is None)
+
+
+class AroundHandler(Around):
+    """The hooks of a handler, which may commit its work as a `with` block does.
+
+    So they see each interruption, and an error at their end prevents the verdict.
+    """
+
+    _refusal = Exception
+
+    def _is_shown(self, error: BaseException | None) -> bool:  # noqa: ARG002
+        return True

@@ -6,8 +6,14 @@ import sys
 import warnings
 from collections.abc import Hashable, Iterator
 from contextlib import contextmanager
+from contextvars import ContextVar
 
 log = logging.getLogger("ritornello.functions")
+
+handled_session: ContextVar[tuple[str, str, str | None, int] | None] = ContextVar(
+    "ritornello_handled_session", default=None
+)
+"""In the handler of an app: the theme, id, key and attempt of its session."""
 
 shown: list[warnings.WarningMessage] = []
 """The warnings of the current test. The pytest plugin takes them from here."""

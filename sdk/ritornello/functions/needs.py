@@ -24,7 +24,7 @@ class Need:
         self._ask = ask
         self.trouble = ""  # why the worker waits; empty if it does not
 
-    async def wait(self, client: Client, is_stopped: Callable[[], bool]) -> None:
+    async def wait(self, client: Client, is_stopped: Callable[[], bool], noun: str) -> None:
         """Return when `ask` has succeeded, or when the worker is stopped."""
         is_over = Event()
         self.trouble = f"waiting for {self._name}"
@@ -35,7 +35,7 @@ class Need:
             while not is_over.is_set() and not is_stopped():
                 if time.monotonic() > tell_s:
                     tell_s = time.monotonic() + _WARN_EVERY_S
-                    log.warning("this worker takes no runs yet: %s", self.trouble)
+                    log.warning("this worker takes no %ss yet: %s", noun, self.trouble)
                 await client.front.wait(client.core.run(lambda: asyncio.sleep(_POLL_S)))
         finally:
             is_over.set()

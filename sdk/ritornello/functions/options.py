@@ -1,6 +1,7 @@
 """The options of `App.function`."""
 
-from collections.abc import Callable
+from collections.abc import Callable, Collection, Iterable
+from difflib import get_close_matches
 from typing import Literal, TypedDict
 
 from ritornello.fields import Seconds
@@ -42,6 +43,18 @@ class FunctionOptions(TypedDict, total=False):
     take_turns: bool
     keep_parked: Seconds | None
     sealed: bool | None
+
+
+def refuse_unknown(decorator: str, names: Iterable[str], valid: Collection[str]) -> None:
+    """Raise TypeError if a decorator of an app lacks one of these options."""
+    for name in names:
+        if name not in valid:
+            similar = get_close_matches(name, valid, 1)
+            guess = f" Did you mean {similar[0]}?" if similar else ""
+            raise TypeError(
+                f"@app.{decorator} got an unexpected keyword argument {name!r}.{guess} "
+                f"Its options are {', '.join(sorted(valid))}"
+            )
 
 
 def timeout_of(timeout: Seconds | None) -> float | None:

@@ -92,7 +92,7 @@ class Relay:
         self._just_deleted = set()
         self._end_pauses()
         while self._due(1):
-            client = self._app.sync.client()
+            client = run(self._app.sync.opened())
             cluster = _cluster_of(client)
             receipt = self._receipt(client)
             if _cluster_of(client) != cluster:

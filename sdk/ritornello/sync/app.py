@@ -1,4 +1,4 @@
-"""Apps and workers of durable functions, without an event loop."""
+"""Apps and their workers, without an event loop."""
 
 import asyncio
 import time
@@ -12,8 +12,10 @@ from ritornello.core import forks
 from ritornello.errors import RunParked, SessionNotFound
 from ritornello.fields import Seconds
 from ritornello.front import LOOK_S, run, running_loop
-from ritornello.functions.app import add_handlers
+from ritornello.functions.app import add_async_work
+from ritornello.functions.app_client import AppClientBase
 from ritornello.functions.attempts.attempt import Attempt
+from ritornello.functions.attempts.handling import handle_for
 from ritornello.functions.base import AppBase
 from ritornello.functions.calling.results import Ends, results_of
 from ritornello.functions.definition import Definition
@@ -21,11 +23,13 @@ from ritornello.functions.execution.activation import current
 from ritornello.functions.execution.blocking import ThreadActivation
 from ritornello.functions.execution.unrecorded import expecting_runs
 from ritornello.functions.options import FunctionOptions
+from ritornello.functions.values.encoding import set_type_of_answer
 from ritornello.functions.working import background
 from ritornello.functions.working.ctrl_c import reporting_ctrl_c
 from ritornello.functions.working.shell import WorkerShell
 from ritornello.functions.world.rehearsal import world_of
 from ritornello.handlers import WorkerBase, WorkerOptions
+from ritornello.models import Created
 from ritornello.sync.client import Client
 from ritornello.sync.front import blocking, iterating
 from ritornello.sync.functions import Function, Run
@@ -40,8 +44,15 @@ P = ParamSpec("P")
 R = TypeVar("R")
 
 
+class AppClient(AppClientBase[Session], Client):
+    """The client of a `sync.App`."""
+
+
+set_type_of_answer(Client.new, Created)  # a step cannot return a held session
+
+
 class App(AppBase):
-    """A program's durable functions.
+    """A program's session handlers and durable functions.
 
         app = ritornello.sync.App()
 
@@ -119,7 +130,7 @@ class App(AppBase):
     def worker(
         self, concurrency: int | None = None, options: WorkerOptions | None = None
     ) -> "FunctionWorker":
-        """Create a worker for all functions of this app, with `concurrency` runs at a time.
+        """Create a worker for this app's handlers and functions, `concurrency` calls at a time.
 
         It runs `def` functions in threads, and `async def` functions on an event loop of its own.
         """
@@ -127,14 +138,14 @@ class App(AppBase):
 
     @contextmanager
     def working(self, concurrency: int | None = None) -> Iterator[None]:
-        """Run a worker during a `with` block. Its end waits for steps in progress."""
+        """Run a worker during a `with` block. Its end waits for work in progress."""
         worker = self.worker(concurrency, background.OPTIONS)
         errors: list[BaseException] = []
 
         def work() -> None:
             try:
                 if self.parts.rehearsal is None:  # a test has its own worker
-                    with background.watched(self.parts):
+                    with background.watched(self.parts, self.parts.noun):
                         worker.run()
             except BaseException as error:  # noqa: BLE001 - raised in the caller
                 errors.append(error)
@@ -153,16 +164,21 @@ class App(AppBase):
             raise errors[0]
 
     def client(self) -> Client:
-        """Return the app's client, which connects and closes by itself. Not for users."""
-        return Client.beside(self.parts.client(is_async=False))
+        """Return a client for the app's cluster. You can create it at the top of a module.
+
+        It shares the app's connections, so it follows `ritornello --url` and the server of a test.
+        It needs no `close`, and a `with` block leaves the connections open. In a durable function,
+        write with it only inside steps.
+        """
+        return AppClient(self.parts)
 
     async def opened(self) -> Client:
-        """The same as `client`, for code that serves both styles. Not for users."""
-        return self.client()
+        """Return the client that owns the app's connections. Not for users."""
+        return Client.beside(self.parts.client(is_async=False))
 
 
 class FunctionWorker(WorkerShell[App]):
-    """Executes runs of an app's functions, several at a time."""
+    """Executes the handlers and functions of an app, several at a time."""
 
     def run(self, *, handle_signals: bool = False) -> None:
         """Work until `stop` is called. Raises `RitornelloError`.
@@ -176,9 +192,9 @@ class FunctionWorker(WorkerShell[App]):
             asyncio.run(self._run_both(handle_signals=handle_signals))
             return
 
-        worker = Worker(self._app.client(), concurrency=self._concurrency, options=self._options)
-        for definition in self._parts.served:
-            worker.handler(definition.name)(_handle(definition, worker))
+        client = run(self._app.opened())
+        worker = Worker(client, concurrency=self._concurrency, options=self._options)
+        self._add_sync_work(worker, worker)
         try:
             run(self._begin(worker, self._parts.sync))
             worker.run(handle_signals=handle_signals)
@@ -191,13 +207,21 @@ class FunctionWorker(WorkerShell[App]):
     def mixed(self) -> MixedWorker:
         """Create a worker for both kinds of functions, on the current event loop. Not for users."""
         client = self._parts.aio.client
-        definitions = self._parts.served
         worker = MixedWorker(client, concurrency=self._concurrency, options=self._options)
-        add_handlers(worker, [definition for definition in definitions if definition.is_async])
-        for definition in definitions:
-            if not definition.is_async:
-                worker.threads.handler(definition.name)(_handle(definition, worker))
+        add_async_work(worker, self._parts)
+        self._add_sync_work(worker.threads, worker)
         return worker
+
+    def _add_sync_work(self, threads: Worker, worker: WorkerBase[Any, Any]) -> None:
+        """Let the threads of a worker run the `def` handlers and functions."""
+        parts = self._parts
+        for definition in parts.served:
+            if definition.is_async:
+                continue
+            if isinstance(definition, Definition):
+                threads.handler(definition.name)(_handle(definition, worker))
+            else:
+                threads.handler(definition.name)(handle_for(definition, parts, parts.hooks, worker))
 
 
 def _handle(definition: Definition, worker: WorkerBase[Any, Any]) -> Handle:

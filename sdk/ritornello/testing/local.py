@@ -16,7 +16,7 @@ from ritornello.sync.client import Client as SyncClient
 from ritornello.testing import timers
 from ritornello.testing.faults import Faults
 from ritornello.testing.found import load
-from ritornello.testing.looking import name_of, sessions_in
+from ritornello.testing.looking import sessions_in
 from ritornello.testing.proxy import Proxy
 from ritornello.testing.running import ClockDriver, RunningApp, RunningSyncApp, ahead_ms
 
@@ -193,9 +193,9 @@ class LocalServer:
     def run(
         self, app: App | SyncApp, *, schedules: bool | Iterable[object] = True
     ) -> RunningApp | RunningSyncApp:
-        """Run an app's functions during an `async with` block, or `with` for a sync app.
+        """Run an app's worker during an `async with` block, or `with` for a sync app.
 
-        The block runs functions of both kinds. Pass `app.aio` or `app.sync` to get the style of
+        The block runs code of both styles. Pass `app.aio` or `app.sync` to get the style of
         your test. In the block, the app uses this server, and the clock stands still. Time passes
         only when the test calls `advance`, or waits for the `result` of a run.
 
@@ -210,11 +210,12 @@ class LocalServer:
         """A line for each parked run that no client has read since it was parked. Not for users."""
         driver = self._clock_driver
         proxy = self._proxy
-        if driver is None or proxy is None or not driver.themes or self._is_stopped:
+        if driver is None or proxy is None or not driver.nouns or self._is_stopped:
             return []
-        parked = self._run(partial(sessions_in, driver.server.url, "parked", driver.themes))
+        parked = self._run(partial(sessions_in, driver.server.url, "parked", driver.nouns))
         return [
-            f"{name_of(run)} is parked: {one_line(run.history[-1].reason if run.history else '')}"
+            f"{driver.name_of(run)} is parked: "
+            + one_line(run.history[-1].reason if run.history else "")
             for run in parked
             if run not in proxy.seen
         ]

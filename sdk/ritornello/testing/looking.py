@@ -56,6 +56,6 @@ async def sessions_in(url: str, phase: str, themes: Iterable[int]) -> list[Sessi
             query["cursor"] = page.cursor
 
 
-def name_of(view: SessionView) -> str:
-    """Name a run for the reader of a test's report."""
-    return one_line(f"run {view.key or view.id} of {view.theme_name or view.theme}")
+def name_of(view: SessionView, noun: str) -> str:
+    """Name a session or run for the reader of a test's report."""
+    return one_line(f"{noun} {view.key or view.id} of {view.theme_name or view.theme}")

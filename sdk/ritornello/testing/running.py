@@ -1,4 +1,4 @@
-"""Runs the functions of an app in a test. The test's clock advances only when no run is due."""
+"""Runs an app in a test. The test's clock advances only when no session or run is due."""
 
 import asyncio
 import threading
@@ -20,10 +20,12 @@ from ritornello.front import Front, ThreadFront, run, running_loop
 from ritornello.functions.app import App
 from ritornello.functions.base import AppBase
 from ritornello.functions.definition import Definition
+from ritornello.functions.parts import AnyDefinition
 from ritornello.functions.working.shell import WorkerShell
 from ritornello.handlers import WorkerOptions
 from ritornello.held import HeldSession
 from ritornello.limits import Options
+from ritornello.models import SessionView
 from ritornello.runs.records import SCHEDULE, Record
 from ritornello.testing.looking import name_of, sessions_in
 from ritornello.testing.schedules import Rounds, names_of
@@ -62,7 +64,7 @@ class ClockDriver:
     def __init__(self, server: "MemoryServer") -> None:
         self.server = server
         self.apps: list[RunningBase[Any]] = []
-        self.themes: set[int] = set()  # the themes of all functions that have run here
+        self.nouns: dict[int, str] = {}  # "run" or "session", for each theme that apps have had
         self.rounds = Rounds()
         self._lock = asyncio.Lock()
 
@@ -91,25 +93,29 @@ class ClockDriver:
         loop = asyncio.get_running_loop()
         end_s = loop.time() + _BUSY_MAX_S
         while True:
-            themes = {definition.theme for app in self.apps for definition in app.definitions}
+            themes = {definition.theme for app in self.apps for definition in app.work}
             next_ms = self.server.next_ms(themes, besides)
             if next_ms is None or next_ms > self.server.now_ms:
                 return next_ms
             if loop.time() > end_s:
                 busy = ", ".join(await self._busy(themes))
-                raise TimeoutError(f"after {_BUSY_MAX_S:.0f} s, runs are still busy: {busy}")
+                noun = "run" if any(app.definitions for app in self.apps) else "session"
+                raise TimeoutError(f"after {_BUSY_MAX_S:.0f} s, {noun}s are still busy: {busy}")
             await asyncio.sleep(_LOOK_S)
+
+    def name_of(self, view: SessionView) -> str:
+        return name_of(view, self.nouns.get(view.theme, "run"))
 
     async def _busy(self, themes: set[int]) -> list[str]:
         """Describe the runs that keep the clock from advancing."""
         active = await sessions_in(self.server.url, "active", themes)
         held_ids = {id for app in self.apps for id in app.begun_ids}
         descriptions = [
-            name_of(view) + ("" if view.id in held_ids else " (held outside of this block)")
+            self.name_of(view) + ("" if view.id in held_ids else " (held outside of this block)")
             for view in active
         ]
         return descriptions or [
-            f"{name_of(view)} (due, but no worker takes it)"
+            f"{self.name_of(view)} (due, but no worker takes it)"
             for view in await sessions_in(self.server.url, "ready", themes)
         ]
 
@@ -179,6 +185,11 @@ class RunningBase(Generic[A]):
         and message. If no function has died by the end of the `with` block, the block raises
         AssertionError.
         """
+        if self._app.parts.noun == "session":
+            raise TypeError(
+                "kill is for durable functions. To test that a handler resumes, let a call of its "
+                "first attempt raise an error"
+            )
         self._deaths.setdefault(after, 0)
 
     # Used by the functions
@@ -187,6 +198,11 @@ class RunningBase(Generic[A]):
     def definitions(self) -> list[Definition]:
         """The functions of the app. Not for users."""
         return self._app.definitions
+
+    @property
+    def work(self) -> list[AnyDefinition]:
+        """The functions and handlers of the app. Not for users."""
+        return self._app.parts.work
 
     @property
     def begun_ids(self) -> list[str]:
@@ -204,7 +220,8 @@ class RunningBase(Generic[A]):
         with self._adding:
             self._sessions.add(session)
         self._last = session.theme
-        self._clock_driver.rounds.count(session)
+        if not session.has_handler:
+            self._clock_driver.rounds.count(session)
 
     def follows_schedule(self, function: str) -> bool:
         """Whether a function keeps its schedule in this test. Not for users."""
@@ -232,12 +249,13 @@ class RunningBase(Generic[A]):
         if is_long and until_ms is None:
             last = "".join(
                 f" of {definition.name}"
-                for definition in self.definitions
+                for definition in self.work
                 if definition.theme == self._last
             )
+            noun = self._clock_driver.nouns.get(self._last, "run")
             raise DeadlineExceeded(
-                f"runs{last} still go on after {self._wake_ups - 1:,} wake-ups, perhaps for ever: "
-                "wait with a `timeout`, or use `advance`"
+                f"{noun}s{last} still go on after {self._wake_ups - 1:,} wake-ups, perhaps for "
+                "ever: wait with a `timeout`, or use `advance`"
             )
         return await self._wait(partial(self._clock_driver.advance_to_next, until_ms, SCHEDULE))
 
@@ -305,11 +323,15 @@ class RunningBase(Generic[A]):
         self._renewed_ms = self.now_ms
         self._rehearsal.enter_context(self._app.parts.rehearsed(client, self))
         self._clock_driver.apps.append(self)
-        self._clock_driver.themes |= {definition.theme for definition in self.definitions}
+        self._note_themes()
+
+    def _note_themes(self) -> None:
+        parts = self._app.parts
+        self._clock_driver.nouns |= dict.fromkeys(parts.by_theme, "run")
+        self._clock_driver.nouns |= dict.fromkeys(parts.handlers, "session")
 
     def _end(self) -> None:
-        # The test may have defined more functions since `_begin`.
-        self._clock_driver.themes |= {definition.theme for definition in self.definitions}
+        self._note_themes()  # the test may have defined more since `_begin`
         self._clock_driver.apps.remove(self)
         self._rehearsal.close()
         if not self._clock_driver.apps:
@@ -333,7 +355,7 @@ class RunningBase(Generic[A]):
 
 
 class RunningApp(RunningBase[App]):
-    """A `ritornello.App` whose functions run in a test; `LocalServer.run` makes it."""
+    """A `ritornello.App` that runs in a test; `LocalServer.run` makes it."""
 
     if not TYPE_CHECKING:
 
@@ -381,16 +403,16 @@ class RunningApp(RunningBase[App]):
             self._end()
 
     async def advance(self, time: Seconds | None = None) -> None:
-        """Let time pass, and execute each run at the time when it becomes due.
+        """Let time pass, and execute each session or run at the time when it becomes due.
 
-        Without `time`, advance to the next time at which a run is due. With 0, only execute the
-        runs that are due now. Returns when all runs have ended, sleep, or wait for a message.
+        Without `time`, advance to the next time at which one is due. With 0, only execute those
+        that are due now. Returns when all have ended, sleep, or wait for a message.
         """
         await self._advance(time)
 
 
 class RunningSyncApp(RunningBase[ritornello.sync.App]):
-    """A `ritornello.sync.App` whose functions run in a test; `LocalServer.run` makes it."""
+    """A `ritornello.sync.App` that runs in a test; `LocalServer.run` makes it."""
 
     if not TYPE_CHECKING:
 
@@ -447,9 +469,9 @@ class RunningSyncApp(RunningBase[ritornello.sync.App]):
             self._end()
 
     def advance(self, time: Seconds | None = None) -> None:
-        """Let time pass, and execute each run at the time when it becomes due.
+        """Let time pass, and execute each session or run at the time when it becomes due.
 
-        Without `time`, advance to the next time at which a run is due. With 0, only execute the
-        runs that are due now. Returns when all runs have ended, sleep, or wait for a message.
+        Without `time`, advance to the next time at which one is due. With 0, only execute those
+        that are due now. Returns when all have ended, sleep, or wait for a message.
         """
         run(self._advance(time))

@@ -21,6 +21,7 @@ from tests.api.commands import disks
 from tests.api.security.files import entry
 from tests.api.servers import in_a_thread, server
 from tests.moves import ServerOnDisk, moves, seeds
+from tests.sdk.apps import connections_of
 from tests.sdk.cli.commands import Shell
 from tests.sdk.cli.sealed_shop import LARGE, NEW, OLD, Shop
 
@@ -261,7 +262,7 @@ def test_other_functions_count_and_a_token_cannot_hide_the_own_ones(tmp_path, mo
     with in_a_thread(server(tmp_path / "node", tokens=tokens)) as node:
         app = App(node.url, token=whole, secrets=OLD)
         app.function(sealed=True, name="renamed")(lambda: None).start()
-        app.client().close()
+        connections_of(app).close()
         for token, words, status in (
             (whole, (), 1),
             (whole, ("--function=order",), 0),

@@ -17,6 +17,7 @@ from ritornello_api.security.tokens import new_token
 from tests.api.process_table import is_alive
 from tests.api.security.files import entry
 from tests.api.servers import in_a_thread, server
+from tests.sdk.apps import connections_of
 from tests.sdk.cli.commands import LONG_S, Result, Shell
 from tests.sdk.cli.outcomes import finished
 from tests.waiting import until_sync
@@ -64,7 +65,7 @@ def test_deleted_messages_are_reported(shell: Shell, client: Client, theme: int)
 
 def test_the_runs_of_a_function_are_left_alone(shell: Shell) -> None:
     app = App(shell.url)
-    with app.client():
+    with connections_of(app):
         pack = app.function(name="pack")(lambda: "packed")
         with app.working():
             until_sync(lambda: "pack" in shell.good("functions").out)

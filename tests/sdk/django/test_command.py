@@ -8,6 +8,7 @@ import pytest
 
 import ritornello.sync
 from ritornello.testing.ports import free_ports
+from tests.sdk.apps import connections_of
 from tests.sdk.cli.test_health import wait_for as wait_for_probe
 from tests.sdk.django.projects import MANAGE, environment, manage, sqlite
 
@@ -58,7 +59,7 @@ def test_workers_in_several_processes_use_the_settings(tmp_path, ritornello_serv
     @app.function
     def book(text): ...
 
-    with worker(tmp_path, "--processes", "2", **settings), app.client():
+    with worker(tmp_path, "--processes", "2", **settings), connections_of(app):
         assert book.start("rent").result(timeout=120) == 1
     checked = manage("ritornello", "--json", "check", "--no-color", "-v", "0", **settings)
     assert checked.returncode == 0, checked.stderr
@@ -74,7 +75,10 @@ def test_a_worker_that_reloads_outlives_a_bad_edit(tmp_path, ritornello_server):
     def version(): ...
 
     setting = {"URL": ritornello_server.url, "IMPORTS": ["extra"]}
-    with worker(tmp_path, "--reload", RITORNELLO=setting, DEBUG=True) as process, app.client():
+    with (
+        worker(tmp_path, "--reload", RITORNELLO=setting, DEBUG=True) as process,
+        connections_of(app),
+    ):
         assert version.start().result(timeout=120) == 1
         module.write_text(EXTRA.format("(("))
         assert wait_for(process, "waiting for a change").count("from Django") == 1
@@ -96,7 +100,7 @@ def test_a_worker_takes_nothing_until_its_database_answers(tmp_path, ritornello_
 
     (port,) = free_ports(1)
     why = "waiting for Django's default database: OperationalError: unable to open database file"
-    with app.client() as client:
+    with connections_of(app) as client:
         run = version.start()
         with worker(tmp_path, *options, **settings) as stopped_while_it_waits:
             wait_for(stopped_while_it_waits, why)

@@ -6,6 +6,7 @@ from contextlib import contextmanager
 
 import pytest
 
+from ritornello import Remove
 from ritornello.errors import RunParked
 from tests.sdk.django.projects import in_this_process, new_app, postgresql, sqlite
 from tests.waiting import until_sync
@@ -259,3 +260,30 @@ def test_a_forked_worker_leaves_the_pool_of_its_parent_alone(postgres, postgres_
                 os._exit(2)
         assert os.waitpid(child, 0)[1] == 0
         assert backend() == parents
+
+
+@pytest.mark.parametrize("kind", ["def", "async"])
+def test_a_handler_that_leaves_its_transaction_open_is_parked(shop, ritornello_server, kind):
+    from asgiref.sync import sync_to_async
+    from django.db import transaction
+
+    app = new_app()
+
+    @app.handler("def")
+    def debit(session):
+        transaction.set_autocommit(session.key == "committed")
+        shop.durable.write(session.key)
+        return Remove()
+
+    @app.aio.handler("async")
+    async def debit_later(session):
+        return await sync_to_async(debit)(session)
+
+    with ritornello_server.run(app) as running:
+        for key in ("open", "committed"):
+            app.client().new(kind, key=key, after=0)
+            running.advance(0)
+        (left,) = app.client().list(kind)
+    assert (left.key, left.phase) == ("open", "parked")
+    assert "has left a transaction of the database 'default'" in left.history[-1].reason
+    assert texts(shop) == ["committed"]

@@ -8,6 +8,7 @@ from contextlib import contextmanager
 import pytest
 
 import ritornello.sync
+from tests.sdk.apps import connections_of
 from tests.sdk.django.projects import MANAGE, environment, manage, postgresql
 from tests.suite.needs import WAGTAIL
 from tests.waiting import until_sync
@@ -91,7 +92,7 @@ def test_pages_are_indexed_through_a_killed_worker_and_a_restart_of_the_database
             until_sync(lambda: not app.count_runs().total)
     finally:
         holder.close()
-        app.client().close()
+        connections_of(app).close()
     assert command("shell", "-c", SEARCH.format(last)) == f"{PAGES} SUCCESSFUL"
     assert "times; the first has a traceback" in log.read_text()
     assert "outside of a step" not in log.read_text()

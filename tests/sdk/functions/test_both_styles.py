@@ -13,6 +13,7 @@ import ritornello
 import ritornello.sync
 from ritornello.errors import ClientClosed, RunParked
 from ritornello.testing import LocalServer
+from tests.sdk.apps import connections_of
 from tests.sdk.functions.working import RunToEnd
 
 pytestmark = pytest.mark.live
@@ -354,6 +355,6 @@ async def test_a_worker_with_an_event_loop_replaces_a_thread_that_hangs(
 def test_both_styles_share_one_client(app: ritornello.App) -> None:
     ship = shop(app).ship
     asyncio.run(ship.aio.start("!"))
-    app.sync.client().close()
+    connections_of(app).close()
     with pytest.raises(ClientClosed):
         asyncio.run(ship.aio.start("!"))

@@ -7,6 +7,7 @@ import pytest
 import ritornello
 import ritornello.sync
 from ritornello.errors import IdempotencyMismatch, SessionNotFound
+from tests.sdk.apps import connections_of
 
 pytestmark = pytest.mark.live
 
@@ -112,4 +113,4 @@ def test_a_context_that_cannot_be_carried_is_refused_before_the_start(ritornello
             job.start(key="a")
     with pytest.raises(SessionNotFound):
         job.get("a")
-    app.client().close()
+    connections_of(app).close()

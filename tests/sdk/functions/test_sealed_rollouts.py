@@ -13,6 +13,7 @@ from ritornello.rest import remove_worker
 from ritornello.sync import App
 from tests.markers import files_in, marker, places_in
 from tests.moves import ServerOnDisk, moves, seeds
+from tests.sdk.apps import connections_of
 from tests.sdk.functions.test_mixed_workers import WAITS
 
 pytestmark = pytest.mark.live
@@ -186,7 +187,7 @@ def test_a_sealed_run_warns_of_a_message_in_clear(ritornello_server, caplog, is_
 def old_caller(server, secrets):
     """The function `checkout`, in a program without a worker and without `sealed=True`."""
     app = App(server.url, secrets=secrets)
-    with closing(app.client()):
+    with closing(connections_of(app)):
         yield app.function(name="checkout")(lambda card, way: (card, way))
 
 

@@ -29,6 +29,7 @@ from ritornello.outbox import marks
 from ritornello.sqlalchemy import Outbox
 from ritornello.testing import Cluster
 from tests import mariadb, pgpool, postgres
+from tests.sdk.apps import connections_of
 from tests.sdk.functions.working import in_background
 from tests.sdk.outbox.shops import RolledBack
 from tests.waiting import until_sync
@@ -165,7 +166,7 @@ def check(seed, clusters, url, disturb):
     finally:
         engine.dispose()
         for app in (*relaying, *executing):
-            app.client().close()
+            connections_of(app).close()
     assert sorted(order for _, order in seen.values()) == orders, f"seed {seed}"
     for cluster, group in product(clusters, map(str, range(_WRITERS))):
         runs = [run for (address, _), run in seen.items() if address == cluster.urls[0]]

@@ -8,6 +8,7 @@ import pytest
 
 import ritornello.sync
 from ritornello.names import OUTBOX_THEME
+from tests.sdk.apps import connections_of
 from tests.waiting import until_sync
 
 
@@ -141,7 +142,7 @@ def with_sqlalchemy(cluster, url, engine=None, **how):
         yield shop
     finally:
         shop.close()
-        app.client().close()
+        connections_of(app).close()
 
 
 @contextmanager
@@ -169,4 +170,4 @@ def with_django(cluster, databases, **how):
                 for one in couriers:
                     one.stop()
                 outbox.courier_of.cache_clear()
-                app.client().close()
+                connections_of(app).close()

@@ -50,6 +50,7 @@ class Checked(msgspec.Struct, frozen=True, kw_only=True):
 @click.argument("name", metavar="MODULE[:APP]")
 @click.option(
     "--function",
+    "--theme",
     "functions",
     multiple=True,
     metavar="NAME",
@@ -83,7 +84,7 @@ def check(
     is done, and nothing changes in the cluster. MODULE contains the app, and APP is its name, as in
     `ritornello run`.
 
-    The exit status is 1 if a run cannot continue.
+    Handlers are not checked. The exit status is 1 if a run cannot continue.
 
     \b
     Examples:
@@ -99,11 +100,21 @@ def check(
             raise
 
     definitions = {definition.name: definition for definition in app.definitions}
+    handled = [handler.name for handler in app.parts.handlers.values()]
     for function in functions:
-        if function not in definitions:
+        if function not in definitions and function not in handled:
             raise click.UsageError(
-                f"{name} has no function {function}; it has {', '.join(definitions)}"
+                f"{name} has no function {function}; it has {', '.join([*definitions, *handled])}"
             )
+
+    if unchecked := [theme for theme in handled if not functions or theme in functions]:
+        output.note(
+            f"handlers are not checked, because they have no replay: {', '.join(unchecked)}"
+        )
+    if functions:
+        functions = tuple(function for function in functions if function in definitions)
+        if not functions:
+            return 0
 
     with _client(app, global_options) as client:
         secrets = SecretsCheck(app, client)

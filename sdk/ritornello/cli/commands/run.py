@@ -1,4 +1,4 @@
-"""Runs the durable functions of an app."""
+"""Runs the handlers and durable functions of an app."""
 
 import asyncio
 import os
@@ -24,6 +24,7 @@ from ritornello.cli.worker.reloading import Reloader
 from ritornello.cli.worker.restarting import Restart
 from ritornello.cli.worker.serving import Runs
 from ritornello.cli.worker.stopping import announce, grace, tell, when_told_to_end
+from ritornello.cli.worker.wording import wording
 from ritornello.functions.base import AppBase
 from ritornello.functions.execution.effects import watch_sends
 from ritornello.functions.working.dead_workers import take_over
@@ -50,11 +51,12 @@ class Processes(click.IntRange):
 @click.command()
 @click.argument("name", metavar="MODULE[:APP]")
 @click.option(
+    "--theme",
     "--function",
     "functions",
     metavar="NAME",
     multiple=True,
-    help="Take only the runs of this function. Can be repeated.",
+    help="Take only the work of this theme or function. Can be repeated.",
 )
 @click.option(
     "--queue",
@@ -67,7 +69,7 @@ class Processes(click.IntRange):
     "--concurrency",
     type=click.IntRange(min=1, max=COUNT_MAX),
     default=10,
-    help="Runs at a time, in each process.",
+    help="Sessions or runs at a time, in each process.",
 )
 @click.option(
     "--processes",
@@ -79,19 +81,19 @@ class Processes(click.IntRange):
     "--isolate",
     "isolates",
     is_flag=True,
-    help="One run in each process. Kill a run that is over its time limit, or cancelled.",
+    help="One session or run in each process. Kill it at its time limit, or if it is removed.",
 )
 @click.option(
     "--max-runs",
     "runs_max",
     type=click.IntRange(min=1),
-    help="With --isolate: replace a process after this number of runs.",
+    help="With --isolate: replace a process after this number of sessions or runs.",
 )
 @click.option(
     "--reload",
     "reloads",
     is_flag=True,
-    help="Restart when a source file changes. Unfinished runs are returned.",
+    help="Restart when a source file changes. Unfinished work is returned.",
 )
 @grace
 @health_bind
@@ -110,15 +112,15 @@ def run(
     grace_s: float,
     health_bind: Address | None,
 ) -> int:
-    """Run the durable functions of an app, until Ctrl-C.
+    """Run the handlers and durable functions of an app, until Ctrl-C.
 
     MODULE is looked up in the working directory first. If it has several apps, APP is the name of
     the `ritornello.App`. The options before `run` select the cluster, unless the app names one.
 
-    On Ctrl-C, SIGTERM or when the terminal closes, the current runs finish. A second signal returns
-    unfinished runs: another worker continues these runs at once, and no attempt is counted. A third
-    signal ends the command at once, and its runs count as failed. The exit status is 0 if all runs
-    have finished, and 130 if not. The command exits at most 10 s after --grace.
+    On Ctrl-C, SIGTERM or when the terminal closes, the current sessions and runs finish. A second
+    signal returns unfinished ones: another worker continues them at once, and no attempt is
+    counted. A third signal ends the command at once, and they count as failed. The exit status is 0
+    if all have finished, and 130 if not. The command exits at most 10 s after --grace.
 
     \b
     Examples:
@@ -155,8 +157,10 @@ def run(
 
     name, app = _import_app(name, watch, reloader)
     choose(app.parts, functions, queues)
+    wording.has_functions = bool(app.parts.served_functions)
 
-    watch.stage = "waiting for the cluster, to send the limits and schedules of the functions"
+    unsent = "limits and schedules of the functions" if wording.has_functions else "policy defaults"
+    watch.stage = f"waiting for the cluster, to send the {unsent}"
     watch.why_waiting = lambda: "".join(need.trouble for need in app.parts.needs)
     cluster = global_options.cluster()
     urls = app.join(cluster.urls, global_options.token(cluster), cluster.tls())
@@ -183,7 +187,7 @@ def run(
 
 def _work_for_developer(app: AppBase, runs: Runs, reloader: Reloader) -> int:
     reloader.watch()
-    if not app.parts.has_guard:
+    if not app.parts.has_guard or not app.parts.served_functions:
         return runs.work()
     watch_sends()
     return runs.work(asyncio.SelectorEventLoop)  # the guard cannot see the sends of uvloop
@@ -208,8 +212,14 @@ def _print_summary(
 ) -> None:
     """Print the functions and the cluster of this worker, and warn of likely mistakes."""
     served = ", ".join(definition.name for definition in app.parts.served)
-    tell(f"{name} runs {served}; cluster: {', '.join(urls)}")
+    verb = "runs" if wording.has_functions else "handles"
+    tell(f"{name} {verb} {served}; cluster: {', '.join(urls)}")
     global_options.warn_if_ignored(urls)
+    if app.parts.addresses != ",".join(sorted(urls)):
+        tell(
+            f"ritornello: the app has used {app.parts.addresses} during its import, so this worker "
+            "uses that cluster instead. Set RITORNELLO_URL, or make no requests during the import"
+        )
     warn_of_untaken(app.parts)
 
 
@@ -261,6 +271,6 @@ def _start_witness(app: AppBase, restart: Restart) -> None:
     try:
         witness = Witness(app.parts)
     except OSError as error:
-        tell(f"if this worker dies, its runs wait until their leases end: {error}")
+        tell(f"if this worker dies, its {wording.runs} wait until their leases end: {error}")
         return
     restart.before = witness.dismiss

@@ -1,4 +1,4 @@
-"""Chooses the functions of a worker, by `--function` and `--queue`."""
+"""Chooses the work of a worker, by `--theme`, `--function` and `--queue`."""
 
 import logging
 import threading
@@ -19,8 +19,9 @@ _OTHERS_S = 5.0  # time for the other workers of a deployment to start
 
 def choose(parts: AppParts, functions: Sequence[str], queues: Sequence[str]) -> None:
     """Let the app's workers take only these functions and queues. Without any, they take all."""
-    by_function = {definition.name: {definition.name} for definition in parts.definitions}
-    parts.chosen = _select_functions("function", functions, by_function) | _select_functions(
+    by_function = {definition.name: {definition.name} for definition in parts.work}
+    noun = "function" if parts.definitions else "theme"
+    parts.chosen = _select_functions(noun, functions, by_function) | _select_functions(
         "queue", queues, parts.queues
     )
 
@@ -42,7 +43,7 @@ def _select_functions(
 
 
 def warn_of_untaken(parts: AppParts) -> None:
-    """After a short delay, warn of the app's functions that no live worker takes."""
+    """After a short delay, warn of the app's functions and handlers that no live worker takes."""
 
     def look() -> None:
         with suppress(RitornelloError):  # the cluster also warns of runs without a worker
@@ -63,8 +64,22 @@ def warn_of_untaken(parts: AppParts) -> None:
             if options:
                 needed = " ".join(sorted(options))
                 _log.warning("some runs have no live worker: start one with %s", needed)
+            if parts.handlers:
+                _warn_of_untaken_themes(parts)
 
     if parts.chosen:
         timer = threading.Timer(_OTHERS_S, look)
         timer.daemon = True
         timer.start()
+
+
+def _warn_of_untaken_themes(parts: AppParts) -> None:
+    untaken = {handler.name for handler in parts.handlers.values()} - parts.chosen
+    for answer in iterated(Routes(parts.sync.client).listed("/v1/workers", "workers", {})):
+        worker = parsed(answer, dict)
+        if "themes" not in worker:  # an older server
+            return
+        untaken -= {*map(str, worker["themes"])}
+    if untaken:
+        needed = " ".join(f"--theme {name}" for name in sorted(untaken))
+        _log.warning("some sessions have no live worker: start one with %s", needed)

@@ -26,7 +26,6 @@ from ritornello.core.requests import Held, Stage
 from ritornello.fields import StoreCause
 from ritornello.handlers import AnyWorker
 from ritornello.held import TOLD_TO_STOP, HeldSession
-from ritornello.runs.lines import one_line
 
 VARIABLE = "RITORNELLO_ISOLATION"  # the descriptor of the socket to the parent
 LOOK_S = 0.1
@@ -82,14 +81,13 @@ class Isolation:
         return self._runs_left <= 0
 
     @contextmanager
-    def holding(self, session: HeldSession, function: str) -> Iterator[bool]:
+    def holding(self, session: HeldSession) -> Iterator[bool]:
         """Report the process's run to the parent. Yields False if it already has another run."""
         limits: dict[Hashable, Kill] = {}
         with self._lock:
             is_alone = self._run is None
             if is_alone:
-                label = f"run {one_line(session.key or session.id)} of {function}"
-                self._run = (session, label, limits)
+                self._run = (session, session.log_label, limits)
                 self._suspended_s = suspended_s()
                 session.limiter = partial(self._limit, limits)
                 self._report()

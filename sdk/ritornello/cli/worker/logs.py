@@ -23,7 +23,9 @@ class _AsText(logging.Formatter):
 
     def formatMessage(self, record: logging.LogRecord) -> str:  # noqa: N802 - overrides `logging`
         run = logs.label()
-        names_run = str(record.name).startswith("ritornello.") and run in record.message
+        session_id = logs.fields().get("session_id")
+        is_named = run in record.message or f"session {session_id} of" in record.message
+        names_run = str(record.name).startswith("ritornello.") and is_named
         shown = f"[{run}] " if run and not names_run else ""
         return f"{super().formatMessage(record)} {shown}{record.message}"
 

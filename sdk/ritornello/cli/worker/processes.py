@@ -36,6 +36,7 @@ from ritornello.cli.worker import isolation
 from ritornello.cli.worker.health import STARTING, Health, Team
 from ritornello.cli.worker.killing import Killer
 from ritornello.cli.worker.stopping import announce, soon, tell, when_told_to_end
+from ritornello.cli.worker.wording import wording
 from ritornello.core.clock import now_s
 from ritornello.core.core import process as this_process
 from ritornello.functions.working.dead_workers import Loss
@@ -47,6 +48,7 @@ _VARIABLE = "RITORNELLO_WORKER"
 
 # The lines that a worker sends to its parent
 _LOADED = b"loaded\n"  # the program is imported
+_ONLY_HANDLERS = b"handlers\n"  # the app has no functions
 _EXIT = b"exit "  # followed by the seconds that the worker needs after the grace period
 _HEALTH = b"health "  # followed by JSON
 
@@ -86,6 +88,8 @@ class Place:
         gone, this process gets SIGTERM. The parent waits `exit_s` longer than the grace period.
         """
         self._tell(_EXIT + f"{exit_s}\n".encode())
+        if not wording.has_functions:
+            self._tell(_ONLY_HANDLERS)
         self._tell(_LOADED)
         threading.Thread(target=self._follow, args=(on_loss,), daemon=True).start()
 
@@ -265,6 +269,8 @@ class Workers:
             async for line in reader:
                 if line == _LOADED:
                     self._has_loaded.set()
+                elif line == _ONLY_HANDLERS:
+                    wording.has_functions = False
                 elif not line.endswith(b"\n"):
                     break  # a truncated name may equal the name of another connection
                 elif line.startswith(_EXIT):

@@ -1,4 +1,4 @@
-"""A worker for an app's functions. While it stops, it lists the runs that are not finished."""
+"""The worker of an app. While it stops, it lists the sessions and runs that are not finished."""
 
 import asyncio
 import logging
@@ -23,6 +23,7 @@ from ritornello.cli.worker.memory import Memory
 from ritornello.cli.worker.overtime import Overtime
 from ritornello.cli.worker.stopping import soon, tell
 from ritornello.cli.worker.surroundings import Surroundings
+from ritornello.cli.worker.wording import wording
 from ritornello.functions.base import AppBase
 from ritornello.handlers import AnyWorker
 from ritornello.held import HeldSession
@@ -37,7 +38,7 @@ _LOOK_S = 0.5
 
 
 class Runs:
-    """Runs functions, and knows which ones are running."""
+    """Runs handlers and functions, and knows which ones are running."""
 
     def __init__(
         self,
@@ -49,7 +50,7 @@ class Runs:
     ) -> None:
         """`name` is a prefix for all messages."""
         self._isolation = isolation
-        self._functions = {definition.theme: definition.name for definition in app.definitions}
+        self._names = {definition.theme: definition.name for definition in app.parts.work}
         self._grace_s = options.grace_s
         self._name = name
         self._watch = watch
@@ -115,8 +116,9 @@ class Runs:
             self._overtime.stop_within(self._grace_s)
             self._finish()
             _log.error(
-                "this worker %s after its current runs, to end %d threads that hang%s",
+                "this worker %s after its current %s, to end %d threads that hang%s",
                 "exits" if sys.platform == "win32" else "restarts",
+                wording.runs,
                 len(worker.hung),
                 "" if sys.platform == "win32" else ". The restart kills its subprocesses",
             )
@@ -149,13 +151,17 @@ class Runs:
             given_back = max(self._given_back + len(left), self._overtime.returned)
             self._status = INTERRUPTED if given_back else int(self.needs_restart)
             if given_back:
-                tell(f"{self._name}unfinished runs, returned for other workers: {given_back}")
+                what = f"unfinished {wording.runs}, returned for other workers"
+                tell(f"{self._name}{what}: {given_back}")
         return self._status
 
     def _leave(self) -> None:
         """End the process, because it has not ended by itself in time."""
         status = self._report()
-        tell(f"{self._name}exiting without waiting for the steps and threads that still run")
+        tell(
+            f"{self._name}exiting without waiting for the {wording.steps} and threads that "
+            "still run"
+        )
         with suppress(OSError, ValueError):  # the stream is closed
             sys.stdout.flush()
         self.before_exit()
@@ -187,6 +193,8 @@ class Runs:
         busy = [session for session in busy if session.core_held.stay is None]
         # A single step can block the event loop.
         if busy and all(session.is_overdue for session in busy):
+            if not wording.has_functions:
+                return "all handlers hang, and have exceeded their timeout"
             return "all runs hang in steps that have exceeded their function's timeout"
         return ""
 
@@ -241,7 +249,7 @@ class Runs:
         now_s = time.monotonic()
         oldest_first = sorted(self._busy.copy().items(), key=lambda entry: entry[1])
         labels = [
-            f"{self._functions[session.theme]} {output.plain(session.key or session.id)}"
+            f"{self._names[session.theme]} {output.plain(session.key or session.id)}"
             f" (for {now_s - begun_s:.0f} s)"
             for session, begun_s in oldest_first[:_NAMED_MAX]
         ]
@@ -259,7 +267,8 @@ class Runs:
                 self._given_back += 1
             raise
         except KeyboardInterrupt as error:  # not Ctrl-C, which the command handles itself
-            raise RuntimeError("a function must not raise KeyboardInterrupt") from error
+            caller = "handler" if session.has_handler else "function"
+            raise RuntimeError(f"a {caller} must not raise KeyboardInterrupt") from error
         except Exception:
             self._memory.release_soon()
             raise
@@ -273,7 +282,7 @@ class Runs:
             yield True
             return
         try:
-            with self._isolation.holding(session, self._functions[session.theme]) as is_alone:
+            with self._isolation.holding(session) as is_alone:
                 yield is_alone
         finally:
             if self._isolation.is_spent:

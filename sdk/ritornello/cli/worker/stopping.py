@@ -13,6 +13,7 @@ from queue import Empty, SimpleQueue
 import click
 
 from ritornello.cli.calling import Seconds
+from ritornello.cli.worker.wording import wording
 from ritornello.signals import STOPPING, on_signal
 
 grace = click.option(
@@ -53,9 +54,9 @@ def when_told_to_end(call: Callable[[int], object]) -> None:
 def announce(times: int) -> None:
     """Print the effect of the first or second signal to stop."""
     if times == 1:
-        tell("stopping: no new runs. Press Ctrl-C again to return the current ones")
+        tell(f"stopping: no new {wording.runs}. Press Ctrl-C again to return the current ones")
     elif times == 2:  # noqa: PLR2004 - twice
-        tell("returning the current runs. Press Ctrl-C again to exit at once")
+        tell(f"returning the current {wording.runs}. Press Ctrl-C again to exit at once")
 
 
 def soon(loop: asyncio.AbstractEventLoop, call: Callable[..., object], *arguments: object) -> None:

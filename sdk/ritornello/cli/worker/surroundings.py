@@ -8,6 +8,8 @@ from collections.abc import Collection
 from contextlib import suppress
 from typing import Any
 
+from ritornello.cli.worker.wording import wording
+
 _log = logging.getLogger("ritornello")
 
 _STREAMS = ("stdin", "stdout", "stderr")
@@ -54,7 +56,9 @@ class Surroundings:
             self._folder = folder
         else:
             _log.warning(
-                "a run has changed the working directory, which all runs share: it is %s again",
+                "a %s has changed the working directory, which all %s share: it is %s again",
+                wording.run,
+                wording.runs,
                 self._folder,
             )
 
@@ -109,4 +113,6 @@ def _restore_stream(number: int, copy: int) -> None:
     for handler in (*logging.getLogger().handlers, *_log.handlers):
         if isinstance(handler, logging.StreamHandler) and handler.stream is old:
             handler.stream = new
-    _log.warning("a run has closed %s, which all runs share: it is open again", name)
+    _log.warning(
+        "a %s has closed %s, which all %s share: it is open again", wording.run, name, wording.runs
+    )

@@ -253,9 +253,9 @@ def within(task: Task | None) -> Iterator[None]:
         current.reset(token)
 
 
-def exit_error(error: SystemExit) -> RuntimeError:
+def exit_error(error: SystemExit, caller: str = "a function") -> RuntimeError:
     """Turn a `SystemExit` into an error: otherwise each attempt would end another worker."""
-    return RuntimeError(f"a function must not call exit({error}): return, or raise an error")
+    return RuntimeError(f"{caller} must not call exit({error}): return, or raise an error")
 
 
 class Activation(ABC):

@@ -110,6 +110,21 @@ def _on_statement(sql: object) -> None:
         _on_effect("writes to a database")
 
 
+def on_client_write() -> None:
+    """Call this before the client of an app writes."""
+    if _calling_run() is not None:
+        _on_effect("writes with app.client()", _line_of_write)
+
+
+def _line_of_write(run: Activation) -> Line:
+    for frame in callers():
+        if is_of_program(frame, run.definition.package):
+            return line_of(frame)
+    # A call that is passed to `gather` or to a thread has no frame of the program.
+    origin = run.definition.origin
+    return Line(origin.file, origin.line)
+
+
 def _calling_run() -> Activation | None:
     """The run whose own code is calling, in its thread or in a job for a pool. None in a step."""
     owner = current.get() or this_thread.job
@@ -117,7 +132,7 @@ def _calling_run() -> Activation | None:
 
 
 @never_failing()
-def _on_effect(action: str) -> None:
+def _on_effect(action: str, find_line: Callable[[Activation], Line] | None = None) -> None:
     run = _calling_run()
     if run is None:
         return
@@ -129,7 +144,7 @@ def _on_effect(action: str) -> None:
     if not is_replayed and run.early_effect is not None:
         return
 
-    line = _line_to_blame(run)
+    line = (find_line or _line_to_blame)(run)
     if line is None:
         return
     name = run.definition.name

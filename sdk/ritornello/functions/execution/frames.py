@@ -19,6 +19,7 @@ from ritornello.front import running_loop
 
 _RUNTIME = f"{Path(__file__).parents[2]}{os.sep}", f"{Path(asyncio.__file__).parent}{os.sep}"
 _ENTRANCES = frozenset(("Activation.execute", "_call", "Handle._run"))
+_THREAD_ENTRANCES = frozenset(("Activation.execute", "handle_for.<locals>.handle_sync"))
 _HAS_SNAPSHOTS = sys.version_info < (3, 13)  # whether `f_locals` fills a dict of the frame
 _AWAITS = CO_COROUTINE | CO_ASYNC_GENERATOR
 
@@ -154,10 +155,10 @@ def _begins_task(frame: FrameType) -> bool:
 
 
 def stack_of_thread(thread: int) -> list[FrameType]:
-    """The frames of a thread from the innermost one, up to the worker's call of a function."""
+    """The frames of a thread from the innermost one, up to the worker's call of the user's code."""
     frames = []
     frame = sys._current_frames().get(thread)  # noqa: SLF001 - `faulthandler` reads the same frames
-    while frame is not None and frame.f_code.co_qualname != "Activation.execute":
+    while frame is not None and frame.f_code.co_qualname not in _THREAD_ENTRANCES:
         frames.append(frame)
         frame = frame.f_back
     return frames

@@ -16,7 +16,7 @@ from ritornello.functions.execution.frames import (
 )
 from ritornello.functions.execution.guard.watching import warn
 from ritornello.functions.execution.own_thread import refuse_elsewhere
-from ritornello.functions.log import never_failing, warn_once
+from ritornello.functions.log import handled_session, never_failing, warn_once
 from ritornello.functions.world.access import Backend
 
 _IN_STEP = (
@@ -26,6 +26,10 @@ _IN_STEP = (
 _WITHOUT_RUN = (
     "{call} in {function} is not recorded, because no run executes this code, so a crash would "
     "lose the work. If that matters, use `start` of the durable function, instead of a direct call"
+)
+_IN_HANDLER = (
+    "{call} in {function} is not recorded, because a handler has no steps. Save progress with "
+    "session.append, wait with Store(after), or use `start` of a durable function"
 )
 _LEFT = (
     "{function} returns before its task {task} has ended, so the rest of that task can be lost. "
@@ -58,7 +62,7 @@ def _are_runs_expected() -> bool:
 def warn_of_plain_call(call: str) -> None:
     """Call this before a step or sleep is done without a record."""
     work = current_step.get()
-    if work is not None or _are_runs_expected():
+    if work is not None or handled_session.get() is not None or _are_runs_expected():
         with never_failing():
             _warn_of_caller(call, work, callers()[0])
 
@@ -68,7 +72,8 @@ def _warn_of_caller(call: str, work: Work | None, frame: FrameType) -> None:
     line = line_of(frame)
 
     if work is None:
-        text = _WITHOUT_RUN.format(call=call, function=helper)
+        template = _WITHOUT_RUN if handled_session.get() is None else _IN_HANDLER
+        text = template.format(call=call, function=helper)
         warn_once((line.file, first_line_of(frame)), text, *line, is_test=False)
     else:
         # The name that the program has given the step may contain sealed data.

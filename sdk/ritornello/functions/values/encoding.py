@@ -131,6 +131,11 @@ def type_of_answer(call: Callable[..., Any]) -> Any:  # noqa: ANN401 - any type
     return kind
 
 
+def set_type_of_answer(call: Callable[..., Any], kind: type) -> None:
+    """Say which of its overloads a function of this library has as a step."""
+    _answers[call] = kind
+
+
 def _type_of_answer(call: Callable[..., Any]) -> Any:  # noqa: ANN401 - any type
     if (standard := _standard_type_of(call)) is not None:
         return standard

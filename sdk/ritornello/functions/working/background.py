@@ -14,7 +14,7 @@ OPTIONS = WorkerOptions(failures_max=None)  # nobody would restart a worker that
 
 
 @contextmanager
-def watched(backend: Backend) -> Iterator[None]:
+def watched(backend: Backend, noun: str) -> Iterator[None]:
     """Log a failure of the worker at once, and let its runs go on if the program is killed."""
     witness = None
     if sys.platform != "win32" and process.on_connected is None:
@@ -23,7 +23,7 @@ def watched(backend: Backend) -> Iterator[None]:
     try:
         yield
     except (Exception, SystemExit):
-        log.exception("the worker of this program has failed, and takes no more runs")
+        log.exception("the worker of this program has failed, and takes no more %ss", noun)
         raise
     finally:
         if witness is not None:

@@ -21,6 +21,16 @@ if sys.platform != "win32":
     import resource
 
 _LOOK_S = 0.5
+_OF_STEPS = (
+    "Ctrl-C in a terminal also ends the subprocesses of steps, so the last runs may have recorded "
+    "half a result. Check them, and let such steps raise an error, as with "
+    "subprocess.run(..., check=True)"
+)
+_OF_HANDLERS = (
+    "Ctrl-C in a terminal also ends the subprocesses of handlers, so the last sessions may be half "
+    "done. Check them, and let such handlers raise an error, as with "
+    "subprocess.run(..., check=True)"
+)
 
 
 class CtrlC:
@@ -38,11 +48,7 @@ class CtrlC:
         ctrl_c_listeners.discard(self._on_ctrl_c)
         self._watching.cancel()
         if self._has_met_runs and _ended_children() != self._earlier_children:
-            log.warning(
-                "Ctrl-C in a terminal also ends the subprocesses of steps, so the last runs may "
-                "have recorded half a result. Check them, and let such steps raise an error, as "
-                "with subprocess.run(..., check=True)"
-            )
+            log.warning(_OF_STEPS if self._worker.run_themes else _OF_HANDLERS)
 
     def _on_ctrl_c(self) -> None:
         self._has_met_runs |= self._worker.load[0] > 0

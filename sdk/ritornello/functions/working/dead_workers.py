@@ -57,7 +57,7 @@ def take_over(backend: Backend, loss: Loss, timeout_s: float = TIMEOUT_S) -> Non
     try:
         count = asyncio.run(store())
     except RitornelloError as error:
-        _log.warning("the runs of a dead worker wait until their leases expire: %s", error)
+        _log.warning("the sessions of a dead worker wait until their leases expire: %s", error)
         return
     if count:
         _log.info("stored the sessions of a dead worker, so that they continue now: %d", count)

@@ -1,9 +1,10 @@
-"""At the start of a worker: sends the limits of its functions to the cluster."""
+"""At the start of a worker: sends the policy defaults of its handlers and functions."""
 
 import asyncio
 import time
 from collections.abc import Callable
 from concurrent.futures import Future
+from functools import partial
 from math import inf
 from threading import Thread
 
@@ -12,6 +13,7 @@ from ritornello.client import Client
 from ritornello.errors import RitornelloError
 from ritornello.functions.definition import Definition
 from ritornello.functions.log import log
+from ritornello.functions.parts import AnyDefinition
 from ritornello.functions.schedules.planning import TIMEOUT_S
 from ritornello.functions.working.long_times import log_long_times
 from ritornello.models import ThemeView
@@ -22,12 +24,26 @@ _AGAIN_S = 0.5
 _AT_ONCE = 32  # requests for limits; they must leave connections for other requests
 TOO_OLD = frozenset(("not_found", "unknown_operation"))  # errors until the cluster is upgraded
 
+_OVERRIDDEN = (
+    "{name} has {setting}={code} in its code, but {value} applies, because an administrator or "
+    'set_policy has set that. To use the code\'s value, call reset_policy("{name}", "{setting}")'
+)
+_OF_FUNCTION = (
+    "the cluster knows %s as a durable function, so its handler would get that function's runs: "
+    "choose another theme"
+)
+
+
+class _Theme(ThemeView, frozen=True, kw_only=True):
+    is_function: bool = False
+
 
 async def send_limits(
-    client: Client, definitions: list[Definition], is_over: Callable[[], bool]
+    client: Client, definitions: list[AnyDefinition], is_over: Callable[[], bool]
 ) -> None:
-    """Send the limits of each function. Retries until a node answers."""
-    log_long_times(client, definitions)
+    """Send the limits of each handler and function. Retries until a node answers."""
+    functions = [definition for definition in definitions if isinstance(definition, Definition)]
+    log_long_times(client, functions)
     unlimited = [definition for definition in definitions if not definition.defaults]
     removing = client.core.run(lambda: _remove_defaults(client, unlimited))
 
@@ -37,16 +53,32 @@ async def send_limits(
         await _send_defaults(client, page, is_over)
 
 
-def _pages(definitions: list[Definition]) -> list[list[Definition]]:
+def _pages(definitions: list[AnyDefinition]) -> list[list[AnyDefinition]]:
     return [definitions[at : at + _AT_ONCE] for at in range(0, len(definitions), _AT_ONCE)]
 
 
-def _put(client: Client, definition: Definition, timeout_s: float) -> Future[ThemeView]:
+def _put(client: Client, definition: AnyDefinition, timeout_s: float) -> Future[_Theme]:
     ask = rest.of_theme("PUT", definition.theme, "/defaults", definition.newest.defaults)
-    return client.core.rest(ask, ThemeView, timeout_s)
+    response = client.core.rest(ask, _Theme, timeout_s)
+    response.add_done_callback(partial(_log_conflicts, definition))
+    return response
 
 
-async def _remove_defaults(client: Client, definitions: list[Definition]) -> None:
+def _log_conflicts(definition: AnyDefinition, response: Future[_Theme]) -> None:
+    """Log where the cluster's theme differs from what the code says."""
+    if response.cancelled() or response.exception() is not None:
+        return
+    theme = response.result()
+    name = definition.name
+    for setting, default in theme.defaults.items():
+        value = getattr(theme.policy, setting, default)
+        if value != default:
+            log.warning(_OVERRIDDEN.format(name=name, setting=setting, value=value, code=default))
+    if theme.is_function and not isinstance(definition, Definition):
+        log.warning(_OF_FUNCTION, name)
+
+
+async def _remove_defaults(client: Client, definitions: list[AnyDefinition]) -> None:
     """Remove limits that earlier code may have set. Errors are ignored: the server may be older."""
     for page in _pages(definitions):
         sent = [
@@ -56,7 +88,7 @@ async def _remove_defaults(client: Client, definitions: list[Definition]) -> Non
 
 
 async def _send_defaults(
-    client: Client, unsent: list[Definition], is_over: Callable[[], bool]
+    client: Client, unsent: list[AnyDefinition], is_over: Callable[[], bool]
 ) -> None:
     """Send the defaults of the functions' policies. No run may begin before its limits count."""
     warned_s = -inf
@@ -74,7 +106,10 @@ async def _send_defaults(
                 if time.monotonic() > warned_s + _WARN_EVERY_S:
                     warned_s = time.monotonic()
                     log.warning(
-                        "no run begins until the limits of %s are set: %s", definition.name, error
+                        "no %s begins until the limits of %s are set: %s",
+                        "run" if isinstance(definition, Definition) else "session",
+                        definition.name,
+                        error,
                     )
             else:
                 unsent.remove(definition)
@@ -83,8 +118,10 @@ async def _send_defaults(
             await client.front.wait(client.core.run(lambda: asyncio.sleep(_AGAIN_S)))
 
 
-def send_limits_again(client: Client, definition: Definition, is_over: Callable[[], bool]) -> None:
-    """Call `send_limits` for a function that has changed while its worker runs, in a new thread."""
+def send_limits_again(
+    client: Client, definition: AnyDefinition, is_over: Callable[[], bool]
+) -> None:
+    """Call `send_limits` for code that has changed while its worker runs, in a new thread."""
 
     def work() -> None:
         try:

@@ -15,7 +15,7 @@ from ritornello.functions.execution.effects import watch_databases, watch_sends
 from ritornello.functions.execution.own_thread import watch_threads
 from ritornello.functions.hooks import Around
 from ritornello.functions.log import log
-from ritornello.functions.parts import AppParts
+from ritornello.functions.parts import AnyDefinition, AppParts
 from ritornello.functions.working.ctrl_c import CtrlC
 from ritornello.functions.working.limits import send_limits, send_limits_again
 from ritornello.functions.working.namesakes import warn_of_namesakes
@@ -77,13 +77,13 @@ class WorkerShell(Generic[A]):
         # Declare the functions only after this wait: the cluster relies on a declared worker.
         needs = self._parts.needs if self._parts.rehearsal is None else ()
         for need in needs:
-            await need.wait(client, lambda: self._is_stopped)
+            await need.wait(client, lambda: self._is_stopped, self._parts.noun)
             if self._is_stopped:
                 worker.is_held_back = True
                 worker.stop()
                 return
 
-        definitions = self._parts.served
+        definitions = self._parts.served_functions
         has_folder = folder_of(client.addresses) is not None
         presence = Presence(client.core, worker, definitions, names_files=has_folder)
         self._presence = presence
@@ -94,8 +94,8 @@ class WorkerShell(Generic[A]):
             await check_python()
         if sealed := self._parts.without_secret:
             log.error(_CANNOT_OPEN, ", ".join(sealed))
-        log_unserved_runs(client, self._parts.definitions)
-        await send_limits(client, definitions, lambda: self._is_stopped)
+        log_unserved_runs(client, self._parts)
+        await send_limits(client, self._parts.served, lambda: self._is_stopped)
         if has_folder:
             await warn_of_namesakes(client, definitions)
 
@@ -140,16 +140,20 @@ class WorkerShell(Generic[A]):
         """Renew the worker's record now, if it runs. Not for users."""
         return None if self._presence is None else self._presence.renew()
 
-    def redefine(self, definition: Definition, before: Definition) -> None:
-        """Tell the cluster about a function that was defined again. Not for users."""
+    def redefine(self, definition: AnyDefinition, before: AnyDefinition) -> None:
+        """Tell the cluster about a function or handler that was defined again. Not for users."""
         presence = self._presence
-        if presence is not None and not self._is_stopped:
+        if presence is None or self._is_stopped:
+            return
+        has_schedule = False
+        if isinstance(definition, Definition):
             presence.redefine(definition)
-            if definition.schedule is not None or definition.defaults != before.defaults:
-                send_limits_again(self._client, definition, lambda: self._is_stopped)
+            has_schedule = definition.schedule is not None
+        if has_schedule or definition.defaults != before.defaults:
+            send_limits_again(self._client, definition, lambda: self._is_stopped)
 
     def stop(self) -> None:
-        """Stop taking runs, and end when the current ones return, fail or sleep."""
+        """Take no more work, and end when the current calls return, fail or sleep."""
         self._is_stopped = True
         if self._worker is not None:
             self._worker.stop()

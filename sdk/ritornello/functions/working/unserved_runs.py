@@ -4,28 +4,34 @@ from concurrent.futures import Future
 
 from ritornello import rest
 from ritornello.client import Client
-from ritornello.functions.definition import Definition
 from ritornello.functions.log import log
+from ritornello.functions.parts import AppParts
 from ritornello.internal_themes import is_internal
 from ritornello.models import ThemePage
 
 _TIMEOUT_S = 60.0
 
 
-def log_unserved_runs(client: Client, definitions: list[Definition]) -> None:
+def log_unserved_runs(client: Client, parts: AppParts) -> None:
     """Log runs for which this app has no function, since a function may have been renamed.
 
     Due runs without a worker are logged as a warning. Sleeping runs are logged as information,
     because they may belong to another app. The list of themes does not tell runs from plain
     sessions, so the texts mention handlers too.
     """
-    own_themes = {definition.theme for definition in definitions}
+    own_themes = {definition.theme for definition in parts.work}
 
     def on_answer(answer: Future[ThemePage]) -> None:
         if answer.cancelled() or answer.exception() is not None:
             return  # the worker's token may not allow it to list themes
         unknown = [view for view in answer.result().themes if view.theme not in own_themes]
         others = [view for view in unknown if view.theme_name and not is_internal(view.theme_name)]
+
+        due = [f"{view.theme_name} ({view.ready})" for view in others if view.lacks_worker]
+        if not parts.definitions:
+            if due:
+                log.warning("no worker takes the due sessions of %s: start one", ", ".join(due))
+            return
 
         asleep = [
             f"{view.theme_name} ({view.stored})"
@@ -40,7 +46,6 @@ def log_unserved_runs(client: Client, definitions: list[Definition]) -> None:
                 ", ".join(asleep),
             )
 
-        due = [f"{view.theme_name} ({view.ready})" for view in others if view.lacks_worker]
         if due:
             log.warning(
                 "no worker takes the due runs of %s: start one. "

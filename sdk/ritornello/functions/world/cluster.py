@@ -1,6 +1,5 @@
 """The world of a run that a worker holds in a cluster."""
 
-import asyncio
 import threading
 from collections.abc import Callable, Collection, Sequence
 from contextlib import suppress
@@ -17,9 +16,10 @@ from ritornello.fields import Fields
 from ritornello.functions.core.allowance import Allowance
 from ritornello.functions.core.waits import Wait
 from ritornello.functions.log import log
-from ritornello.functions.world.interface import CANCEL_S, Refusal, World
+from ritornello.functions.world.interface import Refusal, World
 from ritornello.functions.world.output import Emitter
 from ritornello.functions.world.slow import slow_steps
+from ritornello.functions.world.time_limit import TimeLimit, log_hang
 from ritornello.handlers import WorkerBase
 from ritornello.held import HeldSession
 from ritornello.models import SessionMessage, SessionView
@@ -35,11 +35,6 @@ _STAY_S = 3.0  # long enough for a program to answer; for a person, a replay is 
 # A node that is told of a stay need not send the journal again. For a shorter journal than this,
 # the saving is worth neither the extra request nor a detour over another node.
 _LONG_CHUNKS = 20
-_HANGS = "the stack of %s at its timeout (most recent call last):\n%s"
-_UNSTOPPED = (
-    "run %s of %s is over its time limit, but blocks and cannot be stopped. It may still have its "
-    "effects, even beside its next attempt. To stop such runs, use `ritornello run --isolate`"
-)
 
 _making = threading.Lock()
 
@@ -63,6 +58,7 @@ class ClusterWorld(World):
         self._is_older = False  # whether the server lacks what level 6 has brought
         self._can_link = True
         self._can_reset = True
+        self._time_limit: TimeLimit | None = None
         self._emitter: Emitter | None = None  # made for the first chunk
 
     @property
@@ -247,12 +243,9 @@ class ClusterWorld(World):
 
     def limit(self, seconds: float) -> None:
         self._held.explain = self._explain
-        if self.session.limiter is not None:
-            self.session.limiter(None, seconds, f"not done within {seconds:g} s")
-        else:
-            self.session.bound(total=seconds)
-            # Add the watcher directly, because `watch` might call it in this thread.
-            self._held.watchers[self._watch_overdue] = None
+        if self._time_limit is not None:
+            self._time_limit.end()
+        self._time_limit = TimeLimit(self.session, seconds)
 
     def limit_step(self, step: Wait, seconds: float | None, spare_s: float = 0) -> None:
         if self.session.limiter is not None:
@@ -266,29 +259,13 @@ class ClusterWorld(World):
         find_hang = self.find_hang
         if find_hang is None:
             return reason
-        run = f"run {one_line(self.view.key or self.view.id)} of {self.session.theme_name}"
         try:
             hang = find_hang(step)
         except Exception:  # noqa: BLE001 - the code goes on meanwhile, and the limit must hold
-            log.exception("cannot find out where %s hangs", run)
+            log.exception("cannot find out where %s hangs", self.session.log_label)
             return reason
-        if hang.stack:
-            log.warning(_HANGS, run, hang.stack)
+        log_hang(self.session, hang)
         return self.placed(reason, hang)
-
-    def _watch_overdue(self, loss: LeaseLost) -> None:
-        """Warn if the run goes on after its time limit. Called in the core's thread."""
-
-        def look() -> None:
-            if self._watch_overdue in self._held.watchers:
-                view = self.view
-                log.warning(_UNSTOPPED, one_line(view.key or view.id), self.session.theme_name)
-
-        if loss.cause == "overdue":
-            if (left_s := self._held.bound_s + CANCEL_S - now_s()) > 0:
-                asyncio.get_running_loop().call_later(left_s, look)
-            else:  # C code has held the GIL
-                look()
 
     def allow(self, allowance: Allowance) -> None:
         self.allowance = allowance
@@ -311,7 +288,8 @@ class ClusterWorld(World):
 
     def leave(self) -> None:
         self._held.explain = None
-        self._held.unwatch(self._watch_overdue)
+        if self._time_limit is not None:
+            self._time_limit.end()
 
     def note_failure(self, summary: str) -> None:
         super().note_failure(summary)

@@ -19,6 +19,7 @@ import pytest
 
 import ritornello.sync
 from ritornello.functions.execution import effects
+from tests.sdk.apps import connections_of
 from tests.sdk.cli.commands import Shell
 from tests.sdk.functions.guard.marks import assert_marked_lines_warn
 from tests.waiting import until_sync
@@ -146,7 +147,7 @@ def test_what_may_be_repeated_gets_no_warning(ritornello_server, shown, url, tmp
         log.error("shipped")
         importlib.import_module("lazy_prices")
         platform.architecture()  # starts a process like `platform()`, but has no cache
-        app.client().new("audit", b"")
+        app.client().themes()
         with socket.socket(type=socket.SOCK_DGRAM) as metrics:
             metrics.bind(("127.0.0.1", 0))
             metrics.connect(metrics.getsockname())
@@ -231,7 +232,7 @@ def test_only_a_developers_worker_patches_python(ritornello_cluster, tmp_path, o
     app = ritornello.sync.App(url)
     ship = app.function(name="ship")(lambda: None)
 
-    with app.client(), shell.begin("run", "shop:app", *options, cwd=tmp_path):
+    with connections_of(app), shell.begin("run", "shop:app", *options, cwd=tmp_path):
         run = ship.start()
         assert run.value("is patched", timeout=60) == bool(options)
         until_sync(lambda: "sleeps" in run.status().summary)
@@ -262,8 +263,38 @@ def test_a_developers_worker_sees_sends_with_await(ritornello_server, tmp_path, 
     app = ritornello.sync.App(ritornello_server.url)
     notify = app.function(name="notify")(lambda _url: None)
     worker = Shell(ritornello_server.url).begin("run", "hooks:app", "--reload", cwd=tmp_path)
-    with app.client(), worker:
+    with connections_of(app), worker:
         run = notify.start(url)
         run.result(timeout=60)
         (warning,) = run.status().warnings
     assert warning.startswith("notify uses the network")
+
+
+async def test_writes_of_the_apps_client(ritornello_server, shown):
+    app = ritornello.App()
+    client = app.client()
+
+    @app.function
+    async def ship():
+        created = await app.step(client.new, "audit", after=0)
+        await client.get(created.id)
+        await client.new("audit", after=0)  # warns: ship writes with app.client() outside
+        await client.pause_theme("other")  # warns: ship writes with app.client() outside
+
+    @app.sync.function
+    def bill():
+        app.sync.client().send(("audit", "a"), "x", start="")  # warns: bill writes with
+        assert app.sync.step(app.sync.client().new, "audit", after=0).created
+
+    @app.handler("parcel")
+    async def parcel(_):
+        await client.new("audit", after=0)
+        await app.sleep(0)  # warns: a handler has no steps
+        return ritornello.Remove()
+
+    async with ritornello_server.run(app) as running:
+        await (await ship.start()).result()
+        await (await bill.aio.start()).result()
+        await client.new("parcel", after=0)
+        await running.advance(0)
+    assert_marked_lines_warn(test_writes_of_the_apps_client, shown)

@@ -12,6 +12,7 @@ from contextlib import suppress
 import pytest
 
 import ritornello.sync
+from tests.sdk.apps import connections_of
 from tests.sdk.functions.guard.marks import assert_marked_lines_warn
 
 pytestmark = pytest.mark.live
@@ -73,7 +74,7 @@ def test_a_direct_call_warns_only_beside_a_worker(ritornello_server, caplog, mon
     def ship():
         return app.step(len, "abc")
 
-    with app.client():
+    with connections_of(app):
         with app.working():
             ship()  # in a test
         monkeypatch.delenv("PYTEST_CURRENT_TEST")

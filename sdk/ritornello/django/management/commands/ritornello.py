@@ -18,7 +18,7 @@ _FLAGS = ("--skip-checks", "--traceback", "--no-color", "--force-color")
 
 
 class Command(BaseCommand):
-    help = "Run the project's durable functions, or check that their open runs can continue."
+    help = "Run the project's handlers and durable functions, or check that open runs can continue."
 
     def run_from_argv(self, argv: list[str]) -> None:
         """Take Django's options from any place. The others are those of `ritornello`."""
@@ -36,10 +36,11 @@ class Command(BaseCommand):
     def handle(self, *_: str, words: list[str], **__: object) -> None:
         words = words[1:] if words[:1] == ["--"] else words
         group = _group(self.help)
-        if not project_app().definitions:
+        if not project_app().parts.work:
             raise CommandError(
-                f"the project has no functions. Define them with @app.function in {MODULE}.py of "
-                'an installed app, or name their modules in RITORNELLO["IMPORTS"]'
+                "the project has no functions or handlers. Define them with @app.function or "
+                f"@app.handler in {MODULE}.py of an installed app, or name their modules in "
+                'RITORNELLO["IMPORTS"]'
             )
         if "--reload" in words and "run" in words and "--help" not in words:
             _leave_manage_py(words)

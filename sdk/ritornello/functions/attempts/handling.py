@@ -1,0 +1,121 @@
+"""One attempt of a session in an app: its handler's call, with the time limit and the hooks."""
+
+import asyncio
+import threading
+from collections.abc import Sequence
+from functools import partial, wraps
+from typing import Any, Self
+
+from ritornello.functions.execution.activation import exit_error
+from ritornello.functions.execution.frames import stack_of_task, stack_of_thread
+from ritornello.functions.execution.places import hang_in
+from ritornello.functions.handler_definition import HandlerDefinition
+from ritornello.functions.hooks import AroundHandler, Hooks
+from ritornello.functions.log import handled_session, never_failing
+from ritornello.functions.world.access import Backend
+from ritornello.functions.world.rehearsal import in_test
+from ritornello.functions.world.time_limit import TimeLimit, log_hang
+from ritornello.handlers import AnyWorker
+from ritornello.held import HeldSession
+from ritornello.runs.causes import with_places
+from ritornello.verdicts import Park, Verdict
+
+
+def handle_for(
+    original: HandlerDefinition, backend: Backend, hooks: Sequence[Hooks], worker: AnyWorker
+) -> Any:  # noqa: ANN401 - with or without an event loop, like the handler
+    """Wrap a handler for a worker. Each session gets the handler's newest definition."""
+
+    async def handle_async(session: HeldSession) -> Verdict | None:
+        with _Handling(original.newest, session, backend, hooks, worker) as handling:
+            return handling.note(await handling.definition.call(session))
+
+    def handle_sync(session: HeldSession) -> Verdict | None:
+        with _Handling(original.newest, session, backend, hooks, worker) as handling:
+            return handling.note(handling.definition.call(session))
+
+    return wraps(original.call)(handle_async if original.is_async else handle_sync)
+
+
+class _Handling:
+    """Surrounds one call of a handler."""
+
+    def __init__(
+        self,
+        definition: HandlerDefinition,
+        session: HeldSession,
+        backend: Backend,
+        hooks: Sequence[Hooks],
+        worker: AnyWorker,
+    ) -> None:
+        self.definition = definition
+        self._session = session
+        self._worker = worker
+        self._time_limit: TimeLimit | None = None
+        self._around = AroundHandler(hooks, lambda hook: hook.handling(session)) if hooks else None
+
+        handled_session.set((definition.name, session.id, session.key, session.attempts))
+        if backend.rehearsal is not None:
+            backend.rehearsal.begun(session)
+            in_test.set(True)
+
+    def __enter__(self) -> Self:
+        if self.definition.timeout_s is not None:
+            self._limit_time(self.definition.timeout_s)
+        if self._around is not None:
+            try:
+                self._around.enter()
+            except BaseException as error:
+                self.__exit__(None, error, None)
+                raise
+        return self
+
+    def note(self, verdict: Verdict | None) -> Verdict | None:
+        """Show the hooks the verdict that the handler has returned."""
+        if isinstance(verdict, Verdict):
+            self._session.verdict = verdict
+        return verdict
+
+    def __exit__(self, _: object, error: BaseException | None, __: object) -> None:
+        if isinstance(error, SystemExit):
+            self._session.trouble = "SystemExit"
+            failure = exit_error(error, "a handler")
+            failure.__cause__ = error
+            self._end(failure)
+            raise failure
+        self._end(error)
+
+    def _end(self, error: BaseException | None) -> None:
+        if isinstance(error, Park):
+            self.note(error)
+        try:
+            if self._around is not None:
+                failure = self._error_for_hooks(error)
+                self._around.leave(failure, may_refuse=failure is None)
+        finally:
+            if self._time_limit is not None:
+                self._time_limit.end()
+                self._session.core_held.explain = None
+
+    def _error_for_hooks(self, error: BaseException | None) -> BaseException | None:
+        session = self._session
+        if session.is_overdue:
+            return TimeoutError(str(session.core_held.loss))
+        if error is None and isinstance(session.verdict, Park):
+            return session.verdict
+        return error
+
+    def _limit_time(self, seconds: float) -> None:
+        task = asyncio.current_task() if self.definition.is_async else None
+        self._session.core_held.explain = partial(self._explain, task, threading.get_ident())
+        self._time_limit = TimeLimit(self._session, seconds, self._worker.progress_s)
+
+    def _explain(self, task: asyncio.Task[Any] | None, thread: int, reason: str, _: object) -> str:
+        """Log where the handler hangs, and add that to the reason. Called in any thread."""
+        places = []
+        with never_failing():  # the handler goes on meanwhile, and the limit must hold
+            stack = stack_of_thread(thread) if task is None else stack_of_task(task, thread)
+            hang = hang_in([stack], self.definition.package)
+            log_hang(self._session, hang)
+            places = hang.places
+        return with_places(reason, places)

@@ -1,0 +1,63 @@
+"""Defines the same job as a handler and as a function, each with and without an event loop."""
+
+import asyncio
+import time
+from dataclasses import dataclass
+
+import ritornello.sync
+
+THEME = "job"
+
+
+@dataclass(frozen=True)
+class Kind:
+    is_handler: bool
+    is_async: bool
+
+    def __str__(self):
+        return (
+            f"{'async' if self.is_async else 'sync'} {'handler' if self.is_handler else 'function'}"
+        )
+
+    @property
+    def noun(self):
+        return "session" if self.is_handler else "run"
+
+    def define(self, app, work, *, name=THEME, attempts=20, **options):
+        """`work(key)` does the job. It can return a number of seconds to wait for afterwards."""
+
+        def work_sync(key):
+            time.sleep(work(key) or 0)
+
+        async def work_async(key):
+            await asyncio.sleep(work(key) or 0)
+
+        def handler_sync(session):
+            work_sync(session.key)
+            return ritornello.Finish(keep="1d")
+
+        async def handler_async(session):
+            await work_async(session.key)
+            return ritornello.Finish(keep="1d")
+
+        def function_sync():
+            app.sync.step(work_sync, ritornello.current_run().key)
+
+        async def function_async():
+            await app.aio.step(work_async, ritornello.current_run().key)
+
+        view = app.aio if self.is_async else app.sync
+        if self.is_handler:
+            decorate = view.handler(name, max_attempts=attempts, **options)
+            decorate(handler_async if self.is_async else handler_sync)
+        else:
+            decorate = view.function(name=name, attempts=attempts, **options)
+            decorate(function_async if self.is_async else function_sync)
+
+
+KINDS = [Kind(is_handler, is_async) for is_handler in (True, False) for is_async in (False, True)]
+
+
+def start(client, key, name=THEME):
+    """Create a job of any kind, and return its id. A handler ignores the data."""
+    return client.new(name, f'{{"function": "{name}"}}', key=key, after=0).id

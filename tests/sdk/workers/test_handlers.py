@@ -1,0 +1,182 @@
+"""What only the handlers and the client of an app have."""
+
+import asyncio
+from contextlib import contextmanager
+
+import pytest
+
+import ritornello.sync
+from ritornello import Finish, Hooks, Park, Remove, Store
+from ritornello.testing import LocalServer
+from tests.sdk.cli.commands import Shell
+from tests.waiting import until_sync
+
+
+@pytest.fixture
+def app():
+    return ritornello.sync.App()
+
+
+def remove(_):
+    return Remove()
+
+
+@pytest.mark.parametrize(
+    ("define", "message"),
+    [
+        (lambda app: app.handler(remove), 'as in @app.handler\\("ship"\\)'),
+        (lambda app: app.handler(), "at least one theme"),
+        (lambda app: app.handler("a", attempts=3), "Did you mean max_attempts"),
+        (lambda app: app.handler("a", repeat_ms="10s"), "whole number of milliseconds"),
+        (lambda app: app.handler("a", max_active=-1), "0 or more"),
+        (lambda app: app.handler("a", backoff="linear"), "one of fixed, exponential"),
+        (lambda app: app.handler("a", timeout=0), "timeout is 0"),
+        (lambda app: app.handler("a")(lambda: None), "must take one argument"),
+        (lambda app: app.aio.handler("a")(remove), "or use @app.sync.handler"),
+        (lambda app: app.handler("handled")(lambda _: None), "already has a handler"),
+        (lambda app: app.handler("durable")(remove), "durable is a function"),
+        (lambda app: app.function(name="handled")(remove), "take each other's work"),
+        (lambda _: ritornello.App(sealed=True).handler("a"), "not encrypted"),
+    ],
+)
+def test_mistakes_fail_at_import(app, define, message):
+    app.handler("handled", 7, in_order=True, lease_ms=5e3, max_active=None)(remove)
+    app.function(name="durable")(remove)
+    with pytest.raises((TypeError, ValueError), match=message):
+        define(app)
+
+
+def test_hooks_may_use_the_name_handling_until_the_app_has_handlers(app):
+    class Older(Hooks):
+        handling = "strict"
+
+    app.add_hooks(Older())
+    with pytest.raises(TypeError, match=r"Older\.handling hides"):
+        app.handler("a")
+
+
+@pytest.mark.live
+def test_the_client_follows_its_app_and_never_closes_it(app):
+    client = app.client()
+    app.handler(7)(lambda session: Finish(session.data, keep="1h"))
+    for text in (b"first", b"second"):
+        with LocalServer() as server, server.run(app):
+            with client:
+                client.new(7, text, key="a", after=0)
+            client.close()
+            assert client.get((7, "a"), wait=50).data == text
+
+
+@pytest.mark.live
+@pytest.mark.parametrize(("resets", "end"), [(True, ("done", 1)), (False, ("parked", 30))])
+def test_progress_resets_failures_only_on_request(app, ritornello_server, resets, end):
+    @app.handler("import", max_attempts=3)
+    def import_parts(session):
+        if len(session.chunks) == 50:
+            return Finish("imported", keep="1d")
+        for _ in range(10):
+            session.append("part")
+            if resets:
+                session.reset_failures()
+        raise ConnectionError
+
+    with ritornello_server.run(app) as running:
+        created = app.client().new("import", after=0)
+        running.advance("1h")
+        view = app.client().get(created.id)
+    assert (view.phase, len(view.chunks)) == end
+
+
+@pytest.mark.live
+def test_hooks_see_verdicts_and_their_failed_commit_keeps_the_session(app, ritornello_server):
+    seen = {}
+
+    class Committing(Hooks):
+        attempt = step = carry = None  # these are for functions
+
+        @contextmanager
+        def handling(self, session):
+            try:
+                yield
+            except Park as park:
+                seen[session.key] = f"parked: {park}"
+            else:
+                seen[session.key] = session.verdict
+                if session.key == "conflict":
+                    raise ConnectionError
+
+    verdicts = {"later": Store("1h"), "parks": Park("why"), "conflict": Remove()}
+    app.add_hooks(Committing())
+    app.handler("a")(lambda session: verdicts[session.key])
+    with ritornello_server.run(app) as running:
+        for key in verdicts:
+            app.client().new("a", key=key, after=0)
+        running.advance(0)
+        ends = {view.key: view.history[-1].cause for view in app.client().list("a")}
+    assert seen == verdicts | {"parks": "parked: why"}
+    assert ends == {"later": "requested", "parks": "parked", "conflict": "failed"}
+
+
+@pytest.mark.live
+async def test_a_handler_beside_functions_gets_each_message_once(ritornello_server):
+    app = ritornello.App()
+    client = app.client()
+    received = []
+
+    @app.handler("cart")
+    async def cart(session):
+        received.extend(message.name for message in session.receive())
+        await asyncio.sleep(0.002)
+        return Store()
+
+    @app.sync.function
+    def fill():
+        for number in range(30):
+            app.sync.step(app.sync.client().send, ("cart", "a"), str(number), start=b"")
+
+    async with ritornello_server.run(app) as running:
+        await fill.aio.start()
+        await running.advance(0)
+        assert not (await client.get(("cart", "a"))).messages
+    assert received == [*map(str, range(30))]
+
+
+@pytest.mark.live
+def test_a_repeated_cell_replaces_its_handler_and_defaults(app, ritornello_server):
+    cell = "@app.handler('a', max_active={0})\ndef handle(_): return Finish('{0}', keep='1h')"
+    notebook = {"__name__": "__main__", "app": app, "Finish": Finish}
+    client = app.client()
+    exec(cell.format(1), notebook)  # noqa: S102
+    with ritornello_server.run(app):
+        exec(cell.format(2), notebook)  # noqa: S102
+        assert client.get(client.new("a", after=0).id, wait=50).data == b"2"
+        until_sync(lambda: client.theme("a").policy.max_active == 2)
+
+
+@pytest.mark.live
+def test_a_handler_for_another_apps_function_is_logged(app, ritornello_server, caplog):
+    other = ritornello.sync.App()
+    other.function(name="a")(remove)
+    app.handler("a")(remove)
+    with ritornello_server.run(other), ritornello_server.run(app):
+        until_sync(lambda: "knows a as a durable function" in caplog.text)
+
+
+@pytest.mark.live
+@pytest.mark.parametrize(
+    ("command", "status", "message"),
+    [
+        ("check shop --function parcel", 0, "handlers are not checked"),
+        ("run shop:worker", 2, "define its handlers with @app.handler"),
+    ],
+)
+def test_commands_explain_themselves(ritornello_server, tmp_path, command, status, message):
+    (tmp_path / "shop.py").write_text(
+        "from ritornello.sync import App, Worker\n"
+        "app = App()\n"
+        "app.handler('parcel')(lambda session: None)\n"
+        "worker = Worker(app.client())\n"
+    )
+    with Shell(ritornello_server.url).begin(*command.split(), cwd=tmp_path) as process:
+        assert message in process.communicate()[1]
+    assert process.returncode == status
