@@ -63,6 +63,12 @@ def test_links_have_a_target(path: Path) -> None:
         assert not anchor or anchor in anchors(target), f"broken link to {file}#{anchor}"
 
 
+def test_the_readme_begins_with_a_handler_and_the_commands_to_run_and_test() -> None:
+    beginning = "\n".join((ROOT / "README.md").read_text(encoding="utf-8").splitlines()[:45])
+    for text in ("@app.handler", "`make run`", "`make test`"):
+        assert text in beginning
+
+
 def test_the_table_of_contents_lists_all_pages() -> None:
     contents = DOCS / "README.md"
     for page in set(DOCS.rglob("*.md")) - {contents}:

@@ -82,7 +82,8 @@ def test_the_readme_works_in_the_image(tmp_path):
     outside(f"gunzip < '{built('ritornello-image-*')}' > image.tar")
     outside(f"unshare --mount {' '.join(buildah)} from --name node docker-archive:image.tar")
     inside = [*ISOLATED, *buildah, "run", "--isolation", "chroot", "--network", "host", "node"]
-    run_shell([commands("$ id -u\n10001"), *readme("yes")], {}, before=inside)
+    blocks = [block for block in readme("yes") if "$ curl" not in block.text]  # it has no curl
+    run_shell([commands("$ id -u\n10001"), *blocks], {}, before=inside)
 
 
 def test_the_readme_of_the_npm_package_works(tmp_path):

@@ -194,7 +194,7 @@ def test_the_program_for_users_of_other_systems_runs(
 
 
 def test_all_blocks_have_a_known_language() -> None:
-    known = {"python", "js", "text", "console", "toml", "sh", "json"}
+    known = {"python", "js", "text", "console", "toml", "sh", "json", "yaml"}
     for path in (RECIPES, FUNCTION_RECIPES, HOOKS, *STORIES, *FOLLOWED):
         for section in sections(path):
             for block in section.blocks:

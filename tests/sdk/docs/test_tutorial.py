@@ -29,12 +29,6 @@ GROUPS = {
 }
 
 
-@pytest.fixture
-def port() -> int:
-    """A free port."""
-    return free_ports(1)[0]
-
-
 def blocks_of(page: Path) -> list[Block]:
     parts = sections(page)
     if page.name == "coming-from.md":
@@ -55,7 +49,7 @@ def marked(name: str) -> object:
 @pytest.mark.timeout(240)
 @pytest.mark.parametrize("name", [*map(marked, GROUPS)])
 def test_pages_can_be_followed_with_one_server(
-    name: str, tmp_path: Path, port: int, monkeypatch: pytest.MonkeyPatch
+    name: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     pages = GROUPS[name]
     for variable in [one for one in os.environ if "RITORNELLO" in one]:
@@ -63,9 +57,10 @@ def test_pages_can_be_followed_with_one_server(
     monkeypatch.chdir(tmp_path)
     if name == "nodejs":  # instead of `npm install ws`
         Path("node_modules").symlink_to(ROOT / "tests" / "clients" / "node_modules")
+    port, probe_port = free_ports(2)
     # The pages use the default port. The shorter grace period saves time after the server's start.
     flags = f"--http-bind 127.0.0.1:{port} --reaper-lease-grace-ms 300"
-    changes = {"7601": f"{port}", " serve ": f" serve {flags} "}
+    changes = {"7601": f"{port}", ":8081": f":{probe_port}", " serve ": f" serve {flags} "}
     monkeypatch.setenv("RITORNELLO_URL", f"http://127.0.0.1:{port}")  # for the command line
     others = blocks_of(README)
     start = next(one for one in others if " serve " in one.text)
