@@ -28,6 +28,11 @@ from ritornello.verdicts import Store, Verdict
 
 _log = logging.getLogger("ritornello.worker")
 
+_KEPT_APART = (
+    "%s has lost its worker, like another session in this process. One of them may kill its "
+    "process, so this one waits for the other, or for another worker, for ten minutes at most"
+)
+
 Handle = TypeVar("Handle", bound=Callable[[Any], Any])
 Around = TypeVar("Around", bound=Callable[[Any, Any], Any])
 Call = TypeVar("Call", bound=Callable[..., Any])
@@ -304,6 +309,9 @@ class WorkerBase(Generic[Handle, Around]):
                 raise session.core_held.over()
             self._set_time_limits(session)
             return True
+
+        if session.history[-1].reason != suspects.HAND_BACK_REASON:
+            _log.warning(_KEPT_APART, self._name_of(session))
         await session.give(Store(suspects.HAND_BACK_S, suspects.HAND_BACK_REASON, "shutdown"))
         return False
 
@@ -373,13 +381,13 @@ class WorkerBase(Generic[Handle, Around]):
             drop_frames(error)
 
     def _noun_of(self, session: HeldSession) -> str:
-        return "run" if session.theme in self.run_themes else "session"
+        return "session" if session.has_handler else "run"
 
     def _name_of(self, session: HeldSession) -> str:
         """Describe a session for the log."""
         key = "" if session.key is None else f", key {session.key!r}"
         theme = self._names[session.theme]
-        if session.theme in self.run_themes:
+        if not session.has_handler:
             return f"run {session.id} of {theme}{key}"
         return f"session {session.id} of theme {theme}{key}"
 

@@ -10,6 +10,7 @@ from typing import Any, ClassVar
 
 from ritornello import fields as build
 from ritornello import limits
+from ritornello.core.clock import awake_s
 from ritornello.core.frames import Message, Result
 from ritornello.core.requests import FOREVER, Held, Request, Stage, Stay
 from ritornello.errors import LeaseLost, RitornelloError, UnseenMessages
@@ -81,6 +82,7 @@ class HeldSession:
     _is_user = False  # whether this object counts in `Held.users`
     verdict: Verdict | None = None  # the verdict that the holder has returned or given, if any
     has_handler = False  # whether a worker has passed it to a handler. Not for users
+    timeout_ends_s = FOREVER  # when the `timeout` of an app ends, by `awake_s`. Not for users
     is_reported = False  # whether the session's failure was already logged. Not for users
     trouble = ""  # reason recorded for a failure; by default, the error's type. Not for users
     # Set if the process can be killed for this session. `limiter(key, seconds, reason)` sets a time
@@ -233,10 +235,12 @@ class HeldSession:
 
         `progress` limits the time between two operations, and `total` the time from now on, in
         seconds. When a limit is exceeded, you lose the session, and it is stored with the cause
-        `failed`. Time limits work even if the program is blocked.
+        `failed`. Time limits work even if the program is blocked. They cannot extend the `timeout`
+        of an app's handler.
         """
         progress_s = FOREVER if progress is None else build.seconds_of(progress, "progress")
         total_s = FOREVER if total is None else build.seconds_of(total, "total")
+        total_s = min(total_s, round(max(self.timeout_ends_s - awake_s(), 0), 3))
         self._core.post(lambda held: held.home.bound(held, progress_s, total_s), self.core_held)
 
     # Requests

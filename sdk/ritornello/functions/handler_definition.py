@@ -9,6 +9,27 @@ from ritornello.functions.options import refuse_unknown
 from ritornello.models import PolicyChanges
 from ritornello.origins import Origin
 
+_DAY_MS = 86_400_000
+_DELAY_MAX_MS = 3650 * _DAY_MS
+_COUNT_MAX = 2**31 - 1
+
+# What the cluster accepts. It would refuse other values only when a worker starts.
+RANGES = {
+    "repeat_ms": (0, _DELAY_MAX_MS),
+    "repeat_cap_ms": (1, _DELAY_MAX_MS),
+    "jitter_permille": (0, 1000),
+    "lease_ms": (100, _DAY_MS),
+    "progress_ms": (0, 30 * _DAY_MS),
+    "max_attempts": (0, 1000),
+    "max_active": (0, _COUNT_MAX),
+    "max_sessions": (0, _COUNT_MAX),
+    "max_active_per_group": (0, _COUNT_MAX),
+    "max_starts_per_minute": (0, 1_000_000),
+    "in_order": (0, 1),
+    "take_turns": (0, 1),
+    "keep_parked_ms": (0, _DELAY_MAX_MS),
+}
+
 
 class HandlerDefinition:
     """The handler of one theme, with its checked options."""
@@ -61,7 +82,7 @@ class HandlerDefinition:
 
 
 def policy_defaults_of(settings: Mapping[str, object]) -> dict[str, int | str]:
-    """Check the policy settings of `App.handler`. The cluster checks their upper limits."""
+    """Check the policy settings of `App.handler`. Raises TypeError and ValueError."""
     kinds = PolicyChanges.__annotations__
     refuse_unknown("handler", settings, ["timeout", *kinds])
     return {
@@ -77,7 +98,8 @@ def _checked(name: str, value: object, choices: tuple[str, ...]) -> int | str:
             raise ValueError(f"{name} is {value!r}; it must be one of {', '.join(choices)}")
         return str(value)
 
-    if isinstance(value, int | float) and value >= 0 and value % 1 == 0:
+    least, most = RANGES[name]
+    if isinstance(value, int | float) and least <= value <= most and value % 1 == 0:
         return int(value)
     unit = " of milliseconds" if name.endswith("_ms") else ""
-    raise ValueError(f"{name} is {value!r}; it must be a whole number{unit}, 0 or more")
+    raise ValueError(f"{name} is {value!r}; it must be a whole number{unit} from {least} to {most}")

@@ -68,8 +68,9 @@ class Hooks:
         """Return a context manager for each call of a session handler.
 
         The handler sees the context variables that it sets. It gets the handler's error,
-        `TimeoutError` after the `timeout`, and a `Park` that is raised or returned. If the worker
-        stops or loses the session, it gets `asyncio.CancelledError` or `LeaseLost`.
+        `TimeoutError` after the `timeout`, `TypeError` without a verdict, and a `Park` that is
+        raised or returned. A `Store` is no error, whatever its cause. If the worker stops or loses
+        the session, it gets `asyncio.CancelledError` or `LeaseLost`.
 
         At its end, `session.verdict` has the verdict. A returned verdict is sent only afterwards,
         so an error of the hook fails the attempt, also at its end.

@@ -98,7 +98,7 @@ async def test_a_plain_worker_isolates_nothing_before_the_last_attempt(ritornell
         await until(lambda: len(begun) == 2)
 
 
-async def test_a_last_attempt_is_isolated_for_ten_minutes(ritornello_server, client):
+async def test_a_last_attempt_is_isolated_for_ten_minutes(ritornello_server, client, caplog):
     await client.set_policy("job", max_attempts=2)
     await lose_workers(ritornello_server, client, 1)
     async with endless_handlers(client) as begun, asyncio.timeout(60):
@@ -107,3 +107,4 @@ async def test_a_last_attempt_is_isolated_for_ten_minutes(ritornello_server, cli
             if (await client.theme("job")).stored:  # a session was handed back
                 ritornello_server.clock.advance(60)
         assert 600_000 <= ritornello_server.clock.now_ms - since_ms <= 720_000
+    assert caplog.text.count("for ten minutes at most") == 1

@@ -8,6 +8,7 @@ import pytest
 import ritornello.sync
 from ritornello import Finish, Hooks, Park, Remove, Store
 from ritornello.testing import LocalServer
+from ritornello_state.policy import POLICY_RANGES
 from tests.sdk.cli.commands import Shell
 from tests.waiting import until_sync
 
@@ -28,7 +29,7 @@ def remove(_):
         (lambda app: app.handler(), "at least one theme"),
         (lambda app: app.handler("a", attempts=3), "Did you mean max_attempts"),
         (lambda app: app.handler("a", repeat_ms="10s"), "whole number of milliseconds"),
-        (lambda app: app.handler("a", max_active=-1), "0 or more"),
+        (lambda app: app.handler("a", max_active=-1), "from 0 to"),
         (lambda app: app.handler("a", backoff="linear"), "one of fixed, exponential"),
         (lambda app: app.handler("a", timeout=0), "timeout is 0"),
         (lambda app: app.handler("a")(lambda: None), "must take one argument"),
@@ -44,6 +45,34 @@ def test_mistakes_fail_at_import(app, define, message):
     app.function(name="durable")(remove)
     with pytest.raises((TypeError, ValueError), match=message):
         define(app)
+
+
+@pytest.mark.parametrize("setting", sorted(POLICY_RANGES.keys() - {"backoff", "history"}))
+def test_the_decorator_accepts_the_same_numbers_as_the_cluster(app, setting):
+    allowed = POLICY_RANGES[setting]
+    for limit, beyond in ((allowed.minimum, -1), (allowed.maximum, 1)):
+        app.handler("a", **{setting: limit})
+        with pytest.raises(ValueError, match=setting):
+            app.handler("a", **{setting: limit + beyond})
+
+
+@pytest.mark.live
+def test_a_handler_can_wait_for_a_run_in_a_test(app, ritornello_server):
+    price = app.function(name="price")(lambda: "12")
+    app.handler("a")(lambda _: Finish(price.start().result(), keep="1h"))
+    with ritornello_server.run(app):
+        assert app.client().get(app.client().new("a", after=0).id, wait=50).data == b"12"
+
+
+@pytest.mark.live
+def test_bound_keeps_the_timeout(app, ritornello_server):
+    @app.aio.handler("a", timeout=0.2, max_attempts=1)
+    async def hang(session):
+        session.bound(progress="1h")
+        await asyncio.Event().wait()
+
+    with ritornello_server.run(app):
+        assert app.client().get(app.client().new("a", after=0).id, wait=50).phase == "parked"
 
 
 def test_hooks_may_use_the_name_handling_until_the_app_has_handlers(app):
@@ -98,14 +127,14 @@ def test_hooks_see_verdicts_and_their_failed_commit_keeps_the_session(app, ritor
         def handling(self, session):
             try:
                 yield
-            except Park as park:
-                seen[session.key] = f"parked: {park}"
+            except (Park, TypeError) as error:
+                seen[session.key] = type(error).__name__
             else:
                 seen[session.key] = session.verdict
                 if session.key == "conflict":
                     raise ConnectionError
 
-    verdicts = {"later": Store("1h"), "parks": Park("why"), "conflict": Remove()}
+    verdicts = {"later": Store("1h"), "parks": Park("why"), "conflict": Remove(), "none": None}
     app.add_hooks(Committing())
     app.handler("a")(lambda session: verdicts[session.key])
     with ritornello_server.run(app) as running:
@@ -113,8 +142,8 @@ def test_hooks_see_verdicts_and_their_failed_commit_keeps_the_session(app, ritor
             app.client().new("a", key=key, after=0)
         running.advance(0)
         ends = {view.key: view.history[-1].cause for view in app.client().list("a")}
-    assert seen == verdicts | {"parks": "parked: why"}
-    assert ends == {"later": "requested", "parks": "parked", "conflict": "failed"}
+    assert seen == verdicts | {"parks": "Park", "none": "NotAVerdict"}
+    assert ends == {"later": "requested", "parks": "parked", "conflict": "failed", "none": "failed"}
 
 
 @pytest.mark.live

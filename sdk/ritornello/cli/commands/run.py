@@ -164,6 +164,7 @@ def run(
     watch.why_waiting = lambda: "".join(need.trouble for need in app.parts.needs)
     cluster = global_options.cluster()
     urls = app.join(cluster.urls, global_options.token(cluster), cluster.tls())
+    _check_cluster(app, urls)
 
     label = f"worker {place.number}: " if place else ""
     if place is None or place.number == 1:
@@ -207,6 +208,19 @@ def _import_app(name: str, watch: Watch, reloader: Reloader | None) -> tuple[str
         reloader.wait_after(error)
 
 
+def _check_cluster(app: AppBase, urls: tuple[str, ...]) -> None:
+    """A request during the import binds the app to the default cluster, whatever --url says."""
+    if app.parts.addresses == ",".join(sorted(urls)):
+        return
+    text = (
+        f"the app has used {app.parts.addresses} during its import, so it cannot use "
+        f"{', '.join(urls)}. Set RITORNELLO_URL, or make no requests during the import"
+    )
+    if app.parts.handlers:
+        raise click.UsageError(text)
+    tell(f"ritornello: {text}")  # an error would stop programs of earlier releases
+
+
 def _print_summary(
     name: str, app: AppBase, urls: tuple[str, ...], global_options: GlobalOptions
 ) -> None:
@@ -215,11 +229,6 @@ def _print_summary(
     verb = "runs" if wording.has_functions else "handles"
     tell(f"{name} {verb} {served}; cluster: {', '.join(urls)}")
     global_options.warn_if_ignored(urls)
-    if app.parts.addresses != ",".join(sorted(urls)):
-        tell(
-            f"ritornello: the app has used {app.parts.addresses} during its import, so this worker "
-            "uses that cluster instead. Set RITORNELLO_URL, or make no requests during the import"
-        )
     warn_of_untaken(app.parts)
 
 

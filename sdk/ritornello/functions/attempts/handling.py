@@ -6,6 +6,7 @@ from collections.abc import Sequence
 from functools import partial, wraps
 from typing import Any, Self
 
+from ritornello.core.clock import awake_s
 from ritornello.functions.execution.activation import exit_error
 from ritornello.functions.execution.frames import stack_of_task, stack_of_thread
 from ritornello.functions.execution.places import hang_in
@@ -16,7 +17,7 @@ from ritornello.functions.world.access import Backend
 from ritornello.functions.world.rehearsal import in_test
 from ritornello.functions.world.time_limit import TimeLimit, log_hang
 from ritornello.handlers import AnyWorker
-from ritornello.held import HeldSession
+from ritornello.held import HeldSession, NotAVerdict
 from ritornello.runs.causes import with_places
 from ritornello.verdicts import Park, Verdict
 
@@ -30,6 +31,7 @@ def handle_for(
         with _Handling(original.newest, session, backend, hooks, worker) as handling:
             return handling.note(await handling.definition.call(session))
 
+    # `frames.stack_of_thread` knows this function by its name.
     def handle_sync(session: HeldSession) -> Verdict | None:
         with _Handling(original.newest, session, backend, hooks, worker) as handling:
             return handling.note(handling.definition.call(session))
@@ -51,6 +53,7 @@ class _Handling:
         self.definition = definition
         self._session = session
         self._worker = worker
+        self._returned: object = None
         self._time_limit: TimeLimit | None = None
         self._around = AroundHandler(hooks, lambda hook: hook.handling(session)) if hooks else None
 
@@ -72,6 +75,7 @@ class _Handling:
 
     def note(self, verdict: Verdict | None) -> Verdict | None:
         """Show the hooks the verdict that the handler has returned."""
+        self._returned = verdict
         if isinstance(verdict, Verdict):
             self._session.verdict = verdict
         return verdict
@@ -101,14 +105,19 @@ class _Handling:
         session = self._session
         if session.is_overdue:
             return TimeoutError(str(session.core_held.loss))
-        if error is None and isinstance(session.verdict, Park):
-            return session.verdict
-        return error
+        if error is not None:
+            return error
+        if session.is_lost:
+            return session.core_held.over()
+        if session.verdict is None and session.is_held:
+            return NotAVerdict(self._returned)
+        return session.verdict if isinstance(session.verdict, Park) else None
 
     def _limit_time(self, seconds: float) -> None:
         task = asyncio.current_task() if self.definition.is_async else None
         self._session.core_held.explain = partial(self._explain, task, threading.get_ident())
         self._time_limit = TimeLimit(self._session, seconds, self._worker.progress_s)
+        self._session.timeout_ends_s = awake_s() + seconds
 
     def _explain(self, task: asyncio.Task[Any] | None, thread: int, reason: str, _: object) -> str:
         """Log where the handler hangs, and add that to the reason. Called in any thread."""

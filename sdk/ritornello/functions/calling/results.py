@@ -45,7 +45,7 @@ class Ends(Generic[R]):
         for run in self._runs:
             self._by_id.setdefault(run.id, []).append(run)
 
-        self._rehearsal = backend.rehearsal
+        self._rehearsal = backend.test_clock
         self._end_s = inf
         self._end_ms = None
         if timeout is not None:

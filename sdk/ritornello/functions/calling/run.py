@@ -253,7 +253,7 @@ class RunBase(CallerBase):
     async def _wait(self, timeout: Seconds | None, value: str = "") -> Linked | SessionView:
         """Wait until the run has ended or has the value. After the timeout, returns its view."""
         client = self.access.client
-        rehearsal = self.access.backend.rehearsal
+        rehearsal = self.access.backend.test_clock
         fields = {"op": "get", "id": self.id} | ({"value": value} if value else {})
         if rehearsal is not None:
             return await self._wait_in_test(rehearsal, partial(client.ask, fields), timeout)

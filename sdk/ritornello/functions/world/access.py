@@ -13,6 +13,7 @@ from ritornello.core.core import Token
 from ritornello.core.frames import Linked
 from ritornello.core.nodes import node_urls
 from ritornello.errors import SessionNotFound
+from ritornello.functions.log import handled_session
 from ritornello.functions.values.secrets import Secrets
 from ritornello.functions.world.large import LargeValues
 from ritornello.functions.world.others import linked_of, read_all
@@ -74,6 +75,11 @@ class Backend:
     def now_ms(self) -> int:
         """The wall clock of this machine, or the clock of a test."""
         return round(time.time() * 1000) if self.rehearsal is None else self.rehearsal.now_ms
+
+    @property
+    def test_clock(self) -> Rehearsal | None:
+        """The test whose clock a wait for a run advances. A handler would wait for itself."""
+        return self.rehearsal if handled_session.get() is None else None
 
     @contextmanager
     def rehearsed(self, client: ClientBase[Any], rehearsal: Rehearsal) -> Iterator[None]:
