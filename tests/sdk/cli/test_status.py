@@ -4,11 +4,13 @@ import asyncio
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from pathlib import Path
+from threading import Event
 
 import pytest
 
+from ritornello.sync import App, Client
 from tests.api.servers import Running, Server, in_a_thread, three_nodes
-from tests.sdk.cli.commands import Shell
+from tests.sdk.cli.commands import LONG_S, Shell
 from tests.waiting import until
 
 pytestmark = pytest.mark.live
@@ -41,6 +43,29 @@ def test_a_cluster_without_a_leader_is_an_error(shell: Shell, tmp_path: Path) ->
     )
     assert "members add" in result.errors
     assert (as_json.status, as_json.json["leader"]) == (5, None)
+
+
+def test_the_worker_of_a_handler_is_named(shell: Shell, client: Client, theme: int) -> None:
+    app = App(shell.url)
+    may_end = Event()
+
+    @app.handler(theme)
+    def hold(session):
+        may_end.wait(LONG_S)
+        session.remove()
+
+    created = client.new(theme, after=0)
+    with app.working():
+        asyncio.run(until(lambda: client.get(created.id).worker))
+        name = client.get(created.id).worker
+        shown = shell.good("sessions", "show", created.id)
+        drawn = shell.at_terminal("status")
+        piped = shell.good("status")
+        may_end.set()
+
+    assert shown.errors == f"held by the worker {name}\n"
+    assert [name, str(theme)] in [line.split()[:2] for line in drawn.out.splitlines()]
+    assert name not in shown.out + piped.out  # scripts read these
 
 
 def test_an_empty_node_shows_no_voters(shell: Shell, tmp_path: Path) -> None:

@@ -21,6 +21,10 @@ export const me = store(/** @type {Partial<Api.MeAnswer> | undefined} */ (undefi
 export const hasOnlyFunctions = store(remembered("work") === "functions");
 hasOnlyFunctions.subscribe(() => remember("work", hasOnlyFunctions.value ? "functions" : "sessions"));
 
+// Whether no function is declared. Then the console does not speak of functions and runs.
+export const hasNoFunctions = store(remembered("functions") === "none");
+hasNoFunctions.subscribe(() => remember("functions", hasNoFunctions.value ? "none" : "some"));
+
 const THEMES = 100;
 const SCOPES = ["read", "call", "operate", "admin"];
 
@@ -176,6 +180,9 @@ export async function readThemes() {
   const page = await get("v1/themes", { limit: THEMES });
   const themes = page.themes.filter((one) => !one.theme_name?.startsWith("steps.") && !isOfBroker(one));
   hasOnlyFunctions.set(themes.length > 0 && themes.every((one) => one.is_function));
+  // The theme of a function may be empty, or on a later page.
+  const hasFunctions = themes.some((one) => one.is_function) || (await find("v1/functions", { limit: 1 }))?.functions.length;
+  hasNoFunctions.set(!hasFunctions);
   return { themes, isAll: !page.cursor };
 }
 

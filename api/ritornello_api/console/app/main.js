@@ -3,7 +3,7 @@
 import { html, render, useEffect, useErrorBoundary, useRef, useState } from "../vendor/preact.js";
 import { Now } from "../views/now.js";
 import { SignIn } from "../views/signing.js";
-import { hasOnlyFunctions, learnWho, lostSince, me, readThemes, signOut } from "./api.js";
+import { hasNoFunctions, hasOnlyFunctions, learnWho, lostSince, me, readThemes, signOut } from "./api.js";
 import { Act, Announcements, Failure, NoPage } from "./parts.js";
 import { go, href, route } from "./routing.js";
 import { useStore } from "./store.js";
@@ -20,15 +20,20 @@ const VIEWS = new Map([
   ["events", ["Events", () => import("../views/events.js")]],
 ]);
 
-// For somebody who has only functions, the links to these views are in the footer.
-const SECONDARY = ["themes", "sessions", "events"];
+// The views that this cluster has little use for. Their links are in the footer.
+function useSecondaryViews() {
+  const hasOnly = useStore(hasOnlyFunctions);
+  const hasNone = useStore(hasNoFunctions);
+  if (hasOnly) return ["themes", "sessions", "events"];
+  return hasNone ? ["functions", "runs", "questions"] : [];
+}
 
 const link = (name, place) => html`<a href=${href(name ? [name] : [])}
   aria-current=${place === name ? "page" : undefined}>${VIEWS.get(name)?.[0] ?? "Now"}</a>`;
 
 function Head({ place, isIn }) {
-  const isShort = useStore(hasOnlyFunctions);
-  const names = ["", ...VIEWS.keys()].filter((one) => !isShort || !SECONDARY.includes(one));
+  const secondary = useSecondaryViews();
+  const names = ["", ...VIEWS.keys()].filter((one) => !secondary.includes(one));
   return html`<header>
     <a class="skip" href="#main" onClick=${skip}>Skip to content</a>
     <a class="brand" href=${href([])}><img src="console/app/icon.svg" alt="" width="24"
@@ -48,6 +53,7 @@ function skip(event) {
 
 function Search() {
   const field = useRef();
+  const hint = useStore(hasNoFunctions) ? "Key or id" : "Key, id or argument";
   useEffect(() => {
     const press = (event) => {
       const isWriting = event.target.closest("input, textarea, select, dialog");
@@ -65,7 +71,7 @@ function Search() {
     field.current.value = "";
   };
   return html`<form class="search" role="search" onSubmit=${find}>
-    <input ref=${field} type="search" placeholder="Key, id or argument"
+    <input ref=${field} type="search" placeholder=${hint}
       aria-label="Find by id, group, argument, or a part of the key"
       aria-keyshortcuts="/" autocomplete="off" spellcheck="false" />
     <kbd aria-hidden="true">/</kbd>
@@ -110,10 +116,11 @@ function View({ parts }) {
 function Foot() {
   const who = useStore(me);
   const isExact = useStore(showsExact);
+  const secondary = useSecondaryViews();
   return html`<footer>
     <label><input type="checkbox" checked=${isExact}
       onChange=${() => showsExact.set(!isExact)} /> Exact times</label>
-    ${useStore(hasOnlyFunctions) && who?.scope && SECONDARY.map((one) => link(one))}
+    ${who?.scope && secondary.map((one) => link(one))}
     <a href="openapi.json">API</a>
     ${
       who?.wants_token &&

@@ -3,7 +3,7 @@
 export const PHASES = {
   ready: "due, and waits for a worker",
   active: "a worker is working on it",
-  stored: "comes back later",
+  stored: "waits for its time, or for a message",
   parked: "set aside until somebody unparks it",
   done: "finished, and its result is kept",
 };
@@ -91,6 +91,24 @@ export const isOfBroker = (one) => /^[^.]+\._(bindings$|notices\.)/.test(one.the
 // The newest entry of a session's history, if it has one.
 /** @param {Api.SessionView} session */
 export const lastCause = (session) => session.history.at(-1);
+
+// A handler that waits for a message without a timeout stores its session for this time.
+const NO_TIMEOUT_MS = 3650 * 86_400_000;
+
+/** @param {Api.SessionView} session */
+export function waitsForMessage(session) {
+  const last = lastCause(session);
+  return last?.cause === "requested" && session.due_ms === last.last_ms + NO_TIMEOUT_MS;
+}
+
+// The title for `attempts`, which counts every delivery. If a handler has asked for them, "Attempts"
+// would suggest failures.
+/** @param {Api.SessionView[]} sessions */
+export const attemptsTitle = (sessions) =>
+  sessions.some(({ history }) => history.some(({ cause }) => cause === "requested")) ? "Turns" : "Attempts";
+
+export const EMPTY_TURN =
+  "A session that waits for a message gets a turn without messages. Its handler may take that for a timeout, and remove the session.";
 
 // The reason of a history entry.
 /** @param {Api.CauseView | undefined} cause */

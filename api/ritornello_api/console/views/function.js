@@ -14,6 +14,7 @@ import { Activity } from "./now.js";
 import { Selection } from "./selection.js";
 import { Start } from "./start.js";
 import { FunctionTable, State } from "./table.js";
+import { Workers } from "./workers.js";
 
 const RUNS = 5;
 const ROUNDS = 30;
@@ -170,37 +171,6 @@ function Plots({ value: { buckets, bucket_ms } }) {
       line("longest", "max_ms", "line-3", Math.max(0, ...buckets.map((one) => one.max_ms ?? 0))),
       line("mean", "mean_ms", "line-1", sum((one) => (one.mean_ms ?? 0) * one.runs) / (runs || 1)),
     ]} />`;
-}
-
-// Newest first. With `of`, the table says which workers have the declaration that decides, but only
-// if they differ: old and new code often have the same declaration.
-/** @param {{ workers: Api.WorkerView[], of?: Api.FunctionAnswer }} props */
-export function Workers({ workers, of }) {
-  const decides = (one) => of && one.functions[of.name] === of.hash;
-  const columns = /** @type {[string, (one: Api.WorkerView) => any][]} */ ([
-    ["Started", (one) => html`<${Time} ms=${one.started_ms} />`],
-    of
-      ? !workers.every(decides) && ["Declaration", (one) => (decides(one) ? "current" : "earlier")]
-      : ["Functions", (one) => number(Object.keys(one.functions).length)],
-    ["Release", (one) => one.release],
-    ["Busy", (one) => `${number(one.active)} of ${number(one.slots)}`],
-    ["Seen", (one) => html`<${Time} ms=${one.seen_ms} />`],
-  ].filter(Boolean));
-  return html`<div class="scroll">
-    <table class="nodes">
-      <thead>
-        <tr><th>Worker</th>${columns.map(([title]) => html`<th class="right">${title}</th>`)}</tr>
-      </thead>
-      <tbody>
-        ${workers.toSorted((a, b) => b.started_ms - a.started_ms).map(
-          (one) => html`<tr>
-            <th scope="row">${one.name}${!one.name.includes(one.host) && html` <span class="note">${one.host}</span>`}</th>
-            ${columns.map(([title, show]) => html`<td class="right" data-title=${title}>${show(one)}</td>`)}
-          </tr>`,
-        )}
-      </tbody>
-    </table>
-  </div>`;
 }
 
 function signature(name, { parameters }) {

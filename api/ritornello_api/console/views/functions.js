@@ -6,9 +6,10 @@ import { useLive } from "../app/live.js";
 import { Command, Empty, Loaded, NoPage } from "../app/parts.js";
 import { href, route } from "../app/routing.js";
 import { useStore } from "../app/store.js";
-import { FunctionPage, Workers } from "./function.js";
+import { FunctionPage } from "./function.js";
 import { RunPage } from "./run.js";
 import { FunctionTable } from "./table.js";
+import { WorkerSection } from "./workers.js";
 
 const PAGE = 200;
 
@@ -34,7 +35,6 @@ async function load(pages) {
 function All() {
   const pages = useRef(1); // not a state, so that the table stays while more functions are loaded
   const live = useLive(() => load(pages.current), []);
-  const workers = useLive(() => get("v1/workers", { limit: PAGE }), []).value;
   const more = () => {
     pages.current++;
     live.reload();
@@ -47,14 +47,7 @@ function All() {
             ${cursor && html`<p><button type="button" onClick=${more}>Show more</button></p>`}`
           : html`<${None} />`}<//>
     </section>
-    ${
-      Boolean(workers?.workers.length) &&
-      html`<section>
-        <h2>Workers</h2>
-        <${Workers} workers=${workers?.workers} />
-        ${workers?.cursor && html`<p class="note">These are the first ${PAGE}.</p>`}
-      </section>`
-    }`;
+    <${WorkerSection} />`;
 }
 
 function None() {

@@ -3,17 +3,26 @@
 import { html, useState } from "../vendor/preact.js";
 import { Data, decoded } from "../app/data.js";
 import { mistakeIn } from "../app/json.js";
-import { Act, Dialog } from "../app/parts.js";
+import { Act, Dialog, Time } from "../app/parts.js";
 
-/** @param {{ messages: Api.MessageView[] }} props */
-export function Messages({ messages }) {
+/** @param {{ messages: Api.MessageView[], isFailing: boolean }} props */
+export function Messages({ messages, isFailing }) {
   if (!messages.length) return null;
   return html`<section>
     <h2>Messages</h2>
+    ${
+      isFailing &&
+      html`<p class="note">Each retry gets these messages again. If one of them causes the failure, let the
+        ${" "}handler catch its error inside the loop: see “Skip a bad message” in the manual.</p>`
+    }
     <ol class="steps">
       ${messages.map(
         (one) => html`<li key=${one.number}>
-          <div class="entry"><p><b>${one.name}</b></p></div>
+          <div class="entry">
+            <p><b>${one.name}</b> <span class="note">number ${one.number}${
+              one.at_ms && html`, arrived <${Time} ms=${one.at_ms} />`
+            }</span></p>
+          </div>
           <${Data} chunks=${[decoded(one.data)]} label=${`Message ${one.name}`} />
         </li>`,
       )}
@@ -21,15 +30,15 @@ export function Messages({ messages }) {
   </section>`;
 }
 
-/** @param {{ to: string, awaited?: string, send: (name: string, text: string) => Promise<any>, close: () => void }} props */
-export function Send({ to, awaited = "", send, close }) {
+/** @param {{ to: string, awaited?: string, isRun?: boolean, send: (name: string, text: string) => Promise<any>, close: () => void }} props */
+export function Send({ to, awaited = "", isRun = true, send, close }) {
   const [name, setName] = useState(awaited.split(" or ")[0]); // a run can wait for several
   const [text, setText] = useState("");
   const [warned, setWarned] = useState(); // the text that the user was warned about
   const mistake = mistakeIn(text);
   const isWarned = mistake && warned === text;
   return html`<${Dialog} title=${`Send a message to ${to}`} close=${close}>
-    <p class="note">If it waits for a message with this name, it continues at once.</p>
+    <p class="note">If it waits for a message${isRun && " with this name"}, it continues at once.</p>
     <label>Name <input autofocus=${!awaited} value=${name} placeholder="paid"
       onInput=${(event) => setName(event.target.value)} /></label>
     <label>Content

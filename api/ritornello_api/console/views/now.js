@@ -1,7 +1,7 @@
 // The first view: current problems, recent failures, plots of the last hour, and the nodes.
 
 import { html, useEffect } from "../vendor/preact.js";
-import { ROOT, change, gather, get, hasOnlyFunctions, may, path, readThemes } from "../app/api.js";
+import { ROOT, change, gather, get, hasNoFunctions, hasOnlyFunctions, may, path, readThemes } from "../app/api.js";
 import { useLive } from "../app/live.js";
 import { Act, Command, Empty, Loaded, Mark, Time } from "../app/parts.js";
 import { Plot } from "../app/plots.js";
@@ -11,6 +11,7 @@ import { duration } from "../app/time.js";
 import { bytes, count, lastCause, listed, number, reasonOf, short, titleOf } from "../app/words.js";
 import { RunTable } from "./lists.js";
 import { Causes, useCounts } from "./selection.js";
+import { WorkerSection } from "./workers.js";
 
 const SHOWN = 8; // maximum number of warnings
 const FAILURES = 3; // maximum number of ended runs
@@ -33,8 +34,9 @@ export function Now() {
   const live = useLive(load, []);
   return html`<${Loaded} live=${live}>${(value) => html`<${Overview} ...${value}
     reload=${live.reload} />`}<//>
-    ${live.value && html`<${Failures} />`}
+    ${live.value && !hasNoFunctions.value && html`<${Failures} />`}
     ${live.value?.themes[0] && html`<${Activity} isFunction=${hasOnlyFunctions.value} />`}
+    ${live.value && !hasOnlyFunctions.value && html`<${WorkerSection} />`}
     ${live.value && html`<${Members} ...${live.value} />`}`;
 }
 
@@ -134,15 +136,16 @@ const olderRelease = ({ node }) => ({
 });
 
 /** @param {{ one: Api.ClusterWarning, isFunction: boolean, reload: () => void }} props */
-function Warning({ one, isFunction, reload }) {
+export function Warning({ one, isFunction, reload }) {
   const { code, theme } = one;
   const isParked = code === "sessions_parked";
   const isPaused = code === "theme_paused";
   const runs = (query) => href(["runs"], { function: theme, ...query });
   const [title, to] = {
     sessions_parked: ["See why", isFunction ? runs({ phase: "parked" }) : href(["sessions"], { theme, phase: "parked" })],
+    sessions_failing: ["See why", href(one.session ? ["sessions", one.session] : ["themes", theme])],
     schedule_failing: ["See why", runs({ failed: "true" })],
-    workers_full: ["Show them", runs({ phase: "running" })],
+    workers_full: ["Show them", isFunction ? runs({ phase: "running" }) : href(["sessions"], { theme, phase: "active" })],
   }[code] ?? ["Open", theme && !isPaused && href([isFunction ? "functions" : "themes", theme])];
   // Commands are between backticks.
   const help = one.help
@@ -186,7 +189,7 @@ function Example({ theme, otherwise }) {
 
 function First() {
   return html`<${Empty} title="There is no work yet">
-    <p>Start a worker, and its functions appear here:</p>
+    <p>Start a worker, and it appears here:</p>
     <${Command} text="ritornello run shop:app" />
     <p>Or create work over HTTP:</p>
     <${Command} text=${`curl -d 'ship it' '${ROOT}v1/themes/ship/sessions?repeat_after=0'`} />

@@ -1,7 +1,7 @@
 // The policy of a theme, a form to change it, and a preview of the retries.
 
 import { html, useState } from "../vendor/preact.js";
-import { change, get, may, path } from "../app/api.js";
+import { change, hasNoFunctions, get, may, path } from "../app/api.js";
 import { useLive } from "../app/live.js";
 import { Act, Loaded, pressMain } from "../app/parts.js";
 import { duration, durationAdvice, editable, parseDuration } from "../app/time.js";
@@ -202,6 +202,7 @@ function Preview({ policy, attempts }) {
     </ol>
     ${
       attempts === undefined &&
+      !hasNoFunctions.value &&
       html`<p class="note">A durable function also has a limit in its code, <code>attempts</code>.
         ${" "}The lower limit counts.</p>`
     }

@@ -40,8 +40,9 @@ export function Queue({ theme, group, dueMs }) {
       ${" "}allows ${most} active at a time in each group.`;
   }
   if (value.active || workers) {
+    const busy = value.is_function ? href(["runs"], { phase: "running" }) : href(["sessions"], { phase: "active" });
     return html`Its queue has a length of ${number(value.ready)}.
-      ${" "}<a href=${href(["runs"], { phase: "running" })}>Show what keeps the workers busy</a>`;
+      ${" "}<a href=${busy}>Show what keeps the workers busy</a>`;
   }
   return html`No worker takes work from ${link}. Are its workers running?`;
 }

@@ -8,6 +8,7 @@ import { href } from "../app/routing.js";
 import { callText, findRun, hasEnded, nameOf, readRuns, taskOf, tookOf, unwrapped } from "../app/runs.js";
 import { number } from "../app/words.js";
 import { Actions, FinalActions, Forget } from "./actions.js";
+import { EndedSession, wasSession } from "./ended.js";
 import { Doing, Gaps, RunPhase, RunTable, Trouble } from "./lists.js";
 import { Output } from "./output.js";
 import { Asked } from "./questions.js";
@@ -22,10 +23,14 @@ export const pauseFor = (run) => (run?.end ? 30_000 : (run?.steps ?? 0) > 1000 ?
 
 /** @param {{ where: string, end?: string }} props */
 export function RunPage({ where, end }) {
-  const live = useLive(() => findRun(where, end), [where, end], (found) => pauseFor(found?.run));
-  return html`<${Loaded} live=${live}>${({ run, gaps }) =>
+  const load = async () => {
+    const found = await findRun(where, end);
+    return { ...found, isSession: await wasSession(found.run) };
+  };
+  const live = useLive(load, [where, end], (found) => pauseFor(found?.run));
+  return html`<${Loaded} live=${live}>${({ run, gaps, isSession }) =>
     run
-      ? html`<${Run} key=${run.id} run=${run} reload=${live.reload} />`
+      ? html`<${isSession ? EndedSession : Run} key=${run.id} run=${run} reload=${live.reload} />`
       : html`<${Gaps} gaps=${gaps} />
         <${Empty} title="There is no such run">
           <p>It may have ended without a history, or its history has expired or was deleted.</p>

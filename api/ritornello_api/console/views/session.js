@@ -11,19 +11,29 @@ import { useStore } from "../app/store.js";
 import { durationAdvice, exact, now, parseDuration } from "../app/time.js";
 import {
   CAUSES,
+  EMPTY_TURN,
   TROUBLE,
+  attemptsTitle,
   bytes,
   count,
   lastCause,
   reasonOf,
   themeOf,
   titleOf,
+  waitsForMessage,
 } from "../app/words.js";
 import { callOf } from "./celery.js";
+import { EndedSession, wasSession } from "./ended.js";
 import { Messages, Send } from "./messages.js";
 import { Output } from "./output.js";
 import { Queue } from "./queue.js";
 import { Run, pauseFor } from "./run.js";
+
+const TAKEN = "This takes the session from its worker, whose code may go on, but can save nothing more.";
+
+// A change of an active session needs its holder's epoch.
+/** @param {Api.SessionView} session */
+const heldEpoch = (session) => (session.phase === "active" ? session.epoch : undefined);
 
 // `where` and `whereRun` are the paths of the session, and of the run that it may be.
 async function load(where, whereRun, isPlain) {
@@ -33,6 +43,7 @@ async function load(where, whereRun, isPlain) {
   });
   if (run && !hasEnded(run) && !isPlain) return { run, isShown: true };
   const session = await find(where);
+  if (!session && (await wasSession(run))) return { run, isShown: true, isSession: true };
   // The session knows more than a mere summary, and its key may have been used again.
   const isSame = run && (!session || (session.id === run.id && (run.steps !== undefined || isPlain)));
   return { session, run: isSame ? run : undefined, isShown: isSame && !isPlain };
@@ -47,9 +58,9 @@ export function Session({ where, whereRun }) {
   const live = useLive(() => load(where, whereRun, isPlain), [where, isPlain], pauseMs);
   const last = useRef();
   if (live.value?.session) last.current = live.value.session;
-  return html`<${Loaded} live=${live}>${({ session, run, isShown }) =>
+  return html`<${Loaded} live=${live}>${({ session, run, isShown, isSession }) =>
     isShown
-      ? html`<${Run} key=${run.id} run=${run} reload=${live.reload} />`
+      ? html`<${isSession ? EndedSession : Run} key=${run.id} run=${run} reload=${live.reload} />`
       : session
         ? html`<${Found} key=${session.id} session=${session} isRun=${Boolean(run)} reload=${live.reload} />`
         : html`<${Gone} last=${last.current} />`}<//>`;
@@ -101,25 +112,26 @@ function Found({ session, isRun, reload }) {
               <${Data} chunks=${chunks} label=${session.phase === "done" ? "The result" : "The data"} />
             </section>`
         }
-        <${Messages} messages=${session.messages ?? []} />
+        <${Messages} messages=${session.messages ?? []} isFailing=${!isRun && failures(session) > 0} />
       </div>
       <div>
         <${History} session=${session} />
         <${Details} session=${session} />
       </div>
     </div>
-    ${may("operate") && session.phase !== "active" && html`<${Remove} session=${session} isRun=${isRun} reload=${reload} />`}`;
+    ${may("operate") && html`<${Remove} session=${session} isRun=${isRun} reload=${reload} />`}`;
 }
 
 /** @param {{ session: Api.SessionView, isRun: boolean, reload: () => void }} props */
 function Remove({ session, isRun, reload }) {
   const name = titleOf(session);
   const undo = " The run skips its undo steps. To let it undo, choose Show the run, and cancel it.";
+  const query = { epoch: heldEpoch(session) };
   return html`<${Final}>
     <${Confirm} kind="danger" question=${`Remove ${name}?`} verb="Remove"
-      text=${`Its data is deleted. This cannot be undone.${isRun && session.phase !== "done" ? undo : ""}`}
-      act=${() => change("DELETE", path`v1/sessions/${session.id}`)} done=${`${name} was removed`}
-      after=${reload}>Remove…<//>
+      text=${`${session.phase === "active" ? `${TAKEN} ` : ""}Its data is deleted. This cannot be undone.${isRun && session.phase !== "done" ? undo : ""}`}
+      act=${() => change("DELETE", path`v1/sessions/${session.id}`, { query }).finally(reload)}
+      done=${`${name} was removed`}>Remove…<//>
   <//>`;
 }
 
@@ -147,8 +159,11 @@ function Why({ session }) {
       }. It stays parked until somebody unparks or removes it.`,
     ready: () => html`Due ${due}. <${Queue} theme=${themeOf(session)} group=${session.group}
       dueMs=${session.due_ms} />`,
-    stored: () => html`Comes back ${due}${times ? `, after ${count(times, "failure")}` : ""}.`,
-    active: () => html`A worker is working on it. The last progress was <${Time}
+    stored: () =>
+      waitsForMessage(session)
+        ? "Waits for a message."
+        : html`${times ? "Is retried" : "Due"} ${due}${times ? `, after ${count(times, "failure")}` : ""}.`,
+    active: () => html`${session.worker ? html`The worker <b>${session.worker}</b>` : "A worker"} is working on it. The last progress was <${Time}
         ms=${session.updated_ms} />. If the worker
       stops responding, another one gets it <${Time} ms=${session.deadline_ms} />.`,
     done: () => html`Finished <${Time} ms=${session.updated_ms} />.`,
@@ -159,7 +174,8 @@ function Why({ session }) {
       session.phase !== "done" &&
       html`<div class="error-text">
       <p class="mono">${reasonOf(last)}</p>
-      <p class="note">The worker's log has more details: search it for <b>${titleOf(session)}</b>.</p>
+      <p class="note">The worker's log has more details: search it for <b>${titleOf(session)}</b>.
+        ${last.reason && html` <a href=${href(["sessions"], { theme: themeOf(session), reason: last.reason })}>Show all with this error</a>`}</p>
     </div>`
     }`;
 }
@@ -168,6 +184,7 @@ function Why({ session }) {
 function Actions({ session, isRun, reload }) {
   const [dialog, setDialog] = useState();
   const { id, phase } = session;
+  const isInPlay = phase !== "parked" && phase !== "done";
   const name = titleOf(session);
   const close = () => {
     setDialog();
@@ -182,17 +199,16 @@ function Actions({ session, isRun, reload }) {
     ${
       phase === "stored" &&
       !isRun && // the page of the run knows what that means for a sleep or a wait
-      html`<${Act} kind="primary"
-        act=${() => change("POST", path`v1/sessions/${id}/store`, { json: { repeat_after: 0 } })}
-      done=${`${name} is due now`} after=${reload}>Bring forward<//>`
+      html`<${BringForward} session=${session} reload=${reload} />`
     }
     ${
-      (phase === "stored" || phase === "ready") &&
+      isInPlay &&
+      !waitsForMessage(session) && // any time would be earlier
       html`<button type="button" onClick=${() => setDialog("later")}>Postpone…</button>`
     }
     ${
       phase !== "done" &&
-      html`<button type="button"
+      html`<button type="button" class=${waitsForMessage(session) ? "primary" : ""}
       onClick=${() => setDialog("send")}>Send a message…</button>`
     }
     ${
@@ -206,13 +222,41 @@ function Actions({ session, isRun, reload }) {
         })}
       done=${`${name} is due now`} after=${reload}>Take from its worker…<//>`
     }
+    ${isInPlay && html`<${Park} session=${session} reload=${reload} />`}
     ${dialog === "later" && html`<${Later} session=${session} close=${close} />`}
     ${
       dialog === "send" &&
-      html`<${Send} to=${name} close=${close} send=${(message, text) =>
+      html`<${Send} to=${name} isRun=${isRun} close=${close} send=${(message, text) =>
         change("POST", path`v1/sessions/${id}/send`, { json: { name: message, text } })} />`
     }
   </div>`;
+}
+
+/** @param {{ session: Api.SessionView, reload: () => void }} props */
+function Park({ session, reload }) {
+  const { id, epoch, revision } = session;
+  const name = titleOf(session);
+  const isHeld = session.phase === "active";
+  const park = { op: "park", id, epoch, reason: "parked by hand" };
+  // Only a holder can park a session.
+  const operations = isHeld ? [park] : [{ op: "take", id, if_revision: revision }, { ...park, epoch: epoch + 1 }];
+  return html`<${Confirm} kind="" question=${`Park ${name}?`} verb="Park" done=${`${name} is parked`}
+    text=${`${isHeld ? `${TAKEN} ` : ""}The session keeps its data and messages, and stays parked until somebody unparks it.`}
+    act=${() => change("POST", "v1/txn", { json: { operations } }).finally(reload)}>Park…<//>`;
+}
+
+// An early retry is harmless. But if the handler has chosen the time, it may rely on it.
+/** @param {{ session: Api.SessionView, reload: () => void }} props */
+function BringForward({ session, reload }) {
+  const name = titleOf(session);
+  const action = {
+    act: () => change("POST", path`v1/sessions/${session.id}/store`, { json: { repeat_after: 0 } }),
+    done: `${name} is due now`,
+    after: reload,
+  };
+  if (lastCause(session)?.cause !== "requested") return html`<${Act} kind="primary" ...${action}>Bring forward<//>`;
+  return html`<${Confirm} kind="" question=${`Bring ${name} forward?`} verb="Bring forward" ...${action}
+    text=${html`<p class="warning">${EMPTY_TURN}</p>`}>Bring forward…<//>`;
 }
 
 /** @param {{ session: Api.SessionView, close: () => void }} props */
@@ -220,13 +264,14 @@ function Later({ session, close }) {
   const [text, setText] = useState("1h");
   const ms = parseDuration(text);
   return html`<${Dialog} title=${`Postpone ${titleOf(session)}?`} close=${close}>
+    ${session.phase === "active" && html`<p class="warning">${TAKEN}</p>`}
     <label>Due in <input autofocus value=${text}
       onInput=${(event) => setText(event.target.value)} /></label>
     <p class="note">${ms === null ? durationAdvice(text) : exact(now() + ms)}</p>
     <div class="buttons">
       <button type="button" onClick=${close}>Cancel</button>
       <${Act} kind="primary" disabled=${ms === null} after=${close}
-        act=${() => change("POST", path`v1/sessions/${session.id}/store`, { json: { repeat_after: Number(ms) / 1000 } })}
+        act=${() => change("POST", path`v1/sessions/${session.id}/store`, { json: { epoch: heldEpoch(session), repeat_after: Number(ms) / 1000 } })}
         done=${`${titleOf(session)} is postponed`}>Postpone<//>
     </div>
   <//>`;
@@ -259,7 +304,7 @@ function Details({ session }) {
   const trace = session.traceparent?.split("-")[1];
   const rows = [
     ["Id", html`<span class="mono">${session.id}</span>`],
-    ["Attempts", session.attempts],
+    [attemptsTitle([session]), session.attempts],
     ["Priority", session.priority],
     ["Size", bytes(session.size_bytes)],
     ["Revision", session.revision],

@@ -1,14 +1,14 @@
 // A list of sessions with filters, and buttons to change all sessions that match.
 
 import { html, useEffect, useMemo, useRef, useState } from "../vendor/preact.js";
-import { change, gather, get, hasOnlyFunctions, may, path } from "../app/api.js";
+import { change, gather, get, hasNoFunctions, hasOnlyFunctions, may, path } from "../app/api.js";
 import { Bulk } from "../app/bulk.js";
 import { LOST_MS, useLive } from "../app/live.js";
 import { Command, Empty, Failure, Field, Final, Key, Loaded, NoPage, Phase, Time } from "../app/parts.js";
 import { href, refine, route } from "../app/routing.js";
 import { readRuns } from "../app/runs.js";
 import { useStore } from "../app/store.js";
-import { PHASES, isOfBroker, lastCause, reasonOf, themeOf, titleOf } from "../app/words.js";
+import { EMPTY_TURN, PHASES, attemptsTitle, isOfBroker, lastCause, reasonOf, themeOf, titleOf } from "../app/words.js";
 import { ListedCall, mayBeTask } from "./celery.js";
 import { RunTable, WithArgument } from "./lists.js";
 import { Session } from "./session.js";
@@ -129,6 +129,7 @@ function ChangeAll({ act, query, close }) {
     return { count, skipped, cursor: from + size < counted.length && from + size };
   }
   return html`<${Bulk} act=${act} noun="session" page=${page} close=${close}>
+    ${act === ACTS.now && html`<p class="warning">${EMPTY_TURN}</p>`}
     ${act === ACTS.remove && query.phase !== "done" && html`<${NoUndo} query=${query} />`}
   <//>`;
 }
@@ -235,7 +236,7 @@ function Table({ sessions, hasTheme }) {
           ${hasTheme && html`<th class="wide">Theme</th>`}
           <th>Phase</th>
           <th class="wide">Last error</th>
-          <th class="right wide">Attempts</th>
+          <th class="right wide">${attemptsTitle(sessions)}</th>
           <th class="right wide">Changed</th>
         </tr>
       </thead>
@@ -297,7 +298,7 @@ function Find({ text }) {
         <p><a href=${href(["sessions"], { key_part: text })}>Show all keys that contain ${text}</a></p>
         ${
           runs.length > 0 &&
-          html`<h2>Other runs</h2>
+          html`<h2>${hasNoFunctions.value ? "Other matches" : "Other runs"}</h2>
           <${RunTable} runs=${runs} />
           <p><a href=${href(["runs"], { search: text })}>Show all runs that match</a></p>`
         }`}<//>

@@ -7,8 +7,9 @@ import { Act, Loaded, Phase, Time } from "../app/parts.js";
 import { href } from "../app/routing.js";
 import { now } from "../app/time.js";
 import { PHASES, lastCause, number, reasonOf } from "../app/words.js";
-import { Activity, Troubles } from "./now.js";
+import { Activity, Troubles, Warning } from "./now.js";
 import { Policy } from "./policy.js";
+import { WorkerSection } from "./workers.js";
 
 const WAITS_MS = 10_000; // shorter waits are normal and not mentioned
 const LOOKED_AT = 500; // parked sessions whose errors are counted
@@ -66,11 +67,23 @@ function Found({ name, theme, reload }) {
         )}
       </ul>
     </section>
+    <${Failing} name=${name} />
     ${theme.parked > 0 && !theme.is_function && html`<${Reasons} name=${name} parked=${theme.parked} />`}
     ${theme.is_function && html`<${Troubles} query=${{ function: name }} />`}
     <${Activity} theme=${name} isFunction=${theme.is_function} />
+    <${WorkerSection} theme=${name} />
     <${Policy} name=${name} policy=${theme.policy} defaults=${theme.defaults}
       manual=${theme.manual} attempts=${declared?.declaration.attempts} reload=${reload} />`;
+}
+
+// Failing sessions are stored between their attempts, so the counts by phase do not show them.
+function Failing({ name }) {
+  const { value, reload } = useLive(() => get("v1/cluster"), []);
+  const warning = value?.warnings?.find(({ code, theme }) => code === "sessions_failing" && String(theme) === name);
+  if (!warning) return null;
+  return html`<section aria-label="Warnings">
+    <ul class="cards warnings"><${Warning} one=${warning} isFunction=${false} reload=${reload} /></ul>
+  </section>`;
 }
 
 // The errors of parked sessions, most frequent first. Errors that differ only in numbers count as

@@ -35,6 +35,9 @@ def functions(routes: Routes, *, name: str | None, is_json: bool) -> None:
 
     if not declared and not is_json:
         tell("no worker has declared a function; start one with `ritornello run`")
+        tell(
+            "for handlers, `ritornello themes` shows the work, and `ritornello status` the workers"
+        )
         return
     output.listing(_COLUMNS, _row, declared, is_json=is_json)
     if name is not None and not is_json:

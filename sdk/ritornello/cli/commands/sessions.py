@@ -195,6 +195,10 @@ def show(client: Client, *, session: str, only_data: bool, is_json: bool) -> Non
     if is_json:
         return
 
+    if view.worker:
+        # On standard output, a script would take this line for the group.
+        output.note(f"held by the worker {output.plain(view.worker)}")
+
     task = _celery_task(view)
     if task is not None:
         output.table(("task", "args", "kwargs"), [task])

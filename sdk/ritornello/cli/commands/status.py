@@ -7,10 +7,14 @@ import click
 
 from ritornello.cli import UNAVAILABLE, output
 from ritornello.cli.calling import with_client
-from ritornello.errors import RequestError
+from ritornello.client import Client as AsyncClient
+from ritornello.errors import RequestError, RitornelloError
+from ritornello.front import run
+from ritornello.functions.world.routes import Routes
 from ritornello.models import ClusterView, ClusterWarning, MemberView
 from ritornello.sync import Client
 
+_WORKERS_MAX = 20
 _IDLE_S = 0.3  # pause between the two checks for workers
 
 
@@ -21,7 +25,7 @@ def status(client: Client, *, is_json: bool) -> None:
 
     For each member, the command shows the version, how many log entries are missing, the free disk
     space, and how far the clock is ahead of the others. In a terminal, and with --json, it also
-    shows the cluster's random id.
+    shows the cluster's random id. In a terminal, it lists the workers of apps too.
 
     Standard error shows what needs attention, since when, and what to do.
 
@@ -39,6 +43,8 @@ def status(client: Client, *, is_json: bool) -> None:
     else:
         members = _members(client)
         _say_status(cluster, members)
+        if cluster.leader and output.is_terminal():  # scripts would take workers for members
+            _say_workers(client)
         problems = {member.id: member.problem or "" for member in members.values()} | problems
 
     # An older server sends no warnings. Then this command looks for problems itself.
@@ -53,6 +59,29 @@ def status(client: Client, *, is_json: bool) -> None:
         raise SystemExit(UNAVAILABLE)
     if not is_json and cluster.warnings is None:
         _warn_of_idle_themes(client)
+
+
+def _say_workers(client: Client) -> None:
+    routes = Routes(AsyncClient.beside(client, blocks=True))
+    try:
+        page = run(routes.get("/v1/workers", dict, {"limit": str(_WORKERS_MAX)}))
+    except RitornelloError:
+        return  # the server is old or in trouble, and its warnings matter more
+
+    rows = [
+        (
+            worker["name"],
+            ", ".join(sorted({*worker["functions"], *map(str, worker.get("themes", ()))})),
+            worker["release"],
+            f"{worker['active']} of {worker['slots']}",
+            output.moment(worker["seen_ms"]),
+        )
+        for worker in page["workers"]
+    ]
+    if rows:
+        output.table(("worker", "themes", "release", "busy", "seen"), rows)
+    if page["cursor"]:
+        output.say(f"these are the first {len(rows)} workers; GET /v1/workers lists all")
 
 
 def _say_warnings(warnings: Iterable[ClusterWarning]) -> None:

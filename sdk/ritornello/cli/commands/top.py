@@ -15,6 +15,8 @@ from ritornello.cli.commands.themes import THEME_COLUMNS, theme_row
 from ritornello.models import ClusterView, ThemeView
 from ritornello.sync import Client
 
+_WARNINGS_MAX = 5  # so that the themes still fit on the screen
+
 
 @click.command()
 @click.option(
@@ -23,7 +25,7 @@ from ritornello.sync import Client
 @click.option("--count", type=click.IntRange(min=1), help="Stop after this number of updates.")
 @with_client
 def top(client: Client, *, every_s: float, count: int | None, is_json: bool) -> None:
-    """Keep showing the cluster and its themes, until Ctrl-C.
+    """Keep showing the cluster, its most urgent warnings and its themes, until Ctrl-C.
 
     \b
     Examples:
@@ -87,7 +89,12 @@ def _draw(cluster: ClusterView, themes: list[ThemeView], rate: _Rate) -> Group:
         )
     )
 
+    warnings = [
+        Text(output.plain(warning.text), style="yellow")
+        for warning in (cluster.warnings or ())[:_WARNINGS_MAX]
+    ]
+
     table = Table(*THEME_COLUMNS, box=None, header_style="bold", pad_edge=False)
     for theme in sorted(themes, key=lambda theme: (-theme.ready - theme.active, theme.theme)):
         table.add_row(*("" if cell is None else str(cell) for cell in theme_row(theme)))
-    return Group(head, members, Text(), table)
+    return Group(head, members, *warnings, Text(), table)
