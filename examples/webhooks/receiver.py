@@ -19,7 +19,6 @@ from pathlib import Path
 from aiohttp import web
 
 from examples.webhooks.journal import Attempt, Verdict
-from ritornello_api.commands.child import end_with
 
 POISONED_PART = 40  # one in this many keys is always refused
 
@@ -128,10 +127,7 @@ def main() -> None:
     parser.add_argument("--port", type=int, default=0)
     parser.add_argument("--seed", type=int, default=1)
     parser.add_argument("--trouble", type=float, default=0.3, help="share of deliveries that fail")
-    parser.add_argument("--parent", type=int, help="exit when the process with this id exits")
     arguments = parser.parse_args()
-    if arguments.parent is not None:
-        end_with(arguments.parent)
     receiver = Receiver(arguments.journal, arguments.seed, arguments.trouble)
     with suppress(KeyboardInterrupt):
         asyncio.run(_serve(receiver, arguments.port))

@@ -5,6 +5,7 @@ import json
 import os
 import sys
 import time
+from asyncio.subprocess import PIPE, Process
 from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass
@@ -17,18 +18,7 @@ from examples.webhooks.journal import Verdict, read
 from examples.webhooks.producer import THEME, Producer
 from examples.webhooks.report import Report, judge
 from ritornello import Client, Options
-from ritornello.models import PolicyChanges
 
-WORKERS = ("worker-1", "worker-2")
-POLICY: PolicyChanges = {
-    "repeat_ms": 200,
-    "backoff": "exponential",
-    "repeat_cap_ms": 3_000,
-    "jitter_permille": 300,
-    "lease_ms": 4_000,
-    "max_attempts": 25,
-    "max_active_per_group": 8,  # so that one customer cannot occupy all workers
-}
 _POLL_S = 1.0
 _PATIENCE_S = 300.0
 _PATIENT = Options(timeout_s=60)
@@ -60,11 +50,13 @@ async def count(client: Client) -> dict[str, int]:
 async def deliver(plan: Plan, say: Say) -> Report:
     """Deliver all events. Raises `ExampleError`, `RefusedEventError`, `RitornelloError`."""
     async with Client(plan.urls, options=_PATIENT) as client, _receiver(plan) as receiver:
-        await client.set_policy(THEME, **POLICY)
         left = sum((await count(client)).values())
         if left:
             say(f"an earlier run was interrupted; its events of {left} keys are delivered first")
-        async with _workers(plan, receiver):
+        async with (
+            _worker("worker-1", plan, receiver, say),
+            _worker("worker-2", plan, receiver, say),
+        ):
             producer = Producer(plan.urls)
             producing = asyncio.ensure_future(producer.run(plan.events, plan.per_second))
             try:
@@ -139,21 +131,33 @@ async def _receiver(plan: Plan) -> AsyncIterator[str]:
 
 
 @asynccontextmanager
-async def _workers(plan: Plan, receiver: str) -> AsyncIterator[None]:
-    common = ["--urls", ",".join(plan.urls), "--receiver", receiver]
-    first, second = WORKERS
-    async with (
-        _process("examples.webhooks.worker", "--name", first, *common),
-        _process("examples.webhooks.worker", "--name", second, *common),
-    ):
-        yield
+async def _worker(name: str, plan: Plan, receiver: str, say: Say) -> AsyncIterator[None]:
+    command = ["ritornello.cli", "--url", ",".join(plan.urls), "run"]
+    command += ["examples.webhooks.worker:app", "--concurrency=8", "--grace=2"]
+
+    async def show_log(log: asyncio.StreamReader | None) -> None:
+        if log is not None:
+            async for line in log:
+                say(f"  [{name}] {line.decode(errors='replace').rstrip()}")
+
+    async with _process(*command, stderr=PIPE, WEBHOOKS_RECEIVER=receiver) as process:
+        showing = asyncio.ensure_future(show_log(process.stderr))
+        try:
+            yield
+        finally:
+            showing.cancel()  # a stopping worker mentions Ctrl-C, which would not reach it
 
 
 @asynccontextmanager
-async def _process(module: str, *arguments: str) -> AsyncIterator[asyncio.subprocess.Process]:
+async def _process(
+    *command: str, stderr: int | None = None, **variables: str
+) -> AsyncIterator[Process]:
+    """Run a module with its arguments, and with more environment variables."""
     process = await asyncio.create_subprocess_exec(
-        *(sys.executable, "-m", module, *arguments, "--parent", str(os.getpid())),
-        stdout=asyncio.subprocess.PIPE,
+        *(sys.executable, "-m", "examples.webhooks.child", str(os.getpid()), *command),
+        env=os.environ | variables,
+        stdout=PIPE,
+        stderr=stderr,
         start_new_session=True,  # only the parent gets Ctrl-C, and stops this process
     )
     try:

@@ -145,6 +145,8 @@ async def test_all_events_arrive_while_nodes_are_killed(repository: Path, tmp_pa
     assert status == 0, output
     assert re.search(r"chaos: node-\d.* (killed|paused) ", output), output
     assert "60 of 60 events arrived at least once" in output
+    assert "[worker-2] examples.webhooks.worker:app handles webhooks" in output
+    assert "Ctrl-C" not in output
     assert "keys, so their events are parked" in output
     assert "the events of each key arrived in order" in output
     assert "no two workers had the same session at once" in output
