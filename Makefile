@@ -175,7 +175,7 @@ $(VENV)-site/.installed: docs/requirements.txt
 
 # The benchmarks for docs/performance.md.
 # Others: cluster, growth, run_costs, run_counts, sizing, state_machine.
-BENCHMARKS ?= peers failovers front_end client functions brokers activations guard operators stored memory history_search argument_search history_cost
+BENCHMARKS ?= peers failovers front_end client handlers functions brokers activations guard operators stored memory history_search argument_search history_cost
 # COMPILED=0 measures pure Python instead of the server of `make wheel` and the Docker image.
 COMPILED ?= 1
 .PHONY: bench

@@ -18,6 +18,7 @@ from benchmarks.memory_kinds import KINDS
 from benchmarks.peers.__main__ import LOADS, compile_load, main, measure
 from benchmarks.peers.ritornello import Ritornello
 from benchmarks.programs import SystemFailed
+from benchmarks.status import MISSED_STATUS
 from ritornello.testing import LocalServer
 from ritornello_cluster import Node, NodeSettings
 
@@ -48,6 +49,14 @@ def test_the_load_generator_completes_a_load(load: str, tmp_path: Path) -> None:
 
         burst = measure(compile_load(tmp_path), Local(tmp_path), load, callers=130, seconds=0.2)
     assert burst.rate > 0
+
+
+def test_apps_and_bare_workers_drain_a_backlog(tmp_path: Path) -> None:
+    tiny = ["--pairs=1", "--sessions=50", "--concurrency=2", f"--directory={tmp_path}"]
+    command = [sys.executable, "-m", "benchmarks.handlers", *tiny]
+    done = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=False)  # noqa: S603
+    assert done.returncode in {0, MISSED_STATUS}, done.stderr
+    assert re.findall(r"\| (\w+) (?:\| [\d,.]+ ){3}", done.stdout) == ["async", "sync"]
 
 
 def test_ritornello_completes_all_loads_of_functions(tmp_path: Path) -> None:
