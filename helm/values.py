@@ -142,26 +142,34 @@ WORKER_VALUES: tuple[Value, ...] = (
     Value("app", "", "Your app, as in `ritornello run`: `shop:app`.", _REQUIRED),
     Value("tokenSecret", "", "A Secret whose key `token` has the workers' token.", _REQUIRED),
     Value("replicas", 2, "Number of pods. With `keda`, the least number.", {"minimum": 0}),
-    Value("functions", [], "Take only these functions, and those of `queues`.", _NAMES),
+    Value(
+        "functions", [], "Take only these handlers' themes or functions, and the `queues`.", _NAMES
+    ),
     Value("queues", [], "Take only these queues of tasks, and the `functions`.", _NAMES),
-    Value("concurrency", 10, "Runs at a time, in each process. With `isolate`, it is 1.", _COUNT),
+    Value(
+        "concurrency",
+        10,
+        "Sessions or runs at a time, in each process. With `isolate`, it is 1.",
+        _COUNT,
+    ),
     Value("processes", 1, "Worker processes in each pod.", _COUNT),
     Value(
         "isolate",
         default=False,
-        help="One run in each process, which is killed if it is over its time limit or cancelled.",
+        help="One session or run in each process, which is killed if it is over its time limit or "
+        "cancelled.",
     ),
     Value(
         "maxRuns",
         0,
-        "With `isolate`: replace a process after this number of runs. 0: never.",
+        "With `isolate`: replace a process after this number of sessions or runs. 0: never.",
         {"minimum": 0},
     ),
     Value(
         "graceSeconds",
         30,
-        "Time for current runs to finish when a pod stops. After that, other workers continue "
-        "them. Kubernetes kills the pod 15 seconds later.",
+        "Time for current work to finish when a pod stops. After that, other workers continue "
+        "it. Kubernetes kills the pod 15 seconds later.",
         {"minimum": 0},
     ),
     Value(
@@ -173,7 +181,8 @@ WORKER_VALUES: tuple[Value, ...] = (
     Value(
         "keda",
         {},
-        "Let KEDA set the number of pods: `{functions: [ship], maxReplicas: 20}`.",
+        "Let KEDA set the number of pods: `{functions: [parcel], maxReplicas: 20}`. `functions` "
+        "names handlers' themes or functions.",
         _KEDA,
     ),
     Value("pullPolicy", "IfNotPresent", "When a machine pulls the image.", _PULL_POLICY),

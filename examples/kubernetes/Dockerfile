@@ -2,8 +2,8 @@
 FROM registry.example.org/ritornello:0.10.0-dev.1
 
 WORKDIR /app
-COPY --chown=10001:0 shop.py .
+COPY --chown=10001:0 parcels.py shop.py ./
 
 # The base image's health check is for nodes.
 HEALTHCHECK NONE
-CMD ["ritornello", "run", "shop:app"]
+CMD ["ritornello", "run", "parcels:app"]

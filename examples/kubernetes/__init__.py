@@ -1,1 +1,1 @@
-"""An app and its image, for the workers of the Helm chart."""
+"""Two apps and their image, for the workers of the Helm chart."""

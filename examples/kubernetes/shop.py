@@ -1,4 +1,4 @@
-"""Ships orders. The chart's README runs this app on Kubernetes."""
+"""Ships orders with a durable function. The chart's README runs this app on Kubernetes."""
 
 import time
 

@@ -6,6 +6,7 @@ The arguments are the cluster's URL and the kinds of load. The first line of inp
 import asyncio
 import itertools
 import json
+import re
 import secrets
 import sys
 import time
@@ -18,6 +19,8 @@ THEME = "load"
 DATA = b"begun, done"
 PAUSE_S = 0.05
 DURATION_MAX_S = 1800
+PARCEL_SIZES = (60, *[2] * 14)  # an item takes 0.1 s
+DRAIN_MAX_S = 180
 
 
 class Load:
@@ -25,6 +28,8 @@ class Load:
         self.url, self.token = url, token
         self._client, self._http = client, http
         self._ship = App(url, token=token).function(ship)
+        self._sizes = itertools.cycle(PARCEL_SIZES)
+        self._items = {}  # of each parcel, by its key
 
     async def client(self, key):
         """Three requests over the connection of the Python client."""
@@ -47,6 +52,11 @@ class Load:
         run = await self._ship.start(key, key=key)
         assert await run.result(timeout=120) == f"label for {key}"
 
+    async def parcels(self, key):
+        """A session for the handler of examples/kubernetes. Its result is checked at the end."""
+        self._items[key] = next(self._sizes)
+        await self._client.new("parcel", str(self._items[key]), key=key, after=0)
+
     async def repeat(self, kind, ending):
         prefix = f"{kind}-{secrets.token_hex(4)}-"
         done, errors, longest = set(), [], (0.0, "")
@@ -66,8 +76,34 @@ class Load:
             "errors": errors,
             "longest_s": longest[0],
             "longest_at": longest[1],
-            "lost": [] if kind == "runs" else sorted(done - await self._whole()),
+            **await self._check(kind, done),
         }
+
+    async def _check(self, kind, keys):
+        if kind == "parcels":
+            return await self._check_parcels(keys)
+        return {"lost": [] if kind == "runs" else sorted(keys - await self._whole())}
+
+    async def _check_parcels(self, keys):
+        """A parcel is lost unless it ends with each of its items once, and in order."""
+        for _ in range(DRAIN_MAX_S):
+            theme = await self._client.theme("parcel")
+            if not theme.ready + theme.active + theme.stored:
+                break
+            await asyncio.sleep(1)
+
+        report = {"lost": [], "resumed": 0, "retried": 0}
+        for key in sorted(keys):
+            parcel = await self._client.get(("parcel", key))
+            packed = re.findall(rb"item (\d+) packed in epoch (\d+)", parcel.data)
+            numbers = [int(number) for number, _ in packed]
+            if parcel.phase != "done" or numbers != list(range(1, self._items[key] + 1)):
+                report["lost"].append(key)
+            if len({epoch for _, epoch in packed}) > 1:
+                report["resumed"] += 1
+            if parcel.attempts > 1:
+                report["retried"] += 1
+        return report
 
     async def _whole(self):
         return {one.key async for one in self._client.list(THEME) if one.size_bytes == len(DATA)}

@@ -1,17 +1,14 @@
-"""Workers get their token, are replaced under load, and bad code does not replace them."""
+"""Workers of durable functions are replaced under load, and bad code does not replace them."""
 
 import json
-import re
-import shutil
 import time
-from pathlib import Path
 
 import pytest
 
-from tests.helm.rendering import only, render
 from tests.kubernetes import readme
+from tests.kubernetes.apps import add_token, build, count_as_keda
 from tests.kubernetes.release import URL, load, pods, ritornello
-from tests.kubernetes.shell import CommandError, get, inside, kubectl, outside, until
+from tests.kubernetes.shell import CommandError, get, inside, kubectl, until
 
 pytestmark = [pytest.mark.live, pytest.mark.usefixtures("token")]
 
@@ -23,36 +20,18 @@ RUN_MAX_S = 3  # a run takes 0.1 s, and a lease 30 s
 @pytest.fixture(scope="module")
 def token(installed):  # noqa: ARG001
     """Make a token, and start workers with it."""
-    printed = readme.run("Tokens for your programs", 0)
-    token = re.search(r"rit_\S+", printed)[0]
-    values = readme.values("Tokens for your programs")
-    values["auth"]["tokens"][0]["hash"] = re.search(r"sha256:\w+", printed)[0]
-    readme.upgrade(values)
-    readme.run("Run your workers", 0, TOKEN=token)
-    # A changed pod gets its Secrets at once, instead of within two minutes.
-    kubectl("annotate pods --all refresh=now")
-    for number in range(3):
-        url = f"http://ritornello-{number}.ritornello-peers.work.svc.cluster.local:7601"
-        until(lambda: inside(f"ritornello --url {url} status", RITORNELLO_TOKEN=token))  # noqa: B023
-    readme.add_values(readme.values("Run your workers"))
+    printed = inside("ritornello-server new-token --name shop --theme ship")
+    token = add_token(printed, name="shop", themes=["ship"])
+    kubectl(f"create secret generic shop-token --from-literal=token={token}")
+    readme.run("Run your workers", 0)
+    readme.add_values(readme.values("Durable functions"))
     deploy(graceSeconds=GRACE_S)
     return token
 
 
 def deploy(**values):
     readme.upgrade({"workers": {"shop": values}})
-    readme.run("Run your workers", 1)
-
-
-def build(tag, old, new):
-    """Push an image of the example, with a change of its code."""
-    source = Path(shutil.copytree("examples/kubernetes", tag), "shop.py")
-    assert old in source.read_text()
-    source.write_text(source.read_text().replace(old, new))
-    source.chmod(0o640)  # as in a clone with the umask 027
-    image = f"registry.example.org/shop:{tag}"
-    outside(f"docker build --tag {image} {tag}; docker push {image}")
-    return image
+    kubectl("rollout status deployment/ritornello-worker-shop")
 
 
 def show(run):
@@ -74,7 +53,7 @@ def long_run(token):
 
 
 def test_a_rollout_stalls_no_run(long_run):
-    image = build("2", "Ships orders", "Ships parcels")
+    image = build("2", "shop.py", "Ships orders", "Ships parcels")
     before, epoch = pods(WORKERS), show(long_run)["epoch"]
     with load("runs") as report:
         deploy(image=image)
@@ -89,7 +68,7 @@ def test_code_that_cannot_continue_a_run_is_not_deployed(token):
     start(token, "asleep", "days=1")
     good, before = get("deployment ritornello-worker-shop")["spec"], pods(WORKERS)
     with pytest.raises(CommandError, match="pre-upgrade hooks failed"):
-        deploy(image=build("3", "label = app.step(print_label", "label = app.step(str.upper"))
+        deploy(image=build("3", "shop.py", "app.step(print_label", "app.step(str.upper"))
     assert "asleep" in kubectl("logs job/ritornello-worker-shop-check")
     assert get("deployment ritornello-worker-shop")["spec"] == good
     assert pods(WORKERS) == before
@@ -113,20 +92,13 @@ def test_workers_with_a_wrong_token_replace_no_good_ones():
 
 @pytest.mark.usefixtures("long_run")
 def test_the_triggers_for_keda_count_runs(token):
-    """Read the numbers as KEDA's scaler `metrics-api` does."""
-    values = readme.merged(
-        readme.values("Run your workers"), readme.values("Scale workers with KEDA")
-    )
-    total = 0
+    values = readme.values("Durable functions")
+    values["workers"]["shop"]["keda"] = {"functions": ["ship"], "maxReplicas": 20}
     until(lambda: show("long")["phase"] == "active")
     ritornello("themes pause ship")
     for _ in range(2):
         ritornello("new ship --data never-run")
-    for trigger in only(render(values), "ScaledObject")["spec"]["triggers"]:
-        url, field = trigger["metadata"]["url"], trigger["metadata"]["valueLocation"]
-        url = url.replace(".svc:", ".svc.cluster.local:")  # pods search this domain by themselves
-        total += json.loads(inside(f"curl -fsS --oauth2-bearer $TOKEN {url}", TOKEN=token))[field]
-    assert total == 3
+    assert count_as_keda(values, token) == 3
 
 
 def test_an_app_can_be_removed():

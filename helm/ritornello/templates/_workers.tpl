@@ -12,7 +12,7 @@
 {{- end -}}
 {{- if $worker.isolate -}}
 {{- if gt (int $given.concurrency) 1 -}}
-{{- fail (printf "workers.%s: with isolate, each process has one run at a time; set processes instead of concurrency" $name) -}}
+{{- fail (printf "workers.%s: with isolate, each process has one session or run at a time; set processes instead of concurrency" $name) -}}
 {{- end -}}
 {{- $_ := set $worker "concurrency" 1 -}}
 {{- else if $worker.maxRuns -}}

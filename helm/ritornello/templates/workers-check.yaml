@@ -6,7 +6,7 @@
 {{- /* The check needs the cluster. An upgrade with the same code must be able to repair that. */}}
 {{- if and $worker.check (ne $running (include "ritornello.workerCode" $both)) }}
 ---
-# Stops the upgrade if an open run cannot continue with the new code.
+# Stops the upgrade if the app cannot be imported, or an open run cannot continue with the new code.
 apiVersion: batch/v1
 kind: Job
 metadata:

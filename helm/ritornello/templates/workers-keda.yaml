@@ -23,7 +23,7 @@ spec:
     name: {{ $worker.fullname }}
   minReplicaCount: {{ int $worker.replicas }}
   maxReplicaCount: {{ int .maxReplicas }}
-  # Active runs count too. Otherwise KEDA would stop the workers as soon as they have taken all runs.
+  # Active sessions count too. Otherwise KEDA would stop the workers as soon as they have taken all sessions.
   {{- $counts := list }}
   triggers:
     {{- range $number, $function := uniq .functions }}

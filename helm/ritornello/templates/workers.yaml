@@ -13,7 +13,7 @@ spec:
   {{- end }}
   strategy:
     rollingUpdate:
-      maxUnavailable: 0 # an old worker stops only when a new one takes runs
+      maxUnavailable: 0 # an old worker stops only when a new one takes work
   selector:
     matchLabels:
       {{- include "ritornello.workerSelector" $both | nindent 6 }}
@@ -22,7 +22,7 @@ spec:
       {{- include "ritornello.podMetadata" (dict "root" $ "own" (include "ritornello.workerSelector" $both) "from" (list $worker)) | nindent 6 }}
     spec:
       {{- include "ritornello.workerPodSpec" $both | nindent 6 }}
-      # After the grace period, a worker still has to return its runs. If it is killed, they wait for their leases.
+      # After the grace period, a worker still has to return its sessions. If it is killed, they wait for their leases.
       terminationGracePeriodSeconds: {{ add $worker.graceSeconds 15 }}
       topologySpreadConstraints:
         - topologyKey: kubernetes.io/hostname
