@@ -100,17 +100,7 @@ def check(
             raise
 
     definitions = {definition.name: definition for definition in app.definitions}
-    handled = [handler.name for handler in app.parts.handlers.values()]
-    for function in functions:
-        if function not in definitions and function not in handled:
-            raise click.UsageError(
-                f"{name} has no function {function}; it has {', '.join([*definitions, *handled])}"
-            )
-
-    if unchecked := [theme for theme in handled if not functions or theme in functions]:
-        output.note(
-            f"handlers are not checked, because they have no replay: {', '.join(unchecked)}"
-        )
+    _check_names(name, app, functions)
     if functions:
         functions = tuple(function for function in functions if function in definitions)
         if not functions:
@@ -136,6 +126,18 @@ def check(
                 if function and function not in definitions
             }
         return _check_functions(client, checks, most, is_json=global_options.is_json)
+
+
+def _check_names(name: str, app: AppBase, chosen: Sequence[str]) -> None:
+    """Refuse unknown names, and say which of the chosen ones are handlers."""
+    known = [definition.name for definition in app.parts.work]
+    for function in chosen:
+        if function not in known:
+            raise click.UsageError(f"{name} has no function {function}; it has {', '.join(known)}")
+
+    handled = [handler.name for handler in app.parts.handlers.values()]
+    if themes := ", ".join(theme for theme in handled if not chosen or theme in chosen):
+        output.note(f"handlers are not checked, because they have no replay: {themes}")
 
 
 def _check_functions(

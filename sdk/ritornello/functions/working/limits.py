@@ -5,11 +5,11 @@ import time
 from collections.abc import Callable
 from concurrent.futures import Future
 from functools import partial
-from math import inf
 from threading import Thread
 
 from ritornello import rest
 from ritornello.client import Client
+from ritornello.core.nodes import folder_of
 from ritornello.errors import RitornelloError
 from ritornello.functions.definition import Definition
 from ritornello.functions.log import log
@@ -19,6 +19,7 @@ from ritornello.functions.working.long_times import log_long_times
 from ritornello.models import ThemeView
 
 _WARN_EVERY_S = 60.0
+_FOLDER_START_S = 20.0  # time for the server of a folder to start, on a busy machine
 _REMOVAL_TIMEOUT_S = 60.0
 _AGAIN_S = 0.5
 _AT_ONCE = 32  # requests for limits; they must leave connections for other requests
@@ -91,7 +92,8 @@ async def _send_defaults(
     client: Client, unsent: list[AnyDefinition], is_over: Callable[[], bool]
 ) -> None:
     """Send the defaults of the functions' policies. No run may begin before its limits count."""
-    warned_s = -inf
+    has_folder = folder_of(client.addresses) is not None
+    warn_s = time.monotonic() + (_FOLDER_START_S if has_folder else 0)
     while unsent and not is_over():
         for definition, answer in [
             (definition, _put(client, definition, TIMEOUT_S)) for definition in unsent
@@ -103,8 +105,8 @@ async def _send_defaults(
                 if not error.retryable and error.code not in TOO_OLD:
                     error.detail = f"cannot set the limits of {definition.name}: {error.detail}"
                     raise
-                if time.monotonic() > warned_s + _WARN_EVERY_S:
-                    warned_s = time.monotonic()
+                if time.monotonic() >= warn_s:
+                    warn_s = time.monotonic() + _WARN_EVERY_S
                     log.warning(
                         "no %s begins until the limits of %s are set: %s",
                         "run" if isinstance(definition, Definition) else "session",

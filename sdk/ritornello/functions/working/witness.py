@@ -174,6 +174,10 @@ def _main() -> None:
     from ritornello.functions.working.dead_workers import Loss, take_over  # noqa: PLC0415
 
     logging.basicConfig(level=logging.INFO, format="%(levelname)s %(message)s")
+    # That this process connects is of no interest to the user.
+    logging.root.handlers[0].addFilter(
+        lambda record: record.levelno > logging.INFO or record.module == "dead_workers"
+    )
     take_over(backend_of(fields), Loss(consumers, _REASON), STORE_S)
 
 
