@@ -1,11 +1,13 @@
 """`ritornello run` treats handlers and functions alike."""
 
+import json
 import os
 import re
 import signal
 import subprocess
 from contextlib import contextmanager
 from pathlib import Path
+from urllib.request import urlopen
 
 import pytest
 
@@ -61,7 +63,7 @@ def run(kind, ritornello_server, tmp_path):
     return run
 
 
-def test_a_stop_lets_work_finish_and_returns_the_rest(run, client, kind):
+def test_a_stop_lets_work_finish_and_returns_the_rest(run, client, kind, ritornello_server):
     (port,) = free_ports(1)
     with run("--health-bind", f"127.0.0.1:{port}") as process:
         wait_for_probe(port, "/readyz", "200")
@@ -69,6 +71,10 @@ def test_a_stop_lets_work_finish_and_returns_the_rest(run, client, kind):
         for key in ("long", "short"):
             jobs[key] = start(client, key)
             wait_for_line(process, rf"^INFO \[{kind.noun} {key} of job.*\] begun")
+
+        with urlopen(f"{ritornello_server.url}/v1/workers") as response:  # noqa: S310 - our server
+            (worker,) = json.load(response)["workers"]
+        assert (worker["themes"], worker["name"]) == ([THEME], client.get(jobs["long"]).worker)
 
         process.terminate()
         wait_for_line(process, f"stopping: no new {kind.noun}s")

@@ -38,9 +38,9 @@ class Command(BaseCommand):
         group = _group(self.help)
         if not project_app().parts.work:
             raise CommandError(
-                "the project has no functions or handlers. Define them with @app.function or "
-                f"@app.handler in {MODULE}.py of an installed app, or name their modules in "
-                'RITORNELLO["IMPORTS"]'
+                f"the project has no functions. Define them with @app.function in {MODULE}.py of "
+                'an installed app, or name their modules in RITORNELLO["IMPORTS"]. The same holds '
+                "for @app.handler"
             )
         if "--reload" in words and "run" in words and "--help" not in words:
             _leave_manage_py(words)
