@@ -110,7 +110,7 @@ def main() -> int:
         description=__doc__,
         formatter_class=argparse.RawDescriptionHelpFormatter,
     )
-    parser.add_argument("--pairs", type=int, default=10, help="for each style (default: 10)")
+    parser.add_argument("--pairs", type=int, default=8, help="for each style (default: 8)")
     parser.add_argument("--sessions", type=int, default=10_000, help="backlog (default: 10000)")
     parser.add_argument("--concurrency", type=int, default=100, help="of a worker (default: 100)")
     parser.add_argument("--directory", type=Path, help="directory for all data, on a real disk")
