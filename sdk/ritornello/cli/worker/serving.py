@@ -12,7 +12,16 @@ from dataclasses import replace
 from functools import partial
 from typing import Any
 
-from ritornello import FunctionWorker, Handle, Session, Verdict, Worker, WorkerOptions, sync
+from ritornello import (
+    FunctionWorker,
+    Handle,
+    Middleware,
+    Session,
+    Verdict,
+    Worker,
+    WorkerOptions,
+    sync,
+)
 from ritornello.cli import INTERRUPTED, output
 from ritornello.cli.loops import new_loop
 from ritornello.cli.main import STATUSES
@@ -35,6 +44,7 @@ _NAMED_MAX = 10  # maximum of runs in a list; the others are only counted
 BLOCKED_S = 30.0  # if hung threads block a slot for this long, only a restart is likely to help
 LONG_S = 2.0  # a run that has lasted this long delays the restart, which might interrupt it
 _LOOK_S = 0.5
+_TOGETHER_S = 0.002  # concurrent handlers that begin within this time share one `restore`
 
 
 class Runs:
@@ -56,6 +66,8 @@ class Runs:
         self._watch = watch
 
         self._surroundings = Surroundings()
+        self._restored_s = 0.0
+        self._together_s = _TOGETHER_S if options.concurrency > 1 else 0
         self._memory = Memory()
         self._main_thread = MainThread()
 
@@ -199,11 +211,9 @@ class Runs:
         return ""
 
     def _prepare(self, worker: AnyWorker) -> None:
-        worker.middleware(
-            self._async_middleware if isinstance(worker, Worker) else self._sync_middleware
-        )
-        if isinstance(worker, MixedWorker):
-            worker.threads.middleware(self._sync_middleware)
+        if self._isolation is not None:
+            _add_middleware(worker, self._isolate_async, self._isolate_sync)
+        _add_middleware(worker, self._track_async, self._track_sync)
         self._skip_grace = worker.skip_grace
         self._watch.worker = worker
         self._overtime.worker = worker
@@ -256,31 +266,48 @@ class Runs:
         more = [f"{len(oldest_first) - _NAMED_MAX} more"] if len(oldest_first) > _NAMED_MAX else []
         return ", ".join(labels + more)
 
-    @contextmanager
-    def _track_run(self, session: HeldSession) -> Iterator[None]:
-        self._surroundings.restore(self._busy)
-        self._busy[session] = time.monotonic()
+    # These two use no context manager, which would slow down short handlers.
+
+    async def _track_async(self, session: Session, handle: Handle) -> Verdict | None:
+        self._on_begin(session)
         try:
-            yield
-        except asyncio.CancelledError:
-            if not session.is_lost:
-                self._given_back += 1
-            raise
-        except KeyboardInterrupt as error:  # not Ctrl-C, which the command handles itself
-            caller = "handler" if session.has_handler else "function"
-            raise RuntimeError(f"a {caller} must not raise KeyboardInterrupt") from error
-        except Exception:
-            self._memory.release_soon()
+            return await handle(session)
+        except BaseException as error:
+            self._on_error(session, error)
             raise
         finally:
             del self._busy[session]
 
+    def _track_sync(self, session: sync.Session, handle: sync.Handle) -> Verdict | None:
+        self._on_begin(session)
+        try:
+            return handle(session)
+        except BaseException as error:
+            self._on_error(session, error)
+            raise
+        finally:
+            del self._busy[session]
+
+    def _on_begin(self, session: HeldSession) -> None:
+        now_s = time.monotonic()
+        if not session.has_handler or now_s - self._restored_s >= self._together_s:
+            self._restored_s = now_s
+            self._surroundings.restore(self._busy)
+        self._busy[session] = now_s
+
+    def _on_error(self, session: HeldSession, error: BaseException) -> None:
+        if isinstance(error, KeyboardInterrupt):  # not Ctrl-C, which the command handles itself
+            caller = "handler" if session.has_handler else "function"
+            raise RuntimeError(f"a {caller} must not raise KeyboardInterrupt") from error  # noqa: TRY004
+        if isinstance(error, Exception):
+            self._memory.release_soon()
+        elif isinstance(error, asyncio.CancelledError) and not session.is_lost:
+            self._given_back += 1
+
     @contextmanager
     def _alone(self, session: HeldSession) -> Iterator[bool]:
-        """Yields False if the process is isolated, and has another run."""
-        if self._isolation is None:
-            yield True
-            return
+        """Yields False if the isolated process has another run."""
+        assert self._isolation is not None  # noqa: S101 - narrows the type
         try:
             with self._isolation.holding(session) as is_alone:
                 yield is_alone
@@ -289,13 +316,19 @@ class Runs:
                 self._overtime.stop_within(self._grace_s)
                 self._finish()
 
-    async def _async_middleware(self, session: Session, handle: Handle) -> Verdict | None:
-        with self._alone(session) as is_alone, self._track_run(session):
+    async def _isolate_async(self, session: Session, handle: Handle) -> Verdict | None:
+        with self._alone(session) as is_alone:
             return await handle(session) if is_alone else NOT_NOW
 
-    def _sync_middleware(self, session: sync.Session, handle: sync.Handle) -> Verdict | None:
-        with self._alone(session) as is_alone, self._track_run(session):
+    def _isolate_sync(self, session: sync.Session, handle: sync.Handle) -> Verdict | None:
+        with self._alone(session) as is_alone:
             return handle(session) if is_alone else NOT_NOW
+
+
+def _add_middleware(worker: AnyWorker, for_loop: Middleware, for_threads: sync.Middleware) -> None:
+    worker.middleware(for_loop if isinstance(worker, Worker) else for_threads)
+    if isinstance(worker, MixedWorker):
+        worker.threads.middleware(for_threads)
 
 
 def _run_to_end(

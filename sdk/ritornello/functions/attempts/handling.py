@@ -27,44 +27,66 @@ def handle_for(
 ) -> Any:  # noqa: ANN401 - with or without an event loop, like the handler
     """Wrap a handler for a worker. Each session gets the handler's newest definition."""
 
-    async def handle_async(session: HeldSession) -> Verdict | None:
-        with _Handling(original.newest, session, backend, hooks, worker) as handling:
-            return handling.note(await handling.definition.call(session))
+    def begin(session: HeldSession) -> HandlerDefinition:
+        definition = original.newest
+        view = session.view
+        handled_session.set((definition.name, view.id, view.key, view.attempts))
+        if backend.rehearsal is not None:
+            backend.rehearsal.begun(session)
+            in_test.set(True)
+        return definition
+
+    async def handle_async(session: HeldSession) -> object:
+        definition = begin(session)
+        try:
+            if not hooks and definition.timeout_s is None:
+                return await definition.call(session)
+            with _Handling(definition, session, hooks, worker) as handling:
+                return handling.note(await definition.call(session))
+        except SystemExit as error:
+            raise _failure_for(error, session) from error
 
     # `frames.stack_of_thread` knows this function by its name.
-    def handle_sync(session: HeldSession) -> Verdict | None:
-        with _Handling(original.newest, session, backend, hooks, worker) as handling:
-            return handling.note(handling.definition.call(session))
+    def handle_sync(session: HeldSession) -> object:
+        definition = begin(session)
+        try:
+            if not hooks and definition.timeout_s is None:
+                return definition.call(session)
+            with _Handling(definition, session, hooks, worker) as handling:
+                return handling.note(definition.call(session))
+        except SystemExit as error:
+            raise _failure_for(error, session) from error
 
     return wraps(original.call)(handle_async if original.is_async else handle_sync)
 
 
+def _failure_for(error: SystemExit, session: HeldSession) -> Exception:
+    session.trouble = "SystemExit"
+    failure = exit_error(error, "a handler")
+    failure.__cause__ = error
+    return failure
+
+
 class _Handling:
-    """Surrounds one call of a handler."""
+    """Surrounds one call of a handler with its time limit and the hooks."""
 
     def __init__(
         self,
         definition: HandlerDefinition,
         session: HeldSession,
-        backend: Backend,
         hooks: Sequence[Hooks],
         worker: AnyWorker,
     ) -> None:
-        self.definition = definition
+        self._definition = definition
         self._session = session
         self._worker = worker
         self._returned: object = None
         self._time_limit: TimeLimit | None = None
         self._around = AroundHandler(hooks, lambda hook: hook.handling(session)) if hooks else None
 
-        handled_session.set((definition.name, session.id, session.key, session.attempts))
-        if backend.rehearsal is not None:
-            backend.rehearsal.begun(session)
-            in_test.set(True)
-
     def __enter__(self) -> Self:
-        if self.definition.timeout_s is not None:
-            self._limit_time(self.definition.timeout_s)
+        if self._definition.timeout_s is not None:
+            self._limit_time(self._definition.timeout_s)
         if self._around is not None:
             try:
                 self._around.enter()
@@ -81,15 +103,6 @@ class _Handling:
         return verdict
 
     def __exit__(self, _: object, error: BaseException | None, __: object) -> None:
-        if isinstance(error, SystemExit):
-            self._session.trouble = "SystemExit"
-            failure = exit_error(error, "a handler")
-            failure.__cause__ = error
-            self._end(failure)
-            raise failure
-        self._end(error)
-
-    def _end(self, error: BaseException | None) -> None:
         if isinstance(error, Park):
             self.note(error)
         try:
@@ -105,6 +118,8 @@ class _Handling:
         session = self._session
         if session.is_overdue:
             return TimeoutError(str(session.core_held.loss))
+        if isinstance(error, SystemExit):
+            return _failure_for(error, session)
         if error is not None:
             return error
         if session.is_lost:
@@ -114,7 +129,7 @@ class _Handling:
         return session.verdict if isinstance(session.verdict, Park) else None
 
     def _limit_time(self, seconds: float) -> None:
-        task = asyncio.current_task() if self.definition.is_async else None
+        task = asyncio.current_task() if self._definition.is_async else None
         self._session.core_held.explain = partial(self._explain, task, threading.get_ident())
         self._time_limit = TimeLimit(self._session, seconds, self._worker.progress_s)
         self._session.timeout_ends_s = awake_s() + seconds
@@ -124,7 +139,7 @@ class _Handling:
         places = []
         with never_failing():  # the handler goes on meanwhile, and the limit must hold
             stack = stack_of_thread(thread) if task is None else stack_of_task(task, thread)
-            hang = hang_in([stack], self.definition.package)
+            hang = hang_in([stack], self._definition.package)
             log_hang(self._session, hang)
             places = hang.places
         return with_places(reason, places)
