@@ -105,9 +105,10 @@ def data_of(data: Data) -> bytes:
     raise TypeError(f"data must be bytes or text, not {type(data).__name__}")
 
 
-def reason_of(reason: str) -> str:
+def reason_of(reason: str | BaseException) -> str:
     """Cut a reason to the cluster's limit, and replace invalid Unicode."""
-    return reason[: limits.REASON_CHARS].encode(errors="replace").decode()
+    text = str(reason) if isinstance(reason, BaseException) else reason
+    return text[: limits.REASON_CHARS].encode(errors="replace").decode()
 
 
 def count_of(count: int) -> int:

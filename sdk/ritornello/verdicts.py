@@ -54,7 +54,7 @@ class Park(Exception):
     reason: str = ""
 
     def __str__(self) -> str:
-        return self.reason
+        return str(self.reason)
 
 
 Verdict = Remove | Finish | Store | Park

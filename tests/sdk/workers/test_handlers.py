@@ -1,6 +1,7 @@
 """What only the handlers and the client of an app have."""
 
 import asyncio
+import threading
 from contextlib import contextmanager
 
 import pytest
@@ -75,6 +76,29 @@ def test_bound_keeps_the_timeout(app, ritornello_server):
         assert app.client().get(app.client().new("a", after=0).id, wait=50).phase == "parked"
 
 
+@pytest.mark.live
+async def test_threads_that_hang_after_a_timeout_delay_no_other_session(ritornello_server):
+    app = ritornello.App()
+    client = app.client()
+    released = threading.Event()
+
+    @app.handler("hangs", timeout=0.2, max_attempts=3, repeat_ms=0)
+    async def hang(_):
+        await asyncio.gather(*(asyncio.to_thread(released.wait) for _ in range(16)))
+
+    @app.handler("works")
+    async def work(_):
+        return Finish(await asyncio.to_thread(str), keep="1h")
+
+    try:
+        async with ritornello_server.run(app):
+            for theme, phase in (("hangs", "parked"), ("works", "done")):
+                created = await client.new(theme, after=0)
+                assert (await client.get(created.id, wait=50)).phase == phase
+    finally:
+        released.set()
+
+
 def test_hooks_may_use_the_name_handling_until_the_app_has_handlers(app):
     class Older(Hooks):
         handling = "strict"
@@ -134,7 +158,12 @@ def test_hooks_see_verdicts_and_their_failed_commit_keeps_the_session(app, ritor
                 if session.key == "conflict":
                     raise ConnectionError
 
-    verdicts = {"later": Store("1h"), "parks": Park("why"), "conflict": Remove(), "none": None}
+    verdicts = {
+        "later": Store("1h"),
+        "parks": Park(ValueError()),
+        "conflict": Remove(),
+        "none": None,
+    }
     app.add_hooks(Committing())
     app.handler("a")(lambda session: verdicts[session.key])
     with ritornello_server.run(app) as running:

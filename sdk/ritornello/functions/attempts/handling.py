@@ -7,6 +7,8 @@ from functools import partial, wraps
 from typing import Any, Self
 
 from ritornello.core.clock import awake_s
+from ritornello.functions.event_loop.handler_threads import HandlerThreads, handler_threads
+from ritornello.functions.event_loop.loop import WatchedLoop
 from ritornello.functions.execution.activation import exit_error
 from ritornello.functions.execution.frames import stack_of_task, stack_of_thread
 from ritornello.functions.execution.places import hang_in
@@ -130,6 +132,10 @@ class _Handling:
 
     def _limit_time(self, seconds: float) -> None:
         task = asyncio.current_task() if self._definition.is_async else None
+        if task is not None:
+            WatchedLoop.of(task.get_loop())  # its `run_in_executor` uses these threads
+            handler_threads.set(HandlerThreads(self._worker.hung))
+
         self._session.core_held.explain = partial(self._explain, task, threading.get_ident())
         self._time_limit = TimeLimit(self._session, seconds, self._worker.progress_s)
         self._session.timeout_ends_s = awake_s() + seconds

@@ -27,14 +27,14 @@ _busy: dict[Hashable, set[Future[None]]] = {}  # the steps in threads, by run
 
 
 @cache
-def _pool() -> ThreadPoolExecutor:
+def pool() -> ThreadPoolExecutor:
     """A pool with as many threads as steps need. Steps reuse the threads and their connections."""
     return ThreadPoolExecutor(sys.maxsize, "ritornello-def-step")
 
 
 def release_threads() -> None:
     """Let the threads end when they are idle. Later steps get new ones."""
-    _pool.cache_clear()
+    pool.cache_clear()
 
 
 if sys.platform != "win32":
@@ -71,7 +71,7 @@ class InThread:
         """Do the step. Even if the task is cancelled, returns only when the thread has ended."""
         job: Future[None] = Future()
         try:
-            _pool().submit(copy_context().run, self._work, job)
+            pool().submit(copy_context().run, self._work, job)
         except RuntimeError:  # no more threads: the pool must not do the step later
             if job.cancel():
                 raise
