@@ -28,6 +28,7 @@ from ritornello_state.operations import (
     Operation,
     Signed,
     Txn,
+    WithoutMessages,
     field_names,
 )
 
@@ -109,7 +110,7 @@ _READERS: Final = {kind: _reader(kind) for kind in OPERATIONS}
 # The index of `consumer` in an encoded New; `trace` follows it. Index 0 has the operation's code.
 _CONSUMER_INDEX: Final = field_names(New).index("consumer") + 1
 # These operations contain other operations. The rest have only plain values.
-_NESTING: Final = frozenset((Txn, Idempotent, Signed, Handled))
+_NESTING: Final = frozenset((Txn, Idempotent, Signed, Handled, WithoutMessages))
 
 
 def plain(operation: Operation) -> tuple[Any, ...]:
@@ -141,6 +142,11 @@ def encode_fields(kind: type[Operation], fields: tuple[Any, ...]) -> bytes:
 def encode_signed(by: str, encoded: bytes) -> bytes:
     """Wrap an encoded operation in `Signed`."""
     return b"".join((_packer.pack_array_header(3), _pack(Signed.code), _pack(by), encoded))
+
+
+def encode_without_messages(encoded: bytes) -> bytes:
+    """Wrap an encoded operation in `WithoutMessages`."""
+    return b"".join((_packer.pack_array_header(2), _pack(WithoutMessages.code), encoded))
 
 
 def encode_batch(

@@ -15,6 +15,7 @@ from itertools import chain
 from operator import attrgetter
 from typing import Any, Final, Never
 
+from ritornello_state.capacity import Capacity
 from ritornello_state.deletions import ERASURE
 from ritornello_state.ended import End, Ended
 from ritornello_state.errors import (
@@ -68,8 +69,10 @@ from ritornello_state.links import NO_NOTICE, ON_END, ON_VALUE
 from ritornello_state.members import (
     DEFAULTS_LEVEL,
     FUNCTIONS_LEVEL,
+    HEADROOM_LEVEL,
     INTERRUPTIONS_LEVEL,
     LINKS_LEVEL,
+    VERDICTS_LEVEL,
 )
 from ritornello_state.operations import Cause, Handled, Link, New, OnConflict, Park, Remove, Replace
 from ritornello_state.policy import History
@@ -176,9 +179,10 @@ class Executor:
         self._links = tables.links
         self._functions = tables.functions
         self.inboxes = Inboxes(tables)
+        self.capacity = Capacity(tables)
 
         self.last_before_txn = 0  # the last session id when the current transaction began
-        self.txn: tuple[Any, ...] = ()  # the operations of that transaction, not validated
+        self.with_messages = True  # False while a `WithoutMessages` is applied
 
         # Reset for each batch:
         self.events: list[RawEvent] = []
@@ -239,7 +243,7 @@ class Executor:
             # The last free space is reserved for open runs. A session that begins active may hold
             # the steps of such a run, whereas a new run begins in the queue.
             follows_up = repeat_after_ms is None or self._is_for_open_run()
-            self._check_state(size_bytes, FOLLOW_UPS_PERCENT if follows_up else STARTS_PERCENT)
+            self.capacity.check(size_bytes, FOLLOW_UPS_PERCENT if follows_up else STARTS_PERCENT)
 
         if theme is not None:
             policy = theme.policy
@@ -297,7 +301,7 @@ class Executor:
         if self._ledger.undo is None:
             return False
 
-        for operation in self.txn:
+        for operation in self.capacity.txn:
             if type(operation) is not tuple or not operation[2:]:
                 continue
             # The third field has the children, the epoch, or a holder's verdict.
@@ -310,7 +314,10 @@ class Executor:
         if keeps_result or self._links.holds(done.session_id):
             _NEW.check(DONE, DONE)
             self._ledger.will_change(done)
+            key = done.key
             self._tables.free_key(done)
+            if keeps_result and key is not None and self._tables.level >= HEADROOM_LEVEL:
+                self._tables.add(self._tables.as_superseded(done, key))
         else:
             _NEW.check(DONE, NOTHING)
             self._end(done)
@@ -452,11 +459,13 @@ class Executor:
         session = self._find(target, epoch, _REPLACE, if_revision)
 
         chunks_bytes = sum(map(len, session.chunks))
-        self._check_only_chunk(len(data), self._limited_bytes(session) - chunks_bytes)
+        if len(data) > tables.limits.chunk_bytes:
+            _raise_exceeded("chunk_bytes", len(data), tables.limits.chunk_bytes)
+        self._check_session_bytes(session, len(data) - chunks_bytes)
         growth_bytes = -chunks_bytes - len(session.chunks) * CHUNK_OVERHEAD_BYTES
         if data:
             growth_bytes += len(data) + CHUNK_OVERHEAD_BYTES
-        self._check_state(growth_bytes)
+        self.capacity.check(growth_bytes, has_headroom=epoch is not None)
 
         # A run ends a round by replacing its data with the next call. The history needs the
         # old data, so report the end first.
@@ -599,7 +608,7 @@ class Executor:
         last_due_ms = session.due_ms
         keeps_place = (
             tables.level >= INTERRUPTIONS_LEVEL
-            and is_interrupted(session, cause, repeat_after_ms)
+            and is_interrupted(session, cause, repeat_after_ms, tables.level)
             and may_keep_place(session, tables.limits.history_entries)
         )
 
@@ -624,7 +633,7 @@ class Executor:
         self._deactivate(session, rule, PARKED if parks else STORED, cause, reason)
         session.attempts = attempts
         if keeps_place and not parks:
-            session.due_ms = kept_due_ms(session.theme, last_due_ms, tables.now_ms)
+            session.due_ms = kept_due_ms(tables, session, last_due_ms)
         elif not parks:
             session.due_ms = tables.now_ms + repeat_after_ms
         self._settle(session, rule)
@@ -656,13 +665,25 @@ class Executor:
             if epoch is None:
                 raise Refused(Malformed("handled needs an epoch"))
             self.inboxes.check_end(session, self.handled)
-        if not self._tables.inboxes.size:
+        if not self._has_mail(session):
             return self._remove(session, epoch, is_abandoned=is_abandoned)
 
-        dropped = self.inboxes.close(session, self.handled, may_resend=epoch is not None)
+        if self.handled is None:
+            self.inboxes.report_removal(session)
+        is_held = epoch is not None
+        dropped, resent = self.inboxes.close(
+            session, self.handled, is_verdict=is_held, may_resend=is_held
+        )
         revision = self._remove(session, epoch, is_abandoned=is_abandoned)
-        self.resend_messages()
-        return Dropped(revision, dropped) if dropped else revision
+        self.settle_messages()
+        return Dropped(revision, dropped, resent) if dropped or resent else revision
+
+    def _has_mail(self, session: Session) -> bool:
+        """Whether a session has messages or an inbox."""
+        tables = self._tables
+        if tables.inboxes.size and session.session_id in tables.inboxes:
+            return True
+        return tables.messages.size > 0 and session.session_id in tables.messages
 
     def _remove(self, session: Session, epoch: int | None, *, is_abandoned: bool) -> int:
         _REMOVE.check(session.phase, NOTHING)
@@ -688,14 +709,15 @@ class Executor:
             raise Refused(Malformed("an id or a theme is not an int"))
         if not all(0 < session_id <= tables.last_session_id for session_id in ids):
             raise Refused(SessionNotFound())
-        self._check_state(DELETION_BYTES * (len(ids) + 1))
+        self.capacity.check(DELETION_BYTES * (len(ids) + 1), has_headroom=True)
 
         # A session that no longer exists can still have rows in the history.
         for session_id in ids:
             if tables.has_session(session_id):
                 session = tables.open_session(session_id)
                 epoch = session.epoch if session.phase is ACTIVE else None
-                self.inboxes.close(session, None, may_resend=False)
+                self.inboxes.report_removal(session)
+                self.inboxes.close(session, None, is_verdict=False, may_resend=False)
                 self._remove(session, epoch, is_abandoned=False)
             tables.delete(Deletion(session_id, index, tables.now_ms + keep_ms, only_details=False))
 
@@ -742,9 +764,30 @@ class Executor:
             _TICK.check(PARKED, NOTHING)
             if session.theme.history:
                 self._report_end(session, End.EXPIRED, None, b"", session.theme.keep_ms)
-            self.inboxes.close(session, None, may_resend=True)
+            self.inboxes.report_removal(session)
+            self.inboxes.close(session, None, is_verdict=False, may_resend=True)
             self._end(session)
-            self.resend_messages()
+            self.settle_messages()
+
+    def evict(self, before_bytes: int) -> tuple[tuple[int, int], ...]:
+        """Remove the oldest superseded results that do not fit. Returns their ids and themes.
+
+        A batch makes up for its own growth since `before_bytes`. Beyond that, as after a change of
+        the limit, it evicts one page.
+        """
+        tables = self._tables
+        evicted: list[tuple[int, int]] = []
+        while tables.total_bytes > tables.limits.state_bytes:
+            session_id = tables.superseded.evictable.first()
+            has_page = len(evicted) >= tables.limits.tick_page
+            if session_id is None or (has_page and tables.total_bytes <= before_bytes):
+                break
+
+            done = tables.open_session(session_id)
+            _REMOVE.check(done.phase, NOTHING)
+            self._end(done)
+            evicted.append((session_id, done.theme.theme_id))
+        return tuple(evicted)
 
     def _delete_details(self, done: Session) -> None:
         """Delete a removed result's details from the history, unless the theme keeps them."""
@@ -787,13 +830,13 @@ class Executor:
             seen = self.handled
         self._check_only_chunk(len(result_data))
 
-        if not tables.inboxes.size:
+        if not self._has_mail(session):
             return self._finish(session, epoch, result_data, keep_ms)
 
-        dropped = self.inboxes.close(session, seen, may_resend=True)
+        dropped, resent = self.inboxes.close(session, seen, is_verdict=True, may_resend=True)
         revision = self._finish(session, epoch, result_data, keep_ms)
-        self.resend_messages()
-        return Dropped(revision, dropped) if dropped else revision
+        self.settle_messages()
+        return Dropped(revision, dropped, resent) if dropped or resent else revision
 
     def _finish(self, session: Session, epoch: int | None, result_data: bytes, keep_ms: int) -> int:
         tables = self._tables
@@ -877,17 +920,28 @@ class Executor:
                 size_bytes += len(start)
             self._check_message(len(data), count, session_bytes, size_bytes)
 
-        self.inboxes.expect_message(session, start)
+        if self.inboxes.resends and self._tables.level >= VERDICTS_LEVEL:
+            self._resend_first(session)
+        self.inboxes.expect_message(session, None if starts_session else start)
         return Sent(session.session_id, self._deliver(session, name, data), starts_session)
 
-    def resend_messages(self) -> None:
-        """Give the unseen messages of ended sessions to the next sessions with their keys.
+    def _resend_first(self, session: Session) -> None:
+        """Let late messages go ahead of those of a transaction that uses their key again."""
+        for resend in list(self.inboxes.resends):
+            if resend.theme_id == session.theme.theme_id and resend.key == session.key:
+                self.inboxes.resends.remove(resend)
+                self._resend(resend, session)
+
+    def settle_messages(self) -> None:
+        """Delete handled messages, and give unseen ones to the next sessions with their keys.
 
         Does nothing during a transaction, which may still create a session with such a key.
         The messages were acknowledged, so no limit refuses them or their new session.
         """
         if self._ledger.undo is not None:
             return
+        if self._tables.handled and self._tables.level >= VERDICTS_LEVEL:
+            self._tables.forget_handled()  # level 12 waits until the end of the batch
 
         for resend in self.inboxes.resends:
             session = self._by_key((resend.theme_id, resend.key))
@@ -897,11 +951,14 @@ class Executor:
                 session = None
             if session is None:
                 session = self._start_session(resend)
-
-            self.inboxes.expect_message(session, resend.start)
-            for message in resend.messages:
-                self._deliver(session, message.name, message.data)
+                resend.starts[0] = None  # a message begins only one session
+            self._resend(resend, session)
         self.inboxes.resends.clear()
+
+    def _resend(self, resend: Resend, session: Session) -> None:
+        for message, start in zip(resend.messages, resend.starts, strict=True):
+            self.inboxes.expect_message(session, start)
+            self._deliver(session, message.name, message.data)
 
     def _start_session(self, resend: Resend) -> Session:
         """Create the session that a Send with `start` would create, but check no limit."""
@@ -919,8 +976,9 @@ class Executor:
         session.epoch = tables.key_epoch
         session.phase = STORED
         tables.keep(session)
-        if resend.start:
-            tables.add_chunk(session, resend.start)
+        start = resend.starts[0]
+        if start:
+            tables.add_chunk(session, start)
 
         self._emit(_CREATED, session)
         if session.phase is READY:
@@ -950,7 +1008,7 @@ class Executor:
             _raise_exceeded("session_chunks", count + 1, limits.session_chunks)
         if session_bytes > limits.session_bytes:
             _raise_exceeded("session_bytes", session_bytes, limits.session_bytes)
-        self._check_state(growth_bytes, FOLLOW_UPS_PERCENT)
+        self.capacity.check(growth_bytes, FOLLOW_UPS_PERCENT)
 
     def await_message(self, operation: tuple[Any, ...]) -> Stored:
         _, target, epoch, seen, repeat_after_ms = operation
@@ -971,7 +1029,9 @@ class Executor:
         session = self._find(target, epoch, _AWAIT, if_revision)
 
         self.inboxes.delete_handled(session, handled)
-        return self._await(session, handled, repeat_after_ms, reason)
+        stored = self._await(session, handled, repeat_after_ms, reason)
+        self.settle_messages()
+        return stored
 
     def _await(
         self, session: Session, seen: int, repeat_after_ms: int | None, reason: str
@@ -1022,7 +1082,8 @@ class Executor:
         growth_bytes = LINK_BYTES * [links.get(child_id, parent_id) for child_id in children].count(
             None
         )
-        self._check_state(growth_bytes + (PARENT_BYTES if parent is None else 0))
+        growth_bytes += PARENT_BYTES if parent is None else 0
+        self.capacity.check(growth_bytes, has_headroom=session.phase is ACTIVE)
         if parent is None:
             parent = Parent(parent_id, session.revision)
             tables.add(parent)
@@ -1103,10 +1164,9 @@ class Executor:
         growth_bytes = sum([value.size_bytes for value in new]) - sum(
             [value.size_bytes for value in old]
         )
-        session_bytes = self._limited_bytes(session) + growth_bytes
-        if growth_bytes > 0 and session_bytes > tables.limits.session_bytes:
-            _raise_exceeded("session_bytes", session_bytes, tables.limits.session_bytes)
-        self._check_state(growth_bytes)
+        if growth_bytes > 0:
+            self._check_session_bytes(session, growth_bytes)
+        self.capacity.check(growth_bytes, has_headroom=epoch is not None)
 
         if session.phase is ACTIVE:
             self._renew(session)
@@ -1239,11 +1299,17 @@ class Executor:
         """The size that `session_bytes` limits. Notices do not count."""
         return session.data_bytes - NOTICE_BYTES * self._notice_count(session)
 
-    def _check_state(self, growth_bytes: int, percent: int = 100) -> None:
-        size_bytes = self._tables.used_bytes + growth_bytes
-        bound = self._tables.bound_bytes(percent)
-        if growth_bytes > 0 and size_bytes > bound:
-            _raise_exceeded("state_bytes", size_bytes, bound)
+    def _check_session_bytes(self, session: Session, growth_bytes: int) -> None:
+        """Check `session_bytes` for a change of the chunks or values."""
+        tables = self._tables
+        bound = tables.limits.session_bytes
+        size_bytes = self._limited_bytes(session) + growth_bytes
+        if size_bytes > bound and tables.level >= VERDICTS_LEVEL:
+            # Senders must not use up the capacity that the holder needs to handle their messages.
+            messages_bytes = sum([message.size_bytes for message in tables.messages_of(session)])
+            size_bytes = session.data_bytes - messages_bytes + growth_bytes
+        if size_bytes > bound:
+            _raise_exceeded("session_bytes", size_bytes, bound)
 
     def _check_repeat_ms(self, repeat_after_ms: int) -> None:
         bound_ms = self._tables.limits.repeat_after_ms
@@ -1280,13 +1346,11 @@ class Executor:
 
         # `data_bytes` is slow to compute, and never above `size_bytes`.
         if session.size_bytes + chunk_bytes > limits.session_bytes:
-            data_bytes = self._limited_bytes(session) + chunk_bytes
-            if data_bytes > limits.session_bytes:
-                _raise_exceeded("session_bytes", data_bytes, limits.session_bytes)
+            self._check_session_bytes(session, chunk_bytes)
 
-        size_bytes = self._tables.used_bytes + chunk_bytes + CHUNK_OVERHEAD_BYTES
-        if size_bytes > limits.state_bytes:
-            _raise_exceeded("state_bytes", size_bytes, limits.state_bytes)
+        growth_bytes = chunk_bytes + CHUNK_OVERHEAD_BYTES
+        if self._tables.used_bytes + growth_bytes > limits.state_bytes:
+            self.capacity.check(growth_bytes, has_headroom=session.phase is ACTIVE)
 
     # Changes
 
@@ -1340,8 +1404,10 @@ class Executor:
         session.progress_ms = policy.progress_ms
         self._tables.enter(session)
 
-        if self._tables.inboxes.size:
-            self.inboxes.hand_out(session)
+        if self._has_mail(session):
+            # The response to a transaction has no messages.
+            with_messages = self.with_messages and self._ledger.undo is None
+            self.inboxes.hand_out(session, with_messages=with_messages)
         self._emit(_ACQUIRED, session)
         return Acquired(session.session_id, session.epoch, session.revision)
 

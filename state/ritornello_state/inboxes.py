@@ -1,28 +1,33 @@
-"""Decides what becomes of the messages that no holder has got, from level 12 on.
+"""Decides what becomes of a session's messages when it ends.
 
-A holder gets the messages that a session has when it is handed out. The session's `Inbox` says
-where the later, *unseen* messages begin. If the session ends with such messages:
+From level 13 on, each message is covered by a verdict, still waits, or is reported as dropped:
 
-* The first one with `start`, and all after it, are sent again. They begin a new session.
-* The others are dropped, and reported. With `Handled`, the end is refused instead.
+1. Only a verdict covers a message. Handing out, failing and parking cover nothing.
+2. A verdict covers what its holder got: the messages below `handled` or `seen`, or else those that
+   came with the session. The session's `Inbox` says where the later, *unseen* messages begin.
+3. The first unseen message with `start`, and all after it, are sent again to a new session.
+4. If a holder still listens, other unseen messages refuse its end: with `handled` for a plain
+   session, and with `seen` for a run.
+5. All other messages are dropped, and reported.
 
-If somebody removes a session without holding it, or erases it, all unseen messages are dropped.
+A run gets messages while it is held, so without `handled`, only its journal knows which it has
+received. Such an end resends nothing, and a removal is reported as a `RemovedRun`.
 
-Runs of functions get messages while they are held, and record those in their journals. So these
-rules do not apply to runs.
+At level 12, runs are exempt, handing out covers messages, and the inbox has the only `start`.
 """
 
 from typing import Final, NamedTuple
 
 from ritornello_state.errors import Malformed, Refused, UnseenMessages
-from ritornello_state.members import INBOXES_LEVEL
+from ritornello_state.members import INBOXES_LEVEL, VERDICTS_LEVEL
 from ritornello_state.operations import Cause
-from ritornello_state.records import Inbox, Message, Session
+from ritornello_state.records import Inbox, Message, Session, Start
 from ritornello_state.tables import Tables
-from ritornello_state.transitions import ACTIVE, PARKED
+from ritornello_state.transitions import ACTIVE, DONE, PARKED
 
 # What can follow the function's name in the call of a run.
 _AFTER_FUNCTION: Final = (b"}", b',"args":', b',"kwargs":', b',"received":')
+_OWN_PREFIX: Final = "ritornello."  # such messages concern only the run that they were sent to
 _COVERS_NOTHING: Final = (
     "handled covers none of the messages that you got: send the `number` of the last one that you "
     "have handled, plus 1"
@@ -34,16 +39,25 @@ class Resend(NamedTuple):
 
     theme_id: int
     key: bytes
-    start: bytes
     messages: list[Message]
+    starts: list[bytes | None]  # one for each message; the first is never None
 
 
 class Loss(NamedTuple):
-    """Says that a session has ended with unseen messages, which were dropped."""
+    """Says that a session has ended with messages that no verdict covered."""
 
     session_id: int
     theme_id: int
     dropped_messages: int
+
+
+class RemovedRun(NamedTuple):
+    """A run that was removed with messages. Those that its journal lacks were dropped."""
+
+    session_id: int
+    theme_id: int
+    chunks: tuple[bytes, ...]
+    numbers: tuple[int, ...]
 
 
 class Inboxes:
@@ -53,47 +67,91 @@ class Inboxes:
         self._tables = tables
         self.resends: list[Resend] = []  # collected during one operation or transaction
         self.losses: list[Loss] = []  # collected during one batch
+        self.removed_runs: list[RemovedRun] = []  # collected during one batch
 
     def expect_message(self, session: Session, start: bytes | None) -> None:
-        """Call this before a client's message is added to a session."""
+        """Call this before a client's message is added to a session.
+
+        Pass no `start` for the message that has begun the session, or it could do so for ever.
+        """
         tables = self._tables
-        if tables.level < INBOXES_LEVEL or self._is_run(session):
+        if tables.level < INBOXES_LEVEL:
             return
 
-        number = tables.next_message(session.session_id)
-        inbox = tables.inboxes.get(session.session_id)
-        if inbox is None:
-            inbox = Inbox(session.session_id, number)
+        session_id = session.session_id
+        inbox = tables.inboxes.get(session_id)
+        if inbox is None and not self._is_run(session):
+            inbox = Inbox(session_id, tables.next_message(session_id))
             tables.add(inbox)
 
         if start is not None and self.keeps_start(session):
-            self._put(Inbox(session.session_id, inbox.first_unseen, number, start))
+            number = tables.next_message(session_id)
+            if tables.level >= VERDICTS_LEVEL:
+                self._add_start(session_id, number, start)
+            elif inbox is not None:
+                self._put(Inbox(session_id, inbox.first_unseen, number, start))
+
+    def _add_start(self, session_id: int, number: int, data: bytes) -> None:
+        tables = self._tables
+        first_number = number
+        starts = tables.starts.get(session_id)
+        if starts is not None:
+            last = starts.records[-1]
+            # Starts must not multiply the size of a long conversation. So equal ones share a
+            # record, and beyond `chunk_bytes`, all further messages share the newest start.
+            is_full = len(starts.records) > 1 and starts.size_bytes > tables.limits.chunk_bytes
+            if is_full or (last.last_number == number - 1 and last.data == data):
+                first_number = last.first_number
+                tables.discard(last)
+        tables.add(Start(session_id, first_number, number, data))
+
+    def _start_of(self, message: Message) -> bytes | None:
+        inbox = self._tables.inboxes.get(message.session_id)
+        if inbox is not None and inbox.start is not None and inbox.start_number == message.number:
+            return inbox.start
+        starts = self._tables.starts.get(message.session_id)
+        start = None if starts is None else starts.of(message.number)
+        return None if start is None else start.data
 
     def keeps_start(self, session: Session) -> bool:
-        """Whether the inbox would keep the `start` of the session's next message."""
+        """Whether the `start` of the session's next message would be kept."""
         # In other phases, the next holder gets the message before it can end the session.
         may_end_first = session.phase is ACTIVE or session.phase is PARKED
+        if self._tables.level >= VERDICTS_LEVEL:
+            return may_end_first or self._is_run(session)  # a run may be past its last wait
         if self._tables.level < INBOXES_LEVEL or not may_end_first or self._is_run(session):
             return False
         inbox = self._tables.inboxes.get(session.session_id)
         return inbox is None or inbox.start is None
 
     def keeps_result(self, theme_id: int, start: bytes) -> bool:
-        """Whether a result stays under its id when a message with this `start` takes its key.
-
-        Runs keep their results for a day by default, so theirs would fill the state. The result
-        has replaced the run's call, so only `start` shows whether the key belongs to a run.
-        """
+        """Whether a result stays under its id when a message with this `start` takes its key."""
+        if self._tables.level >= VERDICTS_LEVEL:
+            return True
+        # The result has replaced the run's call, so only `start` shows whether it is a run's.
         return self._tables.level >= INBOXES_LEVEL and not self._is_call(theme_id, start)
 
-    def hand_out(self, session: Session) -> None:
-        """Record that a new holder gets all messages of a session."""
+    def hand_out(self, session: Session, *, with_messages: bool) -> None:
+        """Record that a new holder gets all messages of a session, or none."""
+        tables = self._tables
         session_id = session.session_id
-        if session_id in self._tables.inboxes:
-            self._put(Inbox(session_id, self._tables.next_message(session_id)))
+        messages = tables.messages.get(session_id)
+        if messages and tables.level >= VERDICTS_LEVEL and not self._is_run(session):
+            # Even a holder that gets no messages can read them, so they must not come again.
+            tables.drop_starts(session_id)
+            if not with_messages:
+                self._put(Inbox(session_id, max(messages[0].number, self._handled(session_id))))
+                return
+
+        if session_id in tables.inboxes:
+            self._put(Inbox(session_id, tables.next_message(session_id)))
+
+    def _handled(self, session_id: int) -> int:
+        """The number below which the current transaction has already handled messages."""
+        return max([0, *[number for other, number in self._tables.handled if other == session_id]])
 
     def delete_handled(self, session: Session, handled: int) -> None:
-        """Delete the messages with numbers below `handled`, at the end of the batch.
+        """Delete the messages with numbers below `handled`, once no rollback can need them.
 
         Raises `Refused` before any change.
         """
@@ -125,46 +183,84 @@ class Inboxes:
         if not unseen:
             return
 
-        inbox = None if self._is_run(session) else self._tables.inboxes.get(session.session_id)
-        if inbox is None or inbox.start is None or inbox.start_number != unseen[0].number:
+        is_run = self._is_run(session)
+        if is_run and self._tables.level >= VERDICTS_LEVEL:
+            return  # the function has returned, so another turn would receive nothing
+        if is_run or self._start_of(unseen[0]) is None:
             count = self._tables.next_message(session.session_id)
             raise Refused(UnseenMessages(session.session_id, count))
 
-    def close(self, session: Session, seen: int | None, *, may_resend: bool) -> int:
-        """Remove the inbox of a session that ends. Returns how many unseen messages are dropped.
+    def report_removal(self, session: Session) -> None:
+        """Report a run with messages that ends with neither a result nor `handled`."""
+        if self._tables.level < VERDICTS_LEVEL or session.phase is DONE:
+            return
+        messages = self._messages_from(session, 0)
+        if messages and self._is_run(session):
+            numbers = tuple([message.number for message in messages])
+            chunks = tuple(session.chunks)
+            self.removed_runs.append(
+                RemovedRun(session.session_id, session.theme.theme_id, chunks, numbers)
+            )
+
+    def close(
+        self, session: Session, seen: int | None, *, is_verdict: bool, may_resend: bool
+    ) -> tuple[int, int]:
+        """Settle the messages of a session that ends. Returns how many are dropped, and resent.
 
         `seen` is the holder's own count, if it has sent one.
         """
-        inbox = self._tables.inboxes.get(session.session_id)
-        if inbox is None:
-            return 0
-
-        if seen is None:
-            seen = 0 if _may_have_missed_holder(session) else inbox.first_unseen
-        unseen = self._messages_from(session, seen)
-        self._tables.discard(inbox)
-        # A run can have an inbox from before its function was declared.
-        if not unseen or self._is_run(session):
-            return 0
+        tables = self._tables
+        session_id = session.session_id
+        inbox = tables.inboxes.get(session_id)
+        if inbox is None and (session_id not in tables.messages or session.phase is DONE):
+            return 0, 0
 
         theme_id = session.theme.theme_id
-        dropped = len(unseen)
-        if may_resend and inbox.start is not None and session.key is not None:
-            resent = [message for message in unseen if message.number >= inbox.start_number]
-            if resent:
-                self.resends.append(Resend(theme_id, session.key, inbox.start, resent))
-                dropped -= len(resent)
+        uncovered = self._uncovered(session, inbox, seen, is_verdict=is_verdict)
+        dropped = len(uncovered)
+        if uncovered and may_resend and session.key is not None:
+            starts = [self._start_of(message) for message in uncovered]
+            dropped = next((at for at, start in enumerate(starts) if start is not None), dropped)
+            if dropped < len(uncovered):
+                resend = Resend(theme_id, session.key, uncovered[dropped:], starts[dropped:])
+                self.resends.append(resend)
 
+        if inbox is not None:
+            tables.discard(inbox)
+        tables.drop_starts(session_id)
         if dropped:
-            self.losses.append(Loss(session.session_id, theme_id, dropped))
-        return dropped
+            self.losses.append(Loss(session_id, theme_id, dropped))
+        return dropped, len(uncovered) - dropped if tables.level >= VERDICTS_LEVEL else 0
+
+    def _uncovered(
+        self, session: Session, inbox: Inbox | None, seen: int | None, *, is_verdict: bool
+    ) -> list[Message]:
+        """The messages that the end of a session is known not to cover."""
+        # A run can have an inbox from before its function was declared.
+        is_run = self._is_run(session)
+        if self._tables.level < VERDICTS_LEVEL:
+            if is_run or inbox is None:
+                return []
+            if seen is None:
+                seen = 0 if _may_have_missed_holder(session) else inbox.first_unseen
+            return self._messages_from(session, seen)
+
+        if seen is None and not is_run:
+            if not is_verdict:
+                seen = 0
+            elif inbox is not None:
+                seen = inbox.first_unseen
+        return [] if seen is None else self._messages_from(session, seen)
 
     def _messages_from(self, session: Session, number: int) -> list[Message]:
-        """The messages from this number on. Notices are left out, because no client sent them."""
+        """The messages from this number on, except notices and the library's messages to a run."""
+        messages = self._tables.messages_of(session)
+        if messages and self._tables.level >= VERDICTS_LEVEL:
+            number = max(number, self._handled(session.session_id))
+            if self._is_run(session):
+                messages = [other for other in messages if not other.name.startswith(_OWN_PREFIX)]
         return [
-            message
-            for message in self._tables.messages_of(session)
-            if message.number >= number and not message.is_notice
+            message for message in messages if message.number >= number and not message.is_notice
         ]
 
     def _put(self, inbox: Inbox) -> None:

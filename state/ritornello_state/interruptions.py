@@ -6,21 +6,26 @@ Otherwise, each deployment would send the oldest sessions behind all that are wa
 from typing import Final
 
 from ritornello_state.limits import RETURNS_MAX
+from ritornello_state.members import TIES_LEVEL
 from ritornello_state.operations import Cause
-from ritornello_state.records import Session, Theme
+from ritornello_state.policy import DEFAULT_POLICY
+from ritornello_state.records import ID_MASK, PRIORITY_SHIFT, Session
+from ritornello_state.tables import Tables
 
 # These causes mean that the holder has completed its turn, so they are not failures.
 PAUSES: Final = frozenset((Cause.REQUESTED, Cause.PARKED, Cause.REPEATED, Cause.PAUSES_GROUP))
 MADE_PROGRESS: Final = "it has made progress"  # the reason that ResetFailures adds to the history
 
 
-def is_interrupted(session: Session, cause: Cause, repeat_after_ms: int | None) -> bool:
+def is_interrupted(session: Session, cause: Cause, repeat_after_ms: int | None, level: int) -> bool:
     """Whether a Store of an active session only interrupts it, and needs no pause."""
     if cause is Cause.SHUTDOWN:
         return not repeat_after_ms
     if cause is Cause.STALE and repeat_after_ms is None:
         # The session has waited for its lease or its time limit, which counts as its pause.
         waited_ms = min(session.lease_ms, session.progress_ms or session.lease_ms)
+        if level >= TIES_LEVEL:  # only a pause above the default costs the place
+            waited_ms = max(waited_ms, DEFAULT_POLICY.repeat_ms)
         return session.theme.policy.repeat_ms <= waited_ms and session.failures == 1
     if cause is Cause.FAILED:
         return repeat_after_ms == 0 and session.failures == 1
@@ -42,13 +47,31 @@ def may_keep_place(session: Session, history_entries: int) -> bool:
     return returns < RETURNS_MAX
 
 
-def kept_due_ms(theme: Theme, last_due_ms: int, now_ms: int) -> int:
+def kept_due_ms(tables: Tables, session: Session, last_due_ms: int) -> int:
     """The due time that gives a session its place back.
 
-    It is never older than the queue, or a long attempt would make the theme look late. It is never
-    in the future, although AcquireSession can take a session before it is due.
+    It is at most 1 ms older than the queue, or a long attempt would make the theme look late. It is
+    never in the future, although AcquireSession can take a session before it is due.
     """
-    oldest_due_ms = theme.oldest_due_ms
+    oldest_due_ms = session.theme.oldest_due_ms
     if oldest_due_ms is None:
-        return now_ms
-    return min(max(last_due_ms, oldest_due_ms), now_ms)
+        return tables.now_ms
+    due_ms = min(max(last_due_ms, oldest_due_ms), tables.now_ms)
+    if tables.level < TIES_LEVEL:
+        return due_ms
+
+    place = session.theme.ready.first_from(session.priority << PRIORITY_SHIFT)
+    head = None if place is None else tables.session(place & ID_MASK)
+    if head is None or head.priority != session.priority:
+        return due_ms
+
+    # Ids decide between equal due times, so 1 ms less wins a tie with the head of the queue.
+    # Sessions that return together share that time, and so keep the order of their ids.
+    if _has_returned(head):
+        return head.due_ms if due_ms == head.due_ms + 1 else due_ms
+    return max(due_ms - 1, 0) if due_ms == head.due_ms else due_ms
+
+
+def _has_returned(ready: Session) -> bool:
+    """Whether a ready session has kept its place after its last attempt."""
+    return bool(ready.history) and ready.due_ms < ready.history[-1].last_ms

@@ -20,6 +20,7 @@ from ritornello_state.members import (
     RESULTS_LEVEL,
     SIGNED_LEVEL,
     TURNS_LEVEL,
+    VERDICTS_LEVEL,
     Members,
 )
 from ritornello_state.policy import RANGES_BELOW_LEVEL_3, RANGES_BELOW_LEVEL_6, Defaults, Policy
@@ -34,6 +35,7 @@ DECLARATIONS_VERSION: Final = 8  # adds functions, workers, deletions and `histo
 TURNS_VERSION: Final = 9  # adds turns, `take_turns` and `keep_parked_ms`
 RESULTS_VERSION: Final = 10  # the same records, but results count as less
 INBOXES_VERSION: Final = 11  # adds inboxes
+STARTS_VERSION: Final = 12  # adds the starts of messages, and superseded results
 # The first level that writes each of the later versions.
 LEVEL_BY_VERSION: Final = {
     FUNCTIONS_VERSION: FUNCTIONS_LEVEL,
@@ -43,6 +45,7 @@ LEVEL_BY_VERSION: Final = {
     TURNS_VERSION: TURNS_LEVEL,
     RESULTS_VERSION: RESULTS_LEVEL,
     INBOXES_VERSION: INBOXES_LEVEL,
+    STARTS_VERSION: VERDICTS_LEVEL,
 }
 # These settings follow the defaults in a stored policy. Trailing zeros are left out.
 LATER_SETTINGS: Final = ("in_order", "history", "take_turns", "keep_parked_ms")
@@ -112,6 +115,8 @@ FIELDS: Final[dict[int, tuple[str, ...]]] = {
     records.DELETION: ("session_id", "only_details", "log_index", "expires_ms"),
     records.TURN: ("theme_id", "name", "at_ms", "number"),
     records.INBOX: ("session_id", "first_unseen", "start_number", "start"),
+    records.START: ("session_id", "first_number", "last_number", "data"),
+    records.SUPERSEDED: ("session_id", "key"),
     records.CHECK: ("digest", "applied_index"),
 }
 
@@ -124,6 +129,7 @@ _PAIRS: Final = (
     records.DECLARATION,
     records.DELETION,
     records.TURN,
+    records.START,
 )
 KEYS: Final = {kind: names[: 2 if kind in _PAIRS else 1] for kind, names in FIELDS.items()}
 Identity = int | bytes | str | tuple[str, int] | tuple[int, int] | tuple[int, str]
@@ -198,7 +204,7 @@ def item_bytes(entry: Item) -> int:
 
     if kind == records.ANSWERS and fields is not None:
         size_bytes += len(fields[2])
-    elif kind in (records.MESSAGE, records.VALUE, records.INBOX) and fields is not None:
+    elif kind in (records.MESSAGE, records.VALUE, records.INBOX, records.START) and fields:
         size_bytes += len(fields[3] or b"")
     elif kind in (records.DECLARATION, records.WORKER) and fields is not None:
         size_bytes += len(fields[-1]) * (1 if kind == records.DECLARATION else _DECLARED_BYTES)

@@ -60,6 +60,8 @@ VALUE_OVERHEAD_BYTES: Final = 400
 # A notice has a fixed size, so the number of notices gives their total size.
 NOTICE_BYTES: Final = 332
 INBOX_BYTES: Final = 200  # per session that has had messages
+START_OVERHEAD_BYTES: Final = 300
+SUPERSEDED_BYTES: Final = 400  # per result that has lost its key to a `start`
 LINK_BYTES: Final = 500
 PARENT_BYTES: Final = 200  # per session that has made links
 FUNCTION_BYTES: Final = 500 + REMOVED_CALL_BYTES_MAX
@@ -92,6 +94,14 @@ DENSE_DELETION_BYTES: Final = 100
 STARTS_PERCENT: Final = 90  # new runs may fill this much
 # Messages and children may fill this much, because open runs need them in order to end.
 FOLLOW_UPS_PERCENT: Final = 95
+# From level 13 on, the sessions and messages in transactions of other holders may fill this much.
+RESERVED_WORK_PERCENT: Final = 97
+
+# A cluster without functions reserves nothing, so the headroom of holders is above `state_bytes`.
+HOLDERS_WORK_PERCENT: Final = 105  # for the sessions and messages in their transactions
+HOLDERS_PERCENT: Final = 110  # for their own data
+# Idempotency keys expire by themselves, but would use up the headroom of a small state at once.
+EXEMPT_RECEIPTS_BYTES: Final = 16 * MIB
 
 
 class Range(NamedTuple):
@@ -204,7 +214,8 @@ class Limits:
         MIB,
         1024 * GIB,
         """Data, keys, histories, idempotency keys and overheads. Above the limit, operations that
-        add data are refused, but never those that end a session.""",
+        add data are refused, but never those that end a session. Holders have up to 10 % of
+        headroom, so that a full cluster drains.""",
     )
 
 

@@ -87,6 +87,8 @@ class Loader:
             records.DELETION: _deletion,
             records.TURN: _turn,
             records.INBOX: _inbox,
+            records.START: _start,
+            records.SUPERSEDED: _superseded,
         }
 
     def feed(self, items: Iterable[layout.Item]) -> None:
@@ -476,3 +478,28 @@ def _inbox(tables: Tables, fields: tuple[Any, ...]) -> records.Inbox:
     inbox = records.Inbox(session_id, first_unseen, start_number, start)
     tables.attach(inbox)
     return inbox
+
+
+def _start(tables: Tables, fields: tuple[Any, ...]) -> records.Start:
+    session_id, first_number, last_number, data = fields
+    require(owner_of(tables, session_id).phase is not DONE, "its session is done")
+    require(type(data) is bytes, "the data is not bytes")
+    checked_int(first_number, checked_int(last_number, COUNTER_MAX))
+    starts = tables.starts.get(session_id)
+    require(starts is None or starts.of(first_number) is None, "duplicate")
+
+    start = records.Start(session_id, first_number, last_number, data)
+    tables.attach(start)
+    return start
+
+
+def _superseded(tables: Tables, fields: tuple[Any, ...]) -> records.Superseded:
+    session_id, key = fields
+    done = owner_of(tables, session_id)
+    require(done.phase is DONE and done.key is None, "its session is open, or has a key")
+    require(session_id not in tables.superseded.by_id, "duplicate")
+    require(type(key) is bytes, "the key is not bytes")
+
+    superseded = tables.as_superseded(done, key)
+    tables.attach(superseded)
+    return superseded

@@ -31,9 +31,10 @@ from ritornello_state.errors import (
 )
 from ritornello_state.events import Event, Move, RawEvent
 from ritornello_state.execution import Executor
-from ritornello_state.inboxes import Loss
+from ritornello_state.inboxes import Loss, RemovedRun
 from ritornello_state.ledger import Capture
 from ritornello_state.limits import (
+    COUNTER_MAX,
     LIMIT_RANGES,
     LIMITS,
     RECEIPT_OVERHEAD_BYTES,
@@ -111,7 +112,11 @@ class Applied:
     proposer: tuple[str, int]
     """The node that has made the batch, and its incarnation; only if there are `runs`."""
     losses: tuple[Loss, ...]
-    """The sessions that ended with messages that no holder received."""
+    """The sessions that ended with messages that no verdict covered."""
+    removed_runs: tuple[RemovedRun, ...]
+    """The removed runs whose journals say which of their messages were dropped."""
+    evicted: tuple[tuple[int, int], ...]
+    """The ids and themes of the results that were evicted: see `superseded`."""
 
     def __init__(  # mypyc would not compile a generated `__init__`
         self,
@@ -127,6 +132,8 @@ class Applied:
         runs: tuple[Move | Ended, ...] = (),
         proposer: tuple[str, int] = ("", 0),
         losses: tuple[Loss, ...] = (),
+        removed_runs: tuple[RemovedRun, ...] = (),
+        evicted: tuple[tuple[int, int], ...] = (),
     ) -> None:
         self.index = index
         self.results = results
@@ -140,6 +147,8 @@ class Applied:
         self.runs = runs
         self.proposer = proposer
         self.losses = losses
+        self.removed_runs = removed_runs
+        self.evicted = evicted
 
     def events(self) -> Iterator[Event]:
         """The changes, in order."""
@@ -161,8 +170,12 @@ class StateMachine:
         declaring = Declaring(tables, upkeep)
         self._declaring = declaring
 
-        # Handled, Txn, Idempotent and Signed contain other operations. Each has a table of the
-        # operations that it may contain.
+        # Some operations contain others. Each has a table of the operations that it may contain.
+        acquires: dict[type[Operation], Handler] = {
+            op.Acquire: executor.acquire,
+            op.AcquireSession: executor.acquire_session,
+        }
+        self._in_without_messages = _by_shape(acquires, LEVEL)
         verdicts: dict[type[Operation], Handler] = {
             op.Remove: executor.remove,
             op.Finish: executor.finish,
@@ -174,8 +187,7 @@ class StateMachine:
             op.Replace: executor.replace,
             op.Remove: executor.remove,
             op.Store: executor.store,
-            op.Acquire: executor.acquire,
-            op.AcquireSession: executor.acquire_session,
+            **acquires,
             op.Touch: executor.touch,
             op.Park: executor.park,
             op.Unpark: executor.unpark,
@@ -210,6 +222,7 @@ class StateMachine:
             op.Heartbeat: upkeep.heartbeat,
             op.Idempotent: self._apply_idempotent,
             op.Signed: self._apply_signed,
+            op.WithoutMessages: self._apply_without_messages,
             op.SetLimits: upkeep.set_limits,
             op.ForgetProposer: upkeep.forget_proposer,
             op.Release: executor.release,
@@ -295,6 +308,7 @@ class StateMachine:
         moved: list[int] = []
         executor.moved = moved
         upkeep.proposer = header.proposer
+        before_bytes = tables.total_bytes
 
         results: list[Result] = []
         handlers = self._handlers
@@ -315,8 +329,10 @@ class StateMachine:
 
         answers = tuple(results)
         tables.answer(window, header.sequence, answers)
+        evicted = executor.evict(before_bytes) if tables.superseded.evictable_bytes else ()
         awake = tables.end_batch()
         applied = Applied(index, answers, awake=awake, raw_events=tuple(events), moved=tuple(moved))
+        applied.evicted = evicted
         self._take_reports(applied, header)
         return applied
 
@@ -334,6 +350,9 @@ class StateMachine:
         if executor.inboxes.losses:
             applied.losses = tuple(executor.inboxes.losses)
             executor.inboxes.losses.clear()
+        if executor.inboxes.removed_runs:
+            applied.removed_runs = tuple(executor.inboxes.removed_runs)
+            executor.inboxes.removed_runs.clear()
         if self._tables.deletions.fresh:
             applied.deleted = self._tables.deletions.take_fresh()
 
@@ -381,31 +400,51 @@ class StateMachine:
         end_count = len(executor.ended)
         run_count = len(executor.runs)
         loss_count = len(executor.inboxes.losses)
+        removed_count = len(executor.inboxes.removed_runs)
 
         executor.last_before_txn = tables.last_session_id
-        executor.txn = operations
         scalars = tables.scalars()
         undos = tables.ledger.begin()
 
-        results: list[Result] = []
         try:
-            # A plain loop, because after a failure, `len(results)` is the failed position.
-            for inner in operations:
-                results.append(self._perform(inner, self._in_txn))  # noqa: PERF401
-        except Refused as refused:
+            results = self._perform_all(operations)
+        except Refused:
             tables.ledger.end()
             tables.undo(undos, scalars)
             del executor.events[event_count:]
             del executor.ended[end_count:]
             del executor.runs[run_count:]
             del executor.inboxes.losses[loss_count:]
+            del executor.inboxes.removed_runs[removed_count:]
             executor.inboxes.resends.clear()
             executor.handed_out = handed_out
-            raise Refused(TxnAborted(len(results), refused.failure)) from refused
+            raise
 
         tables.ledger.end()
-        executor.resend_messages()
+        executor.settle_messages()
         return Done(tuple(results))
+
+    def _perform_all(self, operations: tuple[Any, ...]) -> list[Result]:
+        """Apply the operations of a transaction. Raises `Refused` with `TxnAborted`."""
+        capacity = self._executor.capacity
+        capacity.txn = operations
+        before_bytes = self._tables.used_bytes
+        results: list[Result] = []
+        fitting_count = 0
+        try:
+            for inner in operations:
+                results.append(self._perform(inner, self._in_txn))
+                if capacity.excess is None:
+                    fitting_count += 1
+        except Refused as refused:
+            capacity.excess = None
+            raise Refused(TxnAborted(len(results), refused.failure)) from refused
+
+        excess = capacity.excess
+        capacity.excess = None
+        if excess is not None and not capacity.admits_txn(before_bytes):
+            raise Refused(TxnAborted(fitting_count, excess))
+        return results
 
     def _apply_idempotent(self, operation: tuple[Any, ...]) -> Result:
         _, key, expires_after_ms, inner, until_used = operation
@@ -434,9 +473,9 @@ class StateMachine:
         if inner[:1] not in self._endings:
             if is_full:
                 raise Refused(LimitExceeded("receipts", tables.receipts.size + 1, limits.receipts))
-            size_bytes = tables.used_bytes + RECEIPT_OVERHEAD_BYTES + len(key)
-            if size_bytes > limits.state_bytes:
-                raise Refused(LimitExceeded("state_bytes", size_bytes, limits.state_bytes))
+            growth_bytes = RECEIPT_OVERHEAD_BYTES + len(key)
+            if tables.used_bytes + growth_bytes > limits.state_bytes:
+                self._executor.capacity.check_receipt(growth_bytes, inner)
 
         answer = self._perform(inner, self._in_idempotent)
         if is_full:
@@ -465,6 +504,13 @@ class StateMachine:
             return self._perform(verdict, self._in_handled)
         finally:
             self._executor.handled = None
+
+    def _apply_without_messages(self, operation: tuple[Any, ...]) -> Result:
+        self._executor.with_messages = False
+        try:
+            return self._perform(operation[1], self._in_without_messages)
+        finally:
+            self._executor.with_messages = True
 
     def _perform(self, operation: Any, handlers: Handlers) -> Result:  # noqa: ANN401
         """Apply an operation that is inside another operation. Raises `Refused`."""
@@ -570,16 +616,21 @@ class StateMachine:
         return self._tables.used_bytes
 
     @property
+    def evictable_bytes(self) -> int:
+        """The size of the results that can be evicted. It is not a part of `size_bytes`."""
+        return self._tables.superseded.evictable_bytes
+
+    @property
     def starts_bound_bytes(self) -> int:
         """The size above which new runs are refused."""
         return self._tables.bound_bytes(STARTS_PERCENT)
 
     def theme_bytes(self, theme: Theme) -> int:
-        """The part of `size_bytes` that a theme's sessions have."""
+        """The size of a theme's sessions, including evictable results."""
         return theme.size_bytes - theme.discounts.bytes_at(self._tables.level)
 
     def results_bytes(self, theme: Theme) -> int:
-        """The part of `size_bytes` that a theme's results have."""
+        """The size of a theme's results, including evictable ones."""
         return self._tables.results_bytes(theme)
 
     @property
@@ -621,6 +672,15 @@ class StateMachine:
         """The number of the first message that no holder has received; None without an inbox."""
         inbox = self._tables.inboxes.get(session_id)
         return None if inbox is None else inbox.first_unseen
+
+    def starts(self, session_id: int) -> list[bytes]:
+        """The data with which the messages of a session can begin the next one."""
+        starts = self._tables.starts.get(session_id)
+        return [] if starts is None else [start.data for start in starts.records]
+
+    def superseded_ids(self, theme_id: int, key: bytes, count: int = COUNTER_MAX) -> list[int]:
+        """The ids of the oldest `count` results that have lost this key to a `start`."""
+        return self._tables.superseded.ids_by_key(theme_id, key, count)
 
     def value(self, session_id: int, name: str) -> Value | None:
         """A value that a session has published."""

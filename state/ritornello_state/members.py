@@ -16,7 +16,7 @@ from ritornello_state.errors import Malformed, Refused
 from ritornello_state.limits import COUNTER_MAX
 
 # "Levels" in docs/compatibility.md has the layout and the formats of each level.
-LEVEL: Final = 12  # highest level that this release supports; clusters without a list have level 1
+LEVEL: Final = 13  # highest level that this release supports; clusters without a list have level 1
 FUNCTIONS_LEVEL: Final = 3  # adds messages, results and names of themes
 # Adds groups, paces and more to clusters that lack them: see `Tables.level`.
 LIMITS_LEVEL: Final = 4
@@ -32,6 +32,9 @@ RANDOM_IDS_LEVEL: Final = 11  # the session ids of a new cluster begin at random
 INBOXES_LEVEL: Final = 12  # adds `Handled`; a verdict covers only the messages that its holder got
 INTERRUPTIONS_LEVEL: Final = 12  # an interrupted session keeps its place in the queue
 DENSE_LEVEL: Final = 12  # small results count as less again: see `discounts`
+VERDICTS_LEVEL: Final = 13  # only a verdict covers a message, also for runs: see `inboxes`
+HEADROOM_LEVEL: Final = 13  # a full cluster drains: see `capacity` and `superseded`
+TIES_LEVEL: Final = 13  # an interrupted session keeps its place despite a tie or a short lease
 
 SPREAD_BITS: Final = 40  # the number of low bits of a cluster's id that offset its session ids
 

@@ -354,7 +354,7 @@ class Send(Operation):
 
     With `start`, the target must be a theme and a key. If no session has this key, or that session
     is done, a new session is created, due now, with `start` as its data. From level 12 on, the
-    result of a plain session then loses only its key.
+    result of a plain session then loses only its key, and from level 13 on, so does a run's.
     """
 
     target: Target
@@ -555,10 +555,18 @@ class Handled(Operation):
     """Give a verdict that covers only the messages below the number `handled`. Returns its result.
 
     A Store deletes these messages, and waits for the next one like Await. It needs the cause
-    `REQUESTED`. A Remove or Finish fails if it would drop a later message: see `inboxes`.
+    `REQUESTED`. A Remove or Finish fails if it would drop a later message, except for a run from
+    level 13 on: see `inboxes`.
     """
 
     handled: int
+    operation: Operation
+
+
+@_operation(code=44, since=13)
+class WithoutMessages(Operation):
+    """Apply an Acquire or AcquireSession whose caller gets no messages. Returns its result."""
+
     operation: Operation
 
 

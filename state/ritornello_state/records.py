@@ -23,6 +23,8 @@ from ritornello_state.limits import (
     NOTICE_BYTES,
     RECEIPT_OVERHEAD_BYTES,
     SESSION_OVERHEAD_BYTES,
+    START_OVERHEAD_BYTES,
+    SUPERSEDED_BYTES,
     TIME_MAX_MS,
     VALUE_OVERHEAD_BYTES,
     WORKER_OVERHEAD_BYTES,
@@ -56,7 +58,9 @@ PULSE: Final = 16
 DELETION: Final = 17
 TURN: Final = 18
 INBOX: Final = 19
-CHECK: Final = 20
+START: Final = 20
+SUPERSEDED: Final = 21
+CHECK: Final = 22
 
 NEVER: Final = -1
 # The due time of a result that has expired, and stays only for a parent. No Tick reaches it.
@@ -552,7 +556,8 @@ class Inbox(Record):
         super().__init__()
         self.session_id = session_id
         self.first_unseen = first_unseen  # the next message's number if all messages were seen
-        # The first unseen message that can begin a new session, and that session's data.
+        # The first unseen message that can begin a new session, and that session's data. Only
+        # level 12 sets these: later levels have a `Start` for each such message.
         self.start_number = start_number
         self.start = start
 
@@ -560,6 +565,45 @@ class Inbox(Record):
     def size_bytes(self) -> int:
         """How much the inbox adds to the state's size. The session's limits do not count it."""
         return INBOX_BYTES + len(self.start or b"")
+
+
+class Start(Record):
+    """The `start` of consecutive messages that can begin the next session. It never changes."""
+
+    __slots__ = ("data", "first_number", "last_number", "session_id")
+    kind = START
+
+    def __init__(self, session_id: int, first_number: int, last_number: int, data: bytes) -> None:
+        super().__init__()
+        self.session_id = session_id
+        self.first_number = first_number
+        self.last_number = last_number
+        self.data = data
+
+    @property
+    def size_bytes(self) -> int:
+        """How much the start adds to the state's size. The session's limits do not count it."""
+        return START_OVERHEAD_BYTES + len(self.data)
+
+
+class Superseded(Record):
+    """Says that a result has lost its key to a `start`: see `superseded`."""
+
+    __slots__ = ("key", "result_bytes", "session_id", "theme_id")
+    kind = SUPERSEDED
+
+    def __init__(self, session_id: int, key: bytes, theme_id: int, result_bytes: int) -> None:
+        super().__init__()
+        self.session_id = session_id
+        self.key = key  # lets an erasure by key find the result
+
+        # Derived from the session, and not stored:
+        self.theme_id = theme_id
+        self.result_bytes = result_bytes  # after its discount
+
+    @property
+    def size_bytes(self) -> int:
+        return SUPERSEDED_BYTES + len(self.key)
 
 
 class Value(Record):

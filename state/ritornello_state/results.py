@@ -8,6 +8,7 @@ a tag, so that it can be decoded.
 
 from typing import Any, Final, NamedTuple
 
+from ritornello_state.dropped import Dropped as Dropped  # noqa: PLC0414 - one of the results
 from ritornello_state.errors import FAILURE_BY_CODE, FAILURE_FIELDS, Failure
 
 
@@ -52,13 +53,6 @@ class Linked(NamedTuple):
     session_id: int  # the parent's id
     ids: tuple[int, ...]
     value: str
-
-
-class Dropped(NamedTuple):
-    """Result of Remove and Finish, if they have dropped messages that no holder received."""
-
-    revision: int
-    dropped_messages: int
 
 
 class Done(NamedTuple):
@@ -113,9 +107,12 @@ _FAILURE = 6
 
 def pack_result(result: Result) -> Any:  # noqa: ANN401 - plain values for msgpack
     """Convert a result to plain values: an int or None as is, others as a tuple with a tag."""
-    if result is None or isinstance(result, int):
+    if result is None or type(result) is int:
         return result
 
+    if isinstance(result, Dropped):
+        counts = (_TAG[Dropped], result.revision, result.dropped_messages)
+        return (*counts, result.resent_messages) if result.resent_messages else counts
     if isinstance(result, Failure):
         values = [getattr(result, name) for name in FAILURE_FIELDS[type(result)]]
         packed = [pack_result(value) if isinstance(value, Failure) else value for value in values]
@@ -124,11 +121,11 @@ def pack_result(result: Result) -> Any:  # noqa: ANN401 - plain values for msgpa
         return (_DONE, *map(pack_result, result.results))
 
     tag = _TAG.get(type(result))
+    fields: Any = result
     if tag is None:
         # Only the result of Acquire is a plain tuple.
-        several: Any = result
-        return (_SEVERAL, *map(pack_result, several))
-    return (tag, *result)
+        return (_SEVERAL, *map(pack_result, fields))
+    return (tag, *fields)
 
 
 def unpack_result(packed: Any) -> Result:  # noqa: ANN401

@@ -73,6 +73,8 @@ from ritornello_state.records import (
     Session,
     SessionGroup,
     SessionLink,
+    Start,
+    Superseded,
     Theme,
     ThemeName,
     Turn,
@@ -83,6 +85,8 @@ from ritornello_state.records import (
 from ritornello_state.results import Created, Result
 from ritornello_state.shards import Shards
 from ritornello_state.sleeping import Sleeping
+from ritornello_state.starts import Starts
+from ritornello_state.superseded import SupersededResults
 from ritornello_state.transitions import (
     ACTIVE,
     DONE,
@@ -101,10 +105,10 @@ _READY: Final = EventKind.READY
 _REMOVED: Final = EventKind.REMOVED
 _THEME_BITS: Final = 32
 _PART_SESSIONS: Final = 1024
-_ATTACHED: Final = (Value, Parent, SessionLink, Deletion, Turn, Inbox)  # see `Tables.attach`
+_ATTACHED: Final = (Value, Parent, SessionLink, Deletion, Turn, Inbox, Start, Superseded)
 _NO_VALUES: Final[Mapping[str, Value]] = {}
 
-Attached = Value | Parent | SessionLink | Deletion | Turn | Inbox
+Attached = Value | Parent | SessionLink | Deletion | Turn | Inbox | Start | Superseded
 
 
 class Tables:
@@ -140,6 +144,8 @@ class Tables:
 
         self.messages: Shards[int, list[Message]] = Shards()  # by session id; no list is empty
         self.inboxes: Shards[int, Inbox] = Shards()  # by session id
+        self.starts: Shards[int, Starts] = Shards()  # by session id; none is empty
+        self.superseded = SupersededResults()
         self.names: dict[int, ThemeName] = {}
         self.values: Shards[int, dict[str, Value]] = Shards()  # by session id; no dict is empty
         self.links = Links()
@@ -151,6 +157,7 @@ class Tables:
 
         # Derived from the fields above, and not stored:
         self.size_bytes = 0  # before the discounts: see `used_bytes`
+        self.receipts_bytes = 0  # a part of `size_bytes`
         self.discounts = Discounts()
         self.packed_keys = Fingerprints()  # packed results; `Theme.keys` has all other keys
         self.notices: Shards[int, int] = Shards()  # the number of notices, by session id; never 0
@@ -182,7 +189,13 @@ class Tables:
 
     @property
     def used_bytes(self) -> int:
-        """The size that `state_bytes` limits."""
+        """The size that `state_bytes` limits. Evictable results do not count."""
+        exempt_bytes = self.discounts.bytes_at(self.level) + self.superseded.evictable_bytes
+        return self.size_bytes - exempt_bytes
+
+    @property
+    def total_bytes(self) -> int:
+        """The size including evictable results."""
         return self.size_bytes - self.discounts.bytes_at(self.level)
 
     def results_bytes(self, theme: Theme) -> int:
@@ -202,11 +215,16 @@ class Tables:
         self.discounts.add(discounts, by)
 
     def _count_result(self, done: Session, by: int) -> None:
-        discounts = Discounts()
-        discounts.add_result(done.key, done.chunks, len(done.history))
-        if done.group:
-            discounts.add_group(done.chunks)
-        self.count_results(done.theme, done.size_bytes, discounts, by)
+        self.count_results(done.theme, done.size_bytes, _discounts_of(done), by)
+
+    def handled_bytes(self) -> int:
+        """The size of the messages that `forget_handled` will drop."""
+        size_bytes = 0
+        for session_id, handled in dict(sorted(self.handled)).items():
+            if self.has_session(session_id) and not self.is_done(session_id):
+                for message in self.messages.get(session_id) or ():
+                    size_bytes += message.size_bytes if message.number < handled else 0
+        return size_bytes
 
     # Sessions
 
@@ -363,6 +381,10 @@ class Tables:
         if self.links.by_child.size:
             for link in self.links.of(session.session_id):
                 self.discard(link)
+        if self.superseded.by_id.size:
+            superseded = self.superseded.by_id.get(session.session_id)
+            if superseded is not None:
+                self.discard(superseded)
 
         # The next session with this key must start above this epoch.
         if session.key is not None and session.epoch > self.key_epoch:
@@ -377,6 +399,11 @@ class Tables:
             self.resize(session, -len(session.key))
             session.key = None
             self._count_result(session, 1)
+
+    def as_superseded(self, done: Session, key: bytes) -> Superseded:
+        """Make the record for a result that has lost this key."""
+        result_bytes = done.size_bytes - _discounts_of(done).bytes_at(self.level)
+        return Superseded(done.session_id, key, done.theme.theme_id, result_bytes)
 
     def expire_key(self, session: Session) -> None:
         """Like `free_key`, when `keep` is over. A key that a parent has generated stays.
@@ -656,6 +683,17 @@ class Tables:
 
         if remaining:
             self.messages.put(session.session_id, remaining)
+        if self.starts.size:
+            self.drop_starts(session.session_id, remaining)
+
+    def drop_starts(self, session_id: int, remaining: Sequence[Message] = ()) -> None:
+        """Drop the starts of a session's messages, except those of the `remaining` ones."""
+        starts = self.starts.get(session_id)
+        if starts is not None:
+            needed = {starts.of(message.number) for message in remaining}
+            for start in starts.records[::-1]:
+                if start not in needed:
+                    self.discard(start)
 
     def add_group(self, session: Session, name: str) -> SessionGroup:
         """Add a session to a group. Call `enter` or `enter_group` afterwards."""
@@ -669,7 +707,7 @@ class Tables:
         session.theme.size_bytes += by_bytes
         self.size_bytes += by_bytes
 
-    # Values, links, deletions, turns and inboxes
+    # Values, links, and the other `Attached` records
 
     def values_of(self, session_id: int) -> Mapping[str, Value]:
         return self.values.get(session_id) or _NO_VALUES
@@ -708,8 +746,18 @@ class Tables:
         elif isinstance(record, Inbox):
             self.inboxes.put(record.session_id, record)
             self.size_bytes += record.size_bytes
+        elif isinstance(record, Start):
+            starts = self.starts.get(record.session_id) or Starts()
+            starts.add(record)
+            self.starts.put(record.session_id, starts)
+            self.size_bytes += record.size_bytes
+        elif isinstance(record, Superseded):
+            self.superseded.add(record)
+            self._update_evictable(record.session_id)
+            self.size_bytes += record.size_bytes
         else:
             self.links.add(record)
+            self._update_evictable(record.session_id)
             self.size_bytes += LINK_BYTES
 
     def _detach(self, record: Attached) -> None:
@@ -730,9 +778,24 @@ class Tables:
         elif isinstance(record, Inbox):
             self.inboxes.pop(record.session_id)
             self.size_bytes -= record.size_bytes
+        elif isinstance(record, Start):
+            starts = self.starts.get(record.session_id) or Starts()
+            starts.remove(record)
+            if not starts.records:
+                self.starts.pop(record.session_id)
+            self.size_bytes -= record.size_bytes
+        elif isinstance(record, Superseded):
+            self.superseded.remove(record)
+            self.size_bytes -= record.size_bytes
         else:
             self.links.remove(record)
+            self._update_evictable(record.session_id)
             self.size_bytes -= LINK_BYTES
+
+    def _update_evictable(self, session_id: int) -> None:
+        if self.superseded.by_id.size:
+            is_linked = session_id in self.links.by_child
+            self.superseded.set_evictable(session_id, is_evictable=not is_linked)
 
     def end_links(self, parent_id: int) -> None:
         """Make all links of a parent invalid. Ticks drop them later."""
@@ -1025,6 +1088,7 @@ class Tables:
         receipt = self.receipts.pop(key)
         if receipt is not None:
             self.size_bytes -= receipt.size_bytes
+            self.receipts_bytes -= receipt.size_bytes
             self.expiries.remove(receipt.expires_ms, key)
             if receipt.unused_id:
                 del self.unused[receipt.unused_id]
@@ -1068,7 +1132,7 @@ class Tables:
         if self.seen:
             self._forget_notices()
         if self.handled:
-            self._forget_handled()
+            self.forget_handled()
 
         if not self.awake:
             return ()
@@ -1125,10 +1189,11 @@ class Tables:
                 self.forget_messages(session, frozenset(taken))
         self.seen.clear()
 
-    def _forget_handled(self) -> None:
+    def forget_handled(self) -> None:
         """Drop the messages that holders have handled. No rollback can restore these now."""
         for session_id, handled in self.handled:
-            if session_id in self.messages:
+            # If the session has ended meanwhile, `_forget_messages` drops all its messages.
+            if session_id in self.messages and session_id in self.inboxes:
                 self._delete_messages(self.open_session(session_id), range(handled))
         self.handled.clear()
 
@@ -1225,6 +1290,7 @@ class Tables:
         """Add a new or loaded receipt to the indexes."""
         self.receipts.put(receipt.key, receipt)
         self.size_bytes += receipt.size_bytes
+        self.receipts_bytes += receipt.size_bytes
         self.expiries.add(receipt.expires_ms, receipt.key)
         if receipt.unused_id:
             self.unused[receipt.unused_id] = receipt.key
@@ -1267,6 +1333,8 @@ class Tables:
                 turn for theme in self.themes.values() for turn in theme.groups.turns.values()
             ],
             records.INBOX: list(self.inboxes.values()),
+            records.START: [start for starts in self.starts.values() for start in starts.records],
+            records.SUPERSEDED: list(self.superseded.by_id.values()),
         }
         return [by_kind.get(kind, ()) for kind in range(records.CHECK)]
 
@@ -1282,6 +1350,8 @@ class Tables:
         parts += [*self.links.by_child.parts, *self.links.ordered.parts, *self.inboxes.parts]
         parts += [*self.deletions.unpacked.parts, *self.deletions.expiries.parts]
         parts += [*self.deletions.packed.parts, *self.packed_keys.buckets.values()]
+        parts += [*self.starts.parts, *self.superseded.by_id.parts]
+        parts += [*self.superseded.by_key.parts, *self.superseded.evictable.parts]
 
         for theme in self.themes.values():
             if theme.population > _PART_SESSIONS:
@@ -1297,6 +1367,14 @@ class Tables:
         sessions = list(self.unpacked.values())
         starts = range(0, len(sessions), _PART_SESSIONS)
         return parts + [sessions[start : start + _PART_SESSIONS] for start in starts]
+
+
+def _discounts_of(done: Session) -> Discounts:
+    discounts = Discounts()
+    discounts.add_result(done.key, done.chunks, len(done.history))
+    if done.group:
+        discounts.add_group(done.chunks)
+    return discounts
 
 
 def _copies_of_groups(theme: Theme) -> Iterator[SessionGroup]:

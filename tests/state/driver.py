@@ -66,6 +66,7 @@ def level_entry(level: int) -> bytes:
 
 
 LEVEL_12 = level_entry(INBOXES_LEVEL)
+LEVEL_13 = level_entry(INBOXES_LEVEL)
 LEVEL_11 = level_entry(SIGNED_LEVEL)
 LEVEL_10 = level_entry(RESULTS_LEVEL)
 LEVEL_9 = level_entry(TURNS_LEVEL)

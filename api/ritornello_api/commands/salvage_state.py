@@ -35,6 +35,8 @@ from ritornello_state.records import (
     PARENT,
     RECEIPT,
     SESSION,
+    START,
+    SUPERSEDED,
     THEME,
     VALUE,
 )
@@ -288,7 +290,7 @@ class CheckpointScan:
         self, meta: Item, themes: dict[object, Item], sessions: dict[object, Item]
     ) -> Iterator[Item]:
         """The valid records that belong to these sessions, and names of themes."""
-        for kind in (MESSAGE, NAME, GROUP, VALUE, PARENT, LINK, INBOX):
+        for kind in (MESSAGE, NAME, GROUP, VALUE, PARENT, LINK, INBOX, START, SUPERSEDED):
             for record in self._items(kind):
                 owners: list[Item] = []
                 if kind != NAME:

@@ -284,6 +284,8 @@ class Gateway:
             return None
         view = self._view_of(session) if part is None else self._part_of(session, part)
         view.worker = self.worker_name(session)
+        if part is None and view.messages:
+            view.starts = self.state.starts(session.session_id) or UNSET
         return view
 
     def worker_name(self, session: Session) -> str | UnsetType:

@@ -42,6 +42,13 @@ _WAITING: Final = frozenset((Phase.STORED, Phase.READY, Phase.WAITING))
 def answer_of(result: Result, seq: Seq = UNSET) -> Answer:
     """The answer to a successful operation; for transactions and links, see `Gateway.answer`."""
     match result:
+        case Dropped():  # it is an int too
+            return RevisionAnswer(
+                seq=seq,
+                revision=result.revision,
+                dropped_messages=result.dropped_messages or UNSET,
+                resent_messages=result.resent_messages or UNSET,
+            )
         case int():
             return RevisionAnswer(seq=seq, revision=result)
         case Created():
@@ -73,10 +80,6 @@ def answer_of(result: Result, seq: Seq = UNSET) -> Answer:
                 id=session_text(result.session_id),
                 number=result.number,
                 created=result.created,
-            )
-        case Dropped():
-            return RevisionAnswer(
-                seq=seq, revision=result.revision, dropped_messages=result.dropped_messages
             )
         case None:
             return DoneAnswer(seq=seq)

@@ -30,7 +30,8 @@ class RevisionAnswer(_Numbered, kw_only=True):
     """Answer to a change of a session, or to Touch."""
 
     revision: int
-    dropped_messages: int | UnsetType = UNSET  # deleted with the session before a holder got them
+    dropped_messages: int | UnsetType = UNSET  # deleted with the session; no verdict covered them
+    resent_messages: int | UnsetType = UNSET  # sent again, to the next session with the key
     note: str | UnsetType = UNSET
 
 
@@ -154,6 +155,7 @@ class SessionView(Struct, kw_only=True):
     history: list[CauseView]
     chunks: list[bytes] | UnsetType = UNSET
     messages: list[MessageView] | UnsetType = UNSET  # absent if there are no messages
+    starts: list[bytes] | UnsetType = UNSET  # the kept `start` of messages; only in whole reads
     value: bytes | UnsetType = UNSET  # the value that was asked for, if the session has it
     worker: str | UnsetType = UNSET  # name of the registered worker that holds it; only in reads
 

@@ -195,6 +195,12 @@ def _detail_of(failure: Failure) -> str:
             return "the session is parked: unpark it first"
         case LimitExceeded(limit="state_bytes"):
             return f"{failure}. The cluster is full: `ritornello status` says what to do"
+        case LimitExceeded(limit="session_chunks", bound=bound):
+            return (
+                f"{failure}. A session can have {bound} messages, and as many chunks. Send a "
+                "message again when the holder has deleted earlier ones, with `receive()`, "
+                "`handled` or a run's `app.restart`. `replace` leaves one chunk"
+            )
         case UnknownOperation(Handled.code):
             return (
                 f"`handled` needs level {Handled.since}, which the cluster gets a minute after all "

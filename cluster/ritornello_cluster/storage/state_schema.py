@@ -4,7 +4,8 @@ Version 5 of the format added the list of members, and a separate table for long
 added messages, groups and names of themes. Version 7 has the same tables, with more in policies and
 histories. Version 8 added values, links, and the times of messages. Version 9 added functions,
 workers and deletions, and version 10 the turns of groups. Version 11 has the same tables, for a
-state whose results count as less and can expire early. Version 12 added inboxes.
+state whose results count as less and can expire early. Version 12 added inboxes, and version 13 the
+starts of messages and superseded results.
 
 A file is upgraded only when the state needs it (see `version_of`). Until then, the previous release
 can still open it. The first release with version 6 had no table for groups: its files get one at
@@ -43,6 +44,7 @@ from ritornello_state.layout import (
     LINKS_VERSION,
     POLICY_LENGTHS,
     RESULTS_VERSION,
+    STARTS_VERSION,
     TURNS_VERSION,
     Identity,
 )
@@ -59,7 +61,8 @@ TIMES_VERSION = 8
 WORKERS_VERSION = 9
 TAKE_TURNS_VERSION = 10
 SMALL_RESULTS_VERSION = 11
-FORMAT_VERSION = 12
+UNSEEN_VERSION = 12
+FORMAT_VERSION = 13
 BY_LAYOUT = {
     FUNCTIONS_VERSION: MESSAGES_VERSION,
     DEFAULTS_VERSION: POLICIES_VERSION,
@@ -67,7 +70,8 @@ BY_LAYOUT = {
     DECLARATIONS_VERSION: WORKERS_VERSION,
     TURNS_VERSION: TAKE_TURNS_VERSION,
     RESULTS_VERSION: SMALL_RESULTS_VERSION,
-    INBOXES_VERSION: FORMAT_VERSION,
+    INBOXES_VERSION: UNSEEN_VERSION,
+    STARTS_VERSION: FORMAT_VERSION,
 }
 APPLICATION_ID = 0x52746E6C  # "Rtnl", identifies the file's type to `file` and SQLite
 PAGE_BYTES = 16_384
@@ -260,9 +264,23 @@ _INBOXES = """CREATE TABLE inboxes (
     start_number INTEGER NOT NULL,
     start BLOB
 )"""
+_OF_STARTS: dict[str, str] = {
+    "starts": """CREATE TABLE starts (
+    session_id INTEGER,
+    first_number INTEGER,
+    last_number INTEGER NOT NULL,
+    data BLOB NOT NULL,
+    PRIMARY KEY (session_id, first_number)
+) WITHOUT ROWID""",
+    "superseded": """CREATE TABLE superseded (
+    session_id INTEGER PRIMARY KEY,
+    key BLOB NOT NULL
+)""",
+}
 # The text that SQLite makes when the column is added.
 _TIMED_MESSAGES = _OF_FUNCTIONS["messages"].replace("BLOB NOT NULL", "BLOB NOT NULL, at_ms INTEGER")
 _WITH_LINKS = {**_WITH_MEMBERS, **_OF_FUNCTIONS, "messages": _TIMED_MESSAGES, **_OF_LINKS}
+_WITH_INBOXES = {**_WITH_LINKS, **_OF_WORKERS, "turns": _TURNS, "inboxes": _INBOXES}
 SCHEMAS = {
     OLDEST_VERSION: SCHEMA,
     MEMBERS_VERSION: _WITH_MEMBERS,
@@ -272,7 +290,8 @@ SCHEMAS = {
     WORKERS_VERSION: {**_WITH_LINKS, **_OF_WORKERS},
     TAKE_TURNS_VERSION: {**_WITH_LINKS, **_OF_WORKERS, "turns": _TURNS},
     SMALL_RESULTS_VERSION: {**_WITH_LINKS, **_OF_WORKERS, "turns": _TURNS},
-    FORMAT_VERSION: {**_WITH_LINKS, **_OF_WORKERS, "turns": _TURNS, "inboxes": _INBOXES},
+    UNSEEN_VERSION: _WITH_INBOXES,
+    FORMAT_VERSION: {**_WITH_INBOXES, **_OF_STARTS},
 }
 
 GROUPS = "session_groups"
@@ -292,7 +311,8 @@ MIGRATIONS: dict[int, tuple[str, ...]] = {
     WORKERS_VERSION: tuple(_OF_WORKERS.values()),
     TAKE_TURNS_VERSION: (_TURNS,),
     SMALL_RESULTS_VERSION: (),
-    FORMAT_VERSION: (_INBOXES,),
+    UNSEEN_VERSION: (_INBOXES,),
+    FORMAT_VERSION: tuple(_OF_STARTS.values()),
 }
 
 # In a table without rowids, a row with a longer chunk needs a page of its own.
@@ -515,5 +535,7 @@ TABLES = (
     Table(records.DELETION, "deletions"),
     Table(records.TURN, "turns"),
     Table(records.INBOX, "inboxes", _signed_id_row, _unsigned_id_fields),
+    Table(records.START, "starts", _signed_id_row, _unsigned_id_fields),
+    Table(records.SUPERSEDED, "superseded", _signed_id_row, _unsigned_id_fields),
 )
 TABLE_BY_KIND = {table.kind: table for table in TABLES}

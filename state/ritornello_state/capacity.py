@@ -1,0 +1,102 @@
+"""Decides whether the state may grow.
+
+A holder often has to add data before it can end its session. If it had the same bound as producers,
+a full cluster would never drain. So from level 13 on, holders have headroom above that bound, and
+their transactions are judged by their net growth.
+"""
+
+from typing import Any, Final
+
+from ritornello_state import limits
+from ritornello_state import operations as op
+from ritornello_state.errors import LimitExceeded, Refused
+from ritornello_state.members import HEADROOM_LEVEL
+from ritornello_state.records import Session
+from ritornello_state.tables import Tables
+
+# The second field of these operations is an epoch, or a verdict that has one.
+_OF_HOLDERS: Final = (
+    op.Handled.code,
+    *[kind.code for kind in op.OPERATIONS if "epoch" in op.field_names(kind)],
+)
+_VERDICTS: Final = tuple([code for code in _OF_HOLDERS if op.OPERATION_BY_CODE[code].ends])
+# These operations add no data, and a backlog may need them in order to drain.
+_UNBLOCKING: Final = ((op.AcquireSession.code,), (op.Unpark.code,), (op.Resume.code,))
+
+
+class Capacity:
+    """Checks growth against `state_bytes`."""
+
+    def __init__(self, tables: Tables) -> None:
+        self._tables = tables
+        self.txn: tuple[Any, ...] = ()  # the operations of the current transaction, not validated
+        # The first failure that this transaction has put off until `admits_txn`.
+        self.excess: LimitExceeded | None = None
+        self._excess_percent = 100  # the lowest share that it has exceeded
+
+    def check(self, growth_bytes: int, percent: int = 100, *, has_headroom: bool = False) -> None:
+        """Raise `Refused` if growth takes the state above a share of its limit."""
+        tables = self._tables
+        size_bytes = tables.used_bytes + growth_bytes
+        bound = tables.bound_bytes(percent)
+        if growth_bytes <= 0 or size_bytes <= bound:
+            return
+
+        failure = LimitExceeded("state_bytes", size_bytes, bound)
+        if tables.level < HEADROOM_LEVEL:
+            raise Refused(failure)
+        if self.excess is not None:
+            self._excess_percent = min(self._excess_percent, percent)
+        elif tables.ledger.undo is not None and _has_epoch(self.txn, _OF_HOLDERS):
+            self.excess = failure
+            self._excess_percent = percent
+        elif not has_headroom or size_bytes > self._holders_bound(adds_work=False):
+            raise Refused(failure)
+
+    def check_receipt(self, growth_bytes: int, operation: tuple[Any, ...]) -> None:
+        """Raise `Refused` unless a full state may keep the idempotency key of this operation."""
+        is_txn = tuple(map(type, operation)) == (int, tuple) and operation[0] == op.Txn.code
+        operations: tuple[Any, ...] = operation[1] if is_txn else (operation,)
+        # Only the number of receipts limits those of verdicts, as outside of a transaction.
+        if self._tables.level < HEADROOM_LEVEL or not _has_epoch(operations, _VERDICTS):
+            has_headroom = _has_epoch(operations, _OF_HOLDERS) or operation[:1] in _UNBLOCKING
+            self.check(growth_bytes, has_headroom=has_headroom)
+
+    def admits_txn(self, before_bytes: int) -> bool:
+        """Whether a transaction may commit despite its `excess`."""
+        tables = self._tables
+        size_bytes = tables.used_bytes - tables.handled_bytes()
+        if size_bytes <= before_bytes:
+            return True
+
+        adds_work = self._excess_percent <= limits.FOLLOW_UPS_PERCENT
+        if adds_work and self._changes_run():
+            return False  # children must leave the rest to the steps of open runs
+        return size_bytes <= self._holders_bound(adds_work=adds_work)
+
+    def _changes_run(self) -> bool:
+        """Whether the transaction has changed an existing session of a function."""
+        return any(
+            undo.before is not None
+            and isinstance(undo.record, Session)
+            and undo.record.theme.theme_id in self._tables.functions
+            for undo in self._tables.ledger.undo or ()
+        )
+
+    def _holders_bound(self, *, adds_work: bool) -> int:
+        """The bound for holders. New sessions and messages leave a part to their own holders."""
+        tables = self._tables
+        if tables.functions:
+            percent = limits.RESERVED_WORK_PERCENT if adds_work else 100
+        else:
+            percent = limits.HOLDERS_WORK_PERCENT if adds_work else limits.HOLDERS_PERCENT
+        exempt_bytes = min(tables.receipts_bytes, limits.EXEMPT_RECEIPTS_BYTES)
+        return tables.limits.state_bytes * percent // 100 + exempt_bytes
+
+
+def _has_epoch(operations: tuple[Any, ...], codes: tuple[int, ...]) -> bool:
+    """Whether an operation with one of these codes has an epoch. A wrong epoch fails later."""
+    return any(
+        type(operation) is tuple and operation[2:3] not in ((), (None,)) and operation[0] in codes
+        for operation in operations
+    )
