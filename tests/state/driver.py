@@ -28,6 +28,7 @@ from ritornello_state.members import (
     RESULTS_LEVEL,
     SIGNED_LEVEL,
     TURNS_LEVEL,
+    VERDICTS_LEVEL,
     Listed,
     Members,
     encode_members,
@@ -65,8 +66,8 @@ def level_entry(level: int) -> bytes:
     return encode_members(Members("c", level, (Listed("node-1", "", 1, is_voter=True),)))
 
 
+LEVEL_13 = level_entry(VERDICTS_LEVEL)
 LEVEL_12 = level_entry(INBOXES_LEVEL)
-LEVEL_13 = level_entry(INBOXES_LEVEL)
 LEVEL_11 = level_entry(SIGNED_LEVEL)
 LEVEL_10 = level_entry(RESULTS_LEVEL)
 LEVEL_9 = level_entry(TURNS_LEVEL)
