@@ -74,6 +74,20 @@ def _new_name(name: str) -> str:
     return _MOVED.get(new_name, new_name)
 
 
+def _is_yours(parent: "ModuleType", name: str) -> bool:
+    """Whether the import of `name` means a package of the program, and not our old one."""
+    if vars(parent).get("__file__"):
+        return True
+    from pathlib import Path  # noqa: PLC0415 - see above
+
+    # Any directory is a package for Python: also one with data, or one of our own repository.
+    ours = _new_name(parent.__name__)
+    folders = [path for path in map(Path, parent.__path__) if not (path / ours).is_dir()]
+    if parent.__name__ == "api" and name != "api.main":  # programs embed only the other two
+        return bool(folders)
+    return any(any(folder.glob("*.py")) or any(folder.glob("*/*.py")) for folder in folders)
+
+
 class OldNames:
     """Finds `ritornello_cluster.node` for `cluster.node`."""
 
@@ -86,7 +100,7 @@ class OldNames:
 
         parent_name, _, child = name.rpartition(".")
         parent = sys.modules.get(parent_name)
-        if parent is not None and vars(parent).get("__file__") and name not in _MOVED:
+        if parent is not None and name not in _MOVED and _is_yours(parent, name):
             return None  # the parent is your own package, which has no such module
 
         try:

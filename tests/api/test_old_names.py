@@ -66,8 +66,20 @@ def test_packages_of_a_program_go_first(tmp_path: Path, *, init: bool) -> None:
     if init:
         (tmp_path / "api" / "__init__.py").write_text("")
     assert run(tmp_path, "-c", "import api.main; print(api.main.mine)").stdout == "True\n"
-    find = "from importlib.util import find_spec; print(find_spec('api.server') is None)"
-    assert run(tmp_path, "-c", find).stdout == f"{init}\n"
+
+
+@pytest.mark.parametrize("file", ["api/__init__.py", "api/spec.yaml", "cluster/jobs/mine.py"])
+def test_packages_of_a_program_get_none_of_our_modules(tmp_path: Path, file: str) -> None:
+    (tmp_path / file).parent.mkdir(parents=True)
+    (tmp_path / file).touch()
+    code = (
+        "import sys, ritornello_old_names as installed\n"  # it may be older
+        "sys.meta_path.remove(installed.OldNames)\n"
+        f"sys.path.append({str(ROOT / 'api')!r}); import old_names\n"
+        f"try: from {file.partition('/')[0]} import settings\n"
+        "except ImportError: print('missing')"
+    )
+    assert run(tmp_path, "-c", code).stdout == "missing\n"
 
 
 def test_a_folder_of_the_same_name_does_not_hide_the_old_package(tmp_path: Path) -> None:
