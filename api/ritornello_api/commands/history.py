@@ -37,6 +37,7 @@ class History:
         self.span = span
         self._pages = pages
         self.error: StorageError | None = None  # why the history could not be restored
+        self.is_required = False  # whether a restore fails without it
         self._rows = 0
         self._covered: tuple[Span, ...] = ()
 
@@ -45,6 +46,13 @@ class History:
             self._rows += len(page.rows)
             self._covered = joined(self._covered, page.span)
             yield page
+
+    def leave_out(self, error: StorageError) -> None:
+        """Let a restore keep the state without the history. Raises the error if it is required."""
+        if self.is_required:
+            click.echo("cannot restore the history; omit --history to go on without it", err=True)
+            raise error
+        self.error = error
 
     def report(self) -> None:
         """Print the number of runs, and the gaps."""

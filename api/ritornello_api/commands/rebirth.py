@@ -10,6 +10,9 @@ So all these counters continue far above any value that the old cluster can have
   same key now;
 * *revisions*: an `If-Match` from the old cluster fails.
 
+Epochs and revisions also rise by a hash of the new cluster's id, so that two clusters from one
+backup refuse each other's too.
+
 At first, no session has a holder. Active sessions are stored as in a graceful shutdown: they are
 due now, and the attempt does not count. The old consumers then hold nothing, and are removed.
 
@@ -22,11 +25,12 @@ The list of *members* is removed too: the new cluster makes its own.
 
 Rows of the *history* are named by their place in the log, so they get new names too.
 
-Time, policies, limits and terms stay the same. The result depends only on the backup, so all
-members that are restored from the same backup are equal, and can start in any order.
+Time, policies, limits and terms stay the same. The result depends only on the backup and the new
+id, so all members that one release restores from these are equal, and can start in any order.
 """
 
 import contextlib
+import hashlib
 import os
 import shutil
 from collections.abc import Iterable, Iterator
@@ -76,6 +80,8 @@ SESSION_STEP = 2**36
 # For each session, enough for a thousand changes per second for fifty days.
 EPOCH_STEP = 2**32
 REVISION_STEP = 2**32
+# After 4,000 restores, the counters are still below 2**53, so JavaScript reads them exactly.
+_OFFSET_BYTES = 5
 
 REASON = "restored from a backup"
 
@@ -121,7 +127,12 @@ def release_all(machine: StateMachine, reason: str = REASON) -> int:
     return len(active)
 
 
-def reborn(pieces: Iterable[list[Item]], begin_index: int) -> Iterator[list[Item]]:
+def offset_of(cluster_id: str) -> int:
+    """What a new cluster adds to epochs and revisions, besides their steps."""
+    return int.from_bytes(hashlib.sha256(cluster_id.encode()).digest()[:_OFFSET_BYTES])
+
+
+def reborn(pieces: Iterable[list[Item]], begin_index: int, offset: int) -> Iterator[list[Item]]:
     """Convert the capture of a state without active sessions to that of a new cluster.
 
     The new log begins at `begin_index`. Raises `CommandError`.
@@ -129,13 +140,13 @@ def reborn(pieces: Iterable[list[Item]], begin_index: int) -> Iterator[list[Item
     digest = 0
     for piece in pieces:
         records = (record for record in piece if record.kind not in _FORGOTTEN)
-        changed = [_raise_counters(record, begin_index) for record in records]
+        changed = [_raise_counters(record, begin_index, offset) for record in records]
         digest += digest_of(changed)
         yield changed
     yield [Item(CHECK, 0, (digest & layout.DIGEST_MASK, begin_index))]
 
 
-def _raise_counters(item: Item, begin_index: int) -> Item:
+def _raise_counters(item: Item, begin_index: int, offset: int) -> Item:
     """Raise the counters of an item above those of the old cluster. Raises `CommandError`."""
     steps = _COUNTERS.get(item.kind)
     if steps is None:
@@ -143,7 +154,8 @@ def _raise_counters(item: Item, begin_index: int) -> Item:
     # Not strict, because META may have one more field: the members of the old cluster.
     fields = dict(zip(FIELDS[item.kind], item.fields or (), strict=False))
     for name, step in steps.items():
-        fields[name] += step
+        # Session ids get a random offset later, with the first list of members.
+        fields[name] += step if name == "last_session_id" else step + offset
         if fields[name] > SEQUENCE_MAX:
             raise CommandError(f"{name} is too high to continue above that of the old cluster")
     if item.kind == META:
@@ -240,12 +252,13 @@ def make_member(
             owner = f"{identity.cluster_id}/{disk_id}"
             try:
                 write_history(directory / HISTORY, owner, history, begin_index)
-            except StorageError as error:  # Keep the state even if the history is lost.
-                history.error = error
+            except StorageError as error:
+                history.leave_out(error)
                 for path in directory.glob(f"{HISTORY}*"):
                     path.unlink()
 
-        pieces = reborn(machine.capture_everything().pieces(), begin_index)
+        offset = offset_of(identity.cluster_id)
+        pieces = reborn(machine.capture_everything().pieces(), begin_index, offset)
         state, _ = write_state(directory / STATE, identity.cluster_id, pieces, begin_index, term)
         sync_directory(os.fspath(directory))
     except BaseException as error:

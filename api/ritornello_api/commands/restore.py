@@ -81,12 +81,20 @@ def identity_or_refuse(old: str, cluster_id: str | None, node_id: str) -> Identi
     metavar="TEXT",
     help="The id of the member.",
 )
+@click.option(
+    "--history",
+    "needs_history",
+    is_flag=True,
+    help="Fail, and leave no files, unless the history of ended runs is restored too.",
+)
 def restore(
+    *,
     backup: Path | Bucket,
     directory: Path | None,
     folder: Path | None,
     cluster_id: str | None,
     node_id: str,
+    needs_history: bool,
 ) -> None:
     """Create a member of a NEW cluster from a backup, with its history if it has one.
 
@@ -101,6 +109,13 @@ def restore(
     with refusals(), contextlib.ExitStack() as stack:
         check_empty(directory)  # first, because the other steps can take long
         machine, summary, history = read_backup(stack.enter_context(_file_of(backup)))
+        if history is not None:
+            history.is_required = needs_history
+        elif needs_history:
+            raise CommandError(
+                "the backup has no history; use one from `backup --history`, or omit --history"
+            )
+
         identity = identity_or_refuse(summary.cluster_id, cluster_id, node_id)
         now_ms = machine.now_ms
         released = release_all(machine)
@@ -152,5 +167,6 @@ def next_steps(directory: Path, identity: Identity, released: int) -> str:
         f"  ritornello-server serve --node-data-directory {directory} --node-id {node_id} "
         f"--node-cluster-id {cluster_id}\n"
         "for more members: start them with empty data directories and "
-        f"--node-cluster-id {cluster_id}; they copy the data"
+        f"--node-cluster-id {cluster_id}; they copy the data\n"
+        "the new cluster waits for all nodes in node.peers, so take an old standby out of that list"
     )

@@ -137,6 +137,24 @@ async def test_a_backup_of_a_stopped_node_has_the_history(tmp_path: Path, killed
     assert (runs, len(gaps)) == ([], 1)
 
 
+async def test_a_restore_can_require_the_history(tmp_path: Path, killed: Path) -> None:
+    file = tmp_path / "backup.db"
+    await back_up(file, "--data-directory", killed, "--uncommitted")
+    words = ("restore", "--history", "--data-directory")
+    assert run(*words, tmp_path / "new", "--from", file).exit_code == 0
+    assert await history_in(tmp_path / "new") == (["last", "first"], ())
+
+    with closing(sqlite3.connect(file)) as connection, connection:
+        connection.execute("UPDATE history SET page = replace(page, 'first', 'worst')")
+    plain = tmp_path / "new" / "state.db"
+    for backup, why in ((file, "a checksum is wrong"), (plain, "has no history")):
+        result = run(*words, tmp_path / "bad", "--from", backup)
+        assert result.exit_code != 0
+        assert why in result.stderr
+        assert "omit --history" in result.stderr
+        assert not (tmp_path / "bad").exists()
+
+
 @pytest.mark.parametrize("erasures", [1, 3])
 async def test_runs_that_are_erased_during_a_backup_are_not_in_it(tmp_path, monkeypatch, erasures):
     file, loop = tmp_path / "backup.db", asyncio.get_running_loop()

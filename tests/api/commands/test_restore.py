@@ -5,6 +5,7 @@ import shutil
 import time
 from itertools import islice
 from pathlib import Path
+from typing import Any
 
 import pytest
 from click.testing import Result
@@ -19,6 +20,7 @@ from ritornello_api.commands.rebirth import (
     REVISION_STEP,
     SESSION_STEP,
     make_member,
+    offset_of,
     release_all,
 )
 from ritornello_api.commands.refusals import CommandError
@@ -199,6 +201,27 @@ async def test_requests_for_the_old_cluster_are_refused(tmp_path: Path, backup: 
         assert machine.applied_index > old_index + INDEX_STEP // 2
 
 
+async def test_two_restores_of_a_backup_fence_each_other(tmp_path: Path, backup: Path) -> None:
+    for name, cluster_id in (("first", "one"), ("twin", "one"), ("second", "two")):
+        words = ("--data-directory", tmp_path / name, "--cluster-id", cluster_id)
+        restored(run("restore", "--from", backup, *words))
+
+    async def work(node: Node) -> list[Any]:
+        operations = (AcquireSession((7, b"key-5")), New(8, b"new"))
+        return [await node.submit(operation) for operation in operations]
+
+    async with running([alone(tmp_path / "first", "one")]) as (node,):
+        held, keyed = await work(node)
+    async with running([alone(tmp_path / "twin", "one")]) as (node,):
+        assert (await work(node))[0] == held
+    async with running([alone(tmp_path / "second", "two")]) as (node,):
+        own, _ = await work(node)
+        assert isinstance(await failure_of(node, Remove(held.session_id, held.epoch)), LeaseLost)
+        assert isinstance(await failure_of(node, Remove((8, b"new"), keyed.epoch)), LeaseLost)
+        late = Append(own.session_id, own.epoch, b"late", if_revision=held.revision)
+        assert isinstance(await failure_of(node, late), RevisionMismatch)
+
+
 async def test_a_member_whose_clock_is_behind_may_propose(tmp_path: Path) -> None:
     """The old cluster knew a higher incarnation of this member than the new node will have."""
     machine = StateMachine()
@@ -241,7 +264,7 @@ def test_any_state_is_kept(tmp_path_factory: pytest.TempPathFactory, seed: int, 
         one.session_id: (one.key, tuple(one.chunks), one.created_ms, one.epoch, one.priority)
         for one in made.sessions()
     } == {
-        session_id: (key, chunks, created, epoch + EPOCH_STEP, priority)
+        session_id: (key, chunks, created, epoch + EPOCH_STEP + offset_of("new"), priority)
         for session_id, (key, chunks, created, epoch, priority) in before.items()
     }
     assert {one.theme_id: (one.policy, one.paused) for one in made.themes()} == themes
