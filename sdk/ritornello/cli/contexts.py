@@ -60,7 +60,7 @@ class Context:
         if self.ca_file is None:
             return None
         try:
-            context = ssl.create_default_context(cafile=Path(self.ca_file).expanduser())
+            context = _trusting(Path(self.ca_file).expanduser())
         except (OSError, RuntimeError) as error:  # ssl.SSLError is an OSError
             raise ContextError(f"{self.ca_file}: {_why(error)}") from error
         # By default, Python 3.13 and later refuse the CAs that `openssl req -x509` makes, because
@@ -68,6 +68,13 @@ class Context:
         context.verify_flags &= ~ssl.VERIFY_X509_STRICT
         context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN  # the CA may be an intermediate
         return context
+
+
+def _trusting(path: Path) -> ssl.SSLContext:
+    if path.is_file():
+        return ssl.create_default_context(cafile=path)
+    # A pipe can be read only once. An empty text would select the system's CAs.
+    return ssl.create_default_context(cadata=_read_again(path).decode("ascii", "ignore") or "\n")
 
 
 def _why(error: OSError | RuntimeError) -> str:

@@ -208,6 +208,9 @@ def test_a_private_certificate_authority(shell: Shell, tmp_path: Path) -> None:
         assert untrusted.status == 5
         assert "CERTIFICATE_VERIFY_FAILED" in untrusted.errors
         assert shell("--ca-file", file, "status", url=node.url).status == 0
+        with piped(file.read_bytes()) as pipe:
+            for _ in range(2):  # `members add` makes several clients
+                assert shell("--ca-file", pipe, "status", url=node.url).status == 0
         assert shell("--ca-file", file, "new", "7", url=node.url).status == 0
         shell("context", "set", "live", "--url", node.url, "--ca-file", file, url="")
         assert shell("status", url="").status == 0
