@@ -10,7 +10,7 @@ from typing import Any, TypeVar
 from urllib.parse import parse_qsl
 
 from aiohttp import web
-from msgspec import Struct
+from msgspec import UNSET, Struct, structs
 
 from ritornello_api.frontend import FrontEnd
 from ritornello_api.holding.consumers import Held, handed_out
@@ -41,6 +41,7 @@ from ritornello_api.words.times import duration_ms
 from ritornello_cluster.queues import Callback
 from ritornello_state import Failure, Result
 from ritornello_state.errors import RevisionMismatch, SessionNotFound
+from ritornello_state.members import VERDICTS_LEVEL
 from ritornello_state.operations import Target
 
 EPOCH = "Ritornello-Epoch"
@@ -489,9 +490,14 @@ class Call:
 
     def session(self, view: SessionView, if_none_match: str | None = None) -> web.Response:
         """Respond with a session's fields or plain bytes, or with 304 if the client has it."""
+        tagged = view
+        if view.held_back and self.front.gateway.state.level < VERDICTS_LEVEL:
+            # Nodes of earlier releases would refuse so many zeros in an `If-Match`.
+            tagged = structs.replace(view, held_back=UNSET)
+
         headers = {
             **_CHANGING,
-            "ETag": self._etag(etags.of_view(view, self.media)),
+            "ETag": self._etag(etags.of_view(tagged, self.media)),
             EPOCH: str(view.epoch),
             SESSION: view.id,
             PHASE: view.phase,
@@ -501,7 +507,7 @@ class Call:
         # The ETag does not change with new messages, so it is useless for a session with messages.
         if not view.messages and if_none_match is not None:
             by_id = "id" in self.parameters
-            if etags.is_known(view, self.media, if_none_match, by_id=by_id):
+            if etags.is_known(tagged, self.media, if_none_match, by_id=by_id):
                 return web.Response(status=304, headers=headers)
 
         if self.media != bodies.BYTES:

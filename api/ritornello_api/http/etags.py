@@ -1,13 +1,15 @@
 """ETags of sessions: `"5-1a"` is revision 5 of the session `1a`.
 
 The revision alone is not unique, because a later session with the same key begins at 1 again.
-Leading zeros tell apart the formats, and whether the session is due, since both change the response
-but not the revision.
+Leading zeros mark what changes the response but not the revision: the format, whether the session
+is due, what holds it back, and whether a result has no key.
 
 The ETags of earlier releases have no id. They are valid for whatever session the path names.
 """
 
 from typing import NamedTuple
+
+from msgspec import UNSET
 
 from ritornello_api.http import bodies
 from ritornello_api.words.answers import SessionView
@@ -17,8 +19,8 @@ from ritornello_api.words.problems import bad_request
 PATTERN = '^"[0-9]+(-[0-9a-f]+)?"$'
 
 _REVISION_MAX = 2**63 - 1
-_DUE = "ready"
-_DUE_ZEROS = "000"  # more than in any value of `_ZEROS`
+_MARK = "000"  # more than in any value of `_ZEROS`
+_READY_STATES = (UNSET, "paused", "group", "max_active", "max_starts_per_minute")
 _ZEROS = {bodies.JSON: "", bodies.BYTES: "0", bodies.MSGPACK: "00"}
 
 
@@ -36,8 +38,13 @@ def of_revision(number: int, session_id: int) -> str:
 
 def of_view(view: SessionView, media: str) -> str:
     """The ETag of a session in this format."""
-    due = _DUE_ZEROS if view.phase == _DUE else ""
-    return f'"{due}{_ZEROS[media]}{view.revision}-{view.id}"'
+    return f'"{_marks(view)}{_ZEROS[media]}{view.revision}-{view.id}"'
+
+
+def _marks(view: SessionView) -> str:
+    if view.phase == "ready":
+        return _MARK * (1 + _READY_STATES.index(view.held_back))
+    return _MARK if view.phase == "done" and view.key is None else ""
 
 
 def without_id(etag: str) -> str:
@@ -51,9 +58,9 @@ def is_known(view: SessionView, media: str, if_none_match: str, *, by_id: bool) 
     `by_id` means that the path has the session's id, so ETags without an id are valid, too.
     """
     valid = {"*", of_view(view, media)}
-    if view.phase != _DUE:
+    if not _marks(view):
         # Also accept the ETag from the response to a change, which has no zeros. Once the session
-        # is due, the response has changed, but the revision has not.
+        # has a mark, the response has changed, but the revision has not.
         valid.add(f'"{view.revision}-{view.id}"')
     if by_id:
         valid |= {without_id(etag) for etag in valid if etag != "*"}
@@ -70,7 +77,7 @@ def revisions(if_match: str) -> list[Revision]:
         # The id after the dash is optional, because ETags of earlier releases have none.
         quoted = len(tag) > 1 and tag[0] == tag[-1] == '"'
         number_text, dash, id_text = (tag[1:-1] if quoted else tag).partition("-")
-        number = whole_number(number_text, _REVISION_MAX)
+        number = whole_number(number_text.lstrip("0"), _REVISION_MAX)
         session_id = session_number(id_text) if dash else None
         if not number or (dash and session_id is None):
             raise bad_request(

@@ -3,7 +3,7 @@
 from collections.abc import Sequence
 from typing import Final
 
-from msgspec import UNSET
+from msgspec import UNSET, UnsetType
 
 from ritornello_api.node.readonly import Message, Session, Value
 from ritornello_api.words import tracecontext
@@ -26,7 +26,7 @@ from ritornello_api.words.identifiers import key_text, session_text
 from ritornello_state import Acquired, Created, Dropped, Phase, Result, Sent, Stored, records
 from ritornello_state.operations import CAUSE_NAMES
 from ritornello_state.records import NEVER
-from ritornello_state.transitions import ACTIVE, DONE, PARKED
+from ritornello_state.transitions import ACTIVE, DONE, PARKED, READY
 
 _PHASES: Final[dict[Phase, PhaseName]] = {
     Phase.STORED: "stored",
@@ -100,6 +100,18 @@ def is_group_free(session: Session) -> bool:
     return not (is_full or groups.is_paused(group) or groups.is_behind(group, session.session_id))
 
 
+def _held_back(session: Session) -> str | UnsetType:
+    """Why no worker can get a ready session now."""
+    theme = session.theme
+    if theme.paused:
+        return "paused"
+    if not is_group_free(session):
+        return "group"
+    if not theme.has_room:
+        return "max_active"
+    return "max_starts_per_minute" if theme.throttled_until_ms else UNSET
+
+
 def message_view(message: Message) -> MessageView:
     """A message as clients see it."""
     at_ms = UNSET if message.at_ms == NEVER else message.at_ms
@@ -140,6 +152,7 @@ def view_of(
         key=None if session.key is None else key_text(session.key),
         group=session.group or UNSET,
         phase=_PHASES[phase],
+        held_back=_held_back(readonly) if phase is READY else UNSET,
         epoch=session.epoch,
         revision=session.revision,
         attempts=session.attempts,

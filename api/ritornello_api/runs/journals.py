@@ -3,10 +3,7 @@
 import asyncio
 from collections.abc import Sequence
 
-from ritornello_api.node.gateway import Gateway
-from ritornello_api.node.views import is_group_free
 from ritornello_api.words.answers import SessionView
-from ritornello_api.words.identifiers import session_number
 from ritornello_runs.records import call_of
 from ritornello_runs.status import OpenRun
 from ritornello_runs.timeline import Timeline
@@ -58,16 +55,8 @@ async def read(chunks: Sequence[bytes], pacer: Pacer) -> Timeline | None:
     return timeline
 
 
-async def open_run(gateway: Gateway, session: SessionView, pacer: Pacer) -> OpenRun | None:
+async def open_run(session: SessionView, pacer: Pacer) -> OpenRun | None:
     """Read a session that is not done; None if it is not a run."""
     timeline = await read(session.chunks or (), pacer)
     await pacer.spend(64 * len(session.messages or ()))
-    if timeline is None:
-        return None
-
-    run = OpenRun(session, timeline)
-    if session.group:
-        live = gateway.open_session(session_number(session.id) or 0)
-        if live:
-            run.is_group_free = is_group_free(live)
-    return run
+    return None if timeline is None else OpenRun(session, timeline)

@@ -140,6 +140,7 @@ class SessionView(Struct, kw_only=True):
     key: str | None
     group: str | UnsetType = UNSET  # absent if the session has no group
     phase: PhaseName
+    held_back: str | UnsetType = UNSET  # the pause or limit that keeps a ready session waiting
     epoch: int
     revision: int
     attempts: int

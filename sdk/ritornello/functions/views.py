@@ -90,6 +90,7 @@ class RunView(Struct, frozen=True, kw_only=True):
     messages: tuple[SessionMessage, ...] = ()  # not received yet
     warnings: tuple[str, ...] = ()  # of variables that have another value in a replay
     cancelled_by: str = ""  # the name of a token or person
+    held_back: str = ""  # if ready: paused, group, max_active, max_starts_per_minute, or empty
 
 
 def _fields_of(answer: Run | Step, view: type[Struct]) -> dict[str, Any]:

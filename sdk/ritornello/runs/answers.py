@@ -113,7 +113,8 @@ class Run(Struct, kw_only=True):
     then all. `step` has run since `step_ms`. Lists leave out the fields from `has_details` on,
     except short arguments. Only they have `call`, a text for people such as `invoice(541)`. With
     `gaps`, the details or a newer run may be missing at this node. `warnings` name likely mistakes
-    in the function's code. `cancelled_by` is the name of a token or person.
+    in the function's code. `cancelled_by` is the name of a token or person. `held_back` names the
+    pause or limit that keeps a ready run waiting.
     """
 
     id: str
@@ -124,6 +125,7 @@ class Run(Struct, kw_only=True):
     parent: Text = UNSET
     phase: RunPhase
     summary: str
+    held_back: Text = UNSET
     created_ms: int
     updated_ms: int
     planned_ms: Number = UNSET
@@ -165,7 +167,8 @@ class RunCount(Struct, gc=False):
     Django's tasks are counted apart, and `task` is then their path and group.
     `first_failure_ms` is the minute since which the first of them has failed with its present
     error. It is 0 if no run has failed, and for ended runs. `handed_back` counts the runs that
-    workers have left to others, and that are not `ready` again yet.
+    workers have left to others, and that are not due again yet. Their phase is `ready`, but the
+    count `ready` has only the others.
     """
 
     function: str

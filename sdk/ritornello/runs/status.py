@@ -42,7 +42,6 @@ class OpenRun:
     def __init__(self, session: Session, timeline: Timeline) -> None:
         self.session = session
         self.timeline = timeline
-        self.is_group_free: bool | None = None  # only servers know it
         now_ms = session.updated_ms
         if session.phase == "ready":
             now_ms = max(now_ms, session.due_ms or 0)
@@ -144,6 +143,7 @@ class OpenRun:
             parent=timeline.call.parent or UNSET,
             phase=phase,
             summary="",
+            held_back=session.held_back or UNSET,
             created_ms=session.created_ms,
             updated_ms=session.updated_ms,
             planned_ms=UNSET if at_ms is None else at_ms,
@@ -198,6 +198,8 @@ class OpenRun:
             case "running":
                 work = f"the step {one_line(run.step)}" if run.step else "it"
                 return f"a worker is busy with {work}"
+            case "ready" if run.held_back:
+                return why_held_back(run.held_back, "function")
             case "ready" if self._causes and is_hand_back(self._causes[-1].reason):
                 return self._causes[-1].reason
             case "ready":
@@ -220,16 +222,13 @@ class OpenRun:
                 return f"it {' and '.join(phrases) or f'continues at {due}'}"
 
     def _why_ready(self, run: Run, *, has_raised: bool) -> str:
-        if self.is_group_free is False:
-            return WAITS_FOR_GROUP
         causes = self._causes
-        or_group = bool(run.group) and self.is_group_free is None
         if causes and causes[-1].cause in FAILURES:
             return f"{_failure(run, has_raised=has_raised)}, and is due again"
         # A worker stores each round of a schedule before it has begun.
         if self.timeline.entries or (causes and self.timeline.call.at is None):
-            return "it is due, and waits for a worker" + " or for its group" * or_group
-        return "no worker has taken it yet" + ", or its group is not free" * or_group
+            return "it is due, and waits for a worker"
+        return "no worker has taken it yet"
 
     def _messages(self) -> list[RunMessage]:
         """The first messages that the run has not received. Beyond a MiB, they have no values."""
@@ -243,6 +242,15 @@ class OpenRun:
             )
             free_bytes -= len(message.data)
         return messages
+
+
+def why_held_back(held_back: str, owner: str) -> str:
+    """The field `held_back` in words. `owner` is "theme" or "function"."""
+    if held_back == "group":
+        return WAITS_FOR_GROUP
+    if held_back == "paused":
+        return f"its {owner} is paused"
+    return f"its {owner} has reached {one_line(held_back)}"
 
 
 def add_details(run: Run, timeline: Timeline, note: Record | None) -> None:

@@ -174,6 +174,8 @@ class Run<Result = unknown> {
       }
       if (status.summary === "it waits for its group") {
         warnOnce(`a run of ${status.function} waits for its group`);
+      } else if (status.held_back) {
+        warnOnce(`a run of ${status.function} waits: ${status.summary}`);
       } else if (status.phase === "ready") {
         warnOnce(`a run of ${status.function} still waits for a worker: is one running?`);
       }

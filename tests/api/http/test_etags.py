@@ -130,3 +130,53 @@ async def test_during_an_upgrade_earlier_nodes_understand_the_etags(
     tags = [await begin(caller), (await caller.get(KEY)).headers["ETag"]]
     tags.append((await caller.post(f"{KEY}/append")).headers["ETag"])
     assert tags == ['"1"', '"1"', '"2"']
+
+
+async def test_the_etag_changes_with_what_holds_a_session_back(caller: Client) -> None:
+    tag = '"none"'
+
+    async def held_back() -> Any:
+        nonlocal tag
+        shown = await caller.get(KEY, headers={"If-None-Match": tag})
+        assert shown.status == 200
+        tag = shown.headers["ETag"]
+        assert (await caller.get(KEY, headers={"If-None-Match": tag})).status == 304
+        [listed] = (await caller.get("/v1/themes/7/sessions?phase=ready")).json["sessions"]
+        assert listed.get("held_back") == shown.json.get("held_back")
+        return shown.json.get("held_back")
+
+    policy = "/v1/themes/7/policy"
+    limits = {"max_active_per_group": 1, "max_active": 1, "max_starts_per_minute": 1}
+    await caller.patch(policy, json=limits)
+    for key in ("first", "a"):
+        await caller.new(7, query=f"?key={key}&group=acme&repeat_after=0")
+    await caller.post("/v1/acquire?themes=7")
+    await caller.post("/v1/themes/7/pause")
+    assert await held_back() == "paused"
+    assert "held_back" not in (await caller.get("/v1/themes/7/keys/first")).json
+
+    await caller.post("/v1/themes/7/resume")
+    for limit, name in zip(limits, ("group", "max_active", "max_starts_per_minute"), strict=True):
+        assert await held_back() == name
+        await caller.patch(policy, json={limit: 0})
+    # A restored cluster's revisions are long, and follow the zeros.
+    long = {"If-Match": tag.replace("1-", f"{2**40}-")}
+    assert (await caller.post(f"{KEY}/append", headers=long)).status == 412
+    match = {"If-Match": tag}
+    assert await held_back() is None
+    assert (await caller.post(f"{KEY}/append", headers=match)).status == 200
+
+
+async def test_the_etag_changes_when_a_result_loses_its_key(caller: Client) -> None:
+    created = (await caller.post("/v1/themes/7/sessions?key=a")).json
+    path = f"/v1/sessions/{created['id']}"
+    finished = await caller.post(f"{path}/finish?keep=3600", b"paid", epoch=created["epoch"])
+    known = {"If-None-Match": finished.headers["ETag"]}
+    assert (await caller.get(path, headers=known)).status == 304
+
+    sent = await caller.post(f"{KEY}/send", json={"name": "more", "start": ""})
+    assert sent.json["created"]
+    shown = await caller.get(path, headers=known)
+    assert shown.status == 200
+    assert shown.json["key"] is None
+    assert (await caller.get(path, headers={"If-None-Match": shown.headers["ETag"]})).status == 304

@@ -328,6 +328,22 @@ async def test_tasks_that_wait_for_their_code_are_a_warning(memory: Node, http: 
     assert await warnings_of(http) == []
 
 
+async def test_a_run_that_is_handed_back_is_ready_in_lists_and_counts(http: Client) -> None:
+    await declare(http, "mail")
+    for reason in (NEEDS_OTHER_CODE, "it sleeps"):
+        await start(http, "mail")
+        (run,) = (await http.post("/v1/acquire?themes=mail")).json["sessions"]
+        fields = {"cause": "shutdown", "reason": reason, "repeat_after": 3600}
+        await http.post(f"/v1/sessions/{run['id']}/store", json=fields, epoch=run["epoch"])
+    await start(http, "mail")
+    await http.post("/v1/themes/mail/pause")
+
+    due, handed_back = (await http.get("/v1/runs?phase=ready")).json["runs"]
+    assert (due["held_back"], handed_back["summary"]) == ("paused", NEEDS_OTHER_CODE)
+    [counts] = (await http.get("/v1/run_counts?phase=ready")).json["counts"]
+    assert (counts["count"], counts["ready"], counts["handed_back"]) == (2, 1, 1)
+
+
 async def test_tasks_are_counted_by_name_up_to_a_limit(
     memory: Node, http: Client, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -354,3 +354,9 @@ def test_status_and_transfer(shell: Shell, node: Running) -> None:
     assert f"cluster {cluster_id}" in shell.at_terminal("status").out
     assert cluster_id not in result.out + result.errors  # scripts read these
     assert shell.good("transfer", node.node_id).out == f"{node.node_id} leads\n"
+
+
+def test_show_says_what_holds_a_session_back(shell: Shell) -> None:
+    shell("themes", "pause", "7")
+    shell("new", "7", "--key", "a")
+    assert "held back: its theme is paused" in shell("sessions", "show", "7/a").errors

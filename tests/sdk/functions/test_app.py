@@ -276,6 +276,23 @@ async def test_a_run_behind_another_waits_for_its_group(app, monkeypatch, caplog
         await (await ship.start(group="bob")).result(timeout=0)
 
 
+async def test_a_run_says_that_its_function_is_paused(app, monkeypatch, caplog):
+    @app.function
+    async def ship() -> None: ...
+
+    monkeypatch.setattr("ritornello.functions.calling.run.WAIT_S", 0.01)
+    await (await app.opened()).pause_theme("ship")
+    run = await ship.start()
+    status = await run.status()
+    assert (status.held_back, status.summary) == ("paused", "its function is paused")
+
+    result = asyncio.ensure_future(run.result())
+    await waiting.until(lambda: "its function is paused" in caplog.text)
+    result.cancel()
+    with pytest.raises(DeadlineExceeded, match=r"its function is paused$"):
+        await run.result(timeout=0)
+
+
 async def test_a_timeout_says_what_the_run_waits_for(app: ritornello.App) -> None:
     @app.function
     async def pay() -> None:

@@ -30,7 +30,7 @@ export function Doing({ run }) {
   const since = run.step_ms && ` for ${duration(Math.max(now() - run.step_ms, 0))}`;
   const says = {
     planned: () => html`Starts${due}`,
-    ready: () => "Waits for a worker",
+    ready: () => (run.held_back ? "Held back" : "Waits for a worker"),
     running: () => (run.step ? html`Busy with the step <b>${run.step}</b>${since}` : "A worker is busy with it"),
     sleeping: () => html`Sleeps, and continues${due}`,
     waiting: () => html`<${Waits} run=${run} />`,

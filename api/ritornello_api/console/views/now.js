@@ -10,7 +10,7 @@ import { readRuns } from "../app/runs.js";
 import { duration } from "../app/time.js";
 import { bytes, count, lastCause, listed, number, reasonOf, short, titleOf } from "../app/words.js";
 import { RunTable } from "./lists.js";
-import { Causes, useCounts } from "./selection.js";
+import { Causes, useCounts, withHandedBack } from "./selection.js";
 import { WorkerSection } from "./workers.js";
 
 const SHOWN = 8; // maximum number of warnings
@@ -47,6 +47,7 @@ export function Now() {
  * }} props
  */
 function Overview({ cluster, members, themes, isAll, reload }) {
+  const runCounts = useCounts({}).value;
   const found = cluster.warnings ?? [olderRelease(cluster)];
   const isFunction = (name) => themes.find((one) => one.theme_name === name)?.is_function ?? hasOnlyFunctions.value;
   const worst = found[0]?.level ?? "ok";
@@ -73,11 +74,11 @@ function Overview({ cluster, members, themes, isAll, reload }) {
       <${Mark} level=${isWell ? "ok" : worst} label=${isWell ? "OK" : "Needs attention"} />
       <div>
         <h1>${title}</h1>
-        <p>${members.length === 1 ? "One node" : `${members.length} nodes`}${isAll && openWork(themes)}.</p>
+        <p>${members.length === 1 ? "One node" : `${members.length} nodes`}${isAll && openWork(themes, runCounts?.counts ?? [])}.</p>
       </div>
     </section>
     ${list("Urgent warnings", shown.filter((one) => one.level === "bad"))}
-    <${Troubles} query=${{}} />
+    <${CountedTroubles} query=${{}} value=${runCounts} />
     ${list("Warnings", shown.filter((one) => one.level !== "bad"))}
     ${
       found.length > SHOWN &&
@@ -88,7 +89,7 @@ function Overview({ cluster, members, themes, isAll, reload }) {
 
 // The open runs and sessions, by phase. Kept results are no work, so they are left out.
 /** @param {Api.ThemeAnswer[]} themes */
-function openWork(themes) {
+function openWork(themes, rows) {
   const sum = (those, ...phases) => those.reduce((total, one) => phases.reduce((found, phase) => found + one[phase], total), 0);
   const open = (those) => sum(those, "ready", "active", "stored", "parked");
   const runs = open(themes.filter((one) => one.is_function));
@@ -96,13 +97,18 @@ function openWork(themes) {
   if (!runs && !others) return ", no open work";
   const kinds = [runs && count(runs, "open run"), others && count(others, runs ? "other session" : "open session")];
   const phases = Object.entries({ ready: "due", active: "with workers", stored: "for later", parked: "parked" });
-  const parts = phases.map(([phase, words]) => `${number(sum(themes, phase))} ${words}`);
+  const counts = withHandedBack(Object.fromEntries(phases.map(([phase]) => [phase, sum(themes, phase)])), rows);
+  const parts = phases.map(([phase, words]) => `${number(counts[phase])} ${words}`);
   return `, ${listed(kinds.filter(Boolean))}: ${parts.join(", ")}`;
 }
 
 // The open runs that have failed, by cause.
 export function Troubles({ query }) {
-  const { counts = [], is_complete = true } = useCounts(query).value ?? {};
+  return html`<${CountedTroubles} query=${query} value=${useCounts(query).value} />`;
+}
+
+function CountedTroubles({ query, value }) {
+  const { counts = [], is_complete = true } = value ?? {};
   if (is_complete && !counts.some((one) => one.value)) return null;
   return html`<section>
     <h2>Why runs fail</h2>

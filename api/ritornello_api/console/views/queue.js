@@ -6,16 +6,8 @@ import { useLive } from "../app/live.js";
 import { href } from "../app/routing.js";
 import { count, number } from "../app/words.js";
 
-// A sentence about the policy's limit that may delay due sessions, or "" if there is none.
-/** @param {Api.ThemeAnswer} theme */
-function limitOf({ active, policy }) {
-  const { max_active: most, max_starts_per_minute: starts } = policy;
-  if (most && active >= most) return `Its policy allows ${most} active at a time.`;
-  return starts ? `Its policy allows ${count(starts, "start")} per minute.` : "";
-}
-
-/** @param {{ theme: string, group?: string, dueMs?: number }} props */
-export function Queue({ theme, group, dueMs }) {
+/** @param {{ theme: string, group?: string, heldBack?: string }} props */
+export function Queue({ theme, group, heldBack }) {
   const { value } = useLive(
     /** @returns {Promise<Api.ThemeAnswer>} */ () => get(path`v1/themes/${theme}`),
     [theme],
@@ -23,21 +15,21 @@ export function Queue({ theme, group, dueMs }) {
   const workers = useLive(() => find(path`v1/functions/${theme}`), [theme]).value?.worker_count;
   if (!value) return null;
   const link = html`<a href=${href(["themes", theme])}>${theme}</a>`;
-  const limit = limitOf(value);
-  if (value.paused) return html`No worker gets it, because ${link} is paused.`;
-  if (limit) return html`${link} is held back. ${limit}`;
-  // `oldest_due_ms` ignores sessions that wait for their group.
-  const most = value.policy.max_active_per_group;
-  if (group && (dueMs ?? 0) < (value.oldest_due_ms ?? Infinity)) {
-    if (value.policy.in_order) {
+  const { policy } = value;
+  if (heldBack === "paused") return html`No worker gets it, because ${link} is paused.`;
+  if (heldBack === "max_active") return html`${link} is held back. Its policy allows ${policy.max_active} active at a time.`;
+  if (heldBack === "max_starts_per_minute") {
+    return html`${link} is held back. Its policy allows ${count(policy.max_starts_per_minute, "start")} per minute.`;
+  }
+  if (heldBack === "group") {
+    const most = policy.max_active_per_group;
+    if (policy.in_order) {
       return html`It waits for earlier ones of its group <b>${group}</b>: the policy of
         ${" "}${link} lets them go one at a time.`;
     }
-    if (!most || !value.active) {
-      return html`Its group <b>${group}</b> is paused, until the one that has paused it is due.`;
-    }
-    return html`It waits for others of its group <b>${group}</b>: the policy of ${link}
-      ${" "}allows ${most} active at a time in each group.`;
+    if (!most) return html`Its group <b>${group}</b> is paused, until the one that has paused it is due.`;
+    return html`It waits for others of its group <b>${group}</b>: they have paused the group, or
+      ${" "}reached the limit of ${link}, which allows ${most} active at a time in each group.`;
   }
   if (value.active || workers) {
     const busy = value.is_function ? href(["runs"], { phase: "running" }) : href(["sessions"], { phase: "active" });

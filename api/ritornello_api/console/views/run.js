@@ -55,7 +55,7 @@ export function Run({ run, reload }) {
       </div>
       <p class="why"><${Doing} run=${run} />${run.ended_ms && html`${run.failures ? "," : ""} <${Time} ms=${run.ended_ms} />`}.${
         run.phase === "ready" &&
-        html` <${Queue} theme=${run.function} group=${run.group} dueMs=${run.due_ms} />`
+        html` <${Queue} theme=${run.function} group=${run.group} heldBack=${run.held_back} />`
       }${run.phase === "parked" && ` It stays parked until somebody unparks${run.steps ? ", rewinds" : ""} or cancels it.`}</p>
       <${Details} run=${run} />
       <${Actions} run=${run} reload=${reload} />

@@ -33,6 +33,14 @@ export function useCounts(query) {
   return useLive(load, [JSON.stringify(query)], (found) => Math.max(EVERY_MS, REST * (found?.tookMs ?? 0)));
 }
 
+// The counts of sessions by phase, as counts of runs: a run that is handed back is stored, but it
+// waits for a worker and not for a time.
+/** @param {Api.RunCount[]} rows */
+export function withHandedBack(counts, rows) {
+  const handedBack = Math.min(counts.stored, rows.reduce((sum, row) => sum + (row.handed_back ?? 0), 0));
+  return { ...counts, ready: counts.ready + handedBack, stored: counts.stored - handedBack };
+}
+
 // Each cause links to its runs.
 /** @param {{ counts: Api.RunCount[], query: any }} props */
 export function Causes({ counts, query }) {

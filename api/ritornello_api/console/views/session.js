@@ -158,7 +158,7 @@ function Why({ session }) {
         times > 1 ? `, after ${times} failures in a row` : ""
       }. It stays parked until somebody unparks or removes it.`,
     ready: () => html`Due ${due}. <${Queue} theme=${themeOf(session)} group=${session.group}
-      dueMs=${session.due_ms} />`,
+      heldBack=${session.held_back} />`,
     stored: () =>
       waitsForMessage(session)
         ? "Waits for a message."

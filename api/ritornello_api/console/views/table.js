@@ -6,7 +6,7 @@ import { Phase, Time } from "../app/parts.js";
 import { href } from "../app/routing.js";
 import { readRuns, taskOf } from "../app/runs.js";
 import { number, short } from "../app/words.js";
-import { useCounts } from "./selection.js";
+import { useCounts, withHandedBack } from "./selection.js";
 
 const COUNTS_MAX = 1000; // in an answer
 const ENDED = 100;
@@ -32,6 +32,8 @@ export function State({ of: { declaration, paused, worker_count, schedule } }) {
 
 /** @param {{ functions: Api.FunctionAnswer[] }} props */
 export function FunctionTable({ functions }) {
+  const hasStored = functions.some((one) => !one.tasks && one.counts.stored);
+  const rows = useCounts(hasStored ? { phase: "ready" } : undefined).value?.counts;
   return html`<div class="scroll">
     <table>
       <thead>
@@ -42,7 +44,7 @@ export function FunctionTable({ functions }) {
           <th class="right wide">Next scheduled</th>
         </tr>
       </thead>
-      <tbody>${functions.map((one) => html`<${one.tasks ? Queue : Row} key=${one.name} one=${one} />`)}</tbody>
+      <tbody>${functions.map((one) => html`<${one.tasks ? Queue : Row} key=${one.name} one=${one} rows=${rows} />`)}</tbody>
     </table>
   </div>`;
 }
@@ -50,16 +52,15 @@ export function FunctionTable({ functions }) {
 /** @param {{ one: Api.FunctionAnswer }} props */
 function Queue({ one: queue }) {
   const { value } = useCounts({ function: queue.name }); // by cause, which is fast for parked runs
-  return html`<${Row} one=${queue} handedBack=${sumOf(value?.counts ?? [], "handed_back")} />
+  return html`<${Row} one=${queue} rows=${value?.counts} />
     <${Tasks} queue=${queue.name} seen=${queue.tasks} value=${value} />`;
 }
 
 const sumOf = (counts, field) => counts.reduce((sum, count) => sum + (count[field] ?? 0), 0);
 
-// Runs that are handed back are stored, but they wait for a worker and not for a time.
-/** @param {{ one: Api.FunctionAnswer, handedBack?: number }} props */
-function Row({ one, handedBack = 0 }) {
-  const counts = { ...one.counts, stored: Math.max(one.counts.stored - handedBack, 0) };
+/** @param {{ one: Api.FunctionAnswer, rows?: Api.RunCount[] }} props */
+function Row({ one, rows = [] }) {
+  const counts = withHandedBack(one.counts, rows.filter((row) => row.function === one.name));
   return html`<tr>
       <th scope="row">
         <a href=${href(["functions", one.name])}>${one.name}</a>
@@ -102,7 +103,7 @@ function Tasks({ queue, seen, value }) {
         ${failing > 0 && html` <span class="phase failing">${number(failing)} failing</span>`}
         ${handedBack > 0 && html` <span class="phase idle">${number(handedBack)} without a worker that fits</span>`}
       </th>
-      <${Counts} query=${query} counts=${value && { parked, ready, active, stored: all - parked - ready - active - handedBack }} />
+      <${Counts} query=${query} counts=${value && withHandedBack({ parked, ready, active, stored: all - parked - ready - active }, own)} />
       <td class="wide" colspan="2"></td>
     </tr>`;
   })}

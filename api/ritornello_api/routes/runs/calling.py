@@ -119,7 +119,7 @@ def _new(call: Call, function: str, theme: int, fields: StartFields) -> requests
 async def _is_taken(call: Call, target: Target) -> bool:
     """Whether a run already has this key. Raises `Refusal` if another kind of session has it."""
     session = await session_of(call, target)
-    if session is not None and await run_of(call, session) is None:
+    if session is not None and await run_of(session) is None:
         raise refusal("key_conflict", "a session that is not a run has this key")
     return session is not None
 
@@ -154,7 +154,7 @@ async def _read_started(call: Call, session_id: int, wait_ms: int) -> Run | None
         await session_of(call, session_id, wait_ms)
     with suppress(Refusal):
         session = await session_of(call, session_id)
-        run = await (find_ended(call, session_id) if session is None else run_of(call, session))
+        run = await (find_ended(call, session_id) if session is None else run_of(session))
         return None if run is None else run.view(with_details=True)
     return None
 

@@ -20,7 +20,6 @@ from ritornello_api.words.identifiers import session_text
 from ritornello_api.words.problems import bad_request
 from ritornello_runs.answers import Gap, RunCount, RunCounts, Unsearched, summed
 from ritornello_runs.causes import cause_in
-from ritornello_runs.records import is_hand_back
 from ritornello_runs.tasks import task_of
 from ritornello_state.limits import THEME_MAX
 from ritornello_state.transitions import ACTIVE, PARKED, READY
@@ -163,7 +162,7 @@ class _Counts:
             row.ready += 1
         elif lists.is_failing(session):
             row.failing += 1
-        elif is_hand_back(session.last_reason):
+        elif lists.is_handed_back(session):
             row.handed_back += 1
 
 

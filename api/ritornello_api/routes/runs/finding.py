@@ -88,10 +88,10 @@ async def session_of(call: Call, target: Target, wait_ms: int = 0) -> SessionVie
     return None if isinstance(session, ResultNotKept) else checked(session)
 
 
-async def run_of(call: Call, session: SessionView) -> OpenRun | EndedRun | None:
+async def run_of(session: SessionView) -> OpenRun | EndedRun | None:
     if session.phase == "done":
         return EndedRun.of_session(session)
-    return await open_run(call.front.gateway, session, Pacer())
+    return await open_run(session, Pacer())
 
 
 async def find(call: Call, target: Target, wait_ms: int = 0) -> OpenRun | EndedRun:
@@ -99,7 +99,7 @@ async def find(call: Call, target: Target, wait_ms: int = 0) -> OpenRun | EndedR
     await call.catch_up()
     target = call.front.gateway.session_id(target) or target  # another run may get the key
     session = await session_of(call, target, wait_ms)
-    run = None if session is None else await run_of(call, session)
+    run = None if session is None else await run_of(session)
 
     # The history may know a run whose session is gone, or has no readable result.
     if session is None or (run is None and session.phase == "done"):
@@ -148,7 +148,7 @@ async def find_open(call: Call, target: Target) -> OpenRun:
     """Find a run to change. Raises `Refusal`."""
     await call.catch_up()
     session = await session_of(call, target)
-    run = None if session is None else await run_of(call, session)
+    run = None if session is None else await run_of(session)
     if session is None:
         with suppress(Refusal):  # the history is read only to give a better error
             run = await find_ended(call, target, within_ms=_OPTIONAL_MS)

@@ -32,6 +32,7 @@ from ritornello_runs.answers import EndedPhase, OpenPhase, Run, Unsearched, summ
 from ritornello_runs.calls import SEARCHED_BYTES_MAX, Argument, Finding
 from ritornello_runs.causes import cause_in, is_cause
 from ritornello_runs.failures import FAILURES
+from ritornello_runs.records import call_of, is_hand_back
 from ritornello_runs.status import OpenRun
 from ritornello_state import Phase
 from ritornello_state.limits import MIB
@@ -286,6 +287,8 @@ def query_of(filters: Filters, before: int = 0) -> listing.Query:
         phases = frozenset(Phase) - {Phase.DONE}
     else:
         phases = phases_of(_SESSION_PHASES.get(filters.phase, "stored"))
+    if filters.phase == "ready":
+        phases |= _STORED  # for the runs that are handed back
     limit = _CANDIDATES if filters.needs_journal else filters.limit
 
     return listing.Query(
@@ -300,6 +303,8 @@ def query_of(filters: Filters, before: int = 0) -> listing.Query:
 
 def may_pass(filters: Filters, session: Session) -> bool:
     """Whether a session is a run, and passes the filters that need no timeline."""
+    if filters.phase == "ready" and not _is_ready(session):
+        return False
     if not is_run(session):
         return False
     if filters.id not in {None, session.session_id}:
@@ -350,6 +355,19 @@ def _matches_search(search: str, session: Session) -> bool:
     )
 
 
+def _is_ready(session: Session) -> bool:
+    return session.phase is Phase.READY or is_handed_back(session)
+
+
+def is_handed_back(session: Session) -> bool:
+    """Whether a stored run waits for another worker. `OpenRun.phase` calls it ready."""
+    if session.phase not in _STORED or not is_hand_back(session.last_reason):
+        return False
+    # An entry from before the run's planned time belongs to an earlier round.
+    call = call_of(session.chunks[0]) if session.chunks else None
+    return call is not None and session.history[-1].last_ms >= (call.due_ms or 0)
+
+
 def is_failing(session: Session) -> bool:
     """Whether the run in a session waits for a retry."""
     has_failed = bool(session.history) and CAUSE_NAMES[session.history[-1].cause] in FAILURES
@@ -377,7 +395,7 @@ async def passing(
     if finding == "absent":
         return None
 
-    run = await open_run(call.front.gateway, session, pacer)
+    run = await open_run(session, pacer)
     if run is None or (filters.phase is not None and filters.phase != run.phase):
         return None
     has_parent = filters.parent in {None, session_number(run.timeline.call.parent) or 0}

@@ -39,6 +39,7 @@ from ritornello.fields import Fields, Target, is_theme, theme_of
 from ritornello.front import run
 from ritornello.models import Phase, SessionView, Stored
 from ritornello.runs.records import call_of
+from ritornello.runs.status import why_held_back
 from ritornello.sync import Client
 
 T = TypeVar("T")
@@ -198,6 +199,8 @@ def show(client: Client, *, session: str, only_data: bool, is_json: bool) -> Non
     if view.worker:
         # On standard output, a script would take this line for the group.
         output.note(f"held by the worker {output.plain(view.worker)}")
+    if view.held_back:
+        output.note(f"held back: {why_held_back(view.held_back, 'theme')}")
 
     task = _celery_task(view)
     if task is not None:

@@ -69,7 +69,7 @@ from ritornello.runs.leftovers import texts_of
 from ritornello.runs.lines import one_line
 from ritornello.runs.records import Call, Record
 from ritornello.runs.repairs import forget, rewind
-from ritornello.runs.status import WAITS_FOR_GROUP, WAS_CANCELLED
+from ritornello.runs.status import WAITS_FOR_GROUP, WAS_CANCELLED, why_held_back
 from ritornello.times import seconds_of
 
 P = ParamSpec("P")
@@ -278,11 +278,15 @@ class RunBase(CallerBase):
                 self._definition.has_warned = True
                 if await self._waits_for_group(view):
                     log.warning(_WAITS_FOR_GROUP_TEXT, self, one_line(view.group))
+                elif view.held_back:
+                    log.warning("%s waits: %s", self, why_held_back(view.held_back, "function"))
                 else:
                     log.warning("%s still waits for a worker: is `ritornello run` running?", self)
 
     async def _waits_for_group(self, view: SessionView) -> bool:
-        """Ask the server whether a run waits only for its group. `view` does not show this."""
+        """Whether a run waits for its group. Servers up to 0.9.0 say so only in its summary."""
+        if view.held_back:
+            return view.held_back == "group"
         if view.phase != "ready" or not view.group:
             return False
         with suppress(RitornelloError):  # the answer only improves a message
