@@ -22,6 +22,7 @@ from ritornello_api.settings.build import HttpSettings
 from ritornello_api.telemetry.activity import Activity
 from ritornello_api.telemetry.audit import Audit
 from ritornello_api.telemetry.dropped_messages import DroppedMessages
+from ritornello_api.telemetry.evictions import Evictions
 from ritornello_api.telemetry.health import Health
 from ritornello_api.telemetry.meters import WebSocketMeters
 from ritornello_api.telemetry.metrics import Metrics
@@ -93,7 +94,9 @@ class FrontEnd:
         self.warnings = WarningList(
             gateway, self.node_id, self.metrics.files, self.activity.failures
         )
-        gateway.work_watchers.append(DroppedMessages(gateway, self.warnings.is_celery_queue))
+        self.dropped_messages = DroppedMessages(gateway, self.warnings.is_celery_queue)
+        self.evictions = Evictions(gateway)
+        gateway.work_watchers.extend((self.dropped_messages, self.evictions))
 
         self.tracing: Tracing | None = None  # None if tracing is off
         # A server for a local folder gives this token to all requests over its Unix socket.

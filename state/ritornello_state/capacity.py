@@ -11,12 +11,12 @@ from ritornello_state import limits
 from ritornello_state import operations as op
 from ritornello_state.errors import LimitExceeded, Refused
 from ritornello_state.members import HEADROOM_LEVEL
-from ritornello_state.records import Session
 from ritornello_state.tables import Tables
 
-# The second field of these operations is an epoch, or a verdict that has one.
+# The second field of these operations is an epoch, a verdict with one, or the children of a run.
 _OF_HOLDERS: Final = (
     op.Handled.code,
+    op.Link.code,
     *[kind.code for kind in op.OPERATIONS if "epoch" in op.field_names(kind)],
 )
 _VERDICTS: Final = tuple([code for code in _OF_HOLDERS if op.OPERATION_BY_CODE[code].ends])
@@ -50,7 +50,7 @@ class Capacity:
         elif tables.ledger.undo is not None and _has_epoch(self.txn, _OF_HOLDERS):
             self.excess = failure
             self._excess_percent = percent
-        elif not has_headroom or size_bytes > self._holders_bound(adds_work=False):
+        elif not has_headroom or size_bytes > self._holders_bound(limits.HOLDERS_PERCENT):
             raise Refused(failure)
 
     def check_receipt(self, growth_bytes: int, operation: tuple[Any, ...]) -> None:
@@ -69,28 +69,23 @@ class Capacity:
         if size_bytes <= before_bytes:
             return True
 
-        adds_work = self._excess_percent <= limits.FOLLOW_UPS_PERCENT
-        if adds_work and self._changes_run():
-            return False  # children must leave the rest to the steps of open runs
-        return size_bytes <= self._holders_bound(adds_work=adds_work)
-
-    def _changes_run(self) -> bool:
-        """Whether the transaction has changed an existing session of a function."""
-        return any(
-            undo.before is not None
-            and isinstance(undo.record, Session)
-            and undo.record.theme.theme_id in self._tables.functions
-            for undo in self._tables.ledger.undo or ()
-        )
-
-    def _holders_bound(self, *, adds_work: bool) -> int:
-        """The bound for holders. New sessions and messages leave a part to their own holders."""
-        tables = self._tables
-        if tables.functions:
-            percent = limits.RESERVED_WORK_PERCENT if adds_work else 100
+        # New sessions and messages must leave a part of the headroom to their own holders.
+        if self._excess_percent > limits.FOLLOW_UPS_PERCENT:
+            percent = limits.HOLDERS_PERCENT
+        elif not tables.functions:
+            percent = limits.HOLDERS_WORK_PERCENT
         else:
-            percent = limits.HOLDERS_WORK_PERCENT if adds_work else limits.HOLDERS_PERCENT
+            percent = limits.RESERVED_WORK_PERCENT
+        return size_bytes <= self._holders_bound(percent)
+
+    def _holders_bound(self, percent: int) -> int:
+        """A share of `state_bytes`, plus the data that no limit refuses.
+
+        Otherwise, one failure of each session would use up the headroom for good.
+        """
+        tables = self._tables
         exempt_bytes = min(tables.receipts_bytes, limits.EXEMPT_RECEIPTS_BYTES)
+        exempt_bytes += tables.histories_bytes
         return tables.limits.state_bytes * percent // 100 + exempt_bytes
 
 

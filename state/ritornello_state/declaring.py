@@ -14,6 +14,7 @@ from hashlib import blake2b
 from typing import Any
 
 from ritornello_state import limits
+from ritornello_state.capacity import Capacity
 from ritornello_state.errors import LimitExceeded, Malformed, NameConflict, Refused
 from ritornello_state.members import TURNS_LEVEL
 from ritornello_state.operations import NameTheme
@@ -150,8 +151,7 @@ class Declaring:
             if tables.declaration(*declaration.identity) is None:
                 growth_bytes += declaration.size_bytes
 
-        if growth_bytes > 0:
-            _check("state_bytes", tables.used_bytes + growth_bytes, tables.limits.state_bytes)
+        Capacity(tables).check(growth_bytes, has_headroom=True)  # a backlog needs its workers
 
     def _add(self, declaration: Declaration) -> None:
         tables = self._tables

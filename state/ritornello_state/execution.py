@@ -858,6 +858,7 @@ class Executor:
             return self._end(session)
 
         self._deactivate(session, _FINISH, DONE, Cause.REQUESTED, "")
+        tables.histories_bytes -= session.history_bytes
         session.due_ms = tables.now_ms + keep_ms if keep_ms else HELD_MS
         if session.session_id in tables.messages:
             tables.unneeded[session.session_id] = None
@@ -1468,10 +1469,11 @@ class Executor:
             else:
                 del entries[0]
 
+        before_bytes = session.history_bytes
         session.history = tuple(entries)
-        before_bytes = sum([entry.size_bytes for entry in history])
-        after_bytes = sum([entry.size_bytes for entry in entries])
-        self._tables.resize(session, after_bytes - before_bytes)
+        growth_bytes = session.history_bytes - before_bytes
+        self._tables.resize(session, growth_bytes)
+        self._tables.histories_bytes += growth_bytes
 
     def _serve(self, theme: Theme, session: Session) -> None:
         """Record that a theme has handed out a session."""

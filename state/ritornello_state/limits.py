@@ -94,12 +94,10 @@ DENSE_DELETION_BYTES: Final = 100
 STARTS_PERCENT: Final = 90  # new runs may fill this much
 # Messages and children may fill this much, because open runs need them in order to end.
 FOLLOW_UPS_PERCENT: Final = 95
-# From level 13 on, the sessions and messages in transactions of other holders may fill this much.
+# From level 13 on, the sessions and messages in transactions of holders may fill this much.
 RESERVED_WORK_PERCENT: Final = 97
-
-# A cluster without functions reserves nothing, so the headroom of holders is above `state_bytes`.
-HOLDERS_WORK_PERCENT: Final = 105  # for the sessions and messages in their transactions
-HOLDERS_PERCENT: Final = 110  # for their own data
+HOLDERS_WORK_PERCENT: Final = 105  # the same in a cluster without functions, which reserves nothing
+HOLDERS_PERCENT: Final = 110  # for the own data of all holders
 # Idempotency keys expire by themselves, but would use up the headroom of a small state at once.
 EXEMPT_RECEIPTS_BYTES: Final = 16 * MIB
 
@@ -214,8 +212,8 @@ class Limits:
         MIB,
         1024 * GIB,
         """Data, keys, histories, idempotency keys and overheads. Above the limit, operations that
-        add data are refused, but never those that end a session. Holders have up to 10 % of
-        headroom, so that a full cluster drains.""",
+        add data are refused, but never those that end a session. Holders have
+        headroom above it, so that a full cluster drains.""",
     )
 
 

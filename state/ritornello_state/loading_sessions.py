@@ -31,6 +31,7 @@ def add_sessions(
         duplicate_id = duplicate_id or min(tables.unpacked.keys() & prepared.ids)
         raise damaged(records.SESSION, duplicate_id, "duplicate")
 
+    tables.histories_bytes += sum(prepared.history_sizes)
     places[tables.sleeping.open] += prepared.open_places
     for place in sorted(prepared.result_places):  # a timetable appends faster than it inserts
         tables.sleeping.results.add(place)

@@ -64,6 +64,7 @@ class Prepared(NamedTuple):
     # The entries of the packed sessions for `Tables.sleeping`.
     open_places: list[int]
     result_places: list[int]
+    history_sizes: list[int]  # of the open sessions that have a history
     # Fields, chunks and digest of each session that is active or large.
     unpacked: list[tuple[tuple[Any, ...], tuple[bytes, ...], int]]
     digest: int  # the sum for all sessions
@@ -75,7 +76,7 @@ class Prepared(NamedTuple):
 
 def prepare(items: Iterable[tuple[Any, ...]], bounds: Bounds) -> Prepared:
     """Prepare sessions from the values of their items. Raises `DamagedStateError`."""
-    prepared = Prepared({}, [], [], [], [], [], 0)
+    prepared = Prepared({}, [], [], [], [], [], [], 0)
     digest = 0
     for item in items:
         try:
@@ -154,7 +155,10 @@ def _prepare(item: tuple[Any, ...], bounds: Bounds, prepared: Prepared) -> int:
             raise ValueError("a chunk is not bytes")
         size_bytes += CHUNK_OVERHEAD_BYTES + len(chunk)
     if history != ():
-        size_bytes += sum([_history_bytes(now_ms, entry) for entry in history])
+        history_bytes = sum([_history_bytes(now_ms, entry) for entry in history])
+        size_bytes += history_bytes
+        if stored_phase != DONE:
+            prepared.history_sizes.append(history_bytes)
 
     phase = _STORED_PHASES[stored_phase]
     if phase is ACTIVE:

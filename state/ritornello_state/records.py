@@ -471,9 +471,16 @@ class Session(Record):
     def data_bytes(self) -> int:
         """The total size of the session's chunks, messages and values; chunks have no overhead."""
         overhead_bytes = SESSION_OVERHEAD_BYTES + CHUNK_OVERHEAD_BYTES * len(self.chunks)
-        overhead_bytes += sum([entry.size_bytes for entry in self.history])
+        overhead_bytes += self.history_bytes
         overhead_bytes += self.theme.group_bytes(self.session_id)
         return self.size_bytes - overhead_bytes - len(self.key or b"") - len(self.trace)
+
+    @property
+    def history_bytes(self) -> int:
+        size_bytes = 0
+        for entry in self.history:
+            size_bytes += entry.size_bytes
+        return size_bytes
 
     @property
     def deadline_ms(self) -> int:

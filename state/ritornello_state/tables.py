@@ -158,6 +158,7 @@ class Tables:
         # Derived from the fields above, and not stored:
         self.size_bytes = 0  # before the discounts: see `used_bytes`
         self.receipts_bytes = 0  # a part of `size_bytes`
+        self.histories_bytes = 0  # another part: the histories of open sessions
         self.discounts = Discounts()
         self.packed_keys = Fingerprints()  # packed results; `Theme.keys` has all other keys
         self.notices: Shards[int, int] = Shards()  # the number of notices, by session id; never 0
@@ -421,6 +422,8 @@ class Tables:
             theme.keys.put(session.key, session.session_id)
         self.size_bytes += session.size_bytes
         theme.size_bytes += session.size_bytes
+        if session.history and session.phase is not DONE:
+            self.histories_bytes += session.history_bytes
 
     def _uncount(self, session: Session) -> None:
         theme = session.theme
@@ -429,6 +432,8 @@ class Tables:
             theme.keys.pop(session.key)
         self.size_bytes -= session.size_bytes
         theme.size_bytes -= session.size_bytes
+        if session.history and session.phase is not DONE:
+            self.histories_bytes -= session.history_bytes
         self.idle[theme] = None
 
     def enter(self, session: Session) -> None:

@@ -42,7 +42,7 @@ async def test_handled_gives_a_late_message_its_turn(http):
 
 async def test_start_keeps_its_promise_without_handled(http):
     await hold_with_a_late_message(http, "&start=")
-    assert (await http.delete(ANN, epoch=1)).json == {"revision": 2}
+    assert (await http.delete(ANN, epoch=1)).json == {"revision": 2, "resent_messages": 1}
     assert [message["data"] for message in (await http.get(ANN)).json["messages"]] == ["bGF0ZQ=="]
 
 
@@ -63,7 +63,7 @@ async def test_the_log_names_the_messages_of_an_expired_session(ritornello_serve
     await http.post(f"{ANN}/park", epoch=1)
     await http.patch("/v1/themes/chat/policy", json={"keep_parked_ms": 60_000})
     ritornello_server.clock.advance("2m")
-    await until(lambda: "theme chat has dropped 1 message" in caplog.text)
+    await until(lambda: "theme chat has dropped 2 message" in caplog.text)
 
 
 async def test_mistakes_with_handled_are_refused(http):
@@ -113,3 +113,50 @@ async def test_handled_is_refused_until_the_level_rises(tmp_path):
         assert numbers_in((await http.get(ANN)).json) == [1]
         await ws.ask("new", theme="chat")
         assert (await ws.push("level"))["level"] >= 12
+
+
+@pytest.mark.parametrize(
+    "path", [f"{ANN}/acquire", "/v1/acquire?themes=chat", "/v1/acquire?themes=chat&wait=50"]
+)
+async def test_an_acquire_as_bytes_covers_no_message(http, path):
+    await http.post(f"{ANN}/send?name=said&start=", b"first")
+    await http.post(path, headers={"Accept": "application/octet-stream"})
+    assert (await http.delete(ANN, epoch=1)).json == {"revision": 2, "dropped_messages": 1}
+
+
+async def test_the_log_warns_once_of_pushed_messages_that_come_again(ws, caplog):
+    await ws.ask("credit", themes=[], count=0, messages=True)
+    for key, fields, warnings in (("a", {"handled": 0}, 0), ("b", {}, 1), ("c", {}, 1)):
+        held = await ws.ask("new", theme="chat", key=key)
+        await ws.ask("send", theme="chat", key=key, name="said", start=b"")
+        await ws.push("message")
+        removed = await ws.ask("remove", id=held["id"], epoch=held["epoch"], **fields)
+        assert removed["resent_messages"] == 1
+        assert caplog.text.count("needs `handled`") == warnings
+
+
+async def test_the_log_counts_what_a_removed_run_has_not_received(http, caplog):
+    await http.post("/v1/themes/chat/sessions?key=ann", b'{"function":"chat"}')
+    for name in ("received", "unreceived", "ritornello.cancel"):
+        await http.post(f"{ANN}/send?name={name}")
+    await http.post(f"{ANN}/append", b'{"n":1,"wait":"received","message":0}', epoch=1)
+    await http.delete(ANN, epoch=1)
+    await until(lambda: "function chat has dropped 1 message" in caplog.text)
+
+
+async def test_evictions_are_logged_and_counted(caller, caplog):
+    await caller.patch("/v1/cluster/limits", json={"state_bytes": 2**20})
+    for epoch in range(1, 5):
+        await caller.post(f"{ANN}/send?name=said&start=")
+        await caller.post(f"{ANN}/acquire")
+        await caller.post(f"{ANN}/finish?keep=30d", bytes(400_000), epoch=epoch)
+    await until(lambda: "theme chat has evicted 1 result" in caplog.text)
+    assert b"ritornello_results_evicted_total 2" in (await caller.get("/metrics")).body
+
+
+async def test_the_error_for_too_many_messages_names_them(caller):
+    await caller.patch("/v1/cluster/limits", json={"session_chunks": 1})
+    await caller.post(f"{ANN}/send?name=said&start=")
+    refused = (await caller.post(f"{ANN}/send?name=said")).json
+    assert refused["limit"] == "session_chunks"
+    assert "can have 1 messages" in refused["detail"]

@@ -46,6 +46,7 @@ from ritornello_state.operations import (
     Signed,
     Store,
     Txn,
+    WithoutMessages,
 )
 from ritornello_state.policy import POLICY_RANGES
 from tests.api.commands.disks import HOUR_MS, LONG_DATA, alone, die
@@ -161,6 +162,12 @@ async def _converse(node: Node) -> None:
     # This late message has no `start`.
     plain: Any = await node.submit(New(CHATS, b"plain"))
     await node.submit(Send(plain.session_id, "said", b"late"))
+
+    # This result loses its key.
+    renewed: Any = await node.submit(New(CHATS, b"renewed"))
+    await node.submit(Send((CHATS, b"renewed"), "said", b"late", start=b"next"))
+    await node.submit(Finish(renewed.session_id, renewed.epoch, b"result", 87_600 * HOUR_MS))
+    await node.submit(WithoutMessages(AcquireSession((CHATS, b"renewed"))))
 
 
 def _anonymous(member: tarfile.TarInfo) -> tarfile.TarInfo:

@@ -253,6 +253,13 @@ def rich_batches() -> list[bytes]:
     )
     driver.apply_bytes(LEVEL_12)
     driver.apply(Send((RICH_THEME, RICH_KEYS[PARKED_ID]), "late", b"data", b"start"))
+    driver.apply_bytes(LEVEL_13)
+    renewed = PAUSED_THEME, b"renewed"
+    driver.apply(Send((RICH_THEME, RICH_KEYS[PARKED_ID]), "later", start=b"other"), New(*renewed))
+    driver.apply(
+        Finish(renewed, driver.epoch(renewed), b"result", 3_600_000),
+        Send(renewed, "again", start=b""),
+    )
     return driver.batches
 
 

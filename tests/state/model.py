@@ -11,7 +11,7 @@ From the real machine it uses only parts that other tests cover: operations, res
 
 import copy
 from collections import Counter
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass, field, replace
 from math import ceil
 from typing import Any
@@ -111,6 +111,7 @@ from ritornello_state.operations import (
     Touch,
     Txn,
     Unpark,
+    WithoutMessages,
 )
 from ritornello_state.policy import POLICY_RANGES, Backoff, Policy
 from ritornello_state.records import HELD_MS, NOTICE, SCHEDULE_KEY, HistoryEntry
@@ -162,6 +163,8 @@ CASES = (
     *("resend beside a result", "resend in a full state", "erased start"),
     *("all messages deleted", "messages from before the inbox", "message to a run"),
     *("kept place", "too many returns"),
+    *("resend by a run", "removed run", "holder without messages", "resend goes first"),
+    *("eviction", "headroom", "transaction in a full state", "won tie"),
 )
 
 ModelEvent = tuple[EventKind, int, int, bytes | None, int]
@@ -226,6 +229,9 @@ class ModelSession:
     next_message: int = 0
     first_unseen: int | None = None  # None: it has no inbox
     start: tuple[int, bytes] | None = None  # number and `start` of the first late message with one
+    # From level 13 on:
+    starts: list[tuple[int, int, bytes]] = field(default_factory=list)  # first and last number
+    lost_key: bytes | None = None  # of a result whose key a `start` has taken
 
     def __post_init__(self) -> None:
         self.created_ms = self.updated_ms = self.touched_ms = self.due_ms = self.now_ms
@@ -250,6 +256,24 @@ class ModelSession:
         for name, (_, data) in self.values.items():
             sizes.append(VALUE_OVERHEAD_BYTES + len(name) + len(data))
         return sum(sizes)
+
+    def start_of(self, number: int) -> bytes | None:
+        if self.start and self.start[0] == number:
+            return self.start[1]
+        return next((data for first, last, data in self.starts if first <= number <= last), None)
+
+    @property
+    def starts_bytes(self) -> int:
+        return sum(300 + len(data) for *_, data in self.starts)
+
+    def delete_messages(self, numbers: Iterable[int]) -> None:
+        for number in numbers:
+            self.messages.pop(number, None)
+        self.starts = [
+            (first, last, data)
+            for first, last, data in self.starts
+            if self.messages.keys() & range(first, last + 1)
+        ]
 
     def numbers_from(self, first: int) -> list[int]:
         """The numbers of the ordinary messages from this one on."""
@@ -296,8 +320,9 @@ class ModelState:
     seen: list[tuple[int, int]] = field(default_factory=list)  # of each Await
     handled: list[tuple[int, int]] = field(default_factory=list)  # of each Store in a Handled
     losses: list[tuple[int, int, int]] = field(default_factory=list)  # session, theme, messages
-    # Theme, key, start and messages, until the operation or its transaction ends
-    resends: list[tuple[int, bytes, bytes, list[Any]]] = field(default_factory=list)
+    removed_runs: list[tuple[Any, ...]] = field(default_factory=list)
+    # Theme, key, and messages with their starts, until the operation or its transaction ends
+    resends: list[tuple[int, bytes, list[Any]]] = field(default_factory=list)
 
 
 @dataclass
@@ -326,6 +351,8 @@ class Expected:
     events: tuple[ModelEvent, ...] = ()
     moves: tuple[Move, ...] = ()
     losses: tuple[tuple[int, int, int], ...] = ()
+    removed_runs: tuple[tuple[Any, ...], ...] = ()
+    evicted: tuple[tuple[int, int], ...] = ()
 
 
 class Model:
@@ -352,6 +379,11 @@ class Model:
         self.knows_results = False
         self.knows_signed = False
         self.knows_inboxes = False
+        self.knows_verdicts = False
+        self.with_messages = True
+        self.is_erasing = False
+        # In a holder's transaction: the shares of the state that it has exceeded
+        self.excesses: list[tuple[int, Failure]] | None = None
         self.handled: int | None = None
         self.cases: Counter[str] = Counter()  # see `CASES`
         self.is_of_run = False  # whether the last transaction came from an open run
@@ -429,8 +461,23 @@ class Model:
             found = sorted([one for one in found if one.group], key=rank)
         return found[0].session_id if found else None
 
-    def oldest_due_ms(self, absent: ModelSession) -> int:
-        """The earliest due time of the other sessions that a theme offers, or else now."""
+    def kept_due_ms(self, session: ModelSession) -> int:
+        """The due time with which an interrupted session gets its place back."""
+        offered = self.offered(session)
+        oldest_ms = min((other.due_ms for other in offered), default=self.now_ms)
+        due_ms = min(max(session.due_ms, oldest_ms), self.now_ms)
+        peers = [other for other in offered if other.priority == session.priority]
+        if not self.knows_verdicts or not peers:
+            return due_ms
+
+        head = min(peers, key=lambda other: (other.due_ms, other.session_id))
+        has_returned = any(head.due_ms < entry.last_ms for entry in head.history[-1:])
+        is_tie = 0 < due_ms == head.due_ms + has_returned
+        self.cases["won tie"] += is_tie
+        return due_ms - is_tie
+
+    def offered(self, absent: ModelSession) -> list[ModelSession]:
+        """The other sessions that a theme offers."""
         policy = self.state.themes[absent.theme].policy
         others = [other for other in self.of_theme(absent.theme) if other is not absent]
         ready = [self.state.sessions[session_id] for session_id in self.ready_ids(absent.theme)]
@@ -445,7 +492,7 @@ class Model:
                 queue = [first for first in queue if first.session_id == min(line) and not active]
             if not 0 < policy.max_active_per_group <= active:
                 offered += queue[:1]
-        return min((session.due_ms for session in offered), default=self.now_ms)
+        return offered
 
     def is_declared_run(self, session: ModelSession) -> bool:
         call = b"".join(session.chunks[:1])
@@ -541,19 +588,58 @@ class Model:
         size_bytes += 80 + 2 * len(one.key) if one.key else 0
         return size_bytes + (GROUP_OVERHEAD_BYTES + len(one.group) if one.group else 0)
 
-    def _check_share(self, added_bytes: int, percent: int) -> None:
-        percent = percent if self.knows_results and self.state.functions else 100
-        bound = self.limits.state_bytes * percent // 100
-        _check_limit("state_bytes", self.size_bytes + added_bytes, bound)
+    def _check_share(self, added_bytes: int, percent: int = 100, *, is_held: bool = False) -> None:
+        share = percent if self.knows_results and self.state.functions else 100
+        size_bytes, bound = self.size_bytes + added_bytes, self.limits.state_bytes * share // 100
+        if added_bytes <= 0 or size_bytes <= bound:
+            return
+        if self.excesses is not None:
+            self.excesses.append((percent, LimitExceeded("state_bytes", size_bytes, bound)))
+        elif self.knows_verdicts and is_held and size_bytes <= self._headroom(adds_work=False):
+            self.cases["headroom"] += 1
+        else:
+            _raise_exceeded("state_bytes", size_bytes, bound)
+
+    def _headroom(self, *, adds_work: bool) -> int:
+        percent = ((110, 97) if self.state.functions else (110, 105))[adds_work]
+        return self.limits.state_bytes * percent // 100 + self.receipts_bytes + self.histories_bytes
+
+    @property
+    def histories_bytes(self) -> int:
+        return sum(
+            HISTORY_OVERHEAD_BYTES + len(entry.reason)
+            for session in self.state.sessions.values()
+            for entry in session.history
+            if session.phase is not Phase.DONE
+        )
+
+    def _check_own_bytes(self, session: ModelSession) -> None:
+        """Check `session_bytes` for the copy of a session that has new chunks or values."""
+        if self.knows_verdicts:
+            session = copy.copy(session)
+            session.messages = {}
+        _check_limit("session_bytes", session.limited_bytes, self.limits.session_bytes)
+
+    def evictable(self) -> list[ModelSession]:
+        return [one for one in self.state.sessions.values() if one.lost_key and not one.links]
+
+    @property
+    def evictable_bytes(self) -> int:
+        return sum(self.counted(one) + 400 + len(one.lost_key or b"") for one in self.evictable())
 
     @property
     def size_bytes(self) -> int:
         sessions_bytes = sum(map(self.counted, self.state.sessions.values()))
         for one in self.state.sessions.values():
             sessions_bytes += LINK_BYTES * len(one.links) + PARENT_BYTES * bool(one.generation)
+            sessions_bytes += one.starts_bytes + (400 + len(one.lost_key) if one.lost_key else 0)
             if one.first_unseen is not None:
                 sessions_bytes += INBOX_BYTES + (len(one.start[1]) if one.start else 0)
-        return sessions_bytes + sum(
+        return sessions_bytes + self.receipts_bytes - self.evictable_bytes
+
+    @property
+    def receipts_bytes(self) -> int:
+        return sum(
             RECEIPT_OVERHEAD_BYTES * _weight((one.result,)) + len(key)
             for key, one in self.receipts.items()
         )
@@ -617,7 +703,10 @@ class Model:
         self.state.events = []
         self.state.moves = []
         self.state.losses = []
+        self.state.removed_runs = []
+        before_bytes = self.size_bytes + self.evictable_bytes
         results = self._answers(sequence, window, operations)
+        evicted = self._evict(before_bytes)
         self._drop_seen_notices()
         self._drop_handled()
         self._drop_unused()
@@ -627,7 +716,19 @@ class Model:
             events=tuple(self.state.events),
             moves=tuple(self.state.moves),
             losses=tuple(self.state.losses),
+            removed_runs=tuple(self.state.removed_runs),
+            evicted=evicted,
         )
+
+    def _evict(self, before_bytes: int) -> tuple[tuple[int, int], ...]:
+        evicted: list[tuple[int, int]] = []
+        for result in self.evictable():
+            allowed_bytes = before_bytes if len(evicted) >= self.limits.tick_page else 0
+            if self.size_bytes + self.evictable_bytes > max(self.limits.state_bytes, allowed_bytes):
+                self._remove(result, Act.REMOVE)
+                evicted.append((result.session_id, result.theme))
+        self.cases["eviction"] += len(evicted)
+        return tuple(evicted)
 
     def _answers(
         self, sequence: int, window: ModelWindow, operations: Sequence[Asked]
@@ -667,14 +768,13 @@ class Model:
             session = self.state.sessions.get(session_id)
             for number in () if session is None else session.notices:
                 if session and number < min(seen, session.next_message - 1):
-                    session.messages.pop(number, None)
+                    session.delete_messages([number])
 
     def _drop_handled(self) -> None:
         while self.state.handled:
             session_id, handled = self.state.handled.pop()
             if session := self.find(session_id):
-                for number in range(handled):
-                    session.messages.pop(number, None)
+                session.delete_messages(range(handled))
                 self.cases["all messages deleted"] += not session.messages
 
     def _drop_unused(self) -> None:
@@ -701,6 +801,8 @@ class Model:
             result = self._do(operation)
         except Fail as fail:
             return fail.failure
+        if self.knows_verdicts:
+            self._drop_handled()
         self._resend()
         return result
 
@@ -733,18 +835,49 @@ class Model:
             or (isinstance(one, Park | Remove | Replace) and one.epoch is not None)
             for one in operation.operations
         )
+        before_bytes, fitting = self.size_bytes, 0
+        if self.knows_verdicts and any(map(_has_epoch, operation.operations)):
+            self.excesses = []
         try:
             for one in operation.operations:
-                results.append(self._do_inside(one, IN_TXN))  # noqa: PERF401 - failures need the count
+                results.append(self._do_inside(one, IN_TXN))
+                fitting += not self.excesses
+            if self.excesses:
+                results, all_results = results[:fitting], results
+                self._check_net_growth(before_bytes, self.excesses)
+                results = all_results
         except Fail as fail:
             self.cases["aborted resend"] += len(self.state.resends)
             self.state = before
             raise Fail(TxnAborted(len(results), fail.failure)) from fail
         finally:
             self.is_in_txn = False
+            self.excesses = None
             self.created_in_txn = set()
         self.cases["resend in a transaction"] += len(self.state.resends)
         return Done(tuple(results))
+
+    def _check_net_growth(self, before_bytes: int, excesses: list[tuple[int, Failure]]) -> None:
+        size_bytes = self.size_bytes
+        for session in self.state.sessions.values():
+            rest = copy.deepcopy(session)
+            rest.delete_messages(range(self._handled_so_far(session)))
+            size_bytes -= session.size_bytes - rest.size_bytes
+
+        adds_work = any(percent < 100 for percent, _ in excesses)
+        if size_bytes > max(before_bytes, self._headroom(adds_work=adds_work)):
+            raise Fail(excesses[0][1])
+        self.cases["transaction in a full state"] += 1
+
+    def _handled_so_far(self, session: ModelSession) -> int:
+        return dict(sorted(self.state.handled)).get(session.session_id, 0)
+
+    def do_WithoutMessages(self, operation: WithoutMessages) -> Result:  # noqa: N802
+        self.with_messages = False
+        try:
+            return self._do_inside(operation.operation, (Acquire, AcquireSession))
+        finally:
+            self.with_messages = True
 
     def do_Handled(self, operation: Handled) -> Result:  # noqa: N802
         if isinstance(operation.operation, Store):
@@ -785,8 +918,11 @@ class Model:
         if not ends or not self._is_known(operation.operation):
             if is_full:
                 _raise_exceeded("receipts", len(self.receipts) + 1, limits.receipts)
-            size_bytes = self.size_bytes + RECEIPT_OVERHEAD_BYTES + len(key)
-            _check_limit("state_bytes", size_bytes, limits.state_bytes)
+            asked = operation.operation
+            held = [*filter(_has_epoch, asked.operations if isinstance(asked, Txn) else [asked])]
+            if not (self.knows_verdicts and any(one.ends for one in held)):
+                is_held = bool(held) or isinstance(asked, AcquireSession | Unpark | Resume)
+                self._check_share(RECEIPT_OVERHEAD_BYTES + len(key), is_held=is_held)
         result = self._do_inside(operation.operation, IN_IDEMPOTENT)
         if is_full:
             # There is no room for a receipt.
@@ -859,6 +995,8 @@ class Model:
             self._check_room(operation.theme, operation.group)
             session.consumer = self._record_consumer(operation.consumer)
         keeps_result = is_for_message and self.knows_inboxes and not self.is_run(session)
+        if holder is not None and is_for_message and self.knows_verdicts:
+            keeps_result, holder.lost_key = True, holder.key
         if holder is not None and (keeps_result or self.parents(holder)):
             self._free_key(holder)
             self._move(Phase.DONE, Act.NEW, holder)
@@ -926,19 +1064,16 @@ class Model:
         session = self._find_allowed(operation, operation.epoch, Act.REPLACE, operation.if_revision)
         data = operation.data
         _check_limit("chunk_bytes", len(data), self.limits.chunk_bytes)
-        _check_limit("session_bytes", len(data) + session.attached_bytes, self.limits.session_bytes)
         new = replace_chunks(session, [data] if data else [])
-        if new.size_bytes > session.size_bytes:
-            total_bytes = self.size_bytes - session.size_bytes + new.size_bytes
-            _check_limit("state_bytes", total_bytes, self.limits.state_bytes)
+        self._check_own_bytes(new)
+        self._check_share(new.size_bytes - session.size_bytes, is_held=_has_epoch(operation))
         source = self.phase(session)
         self._forget_key_if_used(session, operation.epoch)
         self._revise(session)
         self._renew_if_active(session)
         session.chunks = new.chunks
         session.generation = None
-        for number in {*operation.taken} & {*session.messages} - {session.next_message - 1}:
-            del session.messages[number]
+        session.delete_messages({*operation.taken} - {session.next_message - 1})
         self._emit(EventKind.REPLACED, session)
         self._move(source, Act.REPLACE, session)
         return session.revision
@@ -948,11 +1083,11 @@ class Model:
         self._check_handled(session)
         self._forget_key_if_used(session, operation.epoch)
         self._renew_if_active(session)
-        if operation.epoch is None:
-            session.start = None
-        dropped = self._close_inbox(session, Act.REMOVE, self.handled)
+        if operation.epoch is None or self.is_erasing:
+            session.start, session.starts = None, []
+        counts = self._close_inbox(session, Act.REMOVE, self.handled)
         revision = self._remove(session, Act.REMOVE)
-        return Dropped(revision, dropped) if dropped else revision
+        return Dropped(revision, *counts) if any(counts) else revision
 
     def _check_handled(self, session: ModelSession) -> None:
         """Within a Handled, a session ends only if all its other messages are sent again."""
@@ -960,37 +1095,69 @@ class Model:
             return
         if session.phase is not Phase.ACTIVE or not 0 <= self.handled <= session.next_message:
             raise Fail(MALFORMED)
-        late = session.numbers_from(self.handled)
-        if late and (self.is_run(session) or not session.start or session.start[0] != late[0]):
+        late = self._open_numbers(session, self.handled)
+        if self.knows_verdicts and self.is_run(session):
+            return
+        if late and (self.is_run(session) or session.start_of(late[0]) is None):
             raise Fail(UnseenMessages(session.session_id, session.next_message))
 
-    def _close_inbox(self, session: ModelSession, act: Act, seen: int | None) -> int:
-        """Sort the late messages of a session that ends. Returns how many are lost."""
-        lost, again = [], []
-        last_causes = {entry.cause for entry in session.history[-1:]}
-        if session.phase is not Phase.ACTIVE and last_causes - {*PAUSES, Cause.FAILED}:
-            seen = 0
-        if session.first_unseen is not None and not self.is_run(session):
-            for number in session.numbers_from(session.first_unseen if seen is None else seen):
-                is_kept = session.start and number >= session.start[0]
-                (again if is_kept else lost).append(session.messages[number])
+    def _open_numbers(self, session: ModelSession, first: int) -> list[int]:
+        """The numbers from `first` on of the messages that need a verdict."""
+        if not self.knows_verdicts:
+            return session.numbers_from(first)
+        return [
+            number
+            for number in session.numbers_from(max(first, self._handled_so_far(session)))
+            if not (self.is_run(session) and session.messages[number][0].startswith("ritornello."))
+        ]
 
-        if again and session.key and session.start:
-            self.state.resends.append((session.theme, session.key, session.start[1], again))
-            self.cases[f"resend by {act}"] += 1
+    def _first_uncovered(self, session: ModelSession, seen: int | None) -> int | None:
+        is_held = session.phase is Phase.ACTIVE
+        if self.knows_verdicts:
+            if seen is not None or self.is_run(session):
+                return seen
+            return session.first_unseen if is_held and not self.is_erasing else 0
+
+        if session.first_unseen is None or self.is_run(session):
+            return None
+        last_causes = {entry.cause for entry in session.history[-1:]}
+        if not is_held and last_causes - {*PAUSES, Cause.FAILED}:
+            return 0
+        return session.first_unseen if seen is None else seen
+
+    def _close_inbox(self, session: ModelSession, act: Act, seen: int | None) -> tuple[int, int]:
+        """Sort the messages of a session that ends. Returns how many are lost, and resent."""
+        lost, again = [], []
+        first = self._first_uncovered(session, seen)
+        for number in () if first is None else self._open_numbers(session, first):
+            start = session.start_of(number)
+            message = *session.messages[number][:2], start
+            (again if again or start is not None else lost).append(message)
+
+        numbers = tuple(self._open_numbers(session, 0))
+        is_removed_run = self.is_run(session) and seen is None and act is not Act.FINISH
+        if self.knows_verdicts and is_removed_run and numbers:
+            run = session.session_id, session.theme, tuple(session.chunks), numbers
+            self.state.removed_runs.append(run)
+            self.cases["removed run"] += 1
+        if again and session.key:
+            self.state.resends.append((session.theme, session.key, again))
+            self.cases[f"resend by {'a run' if self.is_run(session) else act}"] += 1
         if lost:
             self.state.losses.append((session.session_id, session.theme, len(lost)))
             self.cases[f"loss by {act}"] += 1
         session.first_unseen = session.start = None
-        return len(lost)
+        session.starts = []
+        return len(lost), len(again) if self.knows_verdicts else 0
 
     def _resend(self) -> None:
         state = self.state
         while state.resends:
-            theme, key, start, messages = state.resends.pop(0)
+            theme, key, messages = state.resends.pop(0)
             session = self.find((theme, key))
             if session is not None and session.phase is Phase.DONE:
                 self.cases["resend beside a result"] += 1
+                session.lost_key = key if self.knows_verdicts else None
                 self._free_key(session)
                 session = None
             self.cases["resend to an open session"] += session is not None
@@ -998,6 +1165,8 @@ class Model:
 
             if session is None:
                 state.last_session_id += 1
+                name, data, start = messages[0]
+                messages[0] = name, data, None
                 chunks = [start] if start else []
                 session = ModelSession(
                     state.last_session_id, theme, key, chunks, PRIORITY_DEFAULT, self.now_ms
@@ -1007,8 +1176,8 @@ class Model:
                 self._emit(EventKind.CREATED, session)
                 if self.phase(session) is Phase.READY:
                     self._emit(EventKind.READY, session)
-            for name, data, _ in messages:
-                self._accept(session, name, data, start)
+            for message in messages:
+                self._accept(session, *message)
 
     def _remove(self, session: ModelSession, act: Act) -> int:
         source = self.phase(session)
@@ -1029,9 +1198,9 @@ class Model:
         _check_limit("chunk_bytes", len(operation.result), self.limits.chunk_bytes)
         _check_limit("session_bytes", len(operation.result), self.limits.session_bytes)
         seen = operation.seen if self.handled is None else self.handled
-        dropped = self._close_inbox(session, Act.FINISH, seen)
+        counts = self._close_inbox(session, Act.FINISH, seen)
         revision = self._finish(session, operation)
-        return Dropped(revision, dropped) if dropped else revision
+        return Dropped(revision, *counts) if any(counts) else revision
 
     def _finish(self, session: ModelSession, operation: Finish) -> int:
         self._forget_key_if_used(session, operation.epoch)
@@ -1064,7 +1233,10 @@ class Model:
         _check_limit("name_chars", len(operation.value), NAME_CHARS_MAX)
         parent = self._find_allowed(operation, None, Act.LINK, None)
         found = [self.find(one) for one in operation.to]
-        before, size_bytes = copy.deepcopy(self.state), self.size_bytes
+        children = {child.session_id: child for child in filter(None, found)}.values()
+        added_bytes = sum(LINK_BYTES for child in children if parent.session_id not in child.links)
+        added_bytes += PARENT_BYTES if children and not parent.generation else 0
+        self._check_share(added_bytes, is_held=parent.phase is Phase.ACTIVE)
         for child in filter(None, found):
             parent.generation = parent.generation or parent.revision
             if parent not in self.parents(child):
@@ -1073,9 +1245,6 @@ class Model:
             if operation.notify and child.phase is not Phase.DONE:
                 link = child.links[parent.session_id]
                 link.on_end, link.on_value = True, link.on_value or bool(operation.value)
-        if self.size_bytes > max(size_bytes, self.limits.state_bytes):
-            size_bytes, self.state = self.size_bytes, before
-            _raise_exceeded("state_bytes", size_bytes, self.limits.state_bytes)
         self._move(self.phase(parent), Act.LINK, parent)
         ids = [
             one if isinstance(one, int) else child.session_id if child else 0
@@ -1114,9 +1283,8 @@ class Model:
             elif name not in new.values or new.values[name][1] != data:
                 new.values[name] = self.now_ms, data
         if new.size_bytes > session.size_bytes:
-            _check_limit("session_bytes", new.limited_bytes, limits.session_bytes)
-            total_bytes = self.size_bytes - session.size_bytes + new.size_bytes
-            _check_limit("state_bytes", total_bytes, limits.state_bytes)
+            self._check_own_bytes(new)
+            self._check_share(new.size_bytes - session.size_bytes, is_held=_has_epoch(operation))
         self._forget_key_if_used(session, operation.epoch)
         self._renew_if_active(session)
         session.values = new.values
@@ -1168,11 +1336,19 @@ class Model:
         self._check_share(added_bytes, 95)
         if new is not None:
             session = self.state.sessions[self._new(new, is_for_message=True).session_id]
-        number = self._accept(session, name, data, operation.start)
+        for resend in self.state.resends[:] if self.knows_verdicts else ():
+            if resend[:2] == (session.theme, session.key):
+                self.cases["resend goes first"] += 1
+                self.state.resends.remove(resend)
+                for message in resend[2]:
+                    self._accept(session, *message)
+        number = self._accept(session, name, data, None if new else operation.start)
         return Sent(session.session_id, number, created=new is not None)
 
     def _keeps_start(self, session: ModelSession) -> bool:
         is_late = session.phase in (Phase.ACTIVE, Phase.PARKED)
+        if self.knows_verdicts:
+            return is_late or self.is_run(session)
         return self.knows_inboxes and is_late and not session.start and not self.is_run(session)
 
     def _accept(self, session: ModelSession, name: str, data: bytes, start: bytes | None) -> int:
@@ -1183,8 +1359,18 @@ class Model:
             self.cases["messages from before the inbox"] += bool(session.ordinary)
             session.first_unseen = session.next_message
         if start is not None and self._keeps_start(session):
-            session.start = session.next_message, start
+            self._keep_start(session, start)
         return self._deliver(session, name, data)
+
+    def _keep_start(self, session: ModelSession, start: bytes) -> None:
+        first = number = session.next_message
+        if not self.knows_verdicts:
+            session.start = number, start
+            return
+        is_full = session.starts[1:] and session.starts_bytes > self.limits.chunk_bytes
+        if is_full or [last[1:] for last in session.starts[-1:]] == [(number - 1, start)]:
+            first = session.starts.pop()[0]
+        session.starts.append((first, number, start))
 
     def _deliver(self, session: ModelSession, name: str, data: bytes) -> int:
         source = self.phase(session)
@@ -1329,7 +1515,7 @@ class Model:
             repeat_after_ms = policy.delay_ms(session.session_id, failures)
         self._revise(session)
         if keeps_place and not parks:
-            session.due_ms = min(max(session.due_ms, self.oldest_due_ms(session)), self.now_ms)
+            session.due_ms = self.kept_due_ms(session)
             self.cases["kept place"] += session.due_ms < self.now_ms
         else:
             session.due_ms = self.now_ms + repeat_after_ms
@@ -1349,6 +1535,7 @@ class Model:
         if self.failures(session) == 1:
             interruptions.append((Cause.FAILED, 0))
             waited_ms = min({session.lease_ms, session.progress_ms} - {0})
+            waited_ms = max(waited_ms, 10_000 if self.knows_verdicts else 0)
             if self.state.themes[session.theme].policy.repeat_ms <= waited_ms:
                 interruptions.append((Cause.STALE, None))
         if not self.knows_inboxes or (cause, pause_ms) not in interruptions:
@@ -1660,11 +1847,11 @@ class Model:
     def _check_growth(self, session: ModelSession, data: bytes) -> None:
         limits = self.limits
         if data:
-            total_bytes = self.size_bytes + len(data) + CHUNK_OVERHEAD_BYTES
             _check_limit("chunk_bytes", len(data), limits.chunk_bytes)
             _check_limit("session_chunks", len(session.chunks) + 1, limits.session_chunks)
-            _check_limit("session_bytes", session.limited_bytes + len(data), limits.session_bytes)
-            _check_limit("state_bytes", total_bytes, limits.state_bytes)
+            self._check_own_bytes(replace_chunks(session, [*session.chunks, data]))
+            is_held = session.phase is Phase.ACTIVE
+            self._check_share(len(data) + CHUNK_OVERHEAD_BYTES, is_held=is_held)
 
     # Changes
 
@@ -1705,6 +1892,11 @@ class Model:
         if session.first_unseen is not None:
             session.first_unseen = session.next_message
             session.start = None
+        if self.knows_verdicts and session.messages and not self.is_run(session):
+            session.starts = []
+            if self.is_in_txn or not self.with_messages:
+                self.cases["holder without messages"] += 1
+                session.first_unseen = max(min(session.messages), self._handled_so_far(session))
         self._emit(EventKind.ACQUIRED, session)
         self._move(source, act, session)
         return Acquired(session.session_id, session.epoch, session.revision)
@@ -1799,6 +1991,10 @@ def failures_of(result: Result) -> Counter[str]:
         found[result.code] += 1
         result = result.cause if isinstance(result, TxnAborted) else None
     return found
+
+
+def _has_epoch(operation: Operation) -> bool:
+    return isinstance(operation, Handled | Link) or getattr(operation, "epoch", None) is not None
 
 
 def _repeats(policy: Policy) -> tuple[int, ...]:

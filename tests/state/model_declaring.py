@@ -24,6 +24,8 @@ from ritornello_state.records import (
     INBOX,
     PULSE,
     SCHEDULE_KEY,
+    START,
+    SUPERSEDED,
     TURN,
     WORKER,
 )
@@ -56,6 +58,8 @@ class DeclaringModel(Model):
         self.workers: dict[bytes, ModelWorker] = {}
 
     def _is_known(self, operation: Operation) -> bool:
+        if operation.since > INBOXES_LEVEL:
+            return self.knows_verdicts
         if operation.since >= INBOXES_LEVEL:
             return self.knows_inboxes
         if operation.since > RESULTS_LEVEL:
@@ -130,6 +134,9 @@ class DeclaringModel(Model):
             found.add((WORKER, (worker_id, *one.about, one.started_ms, declared)))
             found.add((PULSE, (worker_id, one.active, one.seen_ms, one.expires_ms)))
         for session_id, session in self.state.sessions.items():
+            found |= {(START, (session_id, *start)) for start in session.starts}
+            if session.lost_key:
+                found.add((SUPERSEDED, (session_id, session.lost_key)))
             if session.first_unseen is not None:
                 found.add(
                     (INBOX, (session_id, session.first_unseen, *(session.start or (0, None))))
@@ -156,7 +163,8 @@ class DeclaringModel(Model):
             self.now_ms,
             self.now_ms + 90_000,
         )
-        if self.size_bytes > max(size_bytes, self.limits.state_bytes):
+        bound = self._headroom(adds_work=False) if self.knows_verdicts else self.limits.state_bytes
+        if self.size_bytes > max(size_bytes, bound):
             size_bytes = self.size_bytes
             self.state.functions, self.workers = before
             _raise_exceeded("state_bytes", size_bytes, self.limits.state_bytes)
@@ -255,14 +263,14 @@ class DeclaringModel(Model):
             raise Fail(MALFORMED)
         if not all(0 < one <= state.last_session_id for one in ids):
             raise Fail(SessionNotFound())
-        size_bytes = self.size_bytes + limits.DELETION_BYTES * (len(ids) + 1)
-        _check_limit("state_bytes", size_bytes, self.limits.state_bytes)
+        self._check_share(limits.DELETION_BYTES * (len(ids) + 1), is_held=True)
         for one in ids:
             if (session := self.find(one)) is not None:
                 epoch = session.epoch if session.phase is Phase.ACTIVE else None
-                self.cases["erased start"] += session.start is not None
-                session.start = None
+                self.cases["erased start"] += bool(session.start or session.starts)
+                self.is_erasing = True
                 self.do_Remove(operations.Remove(one, epoch))
+                self.is_erasing = False
             _, expires_ms = state.deletions.get((one, False), (0, 0))
             state.deletions[one, False] = (
                 self.index,

@@ -419,6 +419,7 @@ class Run:
                 model = self.model
                 self.level = {1: 3, 3: 5}.get(self.level, min(self.level + 1, LEVEL))
                 self._apply_everywhere(level_entry(self.level))
+                model.knows_verdicts = model.knows_inboxes
                 model.knows_inboxes = model.knows_signed
                 model.knows_signed = model.knows_results
                 model.knows_results = model.knows_turns
@@ -499,6 +500,8 @@ class Run:
         assert applied.duplicate == expected.duplicate
         assert applied.raw_events == expected.events
         assert applied.losses == expected.losses
+        assert applied.removed_runs == expected.removed_runs
+        assert applied.evicted == expected.evicted
         assert set(applied.deleted) == model.deleted(self.index)
         for event in applied.events():
             assert event.log_index == self.index
@@ -509,7 +512,7 @@ class Run:
         if watched:
             now = _records(node.machine)
             self._compare_records(now)
-            if all(isinstance(one, Failure) for one in expected.results):
+            if not expected.evicted and all(isinstance(one, Failure) for one in expected.results):
                 assert _without_windows(now) == _without_windows(records), (
                     "a refusal changed a record"
                 )
@@ -536,6 +539,8 @@ class Run:
             session_id: _show_model(model, one) for session_id, one in state.sessions.items()
         }
         assert machine.size_bytes == model.size_bytes
+        assert machine.evictable_bytes == model.evictable_bytes
+        assert machine._tables.histories_bytes == model.histories_bytes  # noqa: SLF001
         assert machine.next_due_ms == model.next_due_ms
         self._check_wake()
         assert set(machine.deletions()) == model.deleted()

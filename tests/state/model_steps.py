@@ -220,6 +220,7 @@ _WEIGHTS: dict[type[Operation] | type[Raw], float] = {
     op.ShortenKeep: 2,
     op.Signed: 3,
     op.Handled: 5,
+    op.WithoutMessages: 2,
     op.Abandon: 3,
     Raw: 1,
 }
@@ -281,7 +282,9 @@ class Writer:
 
     def step(self) -> Step:
         model = self.model
-        if self.run.level < LEVEL and self.chance(10 if model.knows_functions else 5):
+        # Level 12 has rules of its own for messages, so it lasts longer.
+        percent = 1.5 if model.knows_inboxes else 10 if model.knows_functions else 5
+        if self.run.level < LEVEL and self.chance(percent):
             return RaiseLevel()
         kinds = (
             (self.batch, 70),
@@ -313,6 +316,8 @@ class Writer:
     def converse(self) -> Step:
         """Send late messages to a held session, and then end its turn."""
         random = self.random
+        if self.model.find((1, b"f")):
+            return self._send([Remove((1, b"f"), None), SetLimits((("state_bytes", 64 * MIB),))])
         keyed = [session for session in self._sessions() if session.key]
         held = [session for session in keyed if session.phase is Phase.ACTIVE]
         if not held:
@@ -321,10 +326,11 @@ class Writer:
 
         session = random.choice(held)
         theme, key = target = session.theme, session.key or b""
-        starts = random.choices((None, b"", b"start"), k=random.choice((0, 1, 1, 2, 3)))
+        starts = random.choices((None, b"", b"start", _CALL), k=random.choice((0, 1, 1, 2, 3)))
         late = [Send(target, "n", self._data(), start) for start in starts]
         verdict = self._verdict(session)
         follower = random.choice((New(theme, key), New(theme, key, repeat_after_ms=50), *late))
+        grows = Append(target, session.epoch, bytes(random.choice((1, 80_000, 200_000))))
         expiry = SetPolicy(theme, (("keep_parked_ms", 1),))
         endings: list[list[Asked]] = [
             [verdict],
@@ -335,8 +341,11 @@ class Writer:
             [expiry, Park(target, session.epoch), Tick(self.model.now_ms + 1)],
             [op.Erase((session.session_id,), 300)],
             self._in_full_state(verdict),
+            self._in_full_state(Txn((random.choice((follower, grows)), verdict, follower))),
+            self._in_full_state(grows),
+            self._in_full_state(verdict)[:3],  # the batch ends in a full state
         ]
-        [ending] = random.choices(endings, (6, 4, 2, 4, 3, 3, 1, 1))
+        [ending] = random.choices(endings, (6, 4, 2, 4, 3, 3, 1, 1, 1, 0.5, 0.5))
         return self._send([*late, *ending])
 
     def _verdict(self, session: ModelSession) -> Operation:
@@ -509,6 +518,8 @@ class Writer:
                 if isinstance(inner, Send) and self.chance(50):
                     inner = Send(inner.target, "ritornello.cancel")
                 return op.Signed(random.choice(("anna", "")), inner)
+            case "WithoutMessages":
+                return op.WithoutMessages(self._inside((Acquire, AcquireSession)))
             case "Handled":
                 handled = self.mostly(0, 50, -1, 1, 1, 2)
                 return op.Handled(handled, self._inside((Remove, Finish, Store)))

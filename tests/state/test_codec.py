@@ -115,6 +115,7 @@ from ritornello_state.operations import (
     Touch,
     Txn,
     Unpark,
+    WithoutMessages,
     field_names,
     shapes,
 )
@@ -224,6 +225,7 @@ OPERATION_SAMPLES: dict[str, Operation] = {
     "Signed": Signed("anna", Remove(1, 2)),
     "ShortenKeep": ShortenKeep((1, 2), 3_600_000),
     "Handled": Handled(3, Remove(1, 2)),
+    "WithoutMessages": WithoutMessages(AcquireSession(1)),
 }
 
 BATCH_SAMPLES: dict[str, tuple[str, int, int, int, tuple[Operation, ...]]] = {
@@ -250,6 +252,7 @@ RESULT_SAMPLES: dict[str, Result] = {
     "Sent-existing": Sent(2**48 - 1, 300, created=False),
     "Linked": Linked(1, (2, 0), "url"),
     "Dropped": Dropped(3, 2),
+    "Dropped-resent": Dropped(3, 0, 2),
     "several-none": (),
     "several-two": (Acquired(1, 2, 3), Acquired(4, 5, 6)),
     "Done-none": Done(()),

@@ -65,6 +65,7 @@ from ritornello_state.operations import (
     Touch,
     Txn,
     Unpark,
+    WithoutMessages,
 )
 from tests.profiles import IS_LONG
 from tests.state.driver import (
@@ -227,6 +228,7 @@ VALID: tuple[Operation, ...] = (
     Handled(1, Store(CONSUMED_ID, 1, 1000)),
     Handled(1, Finish(CONSUMED_ID, 1, b"result", 1000)),
     Handled(0, Remove(ACTIVE_ID, 1)),
+    WithoutMessages(AcquireSession(STORED_ID)),
     Send((RICH_THEME, b"active"), "late", b"data", b"start"),
 )
 

@@ -12,7 +12,7 @@ from ritornello_state import Acquired, Cause, Operation
 from ritornello_state import operations as op
 from ritornello_state.interruptions import MADE_PROGRESS
 from tests.profiles import IS_LONG, SEED
-from tests.state.driver import LEVEL_12, Driver, replay
+from tests.state.driver import LEVEL_12, LEVEL_13, Driver, replay
 
 THEME = 7
 LEASE_MS = 30_000
@@ -146,3 +146,25 @@ def test_a_short_time_limit_does_not_replace_a_long_pause() -> None:
     driver = Driver(replay([LEVEL_12]))
     driver.results(op.SetPolicy(7, (("progress_ms", 1000),)), op.New(7), op.Tick(1000))
     assert driver.succeed(op.Store(1, 1, cause=Cause.STALE)).due_ms >= 10_000
+
+
+@pytest.mark.parametrize("delay_ms", [0, 500])
+def test_interrupted_sessions_win_a_tie_with_older_ids(delay_ms: int) -> None:
+    driver = Driver(replay([LEVEL_13]))
+    driver.tick(1000)
+    waiting = [driver.new(7, repeat_after_ms=delay_ms) for _ in range(100)]
+    held = [driver.new(7) for _ in range(3)]
+    driver.tick(2000)
+    for session_id in (held[1], held[2], held[0]):
+        driver.succeed(op.Store(session_id, 1, cause=Cause.SHUTDOWN))
+    assert list(driver.machine.ready_ids(7)) == held + waiting
+
+
+@pytest.mark.parametrize(("repeat_ms", "keeps_place"), [(10_000, True), (10_001, False)])
+def test_a_short_lease_costs_no_place(repeat_ms: int, *, keeps_place: bool) -> None:
+    driver = Driver(replay([LEVEL_13]))
+    driver.succeed(op.SetPolicy(7, (("lease_ms", 2000), ("repeat_ms", repeat_ms))))
+    held, waiting = driver.new(7), driver.new(7, repeat_after_ms=1000)
+    driver.tick(3000)
+    driver.succeed(op.Store(held, 1, cause=Cause.STALE))
+    assert list(driver.machine.ready_ids(7)) == ([held, waiting] if keeps_place else [waiting])

@@ -4,6 +4,8 @@ These tests use neither the model nor the inboxes. They only note what was sent,
 have got, and what is left. `scenarios/messages.txt` has examples.
 """
 
+import copy
+import json
 from collections import Counter
 from collections.abc import Callable
 from random import Random
@@ -15,7 +17,7 @@ from ritornello_state import Cause, Done, Dropped, Failure, Operation, Phase, Se
 from ritornello_state import operations as op
 from ritornello_state.errors import TxnAborted, UnseenMessages
 from tests.profiles import IS_LONG, SEED
-from tests.state.driver import LEVEL_11, LEVEL_12, Driver, everything, replay
+from tests.state.driver import LEVEL_11, LEVEL_12, LEVEL_13, Driver, everything, replay
 
 THEME = 7
 CHAT = THEME, b"chat"
@@ -278,3 +280,68 @@ def test_a_run_does_not_begin_again_for_a_message_from_before_its_declaration() 
     assert isinstance(driver.do(op.Handled(0, op.Remove(CHAT, 1))), UnseenMessages)
     assert driver.do(op.Remove(CHAT, 1)) == 1
     assert driver.machine.session(CHAT) is None
+
+
+# Level 13
+
+CALL = b'{"function":"ship","args":[%d]}'
+
+
+def test_each_late_message_of_a_run_begins_one_run_with_its_own_start() -> None:
+    driver = Driver(replay([LEVEL_13]))
+    driver.results(DECLARE, *(op.Send(CHAT, "said", start=CALL % number) for number in range(3)))
+    driver.succeed(op.Send(CHAT, "ritornello.cancel"))
+    for number in range(3):
+        [(session_id, epoch, _)] = driver.do(op.Acquire((THEME,)))
+        assert driver.machine.session(CHAT).data == CALL % number
+        # Not even the first message is handled, but it must not begin a run again.
+        ended = driver.do(op.Handled(0, op.Finish(session_id, epoch, b"result", 1000)))
+        assert (ended.dropped_messages, ended.resent_messages) == (1, 2 - number)
+    assert driver.do(op.Acquire((THEME,))) == ()
+    assert driver.machine.session_count == 3
+
+
+def test_an_earlier_worker_repeats_no_message_of_a_run() -> None:
+    driver = Driver(replay([LEVEL_13]))
+    driver.results(DECLARE, op.New(*CHAT, CALL % 0), op.Send(CHAT, "pushed", start=CALL % 0))
+    assert type(driver.do(op.Finish(CHAT, 1))) is int
+    assert driver.machine.session_count == 0
+
+
+@pytest.mark.parametrize(("kinds", "limit_bytes"), [(1, 400_000), (400, 1_500_000)])
+def test_large_starts_do_not_multiply_the_size_of_a_run(kinds: int, limit_bytes: int) -> None:
+    driver = Driver(replay([LEVEL_13]))
+    driver.succeed(DECLARE)
+    for number in range(400):
+        start = CALL % (number % kinds) + b" " * 100_000
+        driver.succeed(op.Send(CHAT, "said", start=start))
+    assert driver.machine.size_bytes < limit_bytes
+    driver.results(op.Acquire((THEME,)), op.Handled(399, op.Finish(CHAT, 1)))
+    assert driver.machine.session(CHAT).data == start
+
+
+def test_a_start_from_level_12_still_begins_a_session() -> None:
+    driver = Driver(replay([LEVEL_12]))
+    driver.results(op.New(*CHAT), op.Send(CHAT, "said", start=b"old"))
+    driver.apply_bytes(LEVEL_13)
+    driver.succeed(op.Send(CHAT, "said", start=b"new"))
+    assert driver.do(op.Remove(CHAT, 1)).resent_messages == 2
+    assert driver.machine.session(CHAT).data == b"old"
+
+
+def test_messages_leave_the_holder_all_of_session_bytes() -> None:
+    driver = Driver(replay([LEVEL_13]))
+    driver.results(op.SetLimits((("session_bytes", 1000),)), op.New(*CHAT))
+    driver.succeed(op.Send(CHAT, "m", bytes(699)))
+    driver.succeed(op.Replace(CHAT, 1, bytes(600)))
+    driver.succeed(op.Append(CHAT, 1, bytes(400)))
+    for refused in driver.results(op.Append(CHAT, 1, b"x"), op.Send(CHAT, "m")):
+        assert refused.limit == "session_bytes"
+
+
+def test_dropped_is_the_revision_and_a_pair() -> None:
+    driver = Driver(replay([LEVEL_13]))
+    *_, dropped = driver.results(op.New(*CHAT), op.Send(CHAT, "said"), op.Remove(CHAT, 1))
+    assert (dropped, dropped + 1, json.dumps(dropped), f"{dropped}") == (1, 2, "1", "1")
+    assert dropped == Dropped(1, 1) == (1, 1) == (*dropped,) == copy.deepcopy(dropped)
+    assert dropped != Dropped(1, 2)

@@ -12,12 +12,14 @@ from ritornello_state.operations import (
     Acquire,
     Append,
     Await,
+    Finish,
     ForgetProposer,
     Heartbeat,
     Idempotent,
     New,
     Operation,
     Release,
+    Send,
     SetLimits,
     SetPolicy,
     Store,
@@ -55,12 +57,16 @@ def test_runs_reach_every_operation_failure_and_transition() -> None:
         RaiseLevel(),
         [New(1, b"k"), Await(2, 1, 0), finds, Store(2, None, 0)],
         [Acquire((1,)), Store(2, 2), finds],
+        [New(1), Store(3, 1)],
+        *[RaiseLevel()] * 9,
+        [SetLimits((("state_bytes", 2**20),)), New(2, b"k"), Finish(4, 1, bytes(600_000), 9)],
+        [Send((2, b"k"), "said", start=b""), Acquire((2,)), Append(5, 2, bytes(2**20))],
     )
     for step in rare_transitions:
         run.do(step)
 
     coverage = run.coverage
-    for number in (0, 1, 2, 3, 28):
+    for number in (0, 4, 18, 22, 24, 27):
         coverage.add(play(f"everything {number}", STEPS_A_RUN))
     assert coverage.missing() == []
 

@@ -118,7 +118,12 @@ from tests.state.words import (
     to_target,
 )
 
-_WRAPPERS = ("idempotent", "signed", "handled")  # another operation follows them
+_WRAPPERS = (
+    "idempotent",
+    "signed",
+    "handled",
+    "without-messages",
+)  # another operation follows them
 _RAW = re.compile(r"((?:[0-9a-f]{2})+)(?:\*(\d+))?")
 
 

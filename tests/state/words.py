@@ -55,6 +55,7 @@ from ritornello_state.operations import (
     Target,
     Tick,
     Txn,
+    WithoutMessages,
 )
 from ritornello_state.policy import POLICY_RANGES, History
 from ritornello_state.records import (
@@ -74,6 +75,8 @@ from ritornello_state.records import (
     PULSE,
     RECEIPT,
     SESSION,
+    START,
+    SUPERSEDED,
     THEME,
     TURN,
     VALUE,
@@ -119,6 +122,8 @@ _KIND_NAMES = {
     DELETION: "deletion",
     TURN: "turn",
     INBOX: "inbox",
+    START: "start",
+    SUPERSEDED: "superseded",
 }
 
 
@@ -338,6 +343,8 @@ def operation(command: Command, arguments: Arguments | None = None) -> Operation
     if kind is Signed:  # `signed ann remove s1`
         by, _, inner = command.rest.strip().partition(" ")
         return Signed(by, operation(Command(command.line, inner, command.children)))
+    if kind is WithoutMessages:  # `without-messages acquire 7`
+        return WithoutMessages(operation(Command(command.line, command.rest, command.children)))
     if kind is Handled:  # `handled 2 remove s1 epoch=1`
         handled, _, inner = command.rest.partition(" ")
         return Handled(int(handled), operation(Command(command.line, inner, command.children)))
@@ -478,7 +485,7 @@ def _relative(failure: Failure) -> Failure:
 
 def result_lines(asked: Operation | None, result: Result) -> list[str]:
     """The lines for the result of the operation `asked`, or None if it was given as bytes."""
-    while isinstance(asked, Idempotent | Signed | Handled):
+    while isinstance(asked, Idempotent | Signed | Handled | WithoutMessages):
         asked = asked.operation
     match result:
         case None:
@@ -497,7 +504,8 @@ def result_lines(asked: Operation | None, result: Result) -> list[str]:
             begun = ", which began with it" if created else ""
             return [f"message {number} of s{session_id}{begun}"]
         case Dropped(revision, dropped_messages):
-            return [f"revision={revision} dropped_messages={dropped_messages}"]
+            resent = f" resent_messages={result.resent_messages}" if result.resent_messages else ""
+            return [f"revision={revision} dropped_messages={dropped_messages}{resent}"]
         case Linked(_, ids, _):
             return [" ".join(["linked", *(f"s{one}" if one else "nothing" for one in ids)])]
         case Acquired(session_id, epoch, revision):

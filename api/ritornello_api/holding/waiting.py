@@ -59,6 +59,7 @@ class Waiter:
         "is_over",
         "themes",
         "timer",
+        "with_messages",
     )
 
     # This class is not a dataclass, because mypyc would not compile a generated `__init__`.
@@ -69,6 +70,7 @@ class Waiter:
         self.count = count
         self.consumer = consumer
         self.callback = callback
+        self.with_messages = True  # whether the response has a place for messages
         self.asks = False  # whether an Acquire for this waiter is in flight
         self.is_leaving = False  # the caller has given up, but the Acquire is still in flight
         # Whether the caller timed out while the Acquire was in flight: see `Waiters.limit`.
@@ -138,7 +140,13 @@ class Waiters:
         return (queue is not None and queue.asked > 0) or self.hand_backs.has_open_offer(theme)
 
     def ask(
-        self, themes: Iterable[int], count: int, consumer: bytes | None, callback: ResultCallback
+        self,
+        themes: Iterable[int],
+        count: int,
+        consumer: bytes | None,
+        callback: ResultCallback,
+        *,
+        with_messages: bool = True,
     ) -> Waiter:
         """Wait for sessions. `callback` is called once with the sessions, or with a failure.
 
@@ -147,6 +155,7 @@ class Waiters:
         `limit` sets a timeout for the wait.
         """
         waiter = Waiter(tuple(dict.fromkeys(themes)), count, consumer, callback)
+        waiter.with_messages = with_messages
         failure = self._limit_failure(waiter)
         if failure is not None or self._is_stopped:
             waiter.answer(failure or [])
@@ -316,6 +325,8 @@ class Waiters:
         encoded = encode(Acquire(themes, waiter.count, waiter.consumer))
         if offer is not None:
             encoded = encode(AcquireSession(offer[0], waiter.consumer, offer[1]))
+        if not waiter.with_messages:
+            encoded = self._gateway.without_messages(encoded)
 
         def on_result(acquired: list[SessionView] | Failure) -> None:
             if offer is not None and isinstance(acquired, Failure) and not is_unknown(acquired):

@@ -37,8 +37,10 @@ from ritornello_cluster.network.tls import TlsSource
 from ritornello_cluster.queues import Callback, DoubleQueue
 from ritornello_runs.values import is_sealed_run
 from ritornello_state import Applied, Cause, EventKind, Failure, Phase, Policy, Result
+from ritornello_state.codec import encode_without_messages
 from ritornello_state.errors import LeaseLost, SessionNotFound
 from ritornello_state.limits import MIB, TIME_MAX_MS
+from ritornello_state.members import VERDICTS_LEVEL
 from ritornello_state.operations import CAUSE_NAMES, Target
 from ritornello_state.policy import DEFAULT_POLICY
 from ritornello_state.records import SCHEDULE_KEY
@@ -191,6 +193,10 @@ class Gateway:
                 callback([view for view in views if isinstance(view, SessionView)])
 
         self.submit(encoded, on_result, timeout_ms=timeout_ms, late=late)
+
+    def without_messages(self, acquire: bytes) -> bytes:
+        """Mark an encoded Acquire or AcquireSession whose response has no place for messages."""
+        return encode_without_messages(acquire) if self.state.level >= VERDICTS_LEVEL else acquire
 
     def _acquired_view(self, acquired: Acquired) -> SessionView | Failure:
         """An acquired session for its new holder, or a failure if the holder has lost it."""

@@ -34,7 +34,7 @@ class Pacer:
 _long: list[tuple[list[bytes], Timeline]] = []
 
 
-async def read(chunks: Sequence[bytes], pacer: Pacer) -> Timeline | None:
+async def read(chunks: Sequence[bytes], pacer: Pacer, *, is_cached: bool = True) -> Timeline | None:
     """Read a journal; None if the chunks are not those of a run."""
     chunks = [*chunks]
     for cached_chunks, timeline in _long:
@@ -50,7 +50,7 @@ async def read(chunks: Sequence[bytes], pacer: Pacer) -> Timeline | None:
     for size_bytes in timeline.read(chunks):
         await pacer.spend(size_bytes)
 
-    if len(chunks) > _LONG_CHUNKS:
+    if is_cached and len(chunks) > _LONG_CHUNKS:
         _long[:] = (chunks, timeline), *_long[: _LONG_MAX - 1]
     return timeline
 

@@ -1,18 +1,32 @@
-"""Logs the messages that a session's end has dropped before any holder got them.
+"""Logs and counts the messages that a session's end has dropped.
 
 The answer to the request says so too. But earlier clients ignore that, an answer can get lost, and
 a parked session expires without a request.
 """
 
+import asyncio
 import logging
-from collections import Counter
-from collections.abc import Callable
+from collections import Counter, deque
+from collections.abc import Callable, Iterable
 
 from ritornello_api.node.gateway import Gateway
+from ritornello_api.runs import journals
 from ritornello_api.words.identifiers import session_text
 from ritornello_state import Applied
+from ritornello_state.inboxes import Loss, RemovedRun
 
 _log = logging.getLogger(__name__)
+
+_UNCOVERED = (
+    "theme %s has dropped %d message(s) that no verdict covered, because their session has ended "
+    "(last: %s). That is expected if it has expired, or somebody has erased it or removed it "
+    "without holding it; the count then includes messages that a holder read but did not delete. "
+    "Otherwise send such messages with `start`, or let the holder use `receive()` or `handled`"
+)
+_UNRECEIVED = (
+    "function %s has dropped %d message(s) that a run had not received when it was cancelled, "
+    "erased or removed at its deadline (last: %s)"
+)
 
 
 class DroppedMessages:
@@ -21,29 +35,43 @@ class DroppedMessages:
     def __init__(self, gateway: Gateway, is_celery_queue: Callable[[str], bool]) -> None:
         self._gateway = gateway
         self._is_celery_queue = is_celery_queue
+        self.count = 0  # since the node's start
+        self._unread: deque[tuple[RemovedRun, ...]] = deque()
+        self._reading: asyncio.Task[None] | None = None
 
     def on_applied(self, applied: Applied) -> None:
-        if not applied.losses:
-            return
+        if applied.losses:
+            self._report(applied.losses, _UNCOVERED)
+        if applied.removed_runs:
+            self._unread.append(applied.removed_runs)
+            if self._reading is None or self._reading.done():
+                self._reading = asyncio.create_task(self._read_journals())
 
+    async def _read_journals(self) -> None:
+        """Report the messages of removed runs that their journals do not have."""
+        pacer = journals.Pacer()
+        while self._unread:
+            losses = []
+            for run in self._unread.popleft():
+                timeline = await journals.read(run.chunks, pacer, is_cached=False)
+                unreceived = set(run.numbers).difference(timeline.received if timeline else ())
+                if unreceived:
+                    losses.append(Loss(run.session_id, run.theme_id, len(unreceived)))
+            self._report(losses, _UNRECEIVED)
+
+    def _report(self, losses: Iterable[Loss], text: str) -> None:
         counts: Counter[int] = Counter()
         last_ids: dict[int, int] = {}
-        for loss in applied.losses:
+        for loss in losses:
             counts[loss.theme_id] += loss.dropped_messages
             last_ids[loss.theme_id] = loss.session_id
 
         for theme_id, count in counts.items():
             # Celery's messages only mark revoked tasks, so a task that has ended needs none.
             if not self._is_celery_queue(self._gateway.state.theme_name(theme_id)):
-                _log.warning(
-                    "theme %s has dropped %d message(s) that no holder got, because their session "
-                    "has ended (last: %s). If somebody has erased it, or removed it without "
-                    "holding it, that is expected. Otherwise send such messages with `start`, or "
-                    "let the holder use `receive()` or `handled`",
-                    self._gateway.theme_label(theme_id),
-                    count,
-                    session_text(last_ids[theme_id]),
-                )
+                self.count += count
+                label = self._gateway.theme_label(theme_id)
+                _log.warning(text, label, count, session_text(last_ids[theme_id]))
 
     def on_installed(self) -> None:
         """Do nothing: the nodes that have applied the log have written its warnings."""

@@ -39,6 +39,8 @@ from ritornello_api.security.files import Watched
 from ritornello_api.sessions.recent_events import RecentEvents
 from ritornello_api.telemetry import logs
 from ritornello_api.telemetry.activity import Activity
+from ritornello_api.telemetry.dropped_messages import DroppedMessages
+from ritornello_api.telemetry.evictions import Evictions
 from ritornello_api.telemetry.functions import FunctionMeter, FunctionMeters
 from ritornello_api.telemetry.health import Health
 from ritornello_api.telemetry.meters import (
@@ -76,6 +78,9 @@ class Measured(Protocol):
     health: Health
     activity: Activity
     warnings: WarningList
+    gateway: Gateway
+    dropped_messages: DroppedMessages
+    evictions: Evictions
     consumers: Consumers
     waiters: Waiters
     recent_events: RecentEvents
@@ -437,6 +442,21 @@ METRICS: tuple[Declared, ...] = (
     # The state
     _gauge("state_bytes", "Size of the state, to compare with ritornello_state_limit_bytes."),
     _gauge("state_limit_bytes", "The size of the state above which new data is refused."),
+    _gauge(
+        "state_evictable_bytes",
+        "Results that have lost their key to a `start`. They are not in ritornello_state_bytes.",
+        lambda r: r.front.gateway.state.evictable_bytes,
+    ),
+    _counter(
+        "results_evicted_total",
+        "Such results that were evicted before their `keep` was over. Each node counts them.",
+        lambda r: r.front.evictions.counts.total(),
+    ),
+    _counter(
+        "messages_dropped_total",
+        "Messages that ended with their session, not covered by a verdict. Each node counts them.",
+        lambda r: r.front.dropped_messages.count,
+    ),
     _gauge(
         "sessions{phase}",
         "Sessions by phase (stored, ready, active, parked, done).",

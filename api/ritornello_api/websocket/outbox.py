@@ -345,7 +345,8 @@ def _session_bytes(out: Any) -> int:  # noqa: ANN401 - any answer or push
         case LinkedAnswer():
             return sum([len(view.data or b"") for view in out.linked])
         case SessionAnswer() | SessionPush():
-            return out.session.size_bytes
+            starts = out.session.starts
+            return out.session.size_bytes + (sum(map(len, starts)) if starts else 0)
         case SessionsAnswer():
             return sum([session.size_bytes for session in out.sessions])
         case MessagePush():

@@ -73,7 +73,7 @@ from ritornello_api.words.problems import (
 from ritornello_api.words.requests import InvalidRequest
 from ritornello_cluster.failures import Overloaded
 from ritornello_cluster.queues import Callback
-from ritornello_state import Acquired, Created, Done, Failure, Linked, Result, encode
+from ritornello_state import Acquired, Created, Done, Dropped, Failure, Linked, Result, encode
 from ritornello_state import operations as op
 from ritornello_state.errors import LeaseLost, SessionNotFound
 
@@ -335,6 +335,7 @@ class Service:
                 at_ms=message.at_ms,
             )
             self._out.push_session(push)
+            self._consumer.on_pushed(session_id)
 
     def _new(self, request: requests.New) -> None:
         late: Callback | None
@@ -555,7 +556,8 @@ class Service:
             return
 
         target = request.target
-        ends = request.becomes.ends
+        kind = request.becomes
+        ends = kind.ends
         late = None
         encoded = request.encoded_on(target, None) if abandon is None else encode(abandon)
         session = target if type(target) is int else self._resolve_key(target, request.epoch)
@@ -565,7 +567,7 @@ class Service:
         heard = None if request.heard is None else {session: request.heard}
 
         # The audit log skips a holder's usual changes of its own sessions.
-        on_result: Callback = partial(self._on_changed, request.seq, ended_id)
+        on_result: Callback = partial(self._on_changed, request.seq, ended_id, kind)
         if session not in self._consumer.held or (ends and is_cancellation(request)):
             encoded = self._front.audit.sign(self, request, encoded)
             on_result = self._front.audit.watch(self, request, on_result)
@@ -573,9 +575,11 @@ class Service:
             encoded, on_result, (session,), is_ending=ends, late=late, heard=heard
         )
 
-    def _on_changed(self, seq: int, ended_id: int, result: Result) -> None:
+    def _on_changed(self, seq: int, ended_id: int, kind: object, result: Result) -> None:
         """Answer a change. `ended_id` is the session that the change ends, or 0."""
         if ended_id and not isinstance(result, Failure):
+            if type(result) is Dropped and kind is not op.Handled:
+                self._consumer.warn_of_repeats(ended_id, result)
             self._consumer.end(ended_id)  # The session must not be reported as lost.
         self._budget.record(result)
         self._answer(seq, result)
@@ -704,6 +708,8 @@ class Service:
             elif operation.becomes.ends:
                 ended.add(session)
                 if isinstance(session, int):
+                    if type(result) is Dropped and operation.becomes is not op.Handled:
+                        self._consumer.warn_of_repeats(session, result)
                     self._consumer.end(session)
         return gained, touched, ended
 

@@ -93,6 +93,8 @@ async def _acquire(
     call: Call, encoded: bytes, take: requests.Take | None = None
 ) -> list[SessionView]:
     call.request.need_client()
+    if call.media == bodies.BYTES:
+        encoded = call.front.gateway.without_messages(encoded)
 
     def begin(callback: AcquiredCallback) -> None:
         if take is not None:
@@ -111,7 +113,11 @@ async def _wait(call: Call, request: requests.Acquire, wait_ms: int) -> list[Ses
 
     def begin(callback: AcquiredCallback) -> Waiter:
         waiter = waiters.ask(
-            request.themes, request.count, consumer, lambda _, views: callback(views)
+            request.themes,
+            request.count,
+            consumer,
+            lambda _, views: callback(views),
+            with_messages=call.media != bodies.BYTES,
         )
         waiters.limit(waiter, wait_ms, call.timeout_ms)
         return waiter
