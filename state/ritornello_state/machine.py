@@ -678,9 +678,16 @@ class StateMachine:
         starts = self._tables.starts.get(session_id)
         return [] if starts is None else [start.data for start in starts.records]
 
-    def superseded_ids(self, theme_id: int, key: bytes, count: int = COUNTER_MAX) -> list[int]:
+    def superseded_ids(
+        self, theme_id: int, key: bytes, count: int = COUNTER_MAX, after: int = 0
+    ) -> list[int]:
         """The ids of the oldest `count` results that have lost this key to a `start`."""
-        return self._tables.superseded.ids_by_key(theme_id, key, count)
+        return self._tables.superseded.ids_by_key(theme_id, key, count, after)
+
+    def former_key(self, session_id: int) -> bytes | None:
+        """The key that a result has lost to a `start`, if any."""
+        record = self._tables.superseded.by_id.get(session_id)
+        return None if record is None else record.key
 
     def value(self, session_id: int, name: str) -> Value | None:
         """A value that a session has published."""

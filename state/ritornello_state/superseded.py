@@ -43,11 +43,11 @@ class SupersededResults:
             self.evictable.remove(session_id)
             self.evictable_bytes -= record.size_bytes + record.result_bytes
 
-    def ids_by_key(self, theme_id: int, key: bytes, count: int) -> list[int]:
-        """The ids of the oldest `count` results that had this key."""
+    def ids_by_key(self, theme_id: int, key: bytes, count: int, after: int) -> list[int]:
+        """The ids of the oldest `count` results that had this key, above the id `after`."""
         prefix = _prefix(theme_id, key)
         ids: list[int] = []
-        place = self.by_key.first_from(prefix)
+        place = self.by_key.first_from(prefix + after + 1)
         while place is not None and place <= prefix | ID_MASK and len(ids) < count:
             record = self.by_id.get(place & ID_MASK)
             if record is not None and record.theme_id == theme_id and record.key == key:

@@ -286,3 +286,22 @@ async def test_a_minimal_history_has_only_the_types_of_errors(
         assert {one.error async for one in report.runs(ended=True)} == {"ValueError"}
         await runs[0].erase()
         await running.advance("90d")  # the record of the erasure must not disturb a test's clock
+
+
+@pytest.mark.parametrize("query", ["key=ann", "key=ann&function=ship&limit=2", "search=ann"])
+@pytest.mark.parametrize("has_history", [False, True])
+async def test_a_key_reaches_the_results_that_have_lost_it(
+    http: Client, ritornello_sync_client: Any, query: str, has_history: bool
+) -> None:
+    if has_history:
+        await declare(http, "w", declaration())
+    ids = []
+    for key in ["bob"] * 2 + ["ann"] * 5:
+        ritornello_sync_client.send(("ship", key), "go", start='{"function":"ship"}')
+        taken = (await http.post(f"/v1/themes/ship/keys/{key}/acquire")).json
+        await http.post(f"/v1/sessions/{taken['id']}/finish?keep=1h", b"7", epoch=taken["epoch"])
+        ids.append(taken["id"])
+    await declare(http, "w", declaration())
+
+    assert await erase(http, query) == 5
+    assert await left(http) == {*ids[:2]}

@@ -12,7 +12,7 @@ from ritornello_api.http.calls import Call, flag_in, number_in
 from ritornello_api.http.cursors import cursor_in, cursor_text
 from ritornello_api.node.gateway import Gateway
 from ritornello_api.node.readonly import Session
-from ritornello_api.node.views import phases_of
+from ritornello_api.node.views import phases_of, view_of
 from ritornello_api.routes.runs import history, listed_calls
 from ritornello_api.routes.runs.answers import RunsAnswer
 from ritornello_api.routes.runs.finding import session_of, theme_of
@@ -22,6 +22,7 @@ from ritornello_api.runs.causes import cause_of_session, is_run
 from ritornello_api.runs.ended import returned, summary_of
 from ritornello_api.runs.journals import Pacer, open_run
 from ritornello_api.sessions import listing
+from ritornello_api.words.answers import SessionView
 from ritornello_api.words.identifiers import key_text, may_be_named, session_number, session_text
 from ritornello_api.words.problems import bad_request
 from ritornello_api.words.requests import key_of
@@ -249,17 +250,47 @@ def may_have_runs(call: Call, theme: int) -> bool:
 
 async def kept_page(call: Call, filters: Filters, before: int) -> tuple[list[Run], int]:
     """Like `open_page`, for the runs whose result is kept."""
+    if filters.key:
+        return _kept_page_by_key(call, filters, filters.key, before)
+
     gateway = call.front.gateway
     query = listing.Query(
         start=listing.Place(0, before),
         is_newest_first=True,
         limit=filters.limit,
         phases=phases_of("done"),
-        key=filters.key or b"",
         accepts=partial(is_kept, gateway, filters),
     )
     page = await listing.page_of_all(gateway, query, call.principal.may_theme)
-    return [*map(returned, page.sessions)], page.place.after if page.place else 0
+    return [_kept(gateway, view) for view in page.sessions], page.place.after if page.place else 0
+
+
+def _kept_page_by_key(
+    call: Call, filters: Filters, key: bytes, after: int
+) -> tuple[list[Run], int]:
+    """The results that have a key, or have lost it to a `start`. Their index is oldest first."""
+    gateway = call.front.gateway
+    state = gateway.state
+    themes = [*state.functions] if filters.theme is None else [filters.theme]
+    ids: list[int] = []
+    for theme in filter(call.principal.may_theme, themes):
+        ids += state.superseded_ids(theme, key, filters.limit + 1, after)
+        ids.append(gateway.session_id((theme, key)))
+    ids = sorted(id for id in ids if id > after)
+
+    runs = []
+    for id in ids[: filters.limit]:
+        done = state.session_in(id, {Phase.DONE})
+        if done is not None and is_kept(gateway, filters, done):
+            view = view_of(done, state.theme_name(done.theme.theme_id), with_chunks=False)
+            runs.append(_kept(gateway, view))
+    return runs, ids[filters.limit - 1] if len(ids) > filters.limit else 0
+
+
+def _kept(gateway: Gateway, view: SessionView) -> Run:
+    if former_key := gateway.state.former_key(session_number(view.id) or 0):
+        view.key = key_text(former_key)
+    return returned(view)
 
 
 def is_kept(gateway: Gateway, filters: Filters, done: Session) -> bool:
@@ -271,11 +302,11 @@ def is_kept(gateway: Gateway, filters: Filters, done: Session) -> bool:
     if filters.until_ms is not None and done.updated_ms >= filters.until_ms:
         return False
 
-    key = done.key or b""
+    key = done.key or gateway.state.former_key(done.session_id) or b""
     return (
         {filters.id, filters.parent, filters.failed, filters.cause} == {None}
         and filters.phase in {None, "returned"}
-        and filters.key in {None, done.key}
+        and filters.key in {None, key}
         and filters.group in {None, done.group}
         and filters.search in {None, done.group, key_text(key)}
     )
