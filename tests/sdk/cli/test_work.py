@@ -1,6 +1,7 @@
 """`ritornello work`, which runs a shell command for each session."""
 
 import asyncio
+import json
 import os
 import signal
 import time
@@ -61,6 +62,22 @@ def test_the_exit_status_is_the_verdict(shell: Shell, client: Client, theme: int
 def test_deleted_messages_are_reported(shell: Shell, client: Client, theme: int) -> None:
     client.send((theme, "ann"), "said", "hello", start="")
     assert "messages that its handler did not read" in run(shell, theme, "cat").errors
+
+
+def test_a_command_can_receive_messages(shell: Shell, client: Client, theme: int) -> None:
+    ann = (theme, "ann")
+    client.send(ann, "said", "héllo\n", start="")
+    client.send(ann, "photo", b"\xff")
+    path = run(shell, theme, 'echo "$RITORNELLO_MESSAGES" >&2; exit 100', "--messages").errors
+    assert not Path(path.strip()).exists()
+
+    client.unpark(ann)
+    run(shell, theme, 'cat "$RITORNELLO_MESSAGES"; exit 75', "--messages")
+    view = client.get(ann)
+    said, photo = map(json.loads, view.data.splitlines())
+    assert (said["number"], said["name"], said["text"]) == (0, "said", "héllo\n")
+    assert (photo["data"], "text" in photo) == ("/w==", False)
+    assert (view.phase, view.messages) == ("stored", ())
 
 
 def test_the_runs_of_a_function_are_left_alone(shell: Shell) -> None:

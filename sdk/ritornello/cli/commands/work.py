@@ -6,10 +6,13 @@ import logging
 import os
 import shutil
 from asyncio.subprocess import PIPE, Process, SubprocessStreamProtocol
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
+from pathlib import Path
+from tempfile import TemporaryDirectory
 
 import click
+import msgspec
 
 from ritornello import (
     Client,
@@ -30,7 +33,9 @@ from ritornello.cli.worker.health import Watch
 from ritornello.cli.worker.probes import Address, health_bind, serve
 from ritornello.cli.worker.process_groups import OWN_GROUP, end_group
 from ritornello.cli.worker.stopping import grace, soon, tell, when_told_to_end
+from ritornello.errors import RequestError
 from ritornello.functions.world.declared import declared_functions
+from ritornello.models import SessionMessage
 from ritornello.runs.records import call_of
 
 _STORE_STATUS = 75  # EX_TEMPFAIL of sysexits.h
@@ -40,6 +45,10 @@ _LATE_OUTPUT_S = 1.0  # how long to wait for output of child processes after the
 _STREAM_BYTES = 1 << 16
 
 _IS_FUNCTION = "{} is a durable function, and `work` would destroy its runs: use `ritornello run`"
+_UNREAD = (
+    "session {} ends with messages that its handler did not read: {} dropped. To pass them to the "
+    "command, use --messages"
+)
 # Appended output can break the next attempt, for example if the command reads JSON.
 _ADVICE = (
     "the input of a command also contains what was appended to the session, such as its own output "
@@ -62,6 +71,12 @@ _ADVICE = (
     type=Seconds(min=0, min_open=True),
     help="Time limit for a session. Then the command is stopped, and the session comes back.",
 )
+@click.option(
+    "--messages",
+    "receives",
+    is_flag=True,
+    help="Receive the session's messages, and pass them in the file $RITORNELLO_MESSAGES.",
+)
 @grace
 @health_bind
 @click.pass_obj
@@ -73,6 +88,7 @@ def work(
     concurrency: int,
     count: int | None,
     timeout_s: float | None,
+    receives: bool,
     grace_s: float,
     health_bind: Address | None,
 ) -> int:
@@ -86,8 +102,12 @@ def work(
       100    it is parked
       other  it is stored as failed
     COMMAND also gets the variables RITORNELLO_SESSION, RITORNELLO_THEME (a number),
-    RITORNELLO_THEME_NAME, RITORNELLO_KEY, RITORNELLO_EPOCH and RITORNELLO_ATTEMPTS. It does not get
-    the session's messages: status 0 deletes them, with a warning.
+    RITORNELLO_THEME_NAME, RITORNELLO_KEY, RITORNELLO_EPOCH and RITORNELLO_ATTEMPTS.
+
+    With --messages, RITORNELLO_MESSAGES names a file with a line of JSON for each message: its
+    number, name, at_ms, data in Base64, and text if the data is UTF-8. Status 0 and 75 delete these
+    messages, and after 75 the session waits for its next message. After any other status, they are
+    redelivered. Without --messages, status 0 drops the session's messages, with a warning.
 
     If the session is lost, or exceeds its time limit, the command and its child processes get
     SIGTERM, and SIGKILL after 3 s. On Ctrl-C, SIGTERM or when the terminal closes, running commands
@@ -117,7 +137,9 @@ def work(
     if health_bind:
         serve(health_bind, lambda: watch.health)
         watch.start()
-    return asyncio.run(_work(global_options, theme, command, options, count, watch=watch))
+    return asyncio.run(
+        _work(global_options, theme, command, options, count, watch=watch, receives=receives)
+    )
 
 
 async def _work(
@@ -128,6 +150,7 @@ async def _work(
     count: int | None,
     *,
     watch: Watch,
+    receives: bool,
 ) -> int:
     """Run the worker until it is stopped. Returns the exit status."""
     loop = asyncio.get_running_loop()
@@ -150,7 +173,17 @@ async def _work(
                 return Store(0, "it is a run of a function", "shutdown")
 
             was_appended_to = len(session.chunks) > 1
-            verdict = await run(session, command)
+            try:
+                messages = session.receive() if receives else None
+            except RequestError as error:  # the cluster is too old, so each session would fail
+                leave(error)
+                return Store(0, "its messages cannot be received", "shutdown")
+
+            with _passing(messages) as variables:
+                verdict = await run(session, command, **variables)
+            if isinstance(verdict, Remove) and not receives and session.messages:
+                tell(_UNREAD.format(session.id, len(session.messages)))
+
             has_failed = isinstance(verdict, Store) and verdict.cause == "failed"
             if was_appended_to and has_failed and not is_advised:
                 is_advised = True
@@ -244,8 +277,30 @@ def _outcome_of(handled: Handled) -> tuple[str, str]:
             return "failed", str(error)
 
 
-async def run(session: Session, command: tuple[str, ...]) -> Verdict:
+@contextlib.contextmanager
+def _passing(messages: Sequence[SessionMessage] | None) -> Iterator[dict[str, str]]:
+    """Write messages to a private temporary file, and yield the variable that names it."""
+    if messages is None:
+        yield {}
+        return
+
+    # A folder, because the command may move or delete the file.
+    with TemporaryDirectory(prefix="ritornello-", ignore_cleanup_errors=True) as folder:
+        path = Path(folder, "messages.jsonl")
+        path.write_bytes(b"".join(map(_line_of, messages)))
+        yield {"RITORNELLO_MESSAGES": str(path)}
+
+
+def _line_of(message: SessionMessage) -> bytes:
+    fields = msgspec.structs.asdict(message)
+    with contextlib.suppress(UnicodeDecodeError):
+        fields["text"] = message.data.decode()
+    return msgspec.json.encode(fields) + b"\n"
+
+
+async def run(session: Session, command: tuple[str, ...], **variables: str) -> Verdict:
     environment = os.environ | {
+        **variables,
         "RITORNELLO_SESSION": session.id,
         "RITORNELLO_THEME": str(session.theme),
         "RITORNELLO_THEME_NAME": session.theme_name,
