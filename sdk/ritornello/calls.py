@@ -310,7 +310,8 @@ class Operations(LazyBase):
     def remove(self, session: HeldSession | Target) -> None:
         """Delete a session.
 
-        After `Session.receive`, a later message without `start` aborts the transaction.
+        After `Session.receive`, a later message without `start` aborts the transaction. If you let
+        `TxnAborted` pass, the session is due at once with all its messages, without a failure.
         """
         self._add("remove", session, {})
 

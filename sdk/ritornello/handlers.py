@@ -24,7 +24,7 @@ from ritornello.held import HeldSession, NotAVerdict, is_left_too_often
 from ritornello.origins import Origin
 from ritornello.runs.lines import one_line
 from ritornello.tracebacks import drop_frames, hide_ours
-from ritornello.verdicts import Store, Verdict
+from ritornello.verdicts import Finish, Remove, Store, Verdict
 
 _log = logging.getLogger("ritornello.worker")
 
@@ -83,7 +83,7 @@ class Handled:
     epoch: int
     attempts: int
     duration_s: float
-    verdict: Verdict | None  # what the handler returned
+    verdict: Verdict | None  # what the handler returned; `Store` if a message prevented the end
     error: BaseException | None  # what the handler raised
     is_lost: bool  # the lease was lost
     key: str | None = None
@@ -334,6 +334,17 @@ class WorkerBase(Generic[Handle, Around]):
 
         `was_told_to_stop` and `lacks_verdict` describe how the handler ended.
         """
+        # If a new message has kept the session open, report the verdict that was applied.
+        if session.inbox.is_overtaken(error):
+            error = None
+            verdict = session.verdict
+        elif (
+            isinstance(session.verdict, Store)
+            and error is None
+            and isinstance(verdict, Remove | Finish)
+        ):
+            verdict = session.verdict
+
         # A lost session is no failure, because another worker may already have it. But a session
         # that has exceeded its time limit has failed.
         is_lost = session.is_lost and not session.is_overdue

@@ -16,7 +16,7 @@ from ritornello.core.requests import FOREVER, Held, Request, Stage, Stay
 from ritornello.errors import LeaseLost, RitornelloError, UnseenMessages
 from ritornello.fields import Fields, Seconds
 from ritornello.front import Front
-from ritornello.inbox import Inbox
+from ritornello.inbox import OVERTAKEN, Inbox
 from ritornello.models import Cause, SessionMessage, SessionView, Trace, json_of
 from ritornello.names import theme_name
 from ritornello.runs.failures import PAUSES
@@ -317,6 +317,8 @@ class HeldSession:
         if error is None or isinstance(error, NotAVerdict):
             is_parked = is_left_too_often(self.history)
             verdict = Park(_NO_VERDICT) if is_parked else Store(None, _NO_VERDICT, "failed")
+        elif self.inbox.is_overtaken(error):
+            verdict = OVERTAKEN
         elif not was_told_to_stop or not isinstance(error, self._stops):
             verdict = Store(None, self.trouble or type(error).__qualname__, "failed")
         elif isinstance(error, SystemExit) and self.has_handler:
@@ -490,6 +492,12 @@ class HeldSession:
                 NoVerdictWarning,
                 stacklevel=2,
             )
+
+    async def end_run(self, verdict: Finish | Remove, handled: int) -> Result:
+        """Give a verdict that covers a run's messages below `handled`. Not for users."""
+        request = self._verdict_request(verdict, None)
+        request.fields["handled"] = handled
+        return await self._send_verdict(request)
 
     async def stay(self, verdict: Store, stay: Stay) -> SessionView | None:
         """Store the session, and hold it again if it comes back in time. Not for users."""

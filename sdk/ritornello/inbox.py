@@ -5,12 +5,22 @@ import logging
 from ritornello.core.frames import Result
 from ritornello.core.levels import INBOXES_LEVEL
 from ritornello.core.requests import own_error
+from ritornello.errors import TxnAborted, UnseenMessages
 from ritornello.fields import Fields
 from ritornello.models import SessionMessage, SessionView
 from ritornello.names import theme_name
+from ritornello.verdicts import Store
 
 _log = logging.getLogger("ritornello")
 
+# The verdict after `Inbox.is_overtaken`. This cause counts no attempt, and keeps the messages.
+OVERTAKEN = Store(0, "a new message has aborted its transaction", "shutdown")
+
+_RESENT = (
+    "has ended with messages that its handler did not read from the session. Those that came while "
+    "it was held begin a new session, even if you have read them with `get`. To handle each "
+    "message once, use only those of `session.receive()`"
+)
 _UNREAD = (
     "has ended with messages that its handler did not read, so they are deleted. A handler in "
     "Python gets them from `session.receive()`"
@@ -79,6 +89,15 @@ class Inbox:
         # With a lower `seen`, each further turn would be refused in the same way.
         return self.is_received or fields.get("seen", -1) >= self.next_number
 
+    def is_overtaken(self, error: BaseException | None) -> bool:
+        """Whether an error only says that a new message has aborted a `txn.remove`.
+
+        The holder could not avoid that, so it is no failure.
+        """
+        if not self.is_received or not isinstance(error, TxnAborted):
+            return False
+        return isinstance(error.cause, UnseenMessages)
+
     def report_postponed(self, fields: Fields) -> None:
         """Warn if a `finish` loses its result, because a later message keeps the session open."""
         if self.is_received and fields.get("data"):
@@ -96,7 +115,7 @@ class Inbox:
                 "`session.receive()` in the handler"
             )
         if self._view.messages and not self._is_read and "seen" not in fields:
-            self._warn_once(_UNREAD)
+            self._warn_once(_RESENT if answer.resent_messages else _UNREAD)
         if fields.get("data") and not fields["keep"]:
             self._warn_once(_NOT_KEPT)
 

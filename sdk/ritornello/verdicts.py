@@ -20,7 +20,7 @@ class Finish:
 
     result: Data = b""
     keep: Seconds = 0
-    # Number of messages that you have seen. If the session has more, it is due again at once.
+    # For handlers without `Session.receive`: with a message of this number, the session stays open.
     seen: int | None = None
 
 
@@ -28,13 +28,12 @@ class Finish:
 class Store:
     """Verdict: make the session due again after the time in `after`.
 
-    Without `after` and `seen`, the theme's policy decides when. `seen` is the number of messages
-    that you have seen. With `seen`, the session is due as soon as it has more messages, or after
-    the time in `after`, if given. With `pause_group`, no session of the same group is handed out
-    until this one is due.
+    Without `after` and `seen`, the theme's policy decides when. With `pause_group`, no session of
+    the same group is handed out until this one is due.
 
-    After `Session.receive`, leave `seen` out: the session waits for its next message anyway. With
-    the cause `failed` or `shutdown`, it waits for no message.
+    After `Session.receive`, the session also wakes for its next message, unless the cause is
+    `failed` or `shutdown`. Handlers without `receive` can ask for that with `seen`: the number of
+    their last message, plus 1.
     """
 
     after: Seconds | None = None

@@ -46,6 +46,7 @@ from ritornello_state.limits import (
     DELETION_BYTES,
     ERASED_MAX,
     FOLLOW_UPS_PERCENT,
+    FREE_NOTES_MAX,
     GROUP_OVERHEAD_BYTES,
     LINK_BYTES,
     LINK_TARGETS_MAX,
@@ -1337,13 +1338,26 @@ class Executor:
         if chunk_bytes + messages_bytes > limits.session_bytes:
             _raise_exceeded("session_bytes", chunk_bytes + messages_bytes, limits.session_bytes)
 
+    def _free_notes(self, session: Session) -> int:
+        """How many chunks of a run are a worker's cleanup notes, which `session_chunks` ignores."""
+        tables = self._tables
+        chunks = session.chunks
+        if tables.level < VERDICTS_LEVEL or not tables.is_declared_call(
+            session.theme.theme_id, chunks[0]
+        ):
+            return 0
+        count = sum(chunk.startswith(b'{"n":0,') and b'"clean_up":"' in chunk for chunk in chunks)
+        return min(count, FREE_NOTES_MAX)
+
     def _check_growth(self, session: Session, chunk_bytes: int) -> None:
         """Check the limits for one more chunk."""
         limits = self._tables.limits
         if chunk_bytes > limits.chunk_bytes:
             _raise_exceeded("chunk_bytes", chunk_bytes, limits.chunk_bytes)
         if len(session.chunks) >= limits.session_chunks:
-            _raise_exceeded("session_chunks", len(session.chunks) + 1, limits.session_chunks)
+            count = len(session.chunks) - self._free_notes(session)
+            if count >= limits.session_chunks:
+                _raise_exceeded("session_chunks", count + 1, limits.session_chunks)
 
         # `data_bytes` is slow to compute, and never above `size_bytes`.
         if session.size_bytes + chunk_bytes > limits.session_bytes:

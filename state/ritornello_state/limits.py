@@ -69,6 +69,7 @@ DECLARATION_OVERHEAD_BYTES: Final = 400
 WORKER_OVERHEAD_BYTES: Final = 1000
 DECLARED_BYTES: Final = 200  # per function of a worker
 ERASED_MAX: Final = 1000  # sessions in one Erase, which must not delay other batches for long
+FREE_NOTES_MAX = 21  # cleanup notes of a run that do not count in `session_chunks`
 DELETION_BYTES: Final = 400  # less than a session, so removing a session always frees space
 RECEIPT_OVERHEAD_BYTES: Final = 500  # per result in the receipt
 SHORTENED_MAX: Final = 1000  # results in one ShortenKeep, for the same reason as `ERASED_MAX`

@@ -46,7 +46,7 @@ def one_turn(client, verdict, *, reads="receive", late=False, start=None):
             client.send(ANN, "said", "late", start=start)
         if isinstance(verdict, Exception):
             raise verdict
-        return verdict
+        return verdict(session) if callable(verdict) else verdict
 
     worker.run()
     (outcome,) = outcomes
@@ -122,6 +122,29 @@ def test_a_transaction_covers_the_received_messages(client):
     assert state_of(client) == ("ready", b"answered", [b"late"])
 
 
+def test_a_transaction_that_a_message_aborts_is_no_failure(client, caplog):
+    client.set_policy("chat", max_attempts=1)
+
+    def remove(session):
+        with client.txn() as txn:
+            txn.remove(session)
+
+    outcome = one_turn(client, remove, late=True)
+    assert state_of(client) == ("ready", b"old", [b"first", b"late"])
+    assert (type(outcome.verdict), outcome.error, caplog.text) == (Store, None, "")
+
+
+def test_a_hook_gets_the_verdict_that_was_applied(client):
+    assert one_turn(client, Remove(), late=True).verdict == Store()
+    assert one_turn(client, Remove()).verdict == Remove()
+
+
+def test_resent_messages_are_not_called_deleted(client, caplog):
+    one_turn(client, Remove(), reads=None, late=True, start="new")
+    (warning,) = warnings_in(caplog)
+    assert ("begin a new session" in warning, "deleted" in warning) == (True, False)
+
+
 def test_a_transaction_can_give_the_key_to_a_session_of_its_own(client):
     with client.acquire("chat") as session, client.txn() as txn:
         client.send(ANN, "said", "late", start="new")
@@ -186,7 +209,7 @@ def test_what_a_transaction_drops_is_logged(client, caplog):
     assert f"session {session.id} of theme chat has ended, and dropped 1 message" in warning
 
 
-def test_a_run_does_not_begin_again_for_a_late_message(ritornello_server, caplog):
+def test_a_run_does_not_begin_again_for_a_late_message(ritornello_server, caplog, shown):
     app = ritornello.sync.App(ritornello_server.url)
 
     @app.function(keep="1h")
@@ -199,6 +222,7 @@ def test_a_run_does_not_begin_again_for_a_late_message(ritornello_server, caplog
         assert ship.get("order-1").result() == "shipped"
         assert [view.phase for view in app.client().list("ship")] == ["done"]
     assert not warnings_in(caplog)
+    assert "dropped 2 message(s)" in str(shown[0].message)
 
 
 async def test_receive_names_the_level_that_it_needs(tmp_path):

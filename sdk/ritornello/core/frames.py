@@ -37,6 +37,7 @@ class Result(Struct, kw_only=True):
     due_ms: int = 0
     parked: bool = False
     dropped_messages: int = 0
+    resent_messages: int = 0
     lease_ms: int | None = None
     linked: tuple[Linked, ...] = ()
     error: dict[str, Any] | None = None

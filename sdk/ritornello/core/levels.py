@@ -8,7 +8,8 @@ LINKS_LEVEL = 6  # the first level at which workers may write a run's marker of 
 DECLARATIONS_LEVEL = 7
 MARKERS_LEVEL = 8  # the first level at which workers may write a run's markers of format 9
 INBOXES_LEVEL = 12  # the first level at which a verdict can have `handled`
-NEWEST_LEVEL = 12
+VERDICTS_LEVEL = 13  # the first level at which the verdict of a run can have `handled`
+NEWEST_LEVEL = 13
 
 
 def level_in(hello: Message) -> int:

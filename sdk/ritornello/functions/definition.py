@@ -276,7 +276,8 @@ class Definition:
             f"{parked}was cancelled, or its result has expired: {self.name} has "
             f'keep="{time_text(self.keep_s)}"'
             " in this program. To keep results longer, set a longer `keep` in @app.function. "
-            "A result is also deleted when `send(start=...)` starts a new run with its key. "
+            "If `send(start=...)` has given its key to a new run, a result goes early when the "
+            "cluster is full, or at once below level 13. "
             "A cluster that was made from a backup or a standby also lacks the latest runs"
         )
 

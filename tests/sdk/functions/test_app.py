@@ -679,7 +679,7 @@ async def test_a_parked_run_has_no_result(app: ritornello.App) -> None:
     assert "After a fix, continue it with `run.unpark()`" in raised.value.__notes__[0]
 
 
-async def test_a_result_that_a_message_has_deleted_names_that_cause(app: ritornello.App) -> None:
+async def test_a_result_stays_when_a_message_takes_its_key(app: ritornello.App) -> None:
     @app.function
     async def echo() -> str:
         return await app.receive("said", type=str)
@@ -689,8 +689,7 @@ async def test_a_result_that_a_message_has_deleted_names_that_cause(app: ritorne
         await run.send("said", "hi")
         assert await run.result(timeout=60) == "hi"
         await echo.send("ann", "said", "again", start=())
-        with pytest.raises(SessionNotFound, match=r"deleted when `send\(start="):
-            await run.result(timeout=60)
+        assert await run.result(timeout=60) == "hi"
 
 
 async def test_a_run_gets_messages_in_order(

@@ -288,3 +288,38 @@ async def test_a_step_says_that_its_count_began_again(ritornello_server, app, ca
     await session.give(ritornello.Store(0, cause=cause))
     async with ritornello_server.run(app):
         assert ("the count began again" in await run.result()) == (cause == "shutdown")
+
+
+async def test_notes_do_not_use_up_the_limit_of_records(ritornello_server, app):
+    done = []
+
+    @app.function
+    async def order() -> None:
+        try:
+            await app.sleep("1h")
+        finally:
+            await app.step(release)
+        for number in range(10_000):
+            await app.step(note, number)
+
+    async def note(number: int) -> None:
+        done[:] = [number + 1]
+
+    async with ritornello_server.run(app):
+        run = await order.start()
+        with pytest.raises(RunParked, match="was not done"):
+            await run.result()
+    assert done == [10_000 - 3]  # the call, the sleep and `release` count too
+
+
+async def test_a_task_left_on_purpose_fails_no_strict_test(app, run_to_end, shown):
+    async def remind() -> None:
+        await app.sleep("1d")
+
+    @app.function
+    async def order() -> None:
+        asyncio.create_task(remind())  # noqa: RUF006
+        await app.sleep("1h")
+
+    await run_to_end(app, order)
+    assert "returns before its task remind" in texts(shown)[0]

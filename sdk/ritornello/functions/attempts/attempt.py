@@ -16,7 +16,7 @@ from ritornello.errors import (
     SecretMissing,
 )
 from ritornello.fields import reason_of
-from ritornello.functions.attempts import asking, facts, finishing, leftovers
+from ritornello.functions.attempts import asking, facts, finishing, leftovers, unreceived
 from ritornello.functions.attempts.giving_up import give_up
 from ritornello.functions.attempts.rounds import Rounds
 from ritornello.functions.attempts.staying import stay
@@ -54,7 +54,6 @@ from ritornello.runs.causes import with_own_place
 from ritornello.runs.failures import failures_in_a_row
 from ritornello.runs.lines import one_line
 from ritornello.runs.records import (
-    CANCEL,
     NEEDS_SECRET,
     Call,
     Record,
@@ -64,14 +63,9 @@ from ritornello.tracebacks import hide_ours
 from ritornello.verdicts import Park, Remove, Store, Verdict
 
 _TRACE_CHARS = 8_000
-_LAST = {Next.FINISH, Next.REMOVE, Next.ABANDON}
 
 _NOT_SEALED = "%s is not sealed, because it was started by code without sealed=True"
 _ABANDONED = "%s was cancelled without undoing its steps, because it stops before its next one: %s"
-_TOO_LATE = (
-    "%s ends without receiving %s, which came after its cancellation. Wait for the end of a "
-    "cancelled run before you use its key again"
-)
 _NO_SCHEDULE = "ended the schedule of %s, because no worker has had it for %s"
 _NO_TASK = "no live worker has code that fits %s. Such tasks wait %s for one, and then fail"
 _MISFIT_AFTER_DEATH = (
@@ -431,9 +425,6 @@ class Attempt:
     # Carrying out an ending
 
     async def _verdict(self, ending: Ending) -> Verdict | None:
-        activation = self.activation
-        if ending.next in _LAST and activation and CANCEL in activation.heard:
-            await self._log_late_messages(activation)
         verdict = await self._end(ending)
         return verdict and self._world.with_readable_reason(verdict)
 
@@ -458,8 +449,12 @@ class Attempt:
             case Next.ABANDON, Activation() as activation:
                 await activation.cancel_others([])
                 log.warning(_ABANDONED, self._run, one_line(ending.reason))
-            case Next.REMOVE, _:
+                await unreceived.end_run(activation, Remove())
+                return None
+            case Next.REMOVE, Activation() as activation:
                 log.info("%s was cancelled", self._run)
+                await unreceived.end_run(activation, Remove())
+                return None
             case Next.END_SCHEDULE, _:
                 log.warning(_NO_SCHEDULE, self._definition.name, time_text(HAND_BACK_S))
             case Next.PUT_OFF, _:
@@ -470,10 +465,6 @@ class Attempt:
         if isinstance(verdict, Store) and verdict.pause_group:
             return await self._pause_group(verdict)
         return verdict
-
-    async def _log_late_messages(self, activation: Activation) -> None:
-        if names := await facts.sent_after_cancel(activation):
-            log.warning(_TOO_LATE, self._run, one_line(", ".join(names)))
 
     async def _decide_again(self, verdict: Store | Park) -> Verdict | None:
         """End a run that is still open, after trying to store its result or its new call."""

@@ -1,7 +1,6 @@
 """Finds out what `core.admission` and `core.ending` must know. Most of it can cost a request."""
 
 from contextlib import suppress
-from itertools import dropwhile
 
 from ritornello.errors import (
     RitornelloError,
@@ -16,7 +15,6 @@ from ritornello.functions.world.interface import World
 from ritornello.models import Policy, SessionMessage
 from ritornello.runs.records import (
     CANCEL,
-    ENDED,
 )
 
 _UNKNOWN_PATCH = "the run has the patch {!r}. Start a worker with the code that has this patch"
@@ -47,18 +45,6 @@ async def has_cancel(activation: Activation) -> bool:
     if not activation.definition.can_undo or activation.world.loss is not None:
         return False
     return is_cancel_in(await _messages_of(activation), activation.journal.taken)
-
-
-async def sent_after_cancel(activation: Activation) -> list[str]:
-    """The names of the messages that came after the cancellation, and were not received."""
-    with suppress(RitornelloError):
-        messages = sorted(await _messages_of(activation), key=lambda message: message.number)
-        later = dropwhile(lambda message: message.name != CANCEL, messages)
-        names = {
-            message.name for message in later if message.number not in activation.journal.taken
-        }
-        return sorted(names - {CANCEL, ENDED})
-    return []
 
 
 async def _messages_of(activation: Activation) -> tuple[SessionMessage, ...]:

@@ -11,7 +11,7 @@ from ritornello.errors import (
     UnseenMessages,
     needs_newer_server,
 )
-from ritornello.functions.attempts import asking
+from ritornello.functions.attempts import asking, unreceived
 from ritornello.functions.attempts.giving_up import give_up
 from ritornello.functions.execution.activation import Activation
 from ritornello.functions.log import log
@@ -24,7 +24,7 @@ from ritornello.runs.records import (
     Call,
     Round,
 )
-from ritornello.verdicts import Finish, Park, Store
+from ritornello.verdicts import Park, Store
 
 _UPGRADE_S = 10.0  # retry delay for storing a result while the cluster is being upgraded
 _RESULT_BYTES = 1 << 20  # default, if the cluster does not report its limit
@@ -51,7 +51,7 @@ async def finish(activation: Activation, seen: int | None) -> Store | Park | Non
     try:
         if len(data) > LARGE_BYTES or world.seal is not None:
             data = await definition.large.fitted(data, "result", world.seal)
-        await world.give(Finish(data, definition.keep_s, seen))
+        await unreceived.give_result(activation, data, seen)
     except UnseenMessages:
         # A message has come since the function's last wait for one timed out.
         return Store(0, "it has another message to receive")

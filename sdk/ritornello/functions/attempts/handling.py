@@ -20,6 +20,7 @@ from ritornello.functions.world.rehearsal import in_test
 from ritornello.functions.world.time_limit import TimeLimit, log_hang
 from ritornello.handlers import AnyWorker
 from ritornello.held import HeldSession, NotAVerdict
+from ritornello.inbox import OVERTAKEN
 from ritornello.runs.causes import with_places
 from ritornello.verdicts import Park, Verdict
 
@@ -107,6 +108,9 @@ class _Handling:
     def __exit__(self, _: object, error: BaseException | None, __: object) -> None:
         if isinstance(error, Park):
             self.note(error)
+        elif self._session.inbox.is_overtaken(error):
+            self.note(OVERTAKEN)
+            error = None
         try:
             if self._around is not None:
                 failure = self._error_for_hooks(error)

@@ -3,7 +3,7 @@
 from inspect import unwrap
 from pathlib import PurePath
 
-from ritornello.functions.core.order import ROOM
+from ritornello.functions.core.order import FREE_NOTES_MAX, ROOM
 from ritornello.functions.core.reports import Report
 from ritornello.functions.execution.activation import Activation
 from ritornello.functions.execution.frames import Line
@@ -15,7 +15,8 @@ from ritornello.runs.lines import one_line
 from ritornello.runs.records import CANCEL
 from ritornello.verdicts import Park
 
-_NOTES_MAX = 20  # a loop around a clean-up must not fill the journal
+# A loop around a clean-up must not fill the journal. One more note may withdraw the last one.
+_NOTES_MAX = FREE_NOTES_MAX - 1
 _OVERLAP = (
     "the step {} of {} went on after its run was cancelled, so the next run may have begun beside "
     "it, despite {}. With undo=True, a cancelled run keeps its place until its step has ended"
@@ -45,7 +46,7 @@ async def note_clean_up(activation: Activation) -> None:
 
     with never_failing():
         if await activation.world.note_clean_up(step):
-            order.length += 1
+            order.count_clean_up_note()
         journal.clean_up = step
 
 
@@ -62,7 +63,7 @@ def warn_after_removal(activation: Activation) -> None:
         limits = [name for name in (*of_group, "max_active") if name in definition.defaults]
         if activation.outliving_step and limits:
             text = _OVERLAP.format(one_line(activation.outliving_step), definition.name, limits[0])
-            warn(activation, text, text, _first_line(activation), UserWarning)
+            warn(activation, text, text, first_line(activation), UserWarning)
 
 
 async def _warn_of_children(activation: Activation) -> None:
@@ -81,7 +82,7 @@ async def _warn_of_children(activation: Activation) -> None:
         effects = await children_left(definition.access.client, parent, ids)
         for text in texts_of(effects, parent).values():
             subject = f"children of {definition.name}"
-            warn(activation, subject, text, _first_line(activation), UserWarning)
+            warn(activation, subject, text, first_line(activation), UserWarning)
 
 
 def _skipped_step(activation: Activation) -> str:
@@ -91,6 +92,6 @@ def _skipped_step(activation: Activation) -> str:
     return one_line(f"{step} at {PurePath(line.file).name}:{line.number}")
 
 
-def _first_line(activation: Activation) -> Line:
+def first_line(activation: Activation) -> Line:
     code = getattr(unwrap(activation.definition.call), "__code__", None)
     return Line(code.co_filename, code.co_firstlineno) if code else Line("<function>", 0)

@@ -258,9 +258,9 @@ class Function(FunctionBase, StartBase[P, Coroutine[Any, Any, Run[R]]], Generic[
         there is no such run, or it has returned, a new run is started with the arguments in
         `start`. Without `start`, `RunNotFound` or `WrongPhase` is raised.
 
-        A new run deletes the result of the earlier run with its key, unless a parent needs it.
-        A run that returns drops the messages that it has not received, even those with `start`.
-        To miss none, return only after a `receive` has timed out, as with `timeout=0`.
+        A message with `start` also begins the next run if it comes after the function's last wait,
+        such as during its last step. The earlier run's result stays under its id. Other messages
+        that a run has not received are dropped when it ends, with a warning.
 
         Calls with the same `idempotency_key` within 24 hours send only one message. Use this key
         for webhooks, which may arrive twice. Another message with that key raises

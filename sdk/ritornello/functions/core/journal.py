@@ -93,7 +93,7 @@ class Journal:
     prints: dict[str, tuple[int, str]] = _EMPTY_DICT  # the last `n` and `variables`, by task
     warned: set[str] = _EMPTY_SET  # the subjects of the warnings
     clean_up = ""  # see `Record`
-    clean_up_notes = 0
+    clean_up_notes = 0  # including those that a rewind has dropped
 
     trouble: Trouble | None = None  # the error of the last failed attempt
     failing = ""  # the step of `trouble`, if it has not ended since
@@ -153,6 +153,7 @@ class Journal:
 
         self.prints = {}
         self.warned = set()
+        self.clean_up_notes = sum(record.clean_up is not None for record in self._records)
 
         for _, record in apply_rewinds(self._records):
             self._read(record)
@@ -161,7 +162,7 @@ class Journal:
         """Add a record to the indexes. Each event gets the next turn."""
         # A record also lists the timers that fired before it, so these get earlier turns.
         for task, label, first, last, threads in record.timers:
-            fired = Record(threads=threads)
+            fired = Record(threads=threads, at=record.at - record.took)
             for number in range(first, last + 1):
                 self._turns += 1
                 self.timers[task, label, number] = Entry(fired, self._turns, is_over=True)
@@ -234,7 +235,6 @@ class Journal:
                 self.anew = note.anew or self.anew
                 if note.clean_up is not None:
                     self.clean_up = note.clean_up
-                    self.clean_up_notes += 1
                 if note.trouble is not None:
                     self.trouble = note.trouble
                     self.failing = note.trouble.step

@@ -270,6 +270,7 @@ class Activation(ABC):
     first_lambda: CodeType | None = None  # the code of the first lambda step without a name
     has_operations = False  # whether the guard has seen a step, sleep or wait for a message
     early_effect: Finding | None = None  # the first effect outside of a step before any of those
+    receives = False  # whether the function has called `receive`
     has_read_clock = False  # whether the function has called `loop.time`
     refused_clean_up: tuple[str, Line] | None = None  # a step that was called on the way out
     outliving_step = ""  # a step that went on after the worker had lost the run

@@ -103,4 +103,6 @@ def warn_of_left_task(run: Activation, frames: Iterable[FrameType]) -> None:
     if of_program:
         task = name_of(of_program[0])
         text = _LEFT.format(function=run.definition.name, task=task)
-        warn(run, f"task {task} of {run.definition.name}", text, line_of(of_program[0]))
+        warn(
+            run, f"task {task} of {run.definition.name}", text, line_of(of_program[0]), UserWarning
+        )

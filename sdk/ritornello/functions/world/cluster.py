@@ -10,8 +10,16 @@ from msgspec.structs import replace
 from ritornello import suspects
 from ritornello.core.clock import now_s, suspended_s
 from ritornello.core.frames import Linked
+from ritornello.core.levels import VERDICTS_LEVEL
 from ritornello.core.requests import Request, Stay
-from ritornello.errors import BadRequest, Forbidden, LeaseLost, LimitExceeded, RitornelloError
+from ritornello.errors import (
+    BadRequest,
+    Forbidden,
+    LeaseLost,
+    LimitExceeded,
+    RitornelloError,
+    UnseenMessages,
+)
 from ritornello.fields import Fields
 from ritornello.functions.core.allowance import Allowance
 from ritornello.functions.core.waits import Wait
@@ -26,7 +34,7 @@ from ritornello.models import SessionMessage, SessionView
 from ritornello.runs.lines import one_line
 from ritornello.runs.records import Record, encoded, format_of, is_progress
 from ritornello.runs.status import OpenRun
-from ritornello.verdicts import Park, Store, Verdict
+from ritornello.verdicts import Finish, Park, Remove, Store, Verdict
 
 # Timeout for writing a record. It is long, because a step whose record is not written is repeated.
 # In practice, the worker retries until the record is written or the lease is lost.
@@ -183,6 +191,13 @@ class ClusterWorld(World):
 
     async def give(self, verdict: Verdict) -> None:
         await self.session.give(self.with_readable_reason(verdict))
+
+    async def end(self, verdict: Finish | Remove, handled: int) -> int | None:
+        # The level may have risen since the worker got the run.
+        if self._held.home.level >= VERDICTS_LEVEL and self.session.is_held:
+            with suppress(UnseenMessages):  # the cluster does not know that this session is a run
+                return (await self.session.end_run(verdict, handled)).dropped_messages
+        return await super().end(verdict, handled)
 
     async def stay(self, verdict: Store, fits: Callable[[SessionView], bool]) -> SessionView | None:
         held = self._held

@@ -23,7 +23,7 @@ from ritornello.models import SessionMessage, SessionView
 from ritornello.runs.causes import with_places
 from ritornello.runs.failures import failures_in_a_row
 from ritornello.runs.records import Record
-from ritornello.verdicts import Park, Store, Verdict
+from ritornello.verdicts import Finish, Park, Remove, Store, Verdict
 
 CANCEL_S = 1.0  # time for code to end after it was cancelled
 
@@ -179,6 +179,14 @@ class World(ABC):
     @abstractmethod
     async def give(self, verdict: Verdict) -> None:
         """End the worker's hold on the run."""
+
+    async def end(self, verdict: Finish | Remove, handled: int) -> int | None:  # noqa: ARG002
+        """End the run, and let its messages from the number `handled` on begin the next run.
+
+        Returns how many of those are dropped, or None if the cluster can only drop them all.
+        """
+        await self.give(verdict)
+        return None
 
     async def stay(self, verdict: Store, fits: Callable[[SessionView], bool]) -> SessionView | None:  # noqa: B027 - optional
         """Store the run. Hold and return it if it soon comes back unchanged."""

@@ -14,6 +14,7 @@ import asyncio
 import re
 import time
 from collections.abc import AsyncIterator, Callable, Iterable
+from contextlib import suppress
 from functools import partial
 from hashlib import sha256
 from typing import NamedTuple, TypeVar
@@ -22,7 +23,7 @@ import msgspec
 from msgspec.structs import replace
 
 from ritornello.client import Client
-from ritornello.errors import LargeValueMissing
+from ritornello.errors import LargeValueMissing, SessionNotFound
 from ritornello.functions.values.sealing import Seal
 from ritornello.functions.values.secrets import Kind, Secrets
 from ritornello.functions.world.others import read_all
@@ -166,7 +167,8 @@ class LargeValues:
         names = {self._function, *(theme.theme_name for theme in await client.themes())}
         for name in (name for name in names if name.casefold() == self._function.casefold()):
             async for view in each_session(client, name):
-                used |= hashes_in([*view.chunks, *(message.data for message in view.messages)])
+                used |= hashes_in([*view.chunks, *view.starts])
+                used |= hashes_in(message.data for message in view.messages)
         return used
 
 
@@ -181,8 +183,16 @@ def hashes_in(parts: Iterable[bytes]) -> set[str]:
 
 async def each_session(client: Client, theme: str | int) -> AsyncIterator[SessionView]:
     """Read the sessions of a theme with their data, even if they change their phase."""
-    ids = [view.id async for view in client.list(theme)]
-    for start in range(0, len(ids), _AT_ONCE):
-        for view in await read_all([(client, id) for id in ids[start : start + _AT_ONCE]]):
+    listed = [
+        (view.id, None if view.phase == "done" else view.key) async for view in client.list(theme)
+    ]
+    for start in range(0, len(listed), _AT_ONCE):
+        page = listed[start : start + _AT_ONCE]
+        views = await read_all([(client, id) for id, _ in page])
+        for (_, key), view in zip(page, views, strict=True):
             if view is not None:
                 yield view
+            # A run that has just ended may have passed its messages to the next run with its key.
+            if key is not None and (view is None or view.key is None):
+                with suppress(SessionNotFound):
+                    yield await client.get((theme, key))

@@ -18,11 +18,11 @@ class _Values(Struct):
 
 
 async def mail_and_values(client: Client, view: SessionView) -> list[bytes]:
-    """The messages and published values of a run that are sealed or large."""
+    """The messages and published values of a run that are sealed or large, and its starts."""
     payloads = [message.data for message in view.messages]
     if view.size_bytes > sum(map(len, view.chunks)):  # otherwise, it has no values
         payloads += await _values_of(client, view.id)
-    return [payload for payload in payloads if reference_in(payload)]
+    return [*filter(reference_in, payloads), *view.starts]
 
 
 async def _values_of(client: Client, id: str) -> list[bytes]:
