@@ -4,6 +4,7 @@ import asyncio
 import lzma
 import os
 import sys
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -75,9 +76,9 @@ def restore_a_new_backup(old: Path, new: Path) -> None:
     assert run("restore", "--from", backup, "--data-directory", new).exit_code == 0
 
 
-def restore_the_saved_backup(old: Path, new: Path) -> None:
+def restore_the_saved_backup(old: Path, new: Path, version: int = 112) -> None:
     backup = old.with_name("backup.db")
-    backup.write_bytes(lzma.decompress(SAVED.with_name("backup-112.db.xz").read_bytes()))
+    backup.write_bytes(lzma.decompress(SAVED.with_name(f"backup-{version}.db.xz").read_bytes()))
     assert run("restore", "--from", backup, "--data-directory", new).exit_code == 0
 
 
@@ -108,6 +109,19 @@ async def test_a_new_cluster_continues_the_conversations(move: Any, tmp_path: Pa
 
         removed: Any = await node.submit(Remove(PLAIN, None))
         assert removed.dropped_messages == 1
+
+
+@pytest.mark.live
+@pytest.mark.parametrize(
+    "move", [partial(restore_the_saved_backup, version=113), salvage_a_damaged_checkpoint]
+)
+def test_a_new_cluster_has_the_starts_and_former_keys(move: Any, tmp_path: Path) -> None:
+    unpack(SAVED.with_name("level-13"), tmp_path / "old")
+    move(tmp_path / "old", tmp_path / "new")
+    machine = stored(tmp_path / "new")
+    assert machine.starts(machine.session(HELD).session_id) == [b"second"]
+    [result_id] = machine.superseded_ids(CHATS, b"renewed")
+    assert machine.session(result_id).data == b"result"
 
 
 async def run_earlier_node(root: Path, directory: Path) -> list[bytes]:
