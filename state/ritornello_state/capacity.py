@@ -62,6 +62,12 @@ class Capacity:
             has_headroom = _has_epoch(operations, _OF_HOLDERS) or operation[:1] in _UNBLOCKING
             self.check(growth_bytes, has_headroom=has_headroom)
 
+    def take_excess(self) -> LimitExceeded | None:
+        """Return and reset `excess`, at the end of a transaction."""
+        excess = self.excess
+        self.excess = None
+        return excess
+
     def admits_txn(self, before_bytes: int) -> bool:
         """Whether a transaction may commit despite its `excess`."""
         tables = self._tables

@@ -329,7 +329,7 @@ class StateMachine:
 
         answers = tuple(results)
         tables.answer(window, header.sequence, answers)
-        evicted = executor.evict(before_bytes) if tables.superseded.evictable_bytes else ()
+        evicted = executor.evict(before_bytes)
         awake = tables.end_batch()
         applied = Applied(index, answers, awake=awake, raw_events=tuple(events), moved=tuple(moved))
         applied.evicted = evicted
@@ -437,11 +437,10 @@ class StateMachine:
                 if capacity.excess is None:
                     fitting_count += 1
         except Refused as refused:
-            capacity.excess = None
+            capacity.take_excess()
             raise Refused(TxnAborted(len(results), refused.failure)) from refused
 
-        excess = capacity.excess
-        capacity.excess = None
+        excess = capacity.take_excess()
         if excess is not None and not capacity.admits_txn(before_bytes):
             raise Refused(TxnAborted(fitting_count, excess))
         return results

@@ -344,7 +344,7 @@ class Service:
                 self._front.waiters.expect(request.theme)
             encoded = request.encoded(None)
             late = None
-            on_result: Callback = partial(self._on_changed, request.seq, 0)
+            on_result: Callback = partial(self._on_changed, request.seq, 0, op.New)
         else:
             self._prepare_to_hold(request)
             encoded = request.encoded(self._consumer.name)
