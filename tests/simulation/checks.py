@@ -48,7 +48,7 @@ class Checks:
         self.committed_index = 0
         self._commit_terms: dict[int, int] = {}  # by index: term of the first commit
         self._entries: dict[tuple[int, int], tuple[int, bytes]] = {}  # previous term, command
-        self._digests: dict[int, int] = {}
+        self._digests: dict[int, tuple[int, int, int]] = {}
         self._seen: dict[str, _Seen] = {}
 
     def started(self, node: SimNode) -> None:
@@ -68,7 +68,9 @@ class Checks:
     def applied(self, node: SimNode, applied: Applied) -> None:
         if applied.index % DIGEST_EVERY or node.replica is None:
             return
-        digest = node.replica.machine.digest()
+        machine = node.replica.machine
+        # A node that loads a checkpoint computes the sizes again, and they decide later results.
+        digest = machine.digest(), machine.size_bytes, machine.evictable_bytes
         known = self._digests.setdefault(applied.index, digest)
         if known != digest:
             raise ViolationError(f"{node.name} has another state at {applied.index}")

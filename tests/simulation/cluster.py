@@ -17,14 +17,16 @@ from ritornello_cluster.replica import ReplicaSettings
 from ritornello_cluster.storage.records import Record
 from ritornello_state import Applied, Result, encode
 from ritornello_state.limits import DAY_MS
-from ritornello_state.members import FUNCTIONS_LEVEL, LEVEL
+from ritornello_state.members import FUNCTIONS_LEVEL, LEVEL, VERDICTS_LEVEL
 from ritornello_state.operations import DeleteHistory, Erase, SetPolicy
 from ritornello_state.policy import History
+from tests.simulation.backlogs import HANDLERS, Backlog, Workload
 from tests.simulation.checks import Checks, ViolationError
 from tests.simulation.clients import WORK, Worker, Writer, active_sessions, policies
 from tests.simulation.conversations import Conversations
 from tests.simulation.functions import Program
 from tests.simulation.histories import Histories, have_settled
+from tests.simulation.listeners import Listener, counting_warnings
 from tests.simulation.network import Conditions, VirtualNetwork
 from tests.simulation.node import DiskSpeed, SimNode
 from tests.simulation.runs import THEME, Runs
@@ -87,6 +89,8 @@ class Plan:
     is_listed: bool = True  # False: begins like an earlier release, without a list of members
     programs: int = 0  # number of clients with a durable function
     talkers: int = 0  # number of clients with messages to plain sessions
+    listeners: int = 0  # number of clients with messages to runs
+    workload: Workload | None = None  # fills the state, so the plan must have no other clients
     first_level: int = LEVEL  # level of nodes until their first restart
     has_history: bool = False
     has_standby: bool = False  # one more node, which has `node.standby` only now and then
@@ -107,7 +111,10 @@ class Outcome:
     reads: int
     acquired: int
     runs: int
-    messages: int  # that holders of plain sessions have got
+    messages: int  # that talkers and listeners have sent to a session
+    uncovered: int  # of those messages
+    drained: int  # messages in a full state
+    evicted: int
     ends: int  # in the history
     starts: int
     checkpoints: int
@@ -160,19 +167,26 @@ WITH_FUNCTIONS = (1, 4, 8, 14)
 WITH_MOVES = (1, 8)
 # With these, half of the clusters that begin with a list of members have a standby.
 WITH_STANDBY = (1, 4, 8)
-# With these, clients also have conversations on plain sessions.
+# With these, clients also have conversations with plain sessions and runs.
 WITH_CONVERSATIONS = (4, 10, 12)
+# A seed with this remainder of 64 fills the state instead.
+WITH_BACKLOG = 58
 
 
 def plan_of(seed: int) -> Plan:
     """The plan of a seed."""
+    if seed % 64 == WITH_BACKLOG:
+        return plan_with_backlog(_workload_of(seed))
     plan = _plan_of(seed)
     if seed % 16 in WITH_MOVES:
         plan = replace(plan, faults=(*plan.faults, "one_sided", "one_sided", "move", "move_leader"))
     if seed % 16 in WITH_STANDBY and plan.is_listed and seed // 16 % 2:
         plan = replace(plan, has_standby=True)
     if seed % 16 in WITH_CONVERSATIONS:
-        plan = replace(plan, settings=replace(plan.settings, agreement_ms=300), talkers=2)
+        plan = replace(plan, settings=replace(plan.settings, agreement_ms=300))
+        plan = replace(plan, talkers=2, listeners=2)
+        if seed // 16 % 2:
+            plan = replace(plan, first_level=VERDICTS_LEVEL - 1)
     if seed % 16 not in WITH_FUNCTIONS:
         return plan
     plan = replace(plan, settings=replace(plan.settings, agreement_ms=300), programs=2)
@@ -182,6 +196,27 @@ def plan_of(seed: int) -> Plan:
     # The cluster supports functions only after all nodes have connected, so run for longer.
     every_s = max(plan.fault_every_s, 1.5)
     return replace(plan, first_level=FUNCTIONS_LEVEL - 1, fault_s=8, fault_every_s=every_s)
+
+
+def plan_with_backlog(workload: Workload) -> Plan:
+    settings = ReplicaSettings(
+        checkpoint=CheckpointSettings(interval_ms=3_000),
+        lease_grace_ms=1_000,
+        lease_grace_max_ms=4_000,
+    )
+    return Plan(fault_s=4, writers=0, workers=0, settings=settings, workload=workload)
+
+
+def _workload_of(seed: int) -> Workload:
+    random = World(seed).random
+    return Workload(
+        random.choice(HANDLERS),
+        message_bytes=random.choice((1_000, 8_000, 30_000)),
+        keys=random.choice((3, 50, 10_000)),
+        has_function=random.random() < 0.5,
+        has_outage=random.random() < 0.5,
+        renewals=random.choice((0, 50)),
+    )
 
 
 def _plan_of(seed: int) -> Plan:
@@ -251,7 +286,7 @@ class Cluster:
         self.created: set[int] = set()
         self.removals: set[int] = set()
         self.runs = Runs()
-        self.conversations = Conversations()
+        self.conversations = Conversations(min(plan.settings.level, VERDICTS_LEVEL))
         self.histories = Histories()
         self.asked = 0
         self.acknowledged = 0
@@ -263,6 +298,8 @@ class Cluster:
         self.workers = [Worker(self, f"worker-{number}") for number in range(plan.workers)]
         self.programs = [Program(self, f"program-{number}") for number in range(plan.programs)]
         self.talkers = [Talker(self, f"talker-{number}") for number in range(plan.talkers)]
+        self.talkers += [Listener(self, f"listener-{number}") for number in range(plan.listeners)]
+        self.backlog = plan.workload and Backlog(self, plan.workload)
         self.is_faulty = True
         self.may_fail: set[str] = set()  # nodes that the plan's script may cause to fail
         self.failed: dict[str, Exception] = {}
@@ -310,6 +347,8 @@ class Cluster:
             self.runs.applied(node.replica.machine, applied)
         if self.talkers and node.replica is not None:
             self.conversations.applied(node.replica.machine, applied)
+        if self.backlog and node.replica is not None:
+            self.backlog.applied(node.replica.machine, applied)
 
     def on_leader(self, node: SimNode) -> None:
         pass
@@ -607,6 +646,8 @@ class Cluster:
 
     def upgrade(self) -> Iterator[float]:
         """Restart the nodes of an earlier release one after the other, with this release."""
+        if self.plan.first_level == VERDICTS_LEVEL - 1:
+            yield 1.0  # lets conversations begin at the earlier level
         for node in list(self.nodes.values()):
             self.kill(node)
             yield self.world.random.uniform(0.3, 1)
@@ -631,11 +672,13 @@ class Cluster:
             client.is_active = False
         self.runs.is_closing = True
         self.conversations.is_closing = True
+        while self.backlog and not self.backlog.is_over:  # it has its own time limit
+            self.run(0.5)
         ends_s = self.world.now_s + SETTLE_S
         while not self.has_settled():
             if self.world.now_s >= ends_s:
                 raise ViolationError(f"the cluster does not recover: {self.describe()}")
-            self.run(0.5)
+            self.run(0.49)  # in step with the ticks, each check could find one in flight
         self.settled_s = self.world.now_s + SETTLE_S - ends_s
 
     def has_settled(self) -> bool:
@@ -712,7 +755,10 @@ class Cluster:
             self.reads,
             len(self.epochs),
             len(self.runs.ended),
-            sum(bool(fate.turns) for fate in self.conversations.fates),
+            sum(bool(fate.session_id) for fate in self.conversations.fates),
+            len(self.conversations.uncovered()),
+            self.backlog.sent if self.backlog else 0,
+            self.backlog.evicted if self.backlog else 0,
             len(self.histories.ends),
             sum(node.starts for node in self.nodes.values()),
             self.checkpoints,
@@ -725,7 +771,7 @@ class Cluster:
 def simulated(seed: int, plan: Plan, guards: Guards = ALL_GUARDS) -> Iterator[Cluster]:
     """A started cluster, which must recover at the end. Raises `ViolationError`."""
     cluster = Cluster(seed, plan, guards)
-    with library_clock(lambda: cluster.world.now_s):
+    with library_clock(lambda: cluster.world.now_s), counting_warnings():
         try:
             cluster.start()
             yield cluster
@@ -749,6 +795,8 @@ def simulate(
 
 def _random_script(cluster: Cluster) -> None:
     cluster.prepare()
+    while cluster.backlog and not cluster.backlog.is_full:
+        cluster.run(0.1)
     cluster.world.at(0.5, cluster.inject_faults)
     if cluster.plan.first_level < LEVEL:
         cluster.play(cluster.upgrade())
@@ -756,7 +804,7 @@ def _random_script(cluster: Cluster) -> None:
         cluster.play(cluster.use_histories())
 
     def read() -> None:
-        if cluster.is_faulty:
+        if cluster.is_faulty and cluster.writers:
             node = cluster.any_up()
             if node is not None:
                 cluster.world.random.choice(cluster.writers).read(node)

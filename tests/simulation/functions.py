@@ -241,7 +241,7 @@ class Held(World):
         ]
         view = SessionView(
             id=str(self.id),
-            theme=THEME,
+            theme=session.theme.theme_id,
             key=None,
             phase="active",
             epoch=session.epoch,

@@ -1,41 +1,59 @@
-"""No message to a plain session goes unnoticed, or comes again, whatever happens to the cluster."""
+"""No message to a session or run is lost silently or comes again, whatever the faults."""
+
+from dataclasses import replace
 
 import pytest
 
+from ritornello.functions.attempts import unreceived
 from ritornello_state import inboxes
 from ritornello_state.execution import Executor
+from ritornello_state.members import VERDICTS_LEVEL
 from ritornello_state.tables import Tables
 from tests.simulation.checks import ViolationError
-from tests.simulation.cluster import simulate
+from tests.simulation.cluster import Plan, simulate
 
-pytestmark = pytest.mark.slow
+# Few faults and no other clients, so that a short simulation has many verdicts.
+CALM = Plan(fault_s=5, fault_every_s=2, writers=0, workers=0, talkers=2, listeners=2)
+SEEDS = range(10)
 
-# For each violation, a fault of the state that causes it.
-FAULTS = {
-    "no holder has got": (
-        Executor,
-        "resend_messages",
-        lambda executor: executor.inboxes.resends.clear(),
-    ),
-    "but 0 are reported": (
-        inboxes,
-        "Loss",
-        lambda session_id, theme_id, _, loss=inboxes.Loss: loss(session_id, theme_id, 0),
-    ),
-    "has come again": (Tables, "_forget_handled", lambda tables: tables.handled.clear()),
-    "does not cover": (inboxes.Inboxes, "check_end", lambda *_: None),
-}
+# Bugs, each with the violation that it causes.
+BUGS = [
+    ("some silently", Executor, "_resend", lambda *_: None),
+    ("some silently", inboxes.Inboxes, "report_removal", lambda *_: None),
+    ("some silently", unreceived, "_report", lambda *_: None),
+    ("no holder has got", inboxes.Inboxes, "keeps_start", lambda *_: False),
+    ("has come again", Tables, "forget_handled", lambda tables: tables.handled.clear()),
+    ("has come again", unreceived, "_handled", lambda *_: 0),
+    ("does not cover", inboxes.Inboxes, "check_end", lambda *_: None),
+]
 
 
-@pytest.mark.parametrize("seed", [10, 12, 26])
-def test_each_acknowledged_message_is_handled_once_or_reported(seed: int) -> None:
+def test_each_acknowledged_message_is_covered_once_or_reported() -> None:
+    outcome = simulate(0, replace(CALM, fault_s=3))
+    assert outcome.messages > outcome.uncovered > 0
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("seed", [10, 12, 26])  # with the last, the level rises
+def test_faults_lose_no_message_silently(seed: int) -> None:
     assert simulate(seed).messages > 0
 
 
+@pytest.mark.slow
+@pytest.mark.parametrize("absent", ["talkers", "listeners"])
+def test_level_12_loses_messages_of_sessions_and_of_runs_silently(absent: str) -> None:
+    with pytest.raises(ViolationError, match="some silently"):
+        for seed in SEEDS:
+            settings = replace(CALM.settings, level=VERDICTS_LEVEL - 1)
+            simulate(seed, replace(CALM, settings=settings, **{absent: 0}))
+
+
+@pytest.mark.slow
 @pytest.mark.skipif(inboxes.__file__.endswith(".so"), reason="compiled methods stay as they are")
-@pytest.mark.parametrize("violation", FAULTS)
-def test_a_fault_is_detected(violation: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(*FAULTS[violation])
+@pytest.mark.parametrize("bug", BUGS, ids=lambda bug: bug[2])
+def test_a_bug_is_detected(bug: tuple, monkeypatch: pytest.MonkeyPatch) -> None:
+    violation, *replacement = bug
+    monkeypatch.setattr(*replacement)
     with pytest.raises(ViolationError, match=violation):
-        for seed in range(10, 170, 16):
-            simulate(seed)
+        for seed in SEEDS:
+            simulate(seed, CALM)
