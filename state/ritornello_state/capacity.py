@@ -76,12 +76,8 @@ class Capacity:
             return True
 
         # New sessions and messages must leave a part of the headroom to their own holders.
-        if self._excess_percent > limits.FOLLOW_UPS_PERCENT:
-            percent = limits.HOLDERS_PERCENT
-        elif not tables.functions:
-            percent = limits.HOLDERS_WORK_PERCENT
-        else:
-            percent = limits.RESERVED_WORK_PERCENT
+        adds_work = self._excess_percent <= limits.FOLLOW_UPS_PERCENT
+        percent = limits.HOLDERS_WORK_PERCENT if adds_work else limits.HOLDERS_PERCENT
         return size_bytes <= self._holders_bound(percent)
 
     def _holders_bound(self, percent: int) -> int:

@@ -19,6 +19,7 @@ At level 12, runs are exempt, handing out covers messages, and the inbox has the
 from typing import Final, NamedTuple
 
 from ritornello_state.errors import Malformed, Refused, UnseenMessages
+from ritornello_state.limits import STARTS_CHUNKS
 from ritornello_state.members import INBOXES_LEVEL, VERDICTS_LEVEL
 from ritornello_state.operations import Cause
 from ritornello_state.records import Inbox, Message, Session, Start
@@ -97,13 +98,16 @@ class Inboxes:
         starts = tables.starts.get(session_id)
         if starts is not None:
             last = starts.records[-1]
-            # Starts must not multiply the size of a long conversation. So equal ones share a
-            # record, and beyond `chunk_bytes`, all further messages share the newest start.
-            is_full = len(starts.records) > 1 and starts.size_bytes > tables.limits.chunk_bytes
-            if is_full or (last.last_number == number - 1 and last.data == data):
+            if last.last_number == number - 1 and last.data == data:
                 first_number = last.first_number
                 tables.discard(last)
         tables.add(Start(session_id, first_number, number, data))
+
+        # Starts must not multiply the size of a long conversation, or refuse its messages. Old ones
+        # go, as their messages were most likely received. A plain session needs the first one.
+        bound = STARTS_CHUNKS * tables.limits.chunk_bytes
+        while starts is not None and starts.size_bytes > bound and starts.records[2:3]:
+            tables.discard(starts.records[1])
 
     def _start_of(self, message: Message) -> bytes | None:
         inbox = self._tables.inboxes.get(message.session_id)

@@ -61,6 +61,7 @@ VALUE_OVERHEAD_BYTES: Final = 400
 NOTICE_BYTES: Final = 332
 INBOX_BYTES: Final = 200  # per session that has had messages
 START_OVERHEAD_BYTES: Final = 300
+STARTS_CHUNKS: Final = 4  # the starts of one session may have this many times `chunk_bytes`
 SUPERSEDED_BYTES: Final = 400  # per result that has lost its key to a `start`
 LINK_BYTES: Final = 500
 PARENT_BYTES: Final = 200  # per session that has made links
@@ -95,10 +96,10 @@ DENSE_DELETION_BYTES: Final = 100
 STARTS_PERCENT: Final = 90  # new runs may fill this much
 # Messages and children may fill this much, because open runs need them in order to end.
 FOLLOW_UPS_PERCENT: Final = 95
-# From level 13 on, the sessions and messages in transactions of holders may fill this much.
-RESERVED_WORK_PERCENT: Final = 97
-HOLDERS_WORK_PERCENT: Final = 105  # the same in a cluster without functions, which reserves nothing
-HOLDERS_PERCENT: Final = 110  # for the own data of all holders
+
+# From level 13 on, holders have headroom above `state_bytes`: see `capacity`.
+HOLDERS_WORK_PERCENT: Final = 105  # for the sessions and messages in their transactions
+HOLDERS_PERCENT: Final = 110  # for their own data
 # Idempotency keys expire by themselves, but would use up the headroom of a small state at once.
 EXEMPT_RECEIPTS_BYTES: Final = 16 * MIB
 

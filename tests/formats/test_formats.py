@@ -1,6 +1,6 @@
 """This commit opens data of earlier commits, without loss.
 
-Each folder here is named after a commit or its new level, and has the files of a node of that commit:
+Each folder here is named after a commit or its new level, and has the files of such a node:
 
 * `data.tar.xz`: its data directory, with a journal that starts with the first entry;
 * `expected.json`: the policy and the sessions of each theme, in the format of the HTTP interface.

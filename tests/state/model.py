@@ -601,7 +601,7 @@ class Model:
             _raise_exceeded("state_bytes", size_bytes, bound)
 
     def _headroom(self, *, adds_work: bool) -> int:
-        percent = ((110, 97) if self.state.functions else (110, 105))[adds_work]
+        percent = 105 if adds_work else 110
         return self.limits.state_bytes * percent // 100 + self.receipts_bytes + self.histories_bytes
 
     @property
@@ -1367,10 +1367,11 @@ class Model:
         if not self.knows_verdicts:
             session.start = number, start
             return
-        is_full = session.starts[1:] and session.starts_bytes > self.limits.chunk_bytes
-        if is_full or [last[1:] for last in session.starts[-1:]] == [(number - 1, start)]:
+        if [last[1:] for last in session.starts[-1:]] == [(number - 1, start)]:
             first = session.starts.pop()[0]
         session.starts.append((first, number, start))
+        while session.starts[2:] and session.starts_bytes > 4 * self.limits.chunk_bytes:
+            del session.starts[1]
 
     def _deliver(self, session: ModelSession, name: str, data: bytes) -> int:
         source = self.phase(session)

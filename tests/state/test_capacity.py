@@ -84,10 +84,10 @@ RECIPES: dict[str, Callable[[Any], list[Operation]]] = {
 @pytest.mark.parametrize("recipe", RECIPES)
 def test_a_full_state_drains(recipe: str, *, has_functions: bool) -> None:
     driver = small()
-    if has_functions:
-        driver.succeed(DECLARE)
     keys = count()
     backlog = fill(driver)
+    if has_functions:
+        driver.succeed(DECLARE)
     for attempt in range(4):  # an outage adds entries to each history, which no limit refuses
         failure = 0, op.Cause.FAILED, str(attempt) * 200
         acquired = driver.succeed(op.Acquire((WORK,), backlog))

@@ -308,7 +308,7 @@ def test_an_earlier_worker_repeats_no_message_of_a_run() -> None:
     assert driver.machine.session_count == 0
 
 
-@pytest.mark.parametrize(("kinds", "limit_bytes"), [(1, 400_000), (400, 1_500_000)])
+@pytest.mark.parametrize(("kinds", "limit_bytes"), [(1, 400_000), (400, 4_500_000)])
 def test_large_starts_do_not_multiply_the_size_of_a_run(kinds: int, limit_bytes: int) -> None:
     driver = Driver(replay([LEVEL_13]))
     driver.succeed(DECLARE)
@@ -318,6 +318,15 @@ def test_large_starts_do_not_multiply_the_size_of_a_run(kinds: int, limit_bytes:
     assert driver.machine.size_bytes < limit_bytes
     driver.results(op.Acquire((THEME,)), op.Handled(399, op.Finish(CHAT, 1)))
     assert driver.machine.session(CHAT).data == start
+
+
+def test_a_message_that_has_lost_its_start_is_reported_and_gets_no_other() -> None:
+    driver = Driver(replay([LEVEL_13]))
+    driver.results(DECLARE, op.SetLimits((("chunk_bytes", 250),)))  # enough for three starts
+    driver.results(*(op.Send(CHAT, "said", start=CALL % number) for number in range(6)))
+    _, ended = driver.results(op.Acquire((THEME,)), op.Handled(2, op.Finish(CHAT, 1)))
+    assert (ended.dropped_messages, ended.resent_messages) == (2, 2)
+    assert driver.machine.session(CHAT).data == CALL % 4
 
 
 def test_a_start_from_level_12_still_begins_a_session() -> None:

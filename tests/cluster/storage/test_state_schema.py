@@ -26,6 +26,7 @@ from ritornello_cluster.storage.state_schema import (
     TABLES,
     TAKE_TURNS_VERSION,
     TIMES_VERSION,
+    UNSEEN_VERSION,
     WORKERS_VERSION,
     Row,
     signed,
@@ -40,6 +41,7 @@ from ritornello_state.layout import (
     INBOXES_VERSION,
     LINKS_VERSION,
     RESULTS_VERSION,
+    STARTS_VERSION,
     TURNS_VERSION,
     fields_of,
 )
@@ -52,6 +54,7 @@ from ritornello_state.members import (
     LINKS_LEVEL,
     RESULTS_LEVEL,
     TURNS_LEVEL,
+    VERDICTS_LEVEL,
     Listed,
     Members,
     encode_members,
@@ -76,7 +79,7 @@ from tests.cluster.storage.state_files import (
     listing,
     listing_of,
 )
-from tests.state.driver import LEVEL_12, RICH_NOW_MS, Driver, replay, rich_batches
+from tests.state.driver import LEVEL_13, RICH_NOW_MS, Driver, replay, rich_batches
 
 INT63 = 2**63 - 1
 
@@ -108,7 +111,8 @@ def test_the_schema_of_each_version_is_stable(
             WORKERS_VERSION: DECLARATIONS_LEVEL,
             TAKE_TURNS_VERSION: TURNS_LEVEL,
             SMALL_RESULTS_VERSION: RESULTS_LEVEL,
-            FORMAT_VERSION: INBOXES_LEVEL,
+            UNSEEN_VERSION: INBOXES_LEVEL,
+            FORMAT_VERSION: VERDICTS_LEVEL,
         }[version]
         machine.apply(1, encode_members(Members("a1", level, (listed,))))
     checkpoint(file, machine)
@@ -129,11 +133,11 @@ def test_a_new_layout_needs_a_new_format() -> None:
     # After a change of ritornello_state.layout, existing files must still be readable.
     assert (LAYOUT_VERSION, FUNCTIONS_VERSION, DEFAULTS_VERSION, LINKS_VERSION) == (4, 5, 6, 7)
     assert (DECLARATIONS_VERSION, TURNS_VERSION, RESULTS_VERSION, INBOXES_VERSION) == (8, 9, 10, 11)
-    assert FORMAT_VERSION == 12
+    assert (STARTS_VERSION, FORMAT_VERSION) == (12, 13)
 
 
 def test_columns_are_the_fields_of_the_records(file: StateFile, tmp_path: Path) -> None:
-    checkpoint(file, replay([LEVEL_12]))
+    checkpoint(file, replay([LEVEL_13]))
     file.copy(str(tmp_path / "copy"))
     for table in TABLES:
         columns = read(tmp_path / "copy", f"PRAGMA table_info({table.name})")
@@ -264,8 +268,10 @@ def test_a_state_with_messages_and_names_round_trips(file: StateFile, tmp_path: 
     file.copy(str(tmp_path / "copy"))
     assert read(tmp_path / "copy", "SELECT name, data, at_ms FROM messages") == [
         ("late", b"data", RICH_NOW_MS + 1000),
+        ("later", b"", RICH_NOW_MS + 1000),
         ("timed", b"", RICH_NOW_MS),
         ("paid", b"999", None),
+        ("again", b"", RICH_NOW_MS + 1000),
     ]
 
 
