@@ -12,6 +12,7 @@ from aiohttp import web
 from ritornello.cli import INTERRUPTED
 from ritornello_cluster import Node
 from tests.api.servers import cluster_of_three, one_more, running, three_nodes
+from tests.cluster import test_node
 from tests.sdk.cli.commands import LONG_S, Shell
 from tests.waiting import until
 from tests.web_servers import web_server
@@ -86,6 +87,25 @@ async def test_only_a_current_list_shows_that_a_new_member_was_removed(
 def with_replica(settings, **changes):
     replica = replace(settings.node.replica, **changes)
     return replace(settings, node=replace(settings.node, replica=replica))
+
+
+async def test_with_the_printed_peers_emptied_voters_wait_for_the_standby(tmp_path: Path) -> None:
+    settings = three_nodes(tmp_path)
+    async with running(settings) as nodes:
+        shell = Shell(",".join(one.url for one in nodes))
+        far = with_replica(one_more(nodes[0], "far"), is_standby=True).node
+        async with Node(far):
+            result = await asyncio.to_thread(shell, "members", "add", "far", str(far.bind))
+    printed = result.errors.partition("--node-peers ")[2].strip().split(",")
+    assert sorted(printed) == sorted(f"{name}={address}" for name, address in far.peers.items())
+
+    voters = [replace(one.node, peers=far.peers) for one in settings]
+    async with test_node.running(voters):  # with their data, they do not need the standby
+        pass
+    emptied = [replace(one, data_directory=tmp_path / f"empty-{one.node_id}") for one in voters]
+    async with test_node.started(emptied) as empty:
+        waits = "waits for all its nodes: far cannot be reached"
+        await until(lambda: all(waits in node.replica.outage.reason for node in empty))
 
 
 async def test_a_standby_is_refused_below_its_level(tmp_path: Path) -> None:

@@ -14,6 +14,7 @@ from ritornello.models import MemberList, MemberView
 from ritornello.sync import Client
 
 _LOOK_S = 0.5
+_PEERS_MIN = 3  # a voter refuses a `node.peers` with two entries
 _CURRENT_LIST = Ask("GET", "/v1/members", {"consistency": "linearizable"})
 _CURRENT_LIST_TIMEOUT_S = 5.0
 
@@ -84,7 +85,20 @@ def add(global_options: GlobalOptions, *, node_id: str, address: str, waits: boo
         if _is_refused(member):
             client.remove_member(node_id)
             raise click.ClickException(f"{node_id} was not added. {member.problem}")
+        if member.standby:
+            _advise_peers(_members([client]))
     output.listing(_COLUMNS, _row, [member], is_json=global_options.is_json)
+
+
+def _advise_peers(all_members: list[MemberView]) -> None:
+    if len(all_members) < _PEERS_MIN:
+        return
+    peers = ",".join(f"{member.id}={member.address}" for member in all_members)
+    output.note(
+        "List the standby in the node.peers of each voter, so that they begin no empty cluster if "
+        "all lose their disks. With the Helm chart, set standby.members.\n"
+        f"  --node-peers {output.plain(peers)}"
+    )
 
 
 def _wait(nodes: list[Client], member: MemberView) -> MemberView:
