@@ -462,6 +462,13 @@ VALUES: tuple[Value, ...] = (
         {"items": {"type": "string", "pattern": "^[A-Za-z0-9._-]+=[^ ,=]+:[0-9]+$"}},
     ),
     Value(
+        "standby.members",
+        [],
+        "In the voters' release: the standbys that you have added, each as `ID=HOST:PORT`. If all "
+        "voters lose their volumes, they then wait, and begin no empty cluster.",
+        {"items": {"type": "string", "pattern": "^[A-Za-z0-9._-]+=[^ ,=]+:[0-9]+$"}},
+    ),
+    Value(
         "standby.address",
         "",
         "The `HOST:PORT` at which the voters reach the standby. Default: the name of its pod.",
@@ -569,6 +576,16 @@ VALUES: tuple[Value, ...] = (
         "The time after which each of these jobs fails. 0: six hours for a backup, one hour for a "
         "check, 280 seconds for the job for members, and 300 for `helm test`.",
         {"minimum": 0},
+    ),
+    Value(
+        "jobs.deadlineSeconds",
+        {},
+        "Deadlines of single jobs, such as `{members: 600}`. The keys are `backup`, `check`, "
+        "`members` and `test`. They override `jobs.activeDeadlineSeconds`, unless they are 0.",
+        {
+            "propertyNames": {"enum": ["backup", "check", "members", "test"]},
+            "additionalProperties": {"type": ["integer", "null"], "minimum": 0},
+        },
     ),
     Value(
         "workers",

@@ -150,6 +150,9 @@ restoreFrom: ""
 standby:
   # Make this release a standby of the cluster with these voters, each as `ID=HOST:PORT`.
   voters: []
+  # In the voters' release: the standbys that you have added, each as `ID=HOST:PORT`. If all voters
+  # lose their volumes, they then wait, and begin no empty cluster.
+  members: []
   # The `HOST:PORT` at which the voters reach the standby. Default: the name of its pod.
   address: ""
 
@@ -239,6 +242,9 @@ jobs:
   # The time after which each of these jobs fails. 0: six hours for a backup, one hour for a check,
   # 280 seconds for the job for members, and 300 for `helm test`.
   activeDeadlineSeconds: 0
+  # Deadlines of single jobs, such as `{members: 600}`. The keys are `backup`, `check`, `members`
+  # and `test`. They override `jobs.activeDeadlineSeconds`, unless they are 0.
+  deadlineSeconds: {}
 
 # Your apps, each under a name: see "Run your workers" in the chart's README.
 workers: {}

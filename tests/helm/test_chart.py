@@ -119,7 +119,7 @@ def test_selectors_and_ports_match_the_pods(manifests):
     for probe in ("startupProbe", "livenessProbe", "readinessProbe"):
         assert container[probe]["httpGet"]["port"] in ports
     for ingress in of_kind(manifests, "Ingress"):
-        assert list(ingress["metadata"]["annotations"].values()) == ["HTTPS"]
+        assert "HTTPS" in ingress["metadata"]["annotations"].values()
         [path] = ingress["spec"]["rules"][0]["http"]["paths"]
         backend = path["backend"]["service"]
         assert backend["port"]["name"] in {

@@ -1,7 +1,9 @@
 """No job of the chart waits or stays for ever."""
 
-from tests.helm.rendering import of_kind
-from tests.helm.test_metadata import COMPONENT, objects_with
+import pytest
+
+from tests.helm.rendering import of_kind, render
+from tests.helm.test_metadata import ALL_OBJECTS, COMPONENT, objects_with
 
 
 def jobs_with(**values):
@@ -16,6 +18,33 @@ def test_each_job_has_a_deadline():
     assert deadlines == {"members": 280, "test": 300, "check": 3600, "backup": 21600}
     for job in jobs_with(jobs={"activeDeadlineSeconds": 1_000_000}).values():
         assert job["spec"]["activeDeadlineSeconds"] == 1_000_000
+
+
+def test_a_job_can_have_its_own_deadline():
+    def deadlines(**jobs):
+        found = jobs_with(jobs=jobs)
+        return {name: job["spec"]["activeDeadlineSeconds"] for name, job in found.items()}
+
+    assert deadlines(deadlineSeconds={"members": 600}) == deadlines() | {"members": 600}
+    own = {"test": 1, "check": 2, "backup": 3_000_000}
+    assert deadlines(deadlineSeconds=own, activeDeadlineSeconds=9) == own | {"members": 9}
+    with pytest.raises(Exception, match="backups"):
+        deadlines(deadlineSeconds={"backups": 1})
+
+
+@pytest.mark.parametrize("first", [0, -5])
+def test_argo_cd_checks_between_the_nodes_and_the_workers(first):
+    wave = "argocd.argoproj.io/sync-wave"
+    later = {}
+    for manifest in render(
+        ALL_OBJECTS | {"commonAnnotations": {wave: str(first)} if first else {}}
+    ):
+        annotations = manifest["metadata"].get("annotations", {})
+        if offset := int(annotations.get(wave, 0)) - first:
+            later[annotations.get("argocd.argoproj.io/hook", manifest["kind"])] = offset
+    last = "Deployment ScaledObject TriggerAuthentication Ingress CronJob PersistentVolumeClaim"
+    assert later == {"Sync": 1} | dict.fromkeys(last.split(), 2)
+    assert jobs_with()["members"]["metadata"]["annotations"]["argocd.argoproj.io/hook"] == "PreSync"
 
 
 def test_the_job_for_members_starts_without_its_secrets():

@@ -23,7 +23,7 @@ esac
 """
 
 
-def change(directory, before, after, *, down=0, refuses=0, has_token=True):
+def change(directory, before, after, *, down=0, refuses=0, has_token=True, standbys=()):
     """Run the hook. Returns whether it succeeds, and its commands that change members."""
     manifests = render({"replicas": after})
     [hook] = only(manifests, "Job")["spec"]["template"]["spec"]["containers"]
@@ -38,7 +38,7 @@ def change(directory, before, after, *, down=0, refuses=0, has_token=True):
     variables = {one["name"]: one["value"] for one in hook["env"] if "value" in one}
     if before:
         [place] = [one["valueFrom"]["configMapKeyRef"] for one in hook["env"] if "value" not in one]
-        texts = read_texts(render({"replicas": before}))
+        texts = read_texts(render({"replicas": before, "standby": {"members": [*standbys]}}))
         variables["PEERS_BEFORE"] = texts[place["name"], place["key"]]
     variables["FOUND"] = " ".join(f'"{RELEASE}-{number}"' for number in range(before))
     variables |= {"PATH": f"{directory}:{os.defpath}", "REFUSES": str(refuses)}
@@ -71,6 +71,12 @@ def test_the_number_of_pods_stays_if_the_members_cannot_change(tmp_path):
 def test_an_upgrade_that_keeps_the_number_can_repair_a_cluster(tmp_path):
     assert change(tmp_path, 3, 3, down=99) == (True, [])
     assert change(tmp_path, 0, 3, down=99) == (True, [])  # Argo CD runs it before it installs
+
+
+def test_a_standby_does_not_count_as_a_node(tmp_path):
+    standbys = [f"{RELEASE}-west-0=west.example.org:7600"]
+    assert change(tmp_path, 3, 3, down=99, standbys=standbys) == (True, [])
+    assert change(tmp_path, 5, 3, down=99, standbys=standbys) == (False, [])
 
 
 def test_a_missing_secret_stops_only_a_change_of_the_number(tmp_path):

@@ -76,3 +76,16 @@ async def test_recover_makes_the_new_cluster_once(tmp_path):
     assert run() == ""
     assert not examine(tmp_path / "node", "west").wrong
     assert not examine(tmp_path / "before-west", "ritornello").wrong
+
+
+@pytest.mark.slow
+def test_voters_list_their_standby_without_a_restart():
+    values = yaml.safe_load(re.findall(r"```yaml\n(.*?)```", _SECTION, re.DOTALL)[1])
+    manifests = render(values, name="east")
+    peers = read_texts(manifests)["east-ritornello-members", "peers"].split(",")
+    assert peers[3:] == values["standby"]["members"]
+    for kind in ("StatefulSet", "Job"):
+        assert only(manifests, kind) == only(render({}, name="east"), kind)
+    for change in ({"restore": True}, {"replicas": 1}, {"fullnameOverride": "ritornello-west"}):
+        with pytest.raises(Exception, match=r"standby\.members"):
+            render(values | change)

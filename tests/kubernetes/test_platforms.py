@@ -2,6 +2,7 @@
 
 import base64
 import os
+from itertools import groupby
 from pathlib import Path
 
 import pytest
@@ -38,22 +39,28 @@ def outcome(job):
     return until(find_ends).pop()
 
 
+def stage_of(manifest):
+    annotations = manifest["metadata"].get("annotations", {})
+    is_early = annotations.get("argocd.argoproj.io/hook") == "PreSync"
+    return not is_early, int(annotations.get("argocd.argoproj.io/sync-wave", 0))
+
+
 def sync(*more):
-    """Run the hooks, and then apply all else, as Argo CD does. Returns the log of a failed hook."""
+    """Apply hooks and waves in Argo CD's order. Returns the log of a failed hook."""
     text = inside("helm template ritornello helm/ritornello -n work -f mine.yaml --skip-tests")
-    manifests = list(filter(None, yaml.safe_load_all(text)))
-    hooks = [manifest for manifest in manifests if manifest["kind"] == "Job"]
-    hooks.sort(key=lambda hook: int(hook["metadata"]["annotations"].get("helm.sh/hook-weight", 0)))
+    manifests = sorted([*more, *filter(None, yaml.safe_load_all(text))], key=stage_of)
+    for _, (*stage,) in groupby(manifests, stage_of):
+        names = [(manifest["kind"], manifest["metadata"]["name"]) for manifest in stage]
+        for kind, name in names:
+            if kind == "Job":
+                kubectl(f"delete job {name} --ignore-not-found")
+        apply(*stage)
 
-    for hook in hooks:
-        name = hook["metadata"]["name"]
-        kubectl(f"delete job {name} --ignore-not-found")
-        apply(hook)
-        if outcome(name) == "Failed":
-            return kubectl(f"logs job/{name}")
-
-    apply(*more, *(manifest for manifest in manifests if manifest not in hooks))
-    kubectl("rollout status statefulset/ritornello --timeout 5m")
+        for kind, name in names:
+            if kind == "Job" and outcome(name) == "Failed":
+                return kubectl(f"logs job/{name}")
+            if kind in {"StatefulSet", "Deployment"}:
+                kubectl(f"rollout status {kind.lower()}/{name} --timeout 5m")
     return None
 
 
@@ -111,9 +118,15 @@ def test_a_sync_brings_an_existing_secret():
         "volumeMounts": [{"name": "code", "mountPath": "/code"}],
     }
     kubectl("create configmap code --from-file examples/kubernetes/shop.py")
+    readme.add_values({"replicas": 3, "auth": {"existingSecret": "ritornello-auth"}})
     readme.add_values({"workers": {"shop": app}})
     assert "requires a token" in sync()
+    assert get("deployments")["items"] == []
     assert pods() == before
+
+    # The check comes after a Secret of the same sync.
+    token = {"metadata": {"name": "later"}, "data": {"token": secret["data"]["admin-token"]}}
+    assert sync(secret | token) is None
 
 
 def test_a_template_can_be_applied_twice():

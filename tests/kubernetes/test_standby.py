@@ -52,7 +52,7 @@ def test_the_data_outlives_all_voters():
     readme.run("A standby in another region", 0)
     assert "members add ritornello-west-0" in readme.run("A standby in another region", 1)
     readme.run("A standby in another region", 2, RITORNELLO_URL=URL, RITORNELLO_TOKEN=token)
-    readme.upgrade({})  # its job for members must keep the standby
+    readme.upgrade(readme.values("List the standby at the voters"))  # its job must keep the standby
     assert sum(one.get("standby", False) for one in members()) == 1
     ritornello("new ship --key late --data 'with the standby'")
     assert data_of("late") == "with the standby"

@@ -18,12 +18,20 @@ annotations:
 {{/*
 Labels and annotations of an object. Takes `root`, and optionally `component`, `labels` and
 `annotations`. Here and in pods, the chart's own labels win, because selectors need them.
+
+`wave` orders an Argo CD sync: the nodes are in wave 0, the workers' checks in 1, and the workers
+in 2. A wave waits until all earlier objects are healthy, so objects that may not be are in 2 too.
 */}}
 {{- define "ritornello.metadata" -}}
 {{- $values := .root.Values -}}
 {{- $own := include "ritornello.labels" .root | fromYaml -}}
 {{- $labels := list $values.commonLabels .labels $own (dict "app.kubernetes.io/component" .component) -}}
-{{- include "ritornello.labelsAndAnnotations" (list $labels (list $values.commonAnnotations .annotations)) -}}
+{{- $wave := dict -}}
+{{- with .wave -}}
+{{- $key := "argocd.argoproj.io/sync-wave" -}}
+{{- $wave = dict $key (get ($values.commonAnnotations | default dict) $key | add . | toString) -}}
+{{- end -}}
+{{- include "ritornello.labelsAndAnnotations" (list $labels (list $values.commonAnnotations $wave .annotations)) -}}
 {{- end -}}
 
 {{/*

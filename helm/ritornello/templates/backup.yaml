@@ -4,7 +4,7 @@ apiVersion: batch/v1
 kind: CronJob
 metadata:
   name: {{ $name }}
-  {{- include "ritornello.metadata" (dict "root" $) | nindent 2 }}
+  {{- include "ritornello.metadata" (dict "root" $ "wave" 2) | nindent 2 }}
 spec:
   schedule: {{ .Values.backup.schedule | quote }}
   concurrencyPolicy: Forbid
@@ -14,7 +14,7 @@ spec:
       {{- include "ritornello.metadata" (dict "root" $ "component" "backup") | nindent 6 }}
     spec:
       # A job that never ends would prevent all later backups.
-      activeDeadlineSeconds: {{ ($.Values.jobs).activeDeadlineSeconds | default 21600 | int }}
+      activeDeadlineSeconds: {{ (($.Values.jobs).deadlineSeconds).backup | default ($.Values.jobs).activeDeadlineSeconds | default 21600 | int }}
       backoffLimit: 3
       template:
         metadata:
@@ -78,7 +78,7 @@ apiVersion: v1
 kind: PersistentVolumeClaim
 metadata:
   name: {{ $name }}
-  {{- include "ritornello.metadata" (dict "root" $ "annotations" (dict "helm.sh/resource-policy" "keep")) | nindent 2 }}
+  {{- include "ritornello.metadata" (dict "root" $ "wave" 2 "annotations" (dict "helm.sh/resource-policy" "keep")) | nindent 2 }}
 spec:
   accessModes: [ReadWriteOnce]
   {{- with .Values.backup.storageClass }}

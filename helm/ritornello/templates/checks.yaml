@@ -41,6 +41,19 @@
 {{- fail (printf "the standby would have the id of the voter %s: give its release another name" .) }}
 {{- end }}
 {{- end }}
+{{- with (.Values.standby).members }}
+{{- if or $.Values.restore $.Values.restoreFrom $.Values.recover }}
+{{- fail "a restored or recovered cluster would wait for the old standby: set standby.members to []" }}
+{{- end }}
+{{- if eq (int $.Values.replicas) 1 }}
+{{- fail "standby.members is for a release with three or five voters: set it to []" }}
+{{- end }}
+{{- range . }}
+{{- if regexMatch (printf "^%s-[0-9]+=" (include "ritornello.fullname" $)) . }}
+{{- fail (printf "standby.members has %s, which is the id of a voter: list only standbys" .) }}
+{{- end }}
+{{- end }}
+{{- end }}
 {{- /* "The newest" could be another backup when the first node loses its volume and restores again. */}}
 {{- if and .Values.restoreFrom (not (regexMatch "^(?i:s3)://.+/.+[.]db$" (trim .Values.restoreFrom))) }}
 {{- fail "restoreFrom must name one backup, such as s3://BUCKET/PREFIX/CLUSTER/NAME.db: list the bucket, and choose one" }}

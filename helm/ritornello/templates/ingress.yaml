@@ -7,7 +7,7 @@ metadata:
   {{- if and (include "ritornello.tlsSecret" .) (not .Values.ingress.proxyPort) }}
   {{- $_ := merge $annotations (dict "nginx.ingress.kubernetes.io/backend-protocol" "HTTPS") }}
   {{- end }}
-  {{- include "ritornello.metadata" (dict "root" $ "annotations" $annotations) | nindent 2 }}
+  {{- include "ritornello.metadata" (dict "root" $ "wave" 2 "annotations" $annotations) | nindent 2 }}
 spec:
   {{- with .Values.ingress.className }}
   ingressClassName: {{ . }}

@@ -15,7 +15,7 @@ metadata:
   name: {{ $name }}-members
   {{- include "ritornello.metadata" (dict "root" $) | nindent 2 }}
 data:
-  peers: {{ join "," $peers }}
+  peers: {{ concat $peers ((.Values.standby).members | default list) | join "," }}
 {{- /* A standby must not change the members of its cluster, and before a recovery none responds. */}}
 {{- if not (or (.Values.standby).voters .Values.recover) }}
 ---
@@ -27,10 +27,11 @@ kind: Job
 metadata:
   name: {{ $name }}-members
   {{- $hook := dict "helm.sh/hook" "pre-upgrade,pre-rollback" "helm.sh/hook-delete-policy" "before-hook-creation,hook-succeeded" }}
+  {{- $_ := merge $hook (dict "argocd.argoproj.io/hook" "PreSync" "argocd.argoproj.io/hook-delete-policy" "BeforeHookCreation,HookSucceeded") }}
   {{- include "ritornello.metadata" (dict "root" $ "component" "members" "annotations" $hook) | nindent 2 }}
 spec:
   # Less than Helm's five minutes, so that the job does not start after Helm has given up.
-  activeDeadlineSeconds: {{ ($.Values.jobs).activeDeadlineSeconds | default 280 | int }}
+  activeDeadlineSeconds: {{ (($.Values.jobs).deadlineSeconds).members | default ($.Values.jobs).activeDeadlineSeconds | default 280 | int }}
   ttlSecondsAfterFinished: 86400 # Helm leaves a failed job, even when it uninstalls
   backoffLimit: 2
   template:
@@ -52,7 +53,9 @@ spec:
           args:
             - |
               give_up() {
-                if [ "${PEERS_BEFORE:-$PEERS}" = "$PEERS" ]; then
+                # Standbys are no pods of this release, so they do not count.
+                before=$(echo "${PEERS_BEFORE:-$PEERS}" | tr , '\n' | grep '^{{ $name }}-[0-9]*=' | paste -s -d , -)
+                if [ "$before" = "$PEERS" ]; then
                   echo "$1; continuing, because the number of nodes stays"
                   exit 0
                 fi

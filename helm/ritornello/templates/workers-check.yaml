@@ -13,10 +13,12 @@ metadata:
   name: {{ $worker.fullname }}-check
   {{- /* With this weight, it runs before the members change. */}}
   {{- $hook := dict "helm.sh/hook" "pre-upgrade" "helm.sh/hook-weight" "-1" "helm.sh/hook-delete-policy" "before-hook-creation" }}
-  {{- include "ritornello.metadata" (dict "root" $ "component" "check" "annotations" $hook) | nindent 2 }}
+  {{- /* Argo CD would run a pre-upgrade hook before the cluster exists. */}}
+  {{- $_ := merge $hook (dict "argocd.argoproj.io/hook" "Sync" "argocd.argoproj.io/hook-delete-policy" "BeforeHookCreation") }}
+  {{- include "ritornello.metadata" (dict "root" $ "wave" 1 "component" "check" "annotations" $hook) | nindent 2 }}
 spec:
   ttlSecondsAfterFinished: 86400 # the log of a check that passed can have warnings
-  activeDeadlineSeconds: {{ ($.Values.jobs).activeDeadlineSeconds | default 3600 | int }}
+  activeDeadlineSeconds: {{ (($.Values.jobs).deadlineSeconds).check | default ($.Values.jobs).activeDeadlineSeconds | default 3600 | int }}
   backoffLimit: 0
   template:
     metadata:

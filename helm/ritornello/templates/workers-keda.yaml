@@ -8,7 +8,7 @@ apiVersion: keda.sh/v1alpha1
 kind: TriggerAuthentication
 metadata:
   name: {{ $worker.fullname }}
-  {{- include "ritornello.metadata" (dict "root" $) | nindent 2 }}
+  {{- include "ritornello.metadata" (dict "root" $ "wave" 2) | nindent 2 }}
 spec:
   secretTargetRef:
     - {parameter: token, name: {{ $worker.tokenSecret | quote }}, key: token}
@@ -17,7 +17,7 @@ apiVersion: keda.sh/v1alpha1
 kind: ScaledObject
 metadata:
   name: {{ $worker.fullname }}
-  {{- include "ritornello.metadata" (dict "root" $) | nindent 2 }}
+  {{- include "ritornello.metadata" (dict "root" $ "wave" 2) | nindent 2 }}
 spec:
   scaleTargetRef:
     name: {{ $worker.fullname }}

@@ -6,7 +6,7 @@ kind: Deployment
 metadata:
   name: {{ $worker.fullname }}
   {{- $checksum := dict "checksum/code" (include "ritornello.workerCode" $both) }}
-  {{- include "ritornello.metadata" (dict "root" $ "component" (printf "worker-%s" $worker.name) "annotations" $checksum) | nindent 2 }}
+  {{- include "ritornello.metadata" (dict "root" $ "wave" 2 "component" (printf "worker-%s" $worker.name) "annotations" $checksum) | nindent 2 }}
 spec:
   {{- if not $worker.keda }}
   replicas: {{ int $worker.replicas }}

@@ -13,7 +13,7 @@ metadata:
 spec:
   {{- include "ritornello.podSpec" . | nindent 2 }}
   restartPolicy: Never
-  activeDeadlineSeconds: {{ ($.Values.jobs).activeDeadlineSeconds | default 300 | int }}
+  activeDeadlineSeconds: {{ (($.Values.jobs).deadlineSeconds).test | default ($.Values.jobs).activeDeadlineSeconds | default 300 | int }}
   containers:
     - name: round-trip
       {{- include "ritornello.container" . | nindent 6 }}
