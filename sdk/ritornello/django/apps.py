@@ -11,7 +11,12 @@ from django.utils.module_loading import autodiscover_modules
 from ritornello.django import sharing
 from ritornello.django.checks import check
 from ritornello.django.conf import MODULE, add_own_hooks, imports, project_app
-from ritornello.django.connections import Connections, ask_default_database, has_default_database
+from ritornello.django.connections import (
+    Connections,
+    ask_default_database,
+    has_default_database,
+    is_outage,
+)
 from ritornello.django.outbox import aliases, courier_of
 from ritornello.django.real_cluster import watch_tests
 from ritornello.django.task_queues import keep_queues_defined
@@ -40,7 +45,9 @@ def _add_hooks() -> None:
     app.add_hooks(Connections())
     watch_tests(app)
     if has_default_database():
-        app.parts.needs.append(Need("Django's default database", ask_default_database))
+        need = Need("Django's default database", ask_default_database, is_outage)
+        app.parts.needs.append(need)
+        app.add_hooks(need)
     for alias in aliases():
         app.add_hooks(courier_of(alias))
     add_own_hooks(app)

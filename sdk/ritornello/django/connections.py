@@ -8,11 +8,21 @@ from collections.abc import Callable, Iterator
 from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import contextmanager, suppress
 from contextvars import ContextVar
+from traceback import walk_tb
 from typing import Any, ParamSpec, TypeVar
 
 from asgiref.sync import SyncToAsync, ThreadSensitiveContext
-from django.db import DEFAULT_DB_ALIAS, Error, close_old_connections, connections, reset_queries
+from django.db import (
+    DEFAULT_DB_ALIAS,
+    Error,
+    InterfaceError,
+    OperationalError,
+    close_old_connections,
+    connections,
+    reset_queries,
+)
 from django.db.backends.base.base import BaseDatabaseWrapper
+from django.db.utils import DatabaseErrorWrapper
 
 from ritornello.django import sharing
 from ritornello.front import running_loop
@@ -108,6 +118,18 @@ def ask_default_database() -> None:
                 raise ConnectionError("it accepts connections, but answers no query")
     finally:
         _close(connection)
+
+
+def is_outage(error: BaseException) -> bool:
+    """Whether an error means that the default database does not respond."""
+    if not isinstance(error, OperationalError | InterfaceError):
+        return False
+    # The error does not name its database, but the object that has raised it does.
+    return any(
+        frame.f_locals["self"].wrapper.alias == DEFAULT_DB_ALIAS
+        for frame, _ in walk_tb(error.__traceback__)
+        if frame.f_code is DatabaseErrorWrapper.__exit__.__code__
+    )
 
 
 @contextmanager

@@ -29,6 +29,7 @@ from ritornello.functions.execution.leaks import (
     refuse_plain_caller,
     warn_if_plain_receiver,
 )
+from ritornello.functions.needs import hand_back_for
 from ritornello.functions.options import PAUSE_MAX_MS, PAUSE_MS, defaults_of
 from ritornello.functions.schedules.times import Schedule
 from ritornello.functions.values.final import checked, first_error, is_final, mark_final, summary_of
@@ -246,8 +247,8 @@ class ActiveRun(HeldRun):
         return end if isinstance(end, Exception) and has_gone_on else None
 
     def is_postponed_by(self, error: BaseException) -> bool:
-        """Whether an error is, or contains, the request to try again `Later`."""
-        return bool(found_in(error, Later))
+        """Whether an error is, or contains, the request to try again `Later`, or hands back."""
+        return bool(found_in(error, Later) or hand_back_for(error))
 
     def stay_during_timers(self) -> None:
         """Keep the run on its worker during an `asyncio.sleep` of any length."""

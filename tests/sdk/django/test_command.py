@@ -1,6 +1,7 @@
 """`manage.py ritornello`, in processes of its own."""
 
 import subprocess
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from importlib.metadata import version
 
@@ -11,6 +12,7 @@ from ritornello.testing.ports import free_ports
 from tests.sdk.apps import connections_of
 from tests.sdk.cli.test_health import wait_for as wait_for_probe
 from tests.sdk.django.projects import MANAGE, environment, manage, sqlite
+from tests.waiting import until_sync
 
 pytestmark = pytest.mark.live
 
@@ -23,6 +25,44 @@ from ritornello.django import app
 async def version():
     logging.getLogger("django").warning("from Django")
     return {}
+"""
+
+WITH_DATABASE = """
+from asgiref.sync import sync_to_async
+from django.db import connection
+
+import ritornello
+from ritornello.django import app
+
+def query(name):
+    with open("calls", "a") as calls:
+        print(name, file=calls)
+    connection.cursor().execute("SELECT 1")
+    return name
+
+@app.function(attempts=1)
+def in_step():
+    try:
+        return app.step.options(attempts=1)(query, "step")
+    except ritornello.errors.StepFailed:
+        return "fallback"
+
+@app.aio.function(attempts=1)
+async def in_async_step():
+    return await app.aio.step(sync_to_async(query), "async")
+
+@app.function(attempts=1)
+def in_body():
+    return query("body")
+
+@app.function(attempts=1)
+def buggy():
+    raise ValueError
+
+@app.handler("letters", max_attempts=1)
+def letters(session):
+    [message] = session.receive()
+    return ritornello.Finish(query(message.name), keep="1h")
 """
 
 
@@ -87,8 +127,8 @@ def test_a_worker_that_reloads_outlives_a_bad_edit(tmp_path, ritornello_server):
 
 
 @pytest.mark.parametrize("options", [(), ("--isolate",)])
-def test_a_worker_takes_nothing_until_its_database_answers(tmp_path, ritornello_server, options):
-    (tmp_path / "extra.py").write_text(EXTRA.format(1))
+def test_only_work_that_needs_the_database_waits_for_it(tmp_path, ritornello_server, options):
+    (tmp_path / "extra.py").write_text(EXTRA.format(1) + WITH_DATABASE)
     settings = {
         "DATABASES": {"default": sqlite(tmp_path / "volume" / "shop.db")},
         "RITORNELLO": {"URL": ritornello_server.url, "IMPORTS": ["extra"]},
@@ -101,16 +141,56 @@ def test_a_worker_takes_nothing_until_its_database_answers(tmp_path, ritornello_
     (port,) = free_ports(1)
     why = "waiting for Django's default database: OperationalError: unable to open database file"
     with connections_of(app) as client:
-        run = version.start()
         with worker(tmp_path, *options, **settings) as stopped_while_it_waits:
             wait_for(stopped_while_it_waits, why)
+
+        names = ("in_step", "in_async_step", "in_body", "buggy")
+        *runs, buggy = (app.function(name=name)(lambda: None).start() for name in names)
+        client.send(("letters", "a"), "handler", start=b"")
+        letter = client.get(("letters", "a"))
+        ids = [letter.id, *(run.id for run in runs)]
         with worker(tmp_path, *options, f"--health-bind=127.0.0.1:{port}", **settings):
+            assert version.start().result(timeout=120) == 1
+            with pytest.raises(ritornello.errors.RunParked):
+                buggy.result(timeout=120)
             wait_for_probe(port, "/readyz", "503", why)
-            assert client.get(run.id).epoch == 0
+
+            # The second hand-back does not repeat what came before the query.
+            until_sync(lambda: all(times_handed_back(client.get(id)) > 1 for id in ids))
+            calls = (tmp_path / "calls").read_text().split()
+            assert sorted(calls) == ["async", "body", "handler", "step"]
 
             (tmp_path / "volume").mkdir()
-            assert run.result(timeout=120) == 1
+            assert [run.result(timeout=120) for run in runs] == ["step", "async", "body"]
+            until_sync(lambda: client.get(letter.id).data == b"handler")
             wait_for_probe(port, "/readyz", "200")
+
+
+def times_handed_back(view):
+    assert {end.cause for end in view.history} <= {"shutdown"}
+    return sum(end.times for end in view.history)
+
+
+@pytest.mark.skipif(version("django").startswith("5."), reason="needs Django 6")
+def test_a_task_that_cannot_connect_has_not_failed(tmp_path, ritornello_server):
+    task = "from django.tasks import task\n@task\ndef count(): return query('task')\n"
+    (tmp_path / "extra.py").write_text(WITH_DATABASE + task)
+    settings = {
+        "TASKS": {"default": {"BACKEND": "ritornello.django.tasks.Backend"}},
+        "DATABASES": {"default": sqlite(tmp_path / "volume" / "shop.db")},
+        "RITORNELLO": {"URL": ritornello_server.url},
+    }
+    code = (
+        "import time; from extra import count; result = count.enqueue()\n"
+        "while not result.is_finished: time.sleep(0.1); result.refresh()\n"
+        "print(result.status, result.errors)"
+    )
+    words = ("shell", f"--pythonpath={tmp_path}", "-c", code)
+    with ThreadPoolExecutor() as pool, worker(tmp_path, **settings) as process:
+        caller = pool.submit(manage, *words, **settings)
+        wait_for(process, "is handed back")
+        (tmp_path / "volume").mkdir()
+        assert "SUCCESSFUL []" in caller.result().stdout
 
 
 def test_a_project_without_functions_is_told_where_they_belong():

@@ -46,7 +46,7 @@ class Watch:
         self.stage = stage  # why there is no worker yet
         self.worker: AnyWorker | None = None
         self.is_stopping = False
-        self.why_waiting: Callable[[], str] = str  # its text replaces `stage`, unless it is empty
+        self.why_waiting: Callable[[], str] = str  # a service that has not responded yet
         self.why_useless = ""  # why the worker has to hand back all its runs
         self.why_stuck: Callable[[], str] = str  # a reason that only the command knows
         self.on_stuck: Callable[[], object] = str  # called when the worker is no longer live
@@ -91,7 +91,9 @@ class Watch:
             return Health(not_live, STOPPING.not_ready)
 
         # A ready worker stays ready during an election, or a move to another node.
-        problem = stuck or self.why_useless or one_line(self.worker.intake.trouble)
+        problem = (
+            stuck or self.why_useless or self.why_waiting() or one_line(self.worker.intake.trouble)
+        )
         if not problem:
             self._ready_s = now_s
         not_ready = problem if now_s - self._ready_s >= OUTAGE_S else ""

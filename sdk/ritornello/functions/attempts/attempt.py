@@ -48,6 +48,7 @@ from ritornello.functions.execution.leaks import needs_sealed_worker
 from ritornello.functions.execution.places import place_of_error
 from ritornello.functions.hooks import Around
 from ritornello.functions.log import log
+from ritornello.functions.needs import hand_back_for, raise_if_still_unmet
 from ritornello.functions.values.final import summary_of
 from ritornello.functions.world.interface import World
 from ritornello.runs.causes import with_own_place
@@ -255,6 +256,7 @@ class Attempt:
         )
         self._around = Around(hooks, lambda hook: hook.attempt(run))
         self._around.enter()
+        raise_if_still_unmet(self._world.view.history)
 
     # From the function to its ending
 
@@ -384,6 +386,8 @@ class Attempt:
 
     async def _decide(self, report: Report, others: int | None = None) -> Ending:
         """Ask `ending_of`, and find out what it needs."""
+        if report.error is not None:
+            report = replace(report, error=hand_back_for(report.error) or report.error)
         run = self._circumstances(others)
         while isinstance(decision := ending_of(report, run), Need):
             self._undecided = report.error

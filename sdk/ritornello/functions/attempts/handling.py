@@ -15,6 +15,7 @@ from ritornello.functions.execution.places import hang_in
 from ritornello.functions.handler_definition import HandlerDefinition
 from ritornello.functions.hooks import AroundHandler, Hooks
 from ritornello.functions.log import handled_session, never_failing
+from ritornello.functions.needs import hand_back_for
 from ritornello.functions.world.access import Backend
 from ritornello.functions.world.rehearsal import in_test
 from ritornello.functions.world.time_limit import TimeLimit, log_hang
@@ -48,6 +49,10 @@ def handle_for(
                 return handling.note(await definition.call(session))
         except SystemExit as error:
             raise _failure_for(error, session) from error
+        except Exception as error:
+            if session.is_held and (unreachable := hand_back_for(error)):
+                return unreachable.verdict
+            raise
 
     # `frames.stack_of_thread` knows this function by its name.
     def handle_sync(session: HeldSession) -> object:
@@ -59,6 +64,10 @@ def handle_for(
                 return handling.note(definition.call(session))
         except SystemExit as error:
             raise _failure_for(error, session) from error
+        except Exception as error:
+            if session.is_held and (unreachable := hand_back_for(error)):
+                return unreachable.verdict
+            raise
 
     return wraps(original.call)(handle_async if original.is_async else handle_sync)
 

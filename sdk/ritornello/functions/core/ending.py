@@ -7,6 +7,7 @@
 
     has any error                 was cancelled meanwhile         comes back at once, to undo
     has raised `Park`                                             is parked
+    cannot reach its database     the worker never has            is handed back
     has raised `Later`                                            is stored
     has failed                    the error is final              is given up
     has failed                    was the last attempt            is given up
@@ -39,7 +40,7 @@ from msgspec import Struct
 
 from ritornello.errors import SecretMissing
 from ritornello.functions.core.fitting import HAND_BACK
-from ritornello.functions.core.interruptions import Later, found_in
+from ritornello.functions.core.interruptions import Later, Unreachable, found_in
 from ritornello.functions.core.reports import Misfit, Report
 from ritornello.functions.values.final import is_final, summary_of
 from ritornello.models import Cause, Policy, SessionView
@@ -257,6 +258,8 @@ def _put_off(verdict: Store, run: Circumstances) -> Ending:
 
 
 def _store_for(later: Later, run: Circumstances) -> Store:
+    if isinstance(later, Unreachable):
+        return later.verdict
     after_s = min(seconds_of(later.after, "after", run.now_ms / 1000), _LATER_MAX_S)
     if run.deadline_ms is not None and run.deadline_ms > run.now_ms:
         after_s = min(after_s, (run.deadline_ms - run.now_ms) / 1000)

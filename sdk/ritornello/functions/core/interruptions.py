@@ -7,10 +7,13 @@ from typing import TypeVar
 
 from ritornello.fields import Seconds
 from ritornello.models import SessionMessage
-from ritornello.runs.records import CANCEL
+from ritornello.runs.records import CANCEL, NEEDS_DATABASE
 from ritornello.times import seconds_of
+from ritornello.verdicts import Store
 
 E = TypeVar("E", bound=BaseException)
+
+_UNREACHABLE_S = 5
 
 
 class Later(Exception):
@@ -36,6 +39,15 @@ class Later(Exception):
 
     def __str__(self) -> str:
         return self.reason or f"continue after {self.after}"
+
+
+class Unreachable(Later):
+    """The worker has never reached a database that the work uses: see `needs`."""
+
+    verdict = Store(_UNREACHABLE_S, NEEDS_DATABASE, "shutdown")
+
+    def __init__(self) -> None:
+        super().__init__(_UNREACHABLE_S, NEEDS_DATABASE)
 
 
 class Cancelled(BaseException):

@@ -7,6 +7,7 @@ from typing import Any, NamedTuple
 from ritornello.errors import Outcome, StepFailed
 from ritornello.functions.core.interruptions import Later
 from ritornello.functions.log import log
+from ritornello.functions.needs import hand_back_for
 from ritornello.functions.values.final import summary_of
 from ritornello.runs.lines import one_line
 from ritornello.verdicts import Park
@@ -46,6 +47,8 @@ class Tries(NamedTuple):
             try:
                 return await once(attempt)
             except Exception as error:
+                if unreachable := hand_back_for(error):
+                    raise unreachable from None
                 if self.attempts is None or isinstance(error, (Park, Later, PutOff, *final)):
                     raise
 
