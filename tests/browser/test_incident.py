@@ -233,6 +233,9 @@ async def test_a_task_without_code_is_not_for_later(page, running, app):
     rows = page.get_by_role("table").first.locator("tbody tr")
     await expect(rows.last).to_contain_text("1 without a worker that fits")
     await expect(rows.locator("td:nth-of-type(4)")).to_have_text(["1", "1"])
+    await expect(rows.locator("td:nth-of-type(2)")).to_have_text(["1", "1"])
+    await page.goto(running.url)
+    await expect(page.get_by_text("1 due, 0 with workers, 1 for later")).to_be_visible()
 
 
 async def test_tasks_go_by_their_names(page: "Page", running: Running, app: ritornello.App) -> None:
