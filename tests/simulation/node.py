@@ -137,7 +137,9 @@ class SimNode:
         self._journal = journal
         self._waiting = []
         self._is_writing = False
-        level = self.settings.level if self.starts else min(self.first_level, self.settings.level)
+        level = LEVEL if self.starts else self.first_level
+        if self.settings.level < ReplicaSettings().level:  # the plan keeps an earlier release
+            level = self.settings.level
         self.starts += 1
         self.is_up, self.is_refusing = True, False
         self._knows_history = level >= DECLARATIONS_LEVEL

@@ -5,6 +5,7 @@ from dataclasses import replace
 import pytest
 
 from ritornello.functions.attempts import unreceived
+from ritornello_cluster.replica import ReplicaSettings
 from ritornello_state import inboxes
 from ritornello_state.execution import Executor
 from ritornello_state.members import VERDICTS_LEVEL
@@ -13,7 +14,15 @@ from tests.simulation.checks import ViolationError
 from tests.simulation.cluster import Plan, simulate
 
 # Few faults and no other clients, so that a short simulation has many verdicts.
-CALM = Plan(fault_s=5, fault_every_s=2, writers=0, workers=0, talkers=2, listeners=2)
+CALM = Plan(
+    fault_s=5,
+    fault_every_s=2,
+    writers=0,
+    workers=0,
+    talkers=2,
+    listeners=2,
+    settings=ReplicaSettings(lease_grace_ms=1_000, lease_grace_max_ms=4_000),
+)
 SEEDS = range(10)
 
 # Bugs, each with the violation that it causes.
@@ -22,7 +31,7 @@ BUGS = [
     ("some silently", inboxes.Inboxes, "report_removal", lambda *_: None),
     ("some silently", unreceived, "_report", lambda *_: None),
     ("no holder has got", inboxes.Inboxes, "keeps_start", lambda *_: False),
-    ("has come again", Tables, "forget_handled", lambda tables: tables.handled.clear()),
+    ("come again|not recover", Tables, "forget_handled", lambda tables: tables.handled.clear()),
     ("has come again", unreceived, "_handled", lambda *_: 0),
     ("does not cover", inboxes.Inboxes, "check_end", lambda *_: None),
 ]
