@@ -85,8 +85,9 @@ class Reporting(Hooks):
             try:
                 yield
             except Exception as error:
-                # Losing the session is no failure of its handler.
-                if not (isinstance(error, LeaseLost) and session.is_lost):
+                # A lost session or a late message is no failure of the handler.
+                is_lost = isinstance(error, LeaseLost) and session.is_lost
+                if not is_lost and not session.inbox.is_overtaken(error):
                     events.fail(error)
                 raise
 

@@ -118,8 +118,7 @@ class _Handling:
         if isinstance(error, Park):
             self.note(error)
         elif self._session.inbox.is_overtaken(error):
-            self.note(OVERTAKEN)
-            error = None
+            self.note(OVERTAKEN)  # hooks still get the error, because the work will be repeated
         try:
             if self._around is not None:
                 failure = self._error_for_hooks(error)
