@@ -1,8 +1,9 @@
 """Compares a handler in an app with a bare `Worker`: `python -m benchmarks.handlers`.
 
-A new worker process drains a backlog at one node, with a handler that only returns `Remove()`. The
-app runs under `ritornello run`. The first tenth of the backlog is a warm-up. The two workers are
-measured in pairs, in alternating order. The table shows medians, and the range of the pairs.
+Each worker drains backlogs at one node, with a handler that only returns `Remove()`. The app runs
+under `ritornello run`. The first pair, and the first tenth of each backlog, are a warm-up. A pair's
+two drains follow each other at once, in alternating order, because a machine's speed drifts. The
+table shows medians, and the range of the pairs.
 """
 
 import argparse
@@ -10,6 +11,8 @@ import asyncio
 import subprocess
 import sys
 import tempfile
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
 from dataclasses import dataclass
 from pathlib import Path
 from statistics import median
@@ -25,7 +28,6 @@ from ritornello_api.dev import LocalCluster
 GOAL = 0.95  # the app's throughput, as a share of the bare worker's
 
 _WORKER = "benchmarks.handlers_worker"
-_THEME = "backlog"
 _DATA = bytes(256)
 _BATCH = 500
 _DRAIN_MAX_S = 300
@@ -38,49 +40,71 @@ class Drain(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class Backlog:
-    """A theme that is filled again for each measurement."""
+    """A worker's theme, which is filled again for each measurement."""
 
     client: Client
-    url: str
-    log: Path
+    theme: str
     sessions: int
-    concurrency: int
+    figures: asyncio.StreamReader  # the worker prints a line for each backlog
+    log: Path
 
     async def fill(self) -> None:
+        await self.client.pause_theme(self.theme)
         for start in range(0, self.sessions, _BATCH):
             batch = range(min(_BATCH, self.sessions - start))
-            await asyncio.gather(*(self.client.new(_THEME, _DATA, after=0) for _ in batch))
+            await asyncio.gather(*(self.client.new(self.theme, _DATA, after=0) for _ in batch))
 
-    async def drain(self, style: str, *, in_app: bool) -> Drain:
-        """Measure a new worker. Raises `SystemFailed` unless it removes every session."""
-        run_app = ["ritornello.cli", "run", _WORKER, f"--concurrency={self.concurrency}"]
-        command = [sys.executable, "-m", *(run_app if in_app else [_WORKER])]
-        environment = {
-            "RITORNELLO_URL": self.url,
-            "BENCH_THEME": _THEME,
-            "BENCH_STYLE": style,
-            "BENCH_CONCURRENCY": str(self.concurrency),
-            "BENCH_SESSIONS": str(self.sessions),
-        }
-        async with running(command, self.log, environment, stdout=subprocess.PIPE) as worker:
-            async with asyncio.timeout(_DRAIN_MAX_S):
-                line = await worker.stdout.readline() if worker.stdout else b""
-
-        theme = await self.client.theme(_THEME)
-        left = theme.ready + theme.active + theme.stored + theme.parked
-        if left or not line:
-            raise SystemFailed(f"a worker has left {left} sessions:\n{last_words(self.log)}")
+    async def drain(self) -> Drain:
+        """Measure the worker. Raises `SystemFailed` if it exits."""
+        await self.client.resume_theme(self.theme)
+        async with asyncio.timeout(_DRAIN_MAX_S):
+            line = await self.figures.readline()
+        if not line:
+            raise SystemFailed(f"a worker has exited:\n{last_words(self.log)}")
         return Drain(*map(float, line.split()))
 
 
-async def compare(backlog: Backlog, style: str, pairs: int) -> float:
+@asynccontextmanager
+async def working(
+    url: str, log: Path, style: str, options: argparse.Namespace, *, in_app: bool
+) -> AsyncIterator[Backlog]:
+    """Run a worker. Raises `SystemFailed` unless it removes every session."""
+    theme = f"{style}-{'app' if in_app else 'bare'}"
+    run_app = ["ritornello.cli", "run", _WORKER, f"--concurrency={options.concurrency}"]
+    command = [sys.executable, "-m", *(run_app if in_app else [_WORKER])]
+    environment = {
+        "RITORNELLO_URL": url,
+        "BENCH_THEME": theme,
+        "BENCH_STYLE": style,
+        "BENCH_CONCURRENCY": str(options.concurrency),
+        "BENCH_SESSIONS": str(options.sessions),
+    }
+    async with Client(url) as client:
+        async with running(command, log, environment, stdout=subprocess.PIPE) as worker:
+            assert worker.stdout is not None  # noqa: S101 - narrows the type
+            yield Backlog(client, theme, options.sessions, worker.stdout, log)
+
+        view = await client.theme(theme)
+        if left := view.ready + view.active + view.stored + view.parked:
+            raise SystemFailed(f"a worker has left {left} sessions:\n{last_words(log)}")
+
+
+async def compare(url: str, log: Path, style: str, options: argparse.Namespace) -> float:
     """Print the row of a style, and return its ratio."""
     bare: list[Drain] = []
     app: list[Drain] = []
-    for number in range(pairs):
-        for drains in (app, bare) if number % 2 else (bare, app):
-            await backlog.fill()
-            drains.append(await backlog.drain(style, in_app=drains is app))
+    async with (
+        working(url, log, style, options, in_app=False) as of_bare,
+        working(url, log, style, options, in_app=True) as of_app,
+    ):
+        order = [(of_bare, bare), (of_app, app)]
+        for _ in range(options.pairs + 1):
+            for backlog, _drains in order:
+                await backlog.fill()
+            for backlog, drains in order:
+                drains.append(await backlog.drain())
+            order.reverse()
+    del bare[0], app[0]
 
     ratios = [new.per_s / base.per_s for new, base in zip(app, bare, strict=True)]
     rates = (f"{median(drain.per_s for drain in drains):,.0f}" for drains in (bare, app))
@@ -96,11 +120,9 @@ async def run(directory: Path, options: argparse.Namespace) -> bool:
     async with LocalCluster(directory / "node", nodes=1, http_port=0, restarts=False) as cluster:
         await cluster.wait_until_ready()
         [url] = cluster.urls
-        async with Client(url) as client:
-            log = directory / "workers.log"
-            backlog = Backlog(client, url, log, options.sessions, options.concurrency)
-            print(head("Sessions/s", "`Worker`", "`@app.handler`", "Ratio", "CPU of each, µs"))
-            ratios = [await compare(backlog, style, options.pairs) for style in ("async", "sync")]
+        log = directory / "workers.log"
+        print(head("Sessions/s", "`Worker`", "`@app.handler`", "Ratio", "CPU of each, µs"))
+        ratios = [await compare(url, log, style, options) for style in ("async", "sync")]
     return min(ratios) >= GOAL
 
 
@@ -110,8 +132,8 @@ def main() -> int:
         description=__doc__,
         formatter_class=argparse.RawDescriptionHelpFormatter,
     )
-    parser.add_argument("--pairs", type=int, default=8, help="for each style (default: 8)")
-    parser.add_argument("--sessions", type=int, default=10_000, help="backlog (default: 10000)")
+    parser.add_argument("--pairs", type=int, default=60, help="for each style (default: 60)")
+    parser.add_argument("--sessions", type=int, default=1000, help="backlog (default: 1000)")
     parser.add_argument("--concurrency", type=int, default=100, help="of a worker (default: 100)")
     parser.add_argument("--directory", type=Path, help="directory for all data, on a real disk")
     options = parser.parse_args()

@@ -1,6 +1,6 @@
 """The worker of `benchmarks.handlers`. `ritornello run` runs its app, `python -m` a bare `Worker`.
 
-Both have the same handler. It prints the figures when it gets the last session of the backlog.
+Both have the same handler. It prints the figures when it gets the last session of a backlog.
 """
 
 import itertools
@@ -19,12 +19,12 @@ CONCURRENCY = int(os.environ["BENCH_CONCURRENCY"])
 SESSIONS = int(os.environ["BENCH_SESSIONS"])
 WARM_UP = SESSIONS // 10 + 1
 
-_calls = itertools.count(1)
+_calls = itertools.count()
 _start_s: list[float] = []  # by the clock, and in CPU time
 
 
 def handle(_session: object) -> ritornello.Remove:
-    number = next(_calls)
+    number = next(_calls) % SESSIONS + 1
     if number == WARM_UP:
         _start_s[:] = time.perf_counter(), time.process_time()
     elif number == SESSIONS:

@@ -189,8 +189,12 @@ class Worker(WorkerBase[Handle, Middleware]):
         self._tasks[task] = held
         task.add_done_callback(self._on_task_done)
 
-        if self.is_of_app:
-            held.watch(partial(self._on_lost, ref(task)))
+        if not session.has_handler:
+            self.watch_for_hang(task, held)
+
+    def watch_for_hang(self, task: asyncio.Task[None], held: Held) -> None:
+        """Free a session's slot if its task outlasts its time limit. Not for users."""
+        held.watch(partial(self._on_lost, ref(task)))
 
     def _on_task_done(self, task: asyncio.Task[None]) -> None:
         held = self._tasks.pop(task)

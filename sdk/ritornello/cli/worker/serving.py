@@ -44,7 +44,7 @@ _NAMED_MAX = 10  # maximum of runs in a list; the others are only counted
 BLOCKED_S = 30.0  # if hung threads block a slot for this long, only a restart is likely to help
 LONG_S = 2.0  # a run that has lasted this long delays the restart, which might interrupt it
 _LOOK_S = 0.5
-_TOGETHER_S = 0.002  # concurrent handlers that begin within this time share one `restore`
+_TOGETHER_S = 0.02  # concurrent handlers that begin within this time share one `restore`
 
 
 class Runs:

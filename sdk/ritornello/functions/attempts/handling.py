@@ -24,6 +24,7 @@ from ritornello.held import HeldSession, NotAVerdict
 from ritornello.inbox import OVERTAKEN
 from ritornello.runs.causes import with_places
 from ritornello.verdicts import Park, Verdict
+from ritornello.worker import Worker
 
 
 def handle_for(
@@ -32,7 +33,7 @@ def handle_for(
     """Wrap a handler for a worker. Each session gets the handler's newest definition."""
 
     def begin(session: HeldSession) -> HandlerDefinition:
-        definition = original.newest
+        definition = original if original.successor is None else original.newest
         view = session.view
         handled_session.set((definition.name, view.id, view.key, view.attempts))
         if backend.rehearsal is not None:
@@ -144,7 +145,8 @@ class _Handling:
 
     def _limit_time(self, seconds: float) -> None:
         task = asyncio.current_task() if self._definition.is_async else None
-        if task is not None:
+        if task is not None and isinstance(self._worker, Worker):
+            self._worker.watch_for_hang(task, self._session.core_held)
             WatchedLoop.of(task.get_loop())  # its `run_in_executor` uses these threads
             handler_threads.set(HandlerThreads(self._worker.hung))
 
