@@ -334,15 +334,9 @@ class WorkerBase(Generic[Handle, Around]):
 
         `was_told_to_stop` and `lacks_verdict` describe how the handler ended.
         """
-        # If a new message has kept the session open, report the verdict that was applied.
+        # A late message that aborts the handler's transaction is no failure.
         if session.inbox.is_overtaken(error):
             error = None
-            verdict = session.verdict
-        elif (
-            isinstance(session.verdict, Store)
-            and error is None
-            and isinstance(verdict, Remove | Finish)
-        ):
             verdict = session.verdict
 
         # A lost session is no failure, because another worker may already have it. But a session
@@ -376,7 +370,7 @@ class WorkerBase(Generic[Handle, Around]):
                 epoch=session.epoch,
                 attempts=session.attempts,
                 duration_s=duration_s,
-                verdict=verdict,
+                verdict=_applied(verdict, session, error),
                 error=error,
                 is_lost=is_lost,
                 key=session.key,
@@ -426,6 +420,14 @@ class WorkerBase(Generic[Handle, Around]):
 
 
 AnyWorker = WorkerBase[Any, Any]  # a worker with or without an event loop
+
+
+def _applied(
+    returned: Verdict | None, session: HeldSession, error: BaseException | None
+) -> Verdict | None:
+    """The handler's verdict, or the `Store` that replaced it because of a late message."""
+    is_replaced = isinstance(returned, Remove | Finish) and isinstance(session.verdict, Store)
+    return session.verdict if is_replaced and error is None else returned
 
 
 def _copy_decimal_context() -> None:

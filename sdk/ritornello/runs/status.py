@@ -198,10 +198,6 @@ class OpenRun:
             case "running":
                 work = f"the step {one_line(run.step)}" if run.step else "it"
                 return f"a worker is busy with {work}"
-            case "ready" if run.held_back:
-                return why_held_back(run.held_back, "function")
-            case "ready" if self._causes and is_hand_back(self._causes[-1].reason):
-                return self._causes[-1].reason
             case "ready":
                 return self._why_ready(run, has_raised=has_raised)
             case "planned":
@@ -223,6 +219,10 @@ class OpenRun:
 
     def _why_ready(self, run: Run, *, has_raised: bool) -> str:
         causes = self._causes
+        if run.held_back:
+            return why_held_back(run.held_back, "function")
+        if causes and is_hand_back(causes[-1].reason):
+            return causes[-1].reason
         if causes and causes[-1].cause in FAILURES:
             return f"{_failure(run, has_raised=has_raised)}, and is due again"
         # A worker stores each round of a schedule before it has begun.
