@@ -29,7 +29,7 @@ _CLIENT_VARIABLES = frozenset(
         *("URL", "TOKEN", "CA_FILE", "CONTEXTS"),  # read by the command `ritornello`
         *("LARGE_VALUES", "SECRETS"),  # read by apps
         # Set by `ritornello work` for the commands that it runs.
-        *("SESSION", "THEME", "THEME_NAME", "KEY", "EPOCH", "ATTEMPTS", "WORKER"),
+        *("SESSION", "THEME", "THEME_NAME", "KEY", "EPOCH", "ATTEMPTS", "MESSAGES", "WORKER"),
         "ISOLATION",  # set by a worker with `--isolate` for its processes
     )
 )
