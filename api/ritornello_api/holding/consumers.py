@@ -276,7 +276,8 @@ class Consumer:
             _log.warning(
                 "theme %s delivers %d message(s) again in a new session, although they were pushed "
                 "to the holder of session %x. If a holder handles pushed messages, its `remove` or "
-                "`finish` needs `handled`. This is logged once for each theme",
+                "`finish` needs `handled`. A Python handler never sees them, and needs no change. "
+                "This is logged once for each theme",
                 self._gateway.theme_label(theme_id),
                 result.resent_messages,
                 session_id,

@@ -25,7 +25,7 @@ _UNCOVERED = (
 )
 _UNRECEIVED = (
     "function %s has dropped %d message(s) that a run had not received when it was cancelled, "
-    "erased or removed at its deadline (last: %s)"
+    "erased or removed at its deadline, or when it expired (last: %s)"
 )
 
 
