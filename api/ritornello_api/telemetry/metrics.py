@@ -191,6 +191,12 @@ def _of_themes(field: str) -> Read:
     }
 
 
+def _evictable_bytes(r: Reading) -> int:
+    if not r.front.gateway.is_started:
+        raise _UnmeasuredError
+    return r.front.gateway.state.evictable_bytes
+
+
 def _failed_attempts(r: Reading) -> dict[str | int, int]:
     # Busy themes are listed from 0 on, so that Prometheus sees their first failure as an increase.
     busiest = (view.theme for view in r.survey.busiest)
@@ -445,7 +451,7 @@ METRICS: tuple[Declared, ...] = (
     _gauge(
         "state_evictable_bytes",
         "Results that have lost their key to a `start`. They are not in ritornello_state_bytes.",
-        lambda r: r.front.gateway.state.evictable_bytes,
+        _evictable_bytes,
     ),
     _counter(
         "results_evicted_total",
