@@ -421,10 +421,7 @@ class Client(ClientBase[Session]):
         )
 
         if after is not None:
-            creating = self._created(fields, idempotency_key, timeout)
-            # Python shows this name if the `await` is missing.
-            creating.__qualname__ = "Client.new"  # type: ignore[attr-defined]
-            return creating
+            return self._created(fields, idempotency_key, timeout)
         return Opening("new", lambda: self._create_and_hold(fields, idempotency_key, timeout))
 
     def acquire(
