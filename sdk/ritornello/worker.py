@@ -190,10 +190,10 @@ class Worker(WorkerBase[Handle, Middleware]):
         task.add_done_callback(self._on_task_done)
 
         if not session.has_handler:
-            self.watch_for_hang(task, held)
+            self._watch_for_hang(task, held)
 
-    def watch_for_hang(self, task: asyncio.Task[None], held: Held) -> None:
-        """Free a session's slot if its task outlasts its time limit. Not for users."""
+    def _watch_for_hang(self, task: asyncio.Task[None], held: Held) -> None:
+        """Free a session's slot if its task outlasts its time limit."""
         held.watch(partial(self._on_lost, ref(task)))
 
     def _on_task_done(self, task: asyncio.Task[None]) -> None:

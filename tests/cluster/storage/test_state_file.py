@@ -54,6 +54,7 @@ from ritornello_state.members import (
     INBOXES_LEVEL,
     LINKS_LEVEL,
     RESULTS_LEVEL,
+    VERDICTS_LEVEL,
     Listed,
     Members,
     encode_members,
@@ -288,7 +289,8 @@ def test_the_variable_limit_of_old_sqlite_releases_is_respected(
         (LINKS_LEVEL, TIMES_VERSION),
         (DECLARATIONS_LEVEL, WORKERS_VERSION),
         (RESULTS_LEVEL, SMALL_RESULTS_VERSION),
-        (INBOXES_LEVEL, FORMAT_VERSION),
+        (INBOXES_LEVEL, 12),
+        (VERDICTS_LEVEL, FORMAT_VERSION),
     ],
 )
 def test_a_list_of_members_raises_the_format_version(

@@ -146,7 +146,7 @@ class _Handling:
     def _limit_time(self, seconds: float) -> None:
         task = asyncio.current_task() if self._definition.is_async else None
         if task is not None and isinstance(self._worker, Worker):
-            self._worker.watch_for_hang(task, self._session.core_held)
+            self._worker._watch_for_hang(task, self._session.core_held)  # noqa: SLF001
             WatchedLoop.of(task.get_loop())  # its `run_in_executor` uses these threads
             handler_threads.set(HandlerThreads(self._worker.hung))
 

@@ -8,6 +8,7 @@ import asyncio
 import logging
 import os
 import socket
+from collections.abc import Iterable
 from concurrent.futures import Future
 from contextlib import suppress
 from functools import cache, partial
@@ -63,10 +64,12 @@ class Presence:
         definitions: list[Definition],
         *,
         names_files: bool = False,
+        handled_themes: Iterable[int] = (),
     ) -> None:
         self._core = core
         self._names_files = names_files
         self._worker = worker
+        self._handled_themes = [*handled_themes]  # earlier servers ignore them
         self.id = os.urandom(8).hex()
 
         self._definitions = {definition.name: definition for definition in definitions}
@@ -179,7 +182,7 @@ class Presence:
         """Declare or renew. Returns None if there is no answer to plan by."""
         declarations = self._declarations
         active, slots = self._worker.load
-        themes = self._handled_themes()
+        themes = self._handled_themes
         has_expired = False
         try:
             if self._declared is declarations:
@@ -222,11 +225,6 @@ class Presence:
         self._refusal = ""
         # After an outage, workers with newer code may have expired too, and need time to return.
         return None if has_expired else self._adopt(answer)
-
-    def _handled_themes(self) -> list[int]:
-        """The worker's themes that are not functions. Earlier servers ignore them."""
-        functions = {definition.theme for definition in self._definitions.values()}
-        return [theme for theme in self._worker._themes if theme not in functions]  # noqa: SLF001
 
     async def _ask(self, method: str, suffix: str, fields: dict[str, Any]) -> _Answer:
         ask = Ask(method, f"/v1/workers/{self.id}{suffix}", fields=fields, final=_NO_WORKERS)

@@ -85,7 +85,10 @@ class WorkerShell(Generic[A]):
 
         definitions = self._parts.served_functions
         has_folder = folder_of(client.addresses) is not None
-        presence = Presence(client.core, worker, definitions, names_files=has_folder)
+        handled = [work.theme for work in self._parts.served if not isinstance(work, Definition)]
+        presence = Presence(
+            client.core, worker, definitions, names_files=has_folder, handled_themes=handled
+        )
         self._presence = presence
         self._parts.workers.add(self)
         worker.join_app(presence.id, {definition.theme for definition in definitions})
