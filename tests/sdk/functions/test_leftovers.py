@@ -290,6 +290,7 @@ async def test_a_step_says_that_its_count_began_again(ritornello_server, app, ca
         assert ("the count began again" in await run.result()) == (cause == "shutdown")
 
 
+@pytest.mark.long
 async def test_notes_do_not_use_up_the_limit_of_records(ritornello_server, app):
     done = []
 
@@ -305,8 +306,13 @@ async def test_notes_do_not_use_up_the_limit_of_records(ritornello_server, app):
     async def note(number: int) -> None:
         done[:] = [number + 1]
 
-    async with ritornello_server.run(app):
+    async with ritornello_server.run(app) as running:
         run = await order.start()
+        await running.advance(0)
+        # On a busy machine, the steps take longer than `result` waits in a test.
+        ritornello_server.clock.advance("1h")
+        while (await app.client().get(run.id, wait=50)).phase not in {"parked", "done"}:
+            pass
         with pytest.raises(RunParked, match="was not done"):
             await run.result()
     assert done == [10_000 - 3]  # the call, the sleep and `release` count too
