@@ -53,7 +53,7 @@ class Need(Hooks):
         return nullcontext()
 
     async def wait(self, client: Client, is_stopped: Callable[[], bool], noun: str) -> None:
-        """Wait briefly for the service. A thread goes on asking until the worker is stopped."""
+        """Wait briefly for the service. A thread keeps retrying until the worker is stopped."""
         self.trouble = f"waiting for {self._name}"
         Thread(target=self._try, args=(is_stopped,), name="ritornello-need", daemon=True).start()
 

@@ -29,7 +29,7 @@ from ritornello.worker import Worker
 
 def handle_for(
     original: HandlerDefinition, backend: Backend, hooks: Sequence[Hooks], worker: AnyWorker
-) -> Any:  # noqa: ANN401 - with or without an event loop, like the handler
+) -> Any:  # noqa: ANN401 - the wrapper is async if the handler is
     """Wrap a handler for a worker. Each session gets the handler's newest definition."""
 
     def begin(session: HeldSession) -> HandlerDefinition:
@@ -157,7 +157,7 @@ class _Handling:
     def _explain(self, task: asyncio.Task[Any] | None, thread: int, reason: str, _: object) -> str:
         """Log where the handler hangs, and add that to the reason. Called in any thread."""
         places = []
-        with never_failing():  # the handler goes on meanwhile, and the limit must hold
+        with never_failing():  # the handler keeps running, and the limit must hold
             stack = stack_of_thread(thread) if task is None else stack_of_task(task, thread)
             hang = hang_in([stack], self._definition.package)
             log_hang(self._session, hang)

@@ -61,7 +61,7 @@ async def end_run(activation: Activation, verdict: Finish | Remove) -> None:
         _report(activation, messages)
         return
 
-    # Of the late messages, the cluster drops those before the first one with `start`.
+    # The cluster drops the late messages that precede the first message with `start`.
     early = [message for message in messages if message.number < handled]
     late = _of_users(messages[len(early) :])
     _report(activation, early + late[:dropped_count])
@@ -77,7 +77,7 @@ def _handled(activation: Activation, messages: Sequence[SessionMessage]) -> int:
     if not (activation.receives or journal.call.received or is_cancelled):
         return messages[-1].number + 1
 
-    # A restart forgets its waits. If none has followed it, the last one may have ended just then.
+    # A restart forgets its waits. Without a later wait, the restart counts as the last wait.
     world = activation.world
     last_wait = activation.order.last_wait
     if journal.call.restarted and not (activation.receives or last_wait.end_ms):

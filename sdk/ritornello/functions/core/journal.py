@@ -93,7 +93,7 @@ class Journal:
     prints: dict[str, tuple[int, str]] = _EMPTY_DICT  # the last `n` and `variables`, by task
     warned: set[str] = _EMPTY_SET  # the subjects of the warnings
     clean_up = ""  # see `Record`
-    clean_up_notes = 0  # including those that a rewind has dropped
+    clean_up_notes = 0  # includes the notes that a rewind has dropped
 
     trouble: Trouble | None = None  # the error of the last failed attempt
     failing = ""  # the step of `trouble`, if it has not ended since

@@ -1,4 +1,4 @@
-"""Which messages came after a function's last wait? Those can begin the next run.
+"""Which messages came after a function's last wait? Such messages can begin the next run.
 
 With instant workers and steps, the run would have ended with its last wait, and those messages
 would have found no open run. So the answer depends on when each wait was over, and not on when a
