@@ -2,7 +2,7 @@
 
 The revision alone is not unique, because a later session with the same key begins at 1 again.
 Leading zeros mark what changes the response but not the revision: the format, whether the session
-is due, what holds it back, and whether a result has no key.
+is due, its `held_back`, and whether a result has no key.
 
 The ETags of earlier releases have no id. They are valid for whatever session the path names.
 """

@@ -55,7 +55,7 @@ class WorkerThemes:
             self._prune()
 
     def _prune(self) -> None:
-        """Forget the workers that have gone, but not those that this node has yet to learn of."""
+        """Forget workers that have left. Keep workers whose registration is not applied yet."""
         state = self._state()
         self._handled = {
             worker_id: handled
