@@ -13,6 +13,7 @@ from tests.earlier.releases import ROOT
 
 _PRODUCT = ("api", "cluster", "state", "sdk")
 _FOLDERS = ("tests/api", "tests/examples", "tests/sdk")  # the others test what users never call
+_MOVES = "tests/moves.py"  # it imports private helpers from these folders
 NODE_MODULES = "tests/clients/node_modules"  # for the Node.js examples; they are not committed
 
 
@@ -42,6 +43,8 @@ def use_todays_product(source: Tests, root: Path) -> None:
     for folder in _FOLDERS:
         for path in (root / folder).rglob("*.py"):
             source.remove_private(path.relative_to(root).as_posix())
+    if (root / _MOVES).exists():
+        source.remove_private(_MOVES)
     for module in RIGS:
         file = f"{module.replace('.', '/')}.py"
         shutil.copy(ROOT / file, root / file)
