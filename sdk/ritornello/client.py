@@ -244,9 +244,13 @@ class ClientBase(Generic[S]):
         """Whether a timeout is so late that the process must have been stopped, as by Ctrl-Z."""
         return self.core.now_s() >= deadline_s + _STOPPED_S
 
-    async def once(self, fields: Fields, key: str | None) -> Message:
+    async def once(
+        self, fields: Fields, key: str | None, *, waits_for_room: bool = True
+    ) -> Message:
         """Send a request with an idempotency key, so that it is done only once. Not for users."""
-        return await self.front.ask(self._calls.once(fields, key, None))
+        request = self._calls.once(fields, key, None)
+        request.waits_for_room = waits_for_room
+        return await self.front.ask(request)
 
     async def change_all(
         self,

@@ -81,14 +81,18 @@ class Capacity:
         return size_bytes <= self._holders_bound(percent)
 
     def _holders_bound(self, percent: int) -> int:
-        """A share of `state_bytes`, plus the data that no limit refuses.
+        """A share of `state_bytes`, plus growth for each open session, plus unlimited data.
 
-        Otherwise, one failure of each session would use up the headroom for good.
+        Without the last part, one failure of each session would use up the headroom for good.
         """
         tables = self._tables
+        state_bytes = tables.limits.state_bytes
+        growth_bytes = min(
+            tables.open_count * limits.GROWTH_BYTES, state_bytes * limits.GROWTH_MAX_PERCENT // 100
+        )
         exempt_bytes = min(tables.receipts_bytes, limits.EXEMPT_RECEIPTS_BYTES)
         exempt_bytes += tables.histories_bytes
-        return tables.limits.state_bytes * percent // 100 + exempt_bytes
+        return state_bytes * percent // 100 + growth_bytes + exempt_bytes
 
 
 def _has_epoch(operations: tuple[Any, ...], codes: tuple[int, ...]) -> bool:

@@ -859,6 +859,7 @@ class Executor:
             return self._end(session)
 
         self._deactivate(session, _FINISH, DONE, Cause.REQUESTED, "")
+        tables.open_count -= 1
         tables.histories_bytes -= session.history_bytes
         session.due_ms = tables.now_ms + keep_ms if keep_ms else HELD_MS
         if session.session_id in tables.messages:

@@ -101,6 +101,7 @@ def _add_packed(tables: Tables, theme_id: int, packed: Packed) -> records.Theme:
     tables.size_bytes += size_bytes
     theme.size_bytes += size_bytes
     tables.count_results(theme, sum(compress(packed.sizes, packed.are_done)), packed.discounts, 1)
+    tables.open_count += len(ids) - sum(packed.are_done)
     for phase, count in enumerate(packed.counts):
         theme.counts[phase] += count
     return theme
@@ -125,6 +126,8 @@ def _add_unpacked(
         session.consumer = tables.consumers[consumer_id]
 
     theme.roll.add_all([session_id])
+    if session.phase is not DONE:
+        tables.open_count += 1
     tables.size_bytes += session.size_bytes
     theme.size_bytes += session.size_bytes
     tables.enter(session)

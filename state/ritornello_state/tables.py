@@ -159,6 +159,7 @@ class Tables:
         self.size_bytes = 0  # before the discounts: see `used_bytes`
         self.receipts_bytes = 0  # a part of `size_bytes`
         self.histories_bytes = 0  # another part: the histories of open sessions
+        self.open_count = 0  # sessions that are not done
         self.discounts = Discounts()
         self.packed_keys = Fingerprints()  # packed results; `Theme.keys` has all other keys
         self.notices: Shards[int, int] = Shards()  # the number of notices, by session id; never 0
@@ -422,8 +423,10 @@ class Tables:
             theme.keys.put(session.key, session.session_id)
         self.size_bytes += session.size_bytes
         theme.size_bytes += session.size_bytes
-        if session.history and session.phase is not DONE:
-            self.histories_bytes += session.history_bytes
+        if session.phase is not DONE:
+            self.open_count += 1
+            if session.history:
+                self.histories_bytes += session.history_bytes
 
     def _uncount(self, session: Session) -> None:
         theme = session.theme
@@ -432,8 +435,10 @@ class Tables:
             theme.keys.pop(session.key)
         self.size_bytes -= session.size_bytes
         theme.size_bytes -= session.size_bytes
-        if session.history and session.phase is not DONE:
-            self.histories_bytes -= session.history_bytes
+        if session.phase is not DONE:
+            self.open_count -= 1
+            if session.history:
+                self.histories_bytes -= session.history_bytes
         self.idle[theme] = None
 
     def enter(self, session: Session) -> None:

@@ -18,10 +18,10 @@ from typing import Any
 
 import ritornello
 from ritornello import Finish, Remove, Session, Store
-from ritornello.errors import SessionNotFound
+from ritornello.errors import RunNotFound, SessionNotFound, WrongPhase
 
 HANDLERS = ("renewal", "approvals", "talk", "tally", "skip", "ask", "pipeline", "reply")
-FUNCTIONS = ("report", "debounce", "entity", "deaf", "chat")
+FUNCTIONS = ("report", "debounce", "entity", "deaf", "chat", "remind", "ask_cart", "cart")
 LARGE_CHARS = 60_000
 ROUND_S = 120
 
@@ -242,6 +242,26 @@ class Programs:
         if text is not None:
             await self.app.step(self.note, text)
             self.app.restart([*said[-19:], text])
+
+    async def remind(self, _: list[str]) -> None:
+        text = await self.app.receive("said")
+        await self.app.step(self.note)
+        await self.app.sleep(10)
+        await self.app.step(self.note, text)
+
+    async def ask_cart(self, _: list[str]) -> None:
+        me = ritornello.current_run()
+        await self.functions["cart"].send("ann", "add", [me.key, me.id], start=())
+        await self.app.receive(me.id)
+        await self.app.step(self.note, await self.app.receive("said"))
+
+    async def cart(self) -> None:
+        await self.app.step(self.answer, *await self.app.receive("add"))
+        self.app.restart()
+
+    async def answer(self, key: str, id: str) -> None:
+        with suppress(RunNotFound, WrongPhase):
+            await self.functions["ask_cart"].send(key, id)
 
     async def note(self, *texts: str) -> None:
         with (self.directory / "handled").open("a") as file:

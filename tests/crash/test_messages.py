@@ -29,7 +29,7 @@ pytestmark = [pytest.mark.needs("history"), pytest.mark.long]
 
 COMMITS = {"v8": "6336c95", "v9": "3c37055"}  # 0.8.0 and 0.9.0
 PROGRAMS = ("renewal", "report", "approvals", "debounce", "entity", "deaf")
-DRAIN_S = 120
+DRAIN_S = 400
 
 
 @pytest.fixture(scope="module")
@@ -208,8 +208,10 @@ async def fill(cluster: Cluster, theme: str, keys: int, start: str) -> set[str]:
         ("pipeline", "v8", 10_000),
         ("pipeline", "today", 3),
         ("chat", "v8", 10),
-        ("chat", "v9", 30),  # with a key for each message, the runs would outgrow the headroom
+        ("chat", "v9", 10_000),
         ("chat", "today", 100),
+        ("remind", "v9", 10_000),
+        ("ask_cart", "today", 10_000),
     ],
 )
 async def test_each_recipe_drains_a_full_cluster(
@@ -217,7 +219,8 @@ async def test_each_recipe_drains_a_full_cluster(
 ) -> None:
     cluster = stack.enter_context(Cluster(3, directory=tmp_path))
     await limit_state(cluster, MIB)
-    deployment = Deployment(stack, cluster, tmp_path / release, paths[release], (recipe, "reply"))
+    names = recipe, "cart" if recipe == "ask_cart" else "reply"
+    deployment = Deployment(stack, cluster, tmp_path / release, paths[release], names)
     await deployment.set_policies()
     theme = f"{release}-{recipe}"
     start = "0"

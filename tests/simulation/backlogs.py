@@ -21,7 +21,7 @@ if TYPE_CHECKING:
     from tests.simulation.cluster import Cluster
 
 JOBS, REPLIES, RESULTS, DECLARED = range(4, 8)
-HANDLERS = ("conversation", "pipeline", "replies", "steps")
+HANDLERS = ("conversation", "pipeline", "replies", "steps", "sleeps")
 POLICY = (("lease_ms", 1_000), ("repeat_ms", 500), ("backoff", Backoff.FIXED), ("max_attempts", 0))
 STALL_S = 15.0  # the longest time that a backlog may stand still in a healthy cluster
 RESULT_BYTES = 30_000
@@ -166,6 +166,9 @@ class Backlog(Caller):
                 counts = range(int(chunks[0]) + 1, handled + 1)
                 saves = [ask.Replace(*turn, b"%d" % answered) for answered in counts]
                 return [*(ask.Txn((reply, save)) for save in saves), remove]
+            case "sleeps":  # all sessions grow before the first one ends
+                verdict = remove if chunks[1:] else ask.Store(*turn, 7_000)
+                return [ask.Append(*turn, bytes(400)), verdict]
             case _:
                 return [*[ask.Append(*turn, bytes(700))] * (3 - len(chunks)), remove]
 

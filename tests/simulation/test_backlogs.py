@@ -29,6 +29,11 @@ def test_small_sessions_drain_after_each_has_failed(handler: str, *, has_functio
     simulate(1, plan_with_backlog(workload))
 
 
+@pytest.mark.long
+def test_small_sessions_drain_after_each_has_grown() -> None:
+    simulate(1, plan_with_backlog(Workload("sleeps", message_bytes=10)))
+
+
 @pytest.mark.slow
 @pytest.mark.parametrize(
     ("workload", "violation"),

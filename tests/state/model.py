@@ -602,7 +602,13 @@ class Model:
 
     def _headroom(self, *, adds_work: bool) -> int:
         percent = 105 if adds_work else 110
-        return self.limits.state_bytes * percent // 100 + self.receipts_bytes + self.histories_bytes
+        growth_bytes = min(512 * self.open_count, self.limits.state_bytes // 2)
+        exempt_bytes = self.receipts_bytes + self.histories_bytes
+        return self.limits.state_bytes * percent // 100 + growth_bytes + exempt_bytes
+
+    @property
+    def open_count(self) -> int:
+        return sum(session.phase is not Phase.DONE for session in self.state.sessions.values())
 
     @property
     def histories_bytes(self) -> int:

@@ -540,6 +540,7 @@ class Run:
         }
         assert machine.size_bytes == model.size_bytes
         assert machine.evictable_bytes == model.evictable_bytes
+        assert machine._tables.open_count == model.open_count  # noqa: SLF001
         assert machine._tables.histories_bytes == model.histories_bytes  # noqa: SLF001
         assert machine.next_due_ms == model.next_due_ms
         self._check_wake()

@@ -103,6 +103,23 @@ def test_a_full_state_drains(recipe: str, *, has_functions: bool) -> None:
             driver.succeed(op.Remove(*reply[:2]))
 
 
+def test_all_small_sessions_can_grow_before_any_ends() -> None:
+    driver = small()
+    backlog = fill(driver, b"")
+    driver.machine = load(everything(driver.machine))
+    for _ in range(backlog):
+        [(session_id, epoch, _)] = driver.succeed(op.Acquire((WORK,)))
+        driver.succeed(op.Append(session_id, epoch, bytes(500)))
+        driver.succeed(op.Store(session_id, epoch, DAY_MS))
+
+
+def test_a_holder_cannot_add_headroom_for_ever() -> None:
+    driver = small()
+    fan_out = op.Txn((op.Touch(driver.new(), 1), *[op.New(NEXT, repeat_after_ms=0)] * 50))
+    while not isinstance(driver.do(fan_out), Failure):
+        assert driver.machine.size_bytes <= 1.55 * MIB
+
+
 def test_producers_are_admitted_as_at_level_12() -> None:
     assert fill(small()) == fill(small(LEVEL_12))
 

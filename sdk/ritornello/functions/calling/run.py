@@ -28,6 +28,7 @@ from ritornello.errors import (
     WrongPhase,
 )
 from ritornello.fields import Seconds
+from ritornello.functions.calling.headroom import send_with_headroom
 from ritornello.functions.calling.leftovers import RESULT_DELETED, left_by, warn_canceller
 from ritornello.functions.calling.repairs import Plan, repair
 from ritornello.functions.calling.seals import seal_for, seals_to_try
@@ -180,7 +181,10 @@ class CallerBase:
                 missing += self.access.backend.outbox_hint()
             with suppress(*harmless), if_missing(missing):
                 try:
-                    answer = await client.once(fields, key)
+                    if idempotency_key is None:
+                        answer = await send_with_headroom(self.access, fields, key)
+                    else:  # a repeat would not match the receipt of a transaction
+                        answer = await client.once(fields, key)
                 except WrongPhase as error:
                     error.detail = f"the run {key_or_id} of {definition.name} has returned already"
                     raise
