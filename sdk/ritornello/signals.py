@@ -12,6 +12,7 @@ from typing import Any
 STOPPING = tuple(
     getattr(signal, name) for name in ("SIGINT", "SIGTERM", "SIGBREAK") if hasattr(signal, name)
 )
+ONCE_S = 0.1  # signals within this time count once, because the command `timeout` sends two
 
 # These are called at Ctrl-C, and may interrupt the main thread anywhere.
 ctrl_c_listeners: set[Callable[[], object]] = set()

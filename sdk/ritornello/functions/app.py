@@ -46,6 +46,7 @@ from ritornello.functions.values.encoding import write_plain
 from ritornello.functions.working import background
 from ritornello.functions.working.ctrl_c import reporting_ctrl_c
 from ritornello.functions.working.shell import WorkerShell
+from ritornello.functions.working.sigterm import sigterm
 from ritornello.functions.world.large import Cleaned
 from ritornello.functions.world.rehearsal import world_of
 from ritornello.functions.world.routes import Routes
@@ -316,12 +317,14 @@ class App(AppBase):
                     await worker.run()
 
         task = asyncio.create_task(work())
-        try:
-            with reporting_ctrl_c(), expecting_runs(self.parts):
-                yield
-        finally:
-            worker.stop()
-            await task
+        stop = partial(task.get_loop().call_soon_threadsafe, worker.stop)
+        with sigterm.delayed(stop, task.done):
+            try:
+                with reporting_ctrl_c(), expecting_runs(self.parts):
+                    yield
+            finally:
+                worker.stop()
+                await task
 
     def client(self) -> Client:
         """Return a client for the app's cluster. You can create it at the top of a module.

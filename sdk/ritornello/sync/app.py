@@ -1,10 +1,10 @@
 """Apps and their workers, without an event loop."""
 
 import asyncio
+import threading  # no `from threading import`: gevent may replace the classes after this import
 import time
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager
-from threading import Thread
 from typing import TYPE_CHECKING, Any, ParamSpec, TypeVar, Unpack, overload
 
 from ritornello import functions as waiting
@@ -27,6 +27,7 @@ from ritornello.functions.values.encoding import set_type_of_answer
 from ritornello.functions.working import background
 from ritornello.functions.working.ctrl_c import reporting_ctrl_c
 from ritornello.functions.working.shell import WorkerShell
+from ritornello.functions.working.sigterm import sigterm
 from ritornello.functions.world.rehearsal import world_of
 from ritornello.handlers import WorkerBase, WorkerOptions
 from ritornello.models import Created
@@ -151,15 +152,16 @@ class App(AppBase):
                 errors.append(error)
 
         forks.warn_in_master()  # the new thread may not get to warn before the fork
-        thread = Thread(target=work, name="ritornello-working", daemon=True)
-        thread.start()
-        try:
-            with reporting_ctrl_c(), expecting_runs(self.parts):
-                yield
-        finally:
-            worker.stop()
-            while thread.is_alive():
-                thread.join(LOOK_S)  # a signal does not always interrupt `join`
+        thread = threading.Thread(target=work, name="ritornello-working", daemon=True)
+        with sigterm.delayed(worker.stop, lambda: not thread.is_alive()):
+            thread.start()
+            try:
+                with reporting_ctrl_c(), expecting_runs(self.parts):
+                    yield
+            finally:
+                worker.stop()
+                while thread.is_alive():
+                    thread.join(LOOK_S)  # a signal does not always interrupt `join`
         if errors:
             raise errors[0]
 

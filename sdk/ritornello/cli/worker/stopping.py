@@ -14,7 +14,7 @@ import click
 
 from ritornello.cli.calling import Seconds
 from ritornello.cli.worker.wording import wording
-from ritornello.signals import STOPPING, on_signal
+from ritornello.signals import ONCE_S, STOPPING, on_signal
 
 grace = click.option(
     "--grace",
@@ -24,7 +24,6 @@ grace = click.option(
     help="Time for current work to finish after Ctrl-C or SIGTERM.",
 )
 
-_ONCE_S = 0.1  # signals within this time count once, because the command `timeout` sends two
 _WRITE_S = 1.0  # how long `tell` waits for the reader
 
 
@@ -34,12 +33,12 @@ def when_told_to_end(call: Callable[[int], object]) -> None:
     Like any signal handler, the function may interrupt the main thread anywhere.
     """
     times = 0
-    last_s = -_ONCE_S
+    last_s = -ONCE_S
 
     def on_stop_signal() -> None:
         nonlocal times, last_s
         now_s = time.monotonic()
-        if now_s - last_s >= _ONCE_S:
+        if now_s - last_s >= ONCE_S:
             last_s = now_s
             times += 1
             call(times)

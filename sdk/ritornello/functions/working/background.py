@@ -6,6 +6,7 @@ from contextlib import contextmanager, suppress
 
 from ritornello.core.core import process
 from ritornello.functions.log import log
+from ritornello.functions.working.sigterm import sigterm
 from ritornello.functions.working.witness import Witness
 from ritornello.functions.world.access import Backend
 from ritornello.handlers import WorkerOptions
@@ -26,6 +27,7 @@ def watched(backend: Backend, noun: str) -> Iterator[None]:
         log.exception("the worker of this program has failed, and takes no more %ss", noun)
         raise
     finally:
-        if witness is not None:
+        # After SIGTERM, the witness must return the sessions that the program itself holds.
+        if witness is not None and not sigterm.is_pending:
             process.on_connected = None
             witness.dismiss()
