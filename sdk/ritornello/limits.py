@@ -20,6 +20,11 @@ HEARTBEAT_IDLE_S = 10.0  # heartbeat interval while the client holds no session
 # If a node renews no lease for this fraction of a lease, the client changes to another node.
 UNHEARD_PER_LEASE = 0.5
 
+# A client that holds sessions tries to connect at least this often per lease: every 0.4 s with the
+# default lease. So it does not sleep through a short life of its node.
+CONNECTS_PER_LEASE = 75
+CONNECT_PAUSE_S = 0.4  # shorter leases do not shorten that pause further
+
 STEADY_S = 1.0  # a connection that ends sooner counts as a failure to connect
 STAY_S = 10.0  # a client waits this long for its cluster before it uses another one in its list
 RECONNECT_S = 5.0  # a new connection has this long to resume sessions before it may be closed

@@ -20,6 +20,7 @@ from ritornello.core.outage import cause_of
 from ritornello.core.rest import CLUSTER_HEADER, Rest
 from ritornello.errors import (
     NotConnected,
+    Overloaded,
     ProtocolError,
     RequestError,
     RitornelloError,
@@ -142,6 +143,7 @@ class Link:
         self._socket: Socket | None = None  # the current connection
         self._background: set[asyncio.Task[None]] = set()
         self._is_closing = False
+        self._is_refused = False  # whether quicker attempts to connect would only burden the node
         self.url = ""  # address of the current or last node
         self.cluster = ""  # the last cluster id that a node has sent
 
@@ -251,14 +253,28 @@ class Link:
                 if self._loop.time() - begun_s >= limits.STEADY_S:
                     failures = 0
                     continue
-            await asyncio.sleep(self._rest.pause_s(None, failures))
+            await asyncio.sleep(self._pause_s(failures))
             failures += 1
 
         if socket is not None:
             self._in_background(socket.leave(WSCloseCode.OK))
 
+    def _pause_s(self, failures: int) -> float:
+        """The backoff before the next attempt to connect. It is short while leases are at stake."""
+        pause_s = self._rest.pause_s(None, failures)
+        sessions = self.conversation.held.values()
+        if not sessions or self._is_refused:
+            return pause_s
+
+        share_s = min(held.lease_s for held in sessions) / limits.CONNECTS_PER_LEASE
+        limit_s = max(share_s, limits.CONNECT_PAUSE_S, self._options.backoff_min_s)
+        # With jitter, because all workers of a node lose their connections together.
+        return min(pause_s, self._rest.chance.uniform(limit_s / 2, limit_s))
+
     async def _try_to_connect(self, nodes: Nodes, failures: int) -> Socket | None:
         """Connect to the preferred node. Returns None if that fails."""
+        self._is_refused = False
+
         # The client's cluster may have come back during the last pause.
         if self._home.is_overdue():
             try:
@@ -279,6 +295,7 @@ class Link:
             return await self._connect(nodes.first)
         except RitornelloError as error:
             _log.debug("not connected: %s", error)
+            self._is_refused = not error.retryable or isinstance(error, Overloaded)
             self._outage.begun(self, error.detail, lasts=not error.retryable)
             nodes.avoid(nodes.first)
             self.conversation.unreachable(error)
