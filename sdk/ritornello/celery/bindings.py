@@ -63,6 +63,17 @@ def change(broker: Broker, exchange: str, binding: Binding, *, is_bound: bool) -
                 broker.client.replace((theme, exchange), data, if_revision=revision)
 
 
+def exist(broker: Broker, exchange: str) -> bool:
+    bindings, _ = _read(broker, exchange)
+    return bool(bindings)
+
+
+def clear(broker: Broker, exchange: str) -> None:
+    """Remove all bindings. The session stays, because `change` relies on its revision."""
+    with contextlib.suppress(SessionNotFound):
+        broker.client.replace((broker.bindings_theme, exchange), b"[]")
+
+
 def _read(broker: Broker, exchange: str) -> tuple[set[Binding], int | None]:
     try:
         session = broker.client.get((broker.bindings_theme, exchange))

@@ -51,6 +51,18 @@ class Channel(virtual.Channel):
         refusals.check_arguments(f"the exchange {exchange!r}", options.get("arguments"))
         super().exchange_declare(exchange, type, **options)
 
+    @repeatable()
+    def exchange_delete(self, exchange: str, if_unused: bool = False, nowait: bool = False) -> None:  # noqa: ARG002 - it always waits
+        listening = [binding for name, binding in self._listeners if name == exchange]
+        if not if_unused:
+            bindings.clear(self.broker, exchange)
+        elif listening or bindings.exist(self.broker, exchange):
+            return
+
+        for binding in listening:
+            self._listeners.pop((exchange, binding)).close()
+        self.state.exchanges.pop(exchange, None)
+
     def prepare_queue_arguments(self, arguments: dict[str, Any], **options: Any) -> Any:
         return base.to_rabbitmq_queue_arguments(arguments, **options)
 

@@ -194,6 +194,22 @@ def test_a_queue_that_is_deleted_or_unbound_gets_no_more_copies(client, app):
     assert [client.theme(f"celery.{name}").ready for name in names] == [1, 0, 0, 0]
 
 
+def test_a_deleted_exchange_loses_its_bindings_but_no_task(client, url, app):
+    orders = Exchange("orders")
+    with Connection(url) as connection:
+        Queue("old", orders)(connection).declare()
+    with app.connection() as connection:
+        publish = connection.Producer().publish
+        orders(connection).delete(if_unused=True)
+        publish("a", exchange="orders")
+        orders(connection).delete()
+        with pytest.raises(OperationalError, match="no queue is bound"):
+            publish("b", exchange="orders")
+        Queue("new", orders)(connection).declare()
+        publish("c", exchange="orders")
+    assert [client.theme(f"celery.{name}").ready for name in ("old", "new")] == [1, 1]
+
+
 def test_a_conditional_deletion_spares_a_task_that_arrives_meanwhile(client, app, monkeypatch):
     with app.connection() as connection:
         queue = Queue("celery")(connection)
