@@ -10,6 +10,7 @@ from textwrap import indent
 import msgspec
 import pytest
 
+import ritornello.sync
 from ritornello.functions import checking
 from ritornello.sync import Client
 from ritornello_api.security.tokens import new_token
@@ -257,6 +258,34 @@ def test_only_the_newest_runs_are_checked(shop: Shop) -> None:
     assert result.out == (
         f"{shop.name}: 2 open runs, 2 go on\n  3 older runs were not checked: see --most\n"
     )
+
+
+def test_among_runs_of_the_same_time_a_longer_id_is_newer(shell, ritornello_server, theme):
+    ritornello_server.clock.freeze()
+    shell.url = ritornello_server.url
+    with ritornello_server.sync_client() as client:
+        shop = Shop(shell, client, theme, is_sync=True)
+        for number in range(17):
+            shop.start(number)
+    shop.change_to("assert number == 16")
+    assert "1 open run, 1 goes on" in shop.check("--most", 1).out
+
+
+def test_a_removed_schedule_fails_the_check_only_with_work(shell, ritornello_server, theme):
+    shell.url = ritornello_server.url
+    earlier = ritornello.sync.App(shell.url)
+    earlier.function(name="report", cron="0 0 29 2 *")(lambda: None)
+    with ritornello_server.sync_client() as client:
+        with earlier.working():
+            until_sync(lambda: client.theme("report").stored)
+        shop = Shop(shell, client, theme, is_sync=True)
+        shop.change_to("pass")
+        result = shell("check", shop.name)
+        assert result.status == 0
+        assert "so its schedule ends" in result.out
+
+        client.append(("report", "schedule"), b"{}")  # the round has begun
+        assert shell("check", shop.name).status == 1
 
 
 def test_the_check_of_a_run_ends_at_a_pending_sleep_or_a_restart(shop: Shop) -> None:

@@ -210,7 +210,19 @@ def _check_without_code(app: str) -> Check:
         f"{app} has no such function: if it was renamed, set its old name with function(name=...); "
         "if it belongs to another app, choose the functions of this one with --function"
     )
-    return lambda runs: [Obstacle(why, is_certain=True)] * len(runs)
+    missing = Obstacle(why, is_certain=True)
+    ending = Obstacle(f"{app} has no such function, so its schedule ends unless another app has it")
+    return lambda runs: [ending if _is_only_planned(view) else missing for view in runs]
+
+
+def _is_only_planned(view: SessionView) -> bool:
+    """Whether a run is the next round of a schedule, and has no work that could be lost."""
+    if view.phase not in {"stored", "ready"} or len(view.chunks) != 1 or view.messages:
+        return False
+    with contextlib.suppress(ValueError):  # the session is not a run
+        call = msgspec.json.decode(view.chunks[0], type=Call)
+        return call.at is not None and not (call.restarted or call.by_hand)
+    return False
 
 
 class _RunEntry(NamedTuple):
@@ -274,7 +286,7 @@ def _newest(entries: Iterable[_RunEntry], most: int) -> list[_RunEntry]:
     """The newest runs of each task. Otherwise a busy task would hide a renamed task."""
     counts: Counter[str] = Counter()
     newest = []
-    for entry in sorted(entries, reverse=True):
+    for entry in sorted(entries, key=lambda run: (run.created_ms, int(run.id, 16)), reverse=True):
         counts[entry.task] += 1
         if counts[entry.task] <= most:
             newest.append(entry)
