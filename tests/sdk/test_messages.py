@@ -110,6 +110,14 @@ def test_received_messages_come_again_after_unfinished_work(client, verdict):
     assert state_of(client)[1:] == (b"old", [b"first", b"late"])
 
 
+def test_received_messages_come_again_after_a_pause_of_the_group(ritornello_sync_client):
+    client = ritornello_sync_client
+    client.new("chat", "old", key="ann", group="shop", after=0)
+    client.send(ANN, "said", "first")
+    assert one_turn(client, Store("1h", pause_group=True)).error is None
+    assert state_of(client)[1:] == (b"old", [b"first"])
+
+
 def test_a_transaction_covers_the_received_messages(client):
     with client.acquire("chat") as session:
         session.receive()
