@@ -30,6 +30,7 @@ from tests.archives import unpack_commit
 from tests.macos import only_linux
 from tests.markers import files_in, marker, places_in
 from tests.sdk.cli.commands import Shell
+from tests.sdk.cli.test_health import IMPATIENT, wait_for
 from tests.sdk.docs.pages import PAGES, run_shell, sections
 from tests.waiting import until_sync
 
@@ -287,6 +288,15 @@ async def test_a_server_says_why_it_cannot_start_and_ends_with_its_folder() -> N
         (DATA / "journal").mkdir(0o700, parents=True, exist_ok=True)  # as another program would
         with pytest.raises(FolderError, match="was deleted or replaced"):
             await app.count_runs()
+
+
+def test_a_worker_whose_folder_is_deleted_is_not_live(python: Python) -> None:
+    (port,) = free_ports(1)
+    Path("shop.py").write_text(SHOP + IMPATIENT)
+    python(*COMMAND, "run", "shop:app", f"--health-bind=127.0.0.1:{port}")
+    wait_for(port, "/readyz", "200")
+    shutil.rmtree(DATA, ignore_errors=True)
+    wait_for(port, "/livez", "503", "was deleted or replaced")
 
 
 def test_the_page_leads_to_three_nodes() -> None:

@@ -36,6 +36,10 @@ T = TypeVar("T")
 
 Token = str | Callable[[], str | None] | None  # or a function that returns the current token
 
+# A worker's record in the cluster is reported like a connection, because a death must end both.
+# Its name is this prefix and the worker's id.
+WORKER_RECORD = "worker:"
+
 _START_S = 10.0
 _FOLDER_S = 5.0  # how long the server of a folder may need to start without a warning
 
@@ -124,6 +128,11 @@ class Intake:
     def silent_s(self) -> float:
         """How long the core's thread has not checked this connection."""
         return now_s() - self._link.timed_s
+
+    @property
+    def folder_loss(self) -> str:
+        """The error if the client's folder was deleted or replaced; otherwise empty."""
+        return self._core.folder_loss
 
     def note_level(self, level: int) -> None:
         """Note that the cluster has reached a level. Call this in the core's thread."""
@@ -314,6 +323,12 @@ class Core:
     def node(self) -> str:
         """The current or last node of the main connection."""
         return self._main.conversation.node
+
+    @property
+    def folder_loss(self) -> str:
+        """The error if the client's folder was deleted or replaced; otherwise empty."""
+        connector = self._http.connector
+        return connector.loss if isinstance(connector, FolderConnector) else ""
 
     # Calls from other threads
 

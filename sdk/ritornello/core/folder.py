@@ -12,6 +12,7 @@ import socket
 import stat
 import subprocess
 import sys
+import threading
 import weakref
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -19,7 +20,6 @@ from functools import cache
 from importlib.util import find_spec
 from pathlib import Path
 from tempfile import TemporaryDirectory, gettempdir
-from threading import Thread
 
 import aiohttp
 from aiohttp.client_proto import ResponseHandler
@@ -75,6 +75,7 @@ class FolderConnector(aiohttp.BaseConnector):
     def __init__(self, folder: Path) -> None:
         super().__init__()
         self._folder = folder
+        self.loss = ""  # the error while the folder is deleted or replaced
         self._journal: int | None = None  # kept open, so that no other directory gets its inode
         # The task that starts the server. All requests share it, and their timeouts do not end it.
         self._starting: asyncio.Task[None] | None = None
@@ -100,7 +101,9 @@ class FolderConnector(aiohttp.BaseConnector):
         journal = self._folder / "journal"
         fd = self._journal
         if fd is not None and not (journal.exists() and os.path.samefile(fd, journal)):  # noqa: PTH121 - a descriptor
-            raise FolderError(f"{self._folder} was deleted or replaced: restart this program")
+            self.loss = f"{self._folder} was deleted or replaced: restart this program"
+            raise FolderError(self.loss)
+        self.loss = ""
 
         connected = _connect(self._folder)
         if connected is None:
@@ -191,7 +194,7 @@ def _log_console(url: str, token_file: Path) -> None:
 
 async def _start(folder: Path) -> None:
     """Wait until a server listens. Raises `FolderError` if it cannot start."""
-    children: list[Thread] = []
+    children: list[threading.Thread] = []
     _claim(folder)
 
     with open(folder / "server.log", "a+", errors="replace", opener=_open_private) as log:  # noqa: ASYNC230 - a local file
@@ -236,7 +239,7 @@ def _is_locked(folder: Path) -> bool:
     return False
 
 
-def _spawn(folder: Path, log: int) -> Thread:
+def _spawn(folder: Path, log: int) -> threading.Thread:
     """Start a server. Returns a thread that waits for it, so that it leaves no zombie."""
     if find_spec("ritornello_api") is None:
         raise FolderError(
@@ -250,6 +253,6 @@ def _spawn(folder: Path, log: int) -> Thread:
         stderr=log,
         start_new_session=True,  # Ctrl-C must not reach the server: other programs may use it
     )
-    waiting = Thread(target=child.wait, name="ritornello-server", daemon=True)
+    waiting = threading.Thread(target=child.wait, name="ritornello-server", daemon=True)
     waiting.start()
     return waiting

@@ -5,6 +5,7 @@ import os
 import signal
 
 import pytest
+import requests
 
 import ritornello.sync
 from ritornello.functions.working.dead_workers import Loss, take_over
@@ -13,7 +14,7 @@ from ritornello_api.routes.sessions import listing
 from tests.api.servers import Running
 from tests.sdk.cli.commands import Shell
 from tests.sdk.cli.test_run import WITH_A_LOOP, WITH_THREADS, Program, wait_for_line
-from tests.waiting import until_sync
+from tests.waiting import PATIENCE_S, until_sync
 
 pytestmark = pytest.mark.live
 
@@ -55,6 +56,22 @@ def test_another_worker_continues_at_once(program: Program, client: Client, text
     assert view.phase == "stored"
     assert view.due_ms is not None
     assert view.due_ms - view.updated_ms > 10_000
+
+
+@pytest.mark.parametrize("options", [(), ("--processes", 2), ("--isolate",)], ids=str)
+def test_a_dead_worker_no_longer_counts_as_live(program, client, shell, options):
+    def workers():
+        listed = requests.get(f"{shell.url}/v1/workers", timeout=PATIENCE_S).json()["workers"]
+        return {worker["id"] for worker in listed if program.name in worker["functions"]}
+
+    program.write(WITH_THREADS)
+    with program.run(*options) as process:
+        run = program.start("order-1", 0)
+        pid = int(wait_for_line(process, r"begun (\d+)")[1])
+        until_sync(lambda: client.get(run).phase == "done")
+        before = workers()
+        os.kill(pid, signal.SIGKILL)
+        until_sync(lambda: len(before - workers()) == 1)
 
 
 def test_sessions_of_living_processes_are_left_alone(

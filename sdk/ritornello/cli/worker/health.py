@@ -80,7 +80,7 @@ class Watch:
         if self.is_stopping:
             return STOPPING
 
-        stuck = self.why_stuck() or self._why_silent()
+        stuck = self.why_stuck() or self._why_client_is_stuck()
         if not stuck:
             self._moving_s = now_s
         not_live = stuck if now_s - self._moving_s >= STUCK_S else ""
@@ -99,10 +99,12 @@ class Watch:
         not_ready = problem if now_s - self._ready_s >= OUTAGE_S else ""
         return Health(not_live, not_ready, is_working=True)
 
-    def _why_silent(self) -> str:
+    def _why_client_is_stuck(self) -> str:
         if self.worker is None or self.worker.intake is None or self.worker.is_stopping:
             return ""
-        return "the client's thread hangs" if self.worker.intake.silent_s > _SILENT_S else ""
+        if self.worker.intake.silent_s > _SILENT_S:
+            return "the client's thread hangs"
+        return one_line(self.worker.intake.folder_loss)
 
 
 class Team:

@@ -68,7 +68,6 @@ class Isolation:
 
     def begin(self, worker: AnyWorker) -> None:
         """Keep the parent informed from now on."""
-        self.tell({"worker": worker.worker_id})
         threading.Thread(target=self._watch, args=(worker,), daemon=True).start()
 
     @property

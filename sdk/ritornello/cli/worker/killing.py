@@ -13,7 +13,6 @@ from typing import Any
 
 import msgspec
 
-from ritornello import rest
 from ritornello.cli.worker.isolation import CANCELLED, LOOK_S, Busy, Kill
 from ritornello.cli.worker.process_table import groups_of, kill_session, signal_groups
 from ritornello.cli.worker.stopping import tell
@@ -145,9 +144,6 @@ class Killer:
         try:
             async with asyncio.timeout(_CLUSTER_S), backend.new_client() as client:
                 await store_loss(client, loss, backend.addresses)
-                with suppress(RitornelloError, KeyError):  # the worker's record expires anyway
-                    request = rest.remove_worker(self._reported["worker"])
-                    await client.front.wait(client.core.rest(request, dict, _CLUSTER_S))
         except (RitornelloError, TimeoutError):
             # This process may be unable to connect, as when the app has a client certificate.
             return loss

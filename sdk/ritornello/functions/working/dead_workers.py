@@ -6,12 +6,14 @@ that a process is dead, so only the parent or the witness of the process can sta
 
 import asyncio
 import logging
+from contextlib import suppress
 
 import msgspec
 
 from ritornello import rest
 from ritornello.calls import resumed
 from ritornello.client import Client
+from ritornello.core.core import WORKER_RECORD
 from ritornello.core.requests import Request
 from ritornello.errors import RitornelloError
 from ritornello.fields import StoreCause
@@ -34,7 +36,8 @@ class Loss(msgspec.Struct):
     """A dead worker: the names of its connections, and why it died.
 
     Each of `consumers` is a name, a space, and the addresses of its cluster, because names repeat
-    between clusters. Workers of earlier releases send only the name.
+    between clusters. Workers of earlier releases send only the name. A name that begins with
+    `WORKER_RECORD` stands for the record that makes the worker count as live.
     """
 
     consumers: list[str]
@@ -68,7 +71,7 @@ async def store_loss(client: Client, loss: Loss, cluster: str, timeout_s: float 
 
     This counts as a failure of each session. After a single failure, a session is due at once.
     After several in a row, its theme's policy decides when it is due, because the session itself
-    may kill its workers.
+    may kill its workers. Then the worker's record is removed, so that no run waits for its code.
     Raises `RitornelloError`.
     """
 
@@ -83,7 +86,14 @@ async def store_loss(client: Client, loss: Loss, cluster: str, timeout_s: float 
         for name, _, addresses in connections
         if not addresses or is_same_cluster(addresses, cluster)
     ]
-    return sum(await asyncio.gather(*map(store, in_cluster)))
+    records = [name for name in in_cluster if name.startswith(WORKER_RECORD)]
+    counts = await asyncio.gather(*(store(name) for name in in_cluster if name not in records))
+
+    for record in records:
+        request = rest.remove_worker(record.removeprefix(WORKER_RECORD))
+        with suppress(RitornelloError):  # the record expires anyway
+            await client.front.wait(client.core.rest(request, dict, timeout_s))
+    return sum(counts)
 
 
 async def _store(client: Client, view: SessionView, consumer: str, loss: Loss) -> bool:

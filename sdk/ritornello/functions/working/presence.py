@@ -20,7 +20,7 @@ from msgspec import Struct
 
 from ritornello import rest
 from ritornello.core.clock import now_s
-from ritornello.core.core import Core
+from ritornello.core.core import WORKER_RECORD, Core, process
 from ritornello.core.levels import DECLARATIONS_LEVEL
 from ritornello.core.rest import Ask
 from ritornello.errors import ClientClosed, DeadlineExceeded, NotConnected, RitornelloError
@@ -71,6 +71,8 @@ class Presence:
         self._worker = worker
         self._handled_themes = [*handled_themes]  # earlier servers ignore them
         self.id = os.urandom(8).hex()
+        # Tells the parent or the witness of this process which record to remove after a death.
+        self._report_record = partial(process.connected, next(process.links), ",".join(core.urls))
 
         self._definitions = {definition.name: definition for definition in definitions}
         self._declarations = {
@@ -222,6 +224,7 @@ class Presence:
 
         self._declared = declarations
         self._was_declared = True
+        self._report_record(WORKER_RECORD + self.id)
         self._refusal = ""
         # After an outage, workers with newer code may have expired too, and need time to return.
         return None if has_expired else self._adopt(answer)
@@ -313,6 +316,7 @@ class Presence:
                 await asyncio.wrap_future(
                     self._core.rest(rest.remove_worker(self.id), dict, timeout_s)
                 )
+            self._report_record("")
 
 
 def _is_unanswered(error: RitornelloError) -> bool:
