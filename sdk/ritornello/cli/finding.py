@@ -24,6 +24,11 @@ class BrokenModuleError(NoAppError):
     def __init__(self, module: str, error: BaseException) -> None:
         kind = type(error).__name__
         why = f"{kind}: {error}".partition("\n")[0]
+        if "un-acquired lock" in why and "gevent.monkey" in sys.modules:
+            why += (
+                ". gevent cannot patch during this import, so let it patch first: "
+                "python -m gevent.monkey --module ritornello.cli ..."
+            )
         super().__init__(f"{module} cannot be imported: {one_line(why)}")
         trace = error.__traceback__
         while trace is not None and _is_importing(trace.tb_frame.f_code.co_filename):

@@ -37,7 +37,10 @@ def new_loop() -> asyncio.AbstractEventLoop:
         return asyncio.new_event_loop()
     if _is_gevent():
         # gevent runs all threads in one OS thread, where asyncio allows only one running loop.
-        raise RuntimeError("under gevent, a client cannot open inside asyncio: use ritornello.sync")
+        raise RuntimeError(
+            "under gevent, a client cannot open inside asyncio: use ritornello.sync, and define "
+            "all handlers and functions with `def`, not `async def`"
+        )
     if type(running).__module__.partition(".")[0] != "uvloop":
         return asyncio.new_event_loop()
     import uvloop  # noqa: PLC0415 - it is imported already

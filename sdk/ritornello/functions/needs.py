@@ -5,11 +5,11 @@ connect is handed back without a failure, because another worker may have the ri
 """
 
 import asyncio
+import threading
 import time
 from collections.abc import Callable, Sequence
 from contextlib import AbstractContextManager, nullcontext
 from contextvars import ContextVar
-from threading import Thread
 
 from ritornello.client import Client
 from ritornello.functions.core.interruptions import Later, Unreachable
@@ -55,7 +55,9 @@ class Need(Hooks):
     async def wait(self, client: Client, is_stopped: Callable[[], bool], noun: str) -> None:
         """Wait briefly for the service. A thread keeps retrying until the worker is stopped."""
         self.trouble = f"waiting for {self._name}"
-        Thread(target=self._try, args=(is_stopped,), name="ritornello-need", daemon=True).start()
+        threading.Thread(
+            target=self._try, args=(is_stopped,), name="ritornello-need", daemon=True
+        ).start()
 
         begun_s = time.monotonic()
         for after_s, text in (

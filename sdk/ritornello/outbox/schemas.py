@@ -1,10 +1,10 @@
 """Warns if `search_path` or `USE` puts a row into a table which no relay reads."""
 
 import logging
+import threading
 from collections.abc import Callable
 from contextlib import suppress
 from contextvars import Context
-from threading import Thread
 
 from ritornello.outbox.rows import TABLE, Table
 
@@ -72,7 +72,9 @@ class Schemas:
                 table = self._table()
                 table.serve(lambda: answers.append(table.scalar(query)))
 
-        thread = Thread(target=Context().run, args=(ask,), name="ritornello-schema", daemon=True)
+        thread = threading.Thread(
+            target=Context().run, args=(ask,), name="ritornello-schema", daemon=True
+        )
         with suppress(RuntimeError):  # the program ends
             thread.start()
             thread.join(_ASK_S)

@@ -1,11 +1,11 @@
 """At the start of a worker: sends the policy defaults of its handlers and functions."""
 
 import asyncio
+import threading
 import time
 from collections.abc import Callable
 from concurrent.futures import Future
 from functools import partial
-from threading import Thread
 
 from ritornello import rest
 from ritornello.client import Client
@@ -131,4 +131,4 @@ def send_limits_again(
         except Exception:  # noqa: BLE001 - nothing waits for this thread
             log.exception("cannot send the new limits of %s", definition.name)
 
-    Thread(target=work, name="ritornello-plan", daemon=True).start()
+    threading.Thread(target=work, name="ritornello-plan", daemon=True).start()

@@ -1,8 +1,8 @@
 """Sends the live output of a run to the cluster, without making the function wait."""
 
+import threading
 from collections import deque
 from concurrent.futures import Future
-from threading import RLock
 from typing import Any
 
 import msgspec
@@ -52,7 +52,7 @@ class Emitter:
 
     def __init__(self, session: HeldSession) -> None:
         self._session = session
-        self._lock = RLock()
+        self._lock = threading.RLock()
         self._waiting: deque[tuple[Any, int]] = deque()
         self._size_bytes = 0
         self._number = 0  # the number of the first waiting chunk
