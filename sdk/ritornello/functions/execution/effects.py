@@ -5,6 +5,7 @@ To see sends and subprocesses, the standard library must be patched. That is don
 somebody develops. An audit hook would slow down all code, and miss sends on open connections.
 """
 
+import asyncio
 import re
 import sys
 from collections.abc import Callable
@@ -16,6 +17,7 @@ from subprocess import Popen
 from types import FrameType
 from typing import Any
 
+from ritornello.front import running_loop
 from ritornello.functions.execution.activation import Activation, current
 from ritornello.functions.execution.frames import (
     Line,
@@ -27,6 +29,9 @@ from ritornello.functions.execution.frames import (
     line_of,
     module_of,
     package_of,
+    qualified_name_of,
+    stack_of_task,
+    variables_of,
 )
 from ritornello.functions.execution.guard.watching import Finding, warn
 from ritornello.functions.execution.own_thread import this_thread
@@ -45,6 +50,7 @@ _REPEATABLE = ("logging.", "loguru._handler.", "importlib.", "opentelemetry.sdk.
 # These modules of ours only pass on the program's calls.
 _PASSING_ON = (
     __name__,
+    "ritornello.functions.execution.frames",
     "ritornello.functions.execution.own_thread",
     "ritornello.django.connections",
 )
@@ -55,6 +61,8 @@ def watch_sends() -> None:
     """From now on, notice sends over TCP, and new subprocesses."""
     _call_before(socket, "send", _on_send)
     _call_before(socket, "sendall", _on_send)
+    if hasattr(socket, "sendmsg"):  # `writelines` of asyncio uses it from Python 3.12 on
+        _call_before(socket, "sendmsg", _on_send)
     _call_before(SSLSocket, "send", _on_send)
     _call_before(Popen, "__init__", lambda _: _on_effect("starts a process"))
 
@@ -85,9 +93,12 @@ def watch_databases() -> None:
         import_module("django.db.backends.signals").connection_created.connect(_watch_django)
 
     if (sqlalchemy := sys.modules.get("sqlalchemy")) is not None:
-        listener = sqlalchemy.engine.Engine, "before_cursor_execute", _on_sqlalchemy_statement
-        if not sqlalchemy.event.contains(*listener):
-            sqlalchemy.event.listen(*listener)
+        # A new listener fails a query that is in another listener of its event. So avoid
+        # `before_cursor_execute`, which Sentry and OpenTelemetry use.
+        for event in ("do_execute", "do_executemany", "do_execute_no_params"):
+            listener = sqlalchemy.engine.Engine, event, _on_sqlalchemy_statement
+            if not sqlalchemy.event.contains(*listener):
+                sqlalchemy.event.listen(*listener)
 
 
 def _watch_django(connection: Any, **_: object) -> None:  # noqa: ANN401 - Django is optional
@@ -101,7 +112,7 @@ def _on_django_statement(execute: Callable[..., object], sql: object, *args: obj
     return execute(sql, *args)
 
 
-def _on_sqlalchemy_statement(_connection: object, _cursor: object, sql: object, *_: object) -> None:
+def _on_sqlalchemy_statement(_cursor: object, sql: object, *_: object) -> None:
     _on_statement(sql)
 
 
@@ -165,21 +176,46 @@ def _line_to_blame(run: Activation) -> Line | None:
 
     package = run.definition.package
     innermost = next((frame for frame in frames if is_of_program(frame, package)), None)
+    if innermost is None and job is None:
+        return _line_of_wait_for(run)
     if _is_our_call(innermost):
         return None
     if innermost is not None:
         return line_of(innermost)
 
-    # The thread of `to_thread(requests.post, url)` has no frame of the program. Neither has a
-    # library's callback that has inherited the function's context, but that is no job of a pool.
+    # The thread of `to_thread(requests.post, url)` has no frame of the program.
     return job.line if job and job.line.number else None
+
+
+def _line_of_wait_for(run: Activation) -> Line | None:
+    """The program's line that awaits the current task through `asyncio.wait_for`.
+
+    In Python 3.11, that function makes a task. Libraries such as redis use it for each send.
+    """
+    task = None if running_loop() is None else asyncio.current_task()
+    if task is None:
+        return None
+
+    for waiting in map(list, run.frames()):
+        is_in_wait_for = waiting and qualified_name_of(waiting[-1]) == "wait_for"
+        if is_in_wait_for and variables_of(waiting[-1])["fut"] is task:
+            for frame in (*stack_of_task(task, run.thread), *reversed(waiting)):
+                if _is_ours(frame):
+                    return None
+                if is_of_program(frame, run.definition.package):
+                    return line_of(frame)
+    return None
+
+
+def _is_ours(frame: FrameType) -> bool:
+    return package_of(frame) == "ritornello" and module_of(frame) not in _PASSING_ON
 
 
 def _is_our_call(of_program: FrameType | None) -> bool:
     """Whether Ritornello stands between the effect and the program's innermost frame."""
     frame: FrameType | None = caller()
     while frame is not None and frame is not of_program:
-        if package_of(frame) == "ritornello" and module_of(frame) not in _PASSING_ON:
+        if _is_ours(frame):
             return True
         frame = caller_of(frame)
     return False

@@ -1,5 +1,5 @@
 """An effect outside of a step gets a warning with its line."""
-# ruff: noqa: PLC0415, S113, S607
+# ruff: noqa: PLC0415, S113, S603, S607
 
 import asyncio
 import importlib
@@ -9,6 +9,7 @@ import runpy
 import socket
 import ssl
 import subprocess
+import sys
 import threading
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
@@ -105,6 +106,41 @@ async def cause_async_effects(ritornello_server, url):
         await db.exec_driver_sql("CREATE TABLE orders (id)")
         await (await ship.start()).result()
     await engine.dispose()
+
+
+def test_sends_like_those_of_redis(ritornello_server, shown, url, tmp_path):
+    library = tmp_path / "site-packages.py"  # with this name, it counts as installed
+    library.write_text("async def send(writer): writer.writelines([b'GET', b' '])")
+    send = runpy.run_path(str(library))["send"]
+    app = ritornello.App()
+
+    @app.function
+    async def count():
+        await app.now()
+        _, writer = await asyncio.open_connection("127.0.0.1", url.rpartition(":")[2])
+        await send(writer)  # warns: network
+        await asyncio.wait_for(send(writer), 60)  # warns: network
+        await asyncio.wait_for(asyncio.create_task(send(writer)), 60)  # warns: network
+        await asyncio.wait_for(asyncio.create_task(app.client().themes()), 60)
+        writer.write(b"\r\n\r\n")  # warns: network
+        writer.close()
+
+    async def main():
+        async with ritornello_server.run(app):
+            await (await count.start()).result()
+
+    asyncio.run(main())
+    assert_marked_lines_warn(test_sends_like_those_of_redis, shown)
+
+
+def test_a_worker_can_start_during_a_listener_of_sqlalchemy():
+    program = """
+import sqlalchemy
+from ritornello.functions.execution.effects import watch_databases
+sqlalchemy.event.listen(sqlalchemy.Engine, "before_cursor_execute", lambda *_: watch_databases())
+sqlalchemy.create_engine("sqlite://").connect().exec_driver_sql("SELECT 1")
+"""
+    subprocess.run([sys.executable, "-c", program], check=True)
 
 
 async def test_a_long_sleep_of_asyncio_repeats_an_effect_too(ritornello_server, shown):

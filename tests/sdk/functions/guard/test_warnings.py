@@ -529,3 +529,22 @@ async def test_a_timer_that_counts_only_by_its_path(run_to_end, app, shown, fold
 
     await run_to_end(app, ship)
     assert ["deadlines of waiting" in str(one.message) for one in shown] == [True] * warns
+
+
+async def test_a_change_beside_other_tasks_names_both_causes(ritornello_server, shown):
+    app = ritornello.App()
+
+    async def add(items):
+        items.append("tea")
+
+    @app.function
+    async def order() -> int:
+        items = []
+        adding = asyncio.create_task(add(items))
+        await app.step(len, items)
+        await adding
+        return len(items)
+
+    async with ritornello_server.run(app):
+        await (await order.start()).result()
+    assert "items, or another task does so meanwhile" in str(shown[0].message)

@@ -44,6 +44,11 @@ _LOST = (
     "{step} of {function} changes the variable {name}. A replay skips the step, so the function "
     "goes on without the change. Let the step return a changed copy, and use its result"
 )
+_LOST_OR_SHARED = (
+    "{step} of {function} changes the variable {name}, or another task does so meanwhile. If it is "
+    "the step, a replay loses the change: let the step return a changed copy, and use its result. "
+    "If it is another task, give the step a copy"
+)
 _OTHER = (
     "the variable {name} of {function} has another value in this replay than before. Let a step "
     "return the value, and change it in no step"
@@ -131,9 +136,10 @@ def look_after(run: Watched, step: Wait, before: Before) -> None:
     """Look for lost variables, in the same task."""
     try:
         _, variables, _ = variables_in([*callers(), *run.main_frames()], run.definition.package)
+        text = _LOST if before.of_arguments is None else _LOST_OR_SHARED
         for variable in _changed_variables(variables, before):
             if not variable.is_item:
-                _warn_of(run, variable, _LOST, variable.site.line.number, step=step.record)
+                _warn_of(run, variable, text, variable.site.line.number, step=step.record)
     except Exception:  # noqa: BLE001 - see `look`
         log.debug("the guard cannot look after %s", step.record, exc_info=True)
 
