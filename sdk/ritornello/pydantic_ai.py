@@ -38,7 +38,7 @@ from ritornello.functions.app import App
 from ritornello.functions.base import AppBase
 from ritornello.functions.core.interruptions import Later
 from ritornello.functions.event_loop.tasks import TaskActivation
-from ritornello.functions.execution.activation import Activation, current, current_step
+from ritornello.functions.execution.activation import Activation, current, current_step, refuse
 from ritornello.functions.values.final import error_of, mark_final, raised_of, summary_of
 from ritornello.functions.world.output import CHUNK_BYTES
 from ritornello.runs.records import Raised
@@ -169,9 +169,8 @@ class Durability(BaseDurabilityCapability[D]):
         """Whether a function calls the agent. Not for users."""
         branch = current.get()
         if branch is not None and not isinstance(branch.activation, TaskActivation):
-            raise Park(
-                "an agent with Durability needs an `async def` function: use @app.aio.function"
-            )
+            reason = "an agent with Durability needs an `async def` function: use @app.aio.function"
+            refuse(Park(reason))
         return branch is not None
 
     def get_durable_operation_backend(self) -> DurableOperationBackend[Any]:
@@ -270,17 +269,18 @@ async def _texts(events: AsyncIterable[AgentStreamEvent]) -> AsyncIterator[str]:
 
 
 def _refuse_unrecorded(toolset: AbstractToolset[D]) -> AbstractToolset[D]:
-    """Raise `Park` for a toolset whose tools would be called again after each crash."""
+    """Park the run for a toolset whose tools would be called again after each crash."""
     if isinstance(toolset, ExternalToolset):
         return toolset
     if isinstance(toolset, FunctionToolset) and all(
         tool.durable is False for tool in toolset.tools.values()
     ):
         return toolset
-    raise Park(
+    reason = (
         f"the tools of {toolset.label} cannot be steps: give the agent a function that returns "
         "this toolset, as in DynamicToolset(lambda ctx: toolset, id=...)"
     )
+    return refuse(Park(reason))
 
 
 def _is_hopeless(error: BaseException) -> bool:

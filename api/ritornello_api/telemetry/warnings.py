@@ -522,7 +522,7 @@ def of_schedule(name: str, error: str) -> Found:
             "warn",
             f"The schedule of {name} is failing: {error}",
             f"`ritornello runs show {name}/schedule` has more. The warning ends when a scheduled "
-            "run returns.",
+            "run returns. Retries delay the next runs, unless the function has give_way=True.",
             theme=name,
         )
 

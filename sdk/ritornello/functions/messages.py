@@ -10,7 +10,7 @@ from ritornello.errors import InvalidMessage
 from ritornello.fields import Seconds
 from ritornello.functions.core.waits import For, Wait
 from ritornello.functions.execution import operations
-from ritornello.functions.execution.activation import Task
+from ritornello.functions.execution.activation import Task, refuse
 from ritornello.functions.execution.guard.watching import look, warn_always
 from ritornello.functions.execution.leaks import warn_if_plain_run, warn_if_sealed_run
 from ritornello.functions.values.encoding import check_kind, decode
@@ -42,6 +42,21 @@ def receive(
     kind: Any,  # noqa: ANN401 - any type
 ) -> Coroutine[Any, Any, Any]:
     """Number a wait for a message, and return the coroutine that waits."""
+    try:
+        kinds = _kinds_by_name(names, kind)
+    except TypeError as error:
+        refuse(error)
+
+    accepted = tuple(sorted(kinds))  # a set has no stable order
+    record = Record(task.count(), task.path, receive=" or ".join(accepted))
+    # A wait for a message may never end. So it is shielded from a cancellation only if the task is
+    # already undoing its steps because of that cancellation.
+    wait = Wait(For.MESSAGE, task, record, None, task.is_undoing() and task.undoes, accepted)
+    return _receive(task, wait, timeout, kinds, has_one=isinstance(names, str))
+
+
+def _kinds_by_name(names: str | Iterable[str] | Mapping[str, Any], kind: object) -> dict[str, Any]:
+    """Check the arguments of `receive`. Raises TypeError."""
     if isinstance(names, Mapping):
         if kind is not Any:
             raise TypeError("receive has a type for each name already, so leave out `type`")
@@ -53,13 +68,7 @@ def receive(
     for name, data_type in kinds.items():
         if data_type is not Any:
             check_kind(data_type, f"the message {name}")
-
-    accepted = tuple(sorted(kinds))  # a set has no stable order
-    record = Record(task.count(), task.path, receive=" or ".join(accepted))
-    # A wait for a message may never end. So it is shielded from a cancellation only if the task is
-    # already undoing its steps because of that cancellation.
-    wait = Wait(For.MESSAGE, task, record, None, task.is_undoing() and task.undoes, accepted)
-    return _receive(task, wait, timeout, kinds, has_one=isinstance(names, str))
+    return kinds
 
 
 async def _receive(
@@ -81,6 +90,10 @@ async def _receive(
         activation.unused.append(number)
 
     message = activation.inbox[number]
+    if activation.gets_cancelled:
+        activation.new_messages = activation.new_messages or []
+        activation.new_messages.append(message)
+
     reference = reference_in(message.data)
     json = message.data if reference is None else activation.large_value(reference)
     if is_sealed(reference):

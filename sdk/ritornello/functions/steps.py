@@ -9,7 +9,7 @@ from typing import Any, ParamSpec, Self, TypeVar, overload
 
 from ritornello.fields import Seconds
 from ritornello.functions.event_loop.thread_steps import InThread, may_block
-from ritornello.functions.execution.activation import Task, current
+from ritornello.functions.execution.activation import Task, current, refuse
 from ritornello.functions.execution.operations import do, step_of
 from ritornello.functions.execution.own_thread import refuse_elsewhere
 from ritornello.functions.execution.tries import ONCE, Tries
@@ -25,25 +25,27 @@ R = TypeVar("R")
 
 
 def bind_call(call: Any, /, *args: Any, **kwargs: Any) -> partial[Any]:  # noqa: ANN401 - any step
-    """Bind the arguments of a step. Raises `Park` if `call` is not a function."""
+    """Bind the arguments of a step. Parks the run if `call` is not a function."""
     if callable(call):
         return partial(call, *args, **kwargs)
     if inspect.iscoroutine(call):
         call.close()  # prevents Python's warning that it was never awaited
-    raise Park(
+    reason = (
         f"a step takes a function and its arguments, not {type(call).__name__}: "
         "write app.step(charge, order), not app.step(charge(order))"
     )
+    return refuse(Park(reason))
 
 
 def check_timeout(task: Task | None, work: partial[Any]) -> None:
-    """Raise `Park` if a timeout could not interrupt this step."""
+    """Park the run if a timeout could not interrupt this step."""
     can_kill = task is not None and task.activation.world.can_kill
     if not can_kill and not inspect.iscoroutinefunction(work.func):
-        raise Park(
+        reason = (
             f"the step {name_of(work)} cannot have a timeout, because it is not an `async def`: "
             "use a timeout of the library that it calls, or `ritornello run --isolate`"
         )
+        refuse(Park(reason))
 
 
 def is_on(option: object, name: str, *, default: bool) -> bool:
@@ -51,6 +53,15 @@ def is_on(option: object, name: str, *, default: bool) -> bool:
     if option is not None and not isinstance(option, bool):
         raise TypeError(f"{name} is {option!r}; it must be True or False")
     return default if option is None else option
+
+
+def _check_options(name: object, attempts: object) -> None:
+    if name is not None and not isinstance(name, str):
+        raise TypeError(f"the name of a step must be text, not {type(name).__name__}")
+    if name == "":
+        raise ValueError("the name of a step must not be empty")
+    if attempts is not None and (type(attempts) is not int or attempts < 1):
+        raise ValueError(f"attempts is {attempts!r}; it must be a whole number from 1 on")
 
 
 class StepBase:
@@ -92,7 +103,8 @@ class StepBase:
             except StepFailed:
                 await app.step(refund, order)
 
-        The run stays on its worker meanwhile. If the worker stops, the attempts begin again.
+        The run stays on its worker meanwhile. If the worker stops or dies, the next one continues
+        the count. A call that is cut off does not count, so even `attempts=1` can call twice.
 
         `timeout` ends an attempt of an `async def` with a `TimeoutError`. For a `def`, it needs
         `ritornello run --isolate`, which kills the process. If the function is called directly,
@@ -102,18 +114,20 @@ class StepBase:
         no other run. `False` does it on the event loop. The default is the app's `thread_steps`.
 
         With `always`, the step is done even if the run is cancelled. Use it for a clean-up in
-        `finally` or `__aexit__`: if the block has had no error, the step would raise `Cancelled`.
+        `__exit__` or `__aexit__`: if the block has had no error, the step would raise `Cancelled`.
+        A step in `finally` needs it only if the worker lacks the source file.
         """
-        if name is not None and not isinstance(name, str):
-            raise TypeError(f"the name of a step must be text, not {type(name).__name__}")
-        if name == "":
-            raise ValueError("the name of a step must not be empty")
-
-        in_thread = is_on(thread, "thread", default=self._tries.in_thread)
-        always = is_on(always, "always", default=False)
-        if attempts is not None and (type(attempts) is not int or attempts < 1):
-            raise ValueError(f"attempts is {attempts!r}; it must be a whole number from 1 on")
-        tries = Tries(attempts, duration_of(pause, "pause"), timeout_of(timeout), in_thread, always)
+        try:
+            _check_options(name, attempts)
+            in_thread = is_on(thread, "thread", default=self._tries.in_thread)
+            always = is_on(always, "always", default=False)
+            pause_s = duration_of(pause, "pause")
+            tries = Tries(attempts, pause_s, timeout_of(timeout), in_thread, always)
+        except (TypeError, ValueError) as error:
+            # The values may come from the run's data, so the function may catch this error.
+            if (task := current.get()) is not None:
+                task.activation.warn_of_refusal(error)
+            raise
         return type(self)(name, tries)
 
 

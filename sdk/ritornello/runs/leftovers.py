@@ -24,8 +24,7 @@ MORE_GO_ON = f"{GO_ON}, among the newest {CHILDREN_MAX} of each run"
 
 _SKIPPED_TEXT = (
     "the step {} is skipped with the rest of its block, because its run was cancelled. To clean "
-    "up in such runs, give the function undo=True, and call the steps in `finally`, with "
-    "app.step.options(always=True)"
+    "up in such runs, give the function undo=True, and call the steps in `finally`"
 )
 _GO_ON_TEXT = (
     "{} on ({}). To cancel children with their parent, give its function cancel_children=True, "

@@ -171,7 +171,10 @@ class Record(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
     receive: str | None = None  # the same as `wait`, after the wait
     message: int | msgspec.UnsetType | None = msgspec.UNSET  # message number; None after a timeout
     of: int | None = None  # the operation that a note refers to
+    of_name: str = ""  # instead of `of`, for a step with a name
     failed: bool = False
+    # A step with `attempts`: its name or number, its function, and how often it has failed
+    tried: tuple[str | int, str, int] | None = None
     patch: str | None = None
     unpatched: str = ""
     rewind: int | None = None
@@ -332,10 +335,10 @@ def apply_rewinds(all_records: Sequence[Record]) -> list[tuple[int, Record]]:
     if not last_rewind:
         return records
 
-    # Timers restart after a rewind, so the records before it lose their deadlines.
+    # Timers and the attempts of steps restart after a rewind, so earlier records lose them.
     for index, (position, record) in enumerate(records):
-        if record.deadlines and position < last_rewind:
-            records[index] = position, replace(record, deadlines=())
+        if (record.deadlines or record.tried) and position < last_rewind:
+            records[index] = position, replace(record, deadlines=(), tried=None)
     return records
 
 

@@ -84,6 +84,8 @@ class Timeline:
         """Add a record that no rewind has dropped. `new_entry` has only this record."""
         record = new_entry.last
         self.warnings |= record.warnings
+        if record.tried:  # the step is still in progress, and other tasks still wait
+            return
         self.slow.pop(record.task, None)
         self.awaits = self.awaits if record.line else record.awaits
         self.line = "" if format_of(record) else record.line

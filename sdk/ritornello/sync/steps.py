@@ -5,7 +5,7 @@ from collections.abc import Callable
 from typing import ParamSpec, TypeVar
 
 from ritornello.front import run
-from ritornello.functions.execution.activation import current
+from ritornello.functions.execution.activation import current, refuse
 from ritornello.functions.execution.own_thread import check_thread
 from ritornello.functions.execution.unrecorded import warn_of_plain_call
 from ritornello.functions.steps import StepBase, bind_call, check_timeout
@@ -32,10 +32,11 @@ class Step(StepBase):
         check_style(task, "app", "step")
         if inspect.iscoroutinefunction(call):
             name = name_of(call)
-            raise Park(
+            reason = (
                 f"the step {name} is an `async def`: leave out `async`, or call it from an "
                 "@app.aio.function"
             )
+            refuse(Park(reason))
 
         work = bind_call(call, *args, **kwargs)
         if self._tries.timeout_s is not None:

@@ -6,7 +6,7 @@ from typing import Any, Concatenate, ParamSpec, TypeVar
 
 from ritornello.front import run
 from ritornello.functions.calling.run import CallerBase
-from ritornello.functions.execution.activation import Task, current
+from ritornello.functions.execution.activation import Task, current, refuse
 from ritornello.verdicts import Park
 
 P = ParamSpec("P")
@@ -14,7 +14,7 @@ T = TypeVar("T")
 
 
 def check_style(task: Task | None, owner: str | None, method: str) -> None:
-    """Raise `Park` if the task is of an `async def`. `owner` is None for the methods of a run."""
+    """Park the run if the task is of an `async def`. `owner` is None for the methods of a run."""
     if task is not None and task.activation.definition.is_async:
         cure = (
             "get the run through `.aio` of its function, and use `await`"
@@ -22,10 +22,11 @@ def check_style(task: Task | None, owner: str | None, method: str) -> None:
             else f"write `{'async for ... in' if method == 'as_completed' else 'await'} "
             f"{owner}.aio.{method}(...)`"
         )
-        raise Park(
+        reason = (
             f"{task.activation.definition.name} is an `async def`, so it cannot make the blocking "
             f"call {owner or 'run'}.{method}(...): {cure}"
         )
+        refuse(Park(reason))
 
 
 def operation(

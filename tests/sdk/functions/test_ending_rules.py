@@ -6,10 +6,11 @@ from types import SimpleNamespace
 import pytest
 
 from ritornello import Later
-from ritornello.functions.core.ending import longest_pause_ms
+from ritornello.functions.core.ending import hand_back_of, longest_pause_ms, waited_for_code_s
 from ritornello.functions.core.fitting import Admit, Stuck, after_uncalled, after_uncancelled
 from ritornello.functions.core.journal import Journal
 from ritornello.functions.core.leaving import Leave, Lull, stay_or_leave
+from ritornello.functions.core.reports import Misfit, Report
 from ritornello.functions.core.states import Waits
 from ritornello.functions.core.waits import Branch, For, Idle, Outside, Pace, Wait
 from ritornello.runs.records import Record
@@ -39,6 +40,12 @@ def test_the_longest_pause_includes_the_jitter(backoff, failures, pause_ms):
         backoff=backoff, repeat_ms=1_000, repeat_cap_ms=60_000, jitter_permille=100
     )
     assert longest_pause_ms(policy, failures) == pause_ms
+
+
+@pytest.mark.parametrize(("attempt", "waits"), [(1, True), (2, False)])
+def test_a_task_waits_for_its_code_only_until_its_first_failure(attempt, waits):
+    waited_s = waited_for_code_s(SimpleNamespace(history=()), attempt, now_ms=0)
+    assert bool(hand_back_of(Report(ImportError(), Misfit.TASK), 0, waited_s)) == waits
 
 
 def test_a_task_that_begins_after_a_failed_step_has_that_failure():

@@ -8,7 +8,7 @@ from contextlib import asynccontextmanager
 import pytest
 
 import ritornello
-from ritornello.errors import NotConnected, RunNotFound, RunParked, StepFailed
+from ritornello.errors import NotConnected, RunNotFound, RunParked
 from tests.sdk.functions.working import stored, working
 from tests.waiting import until
 
@@ -273,21 +273,6 @@ async def test_bring_forward_passes_over_a_cancelled_sleep(ritornello_server, ap
         await running.advance(1)
         await run.bring_forward()
         await run.result(timeout=1)
-
-
-@pytest.mark.parametrize("cause", ["shutdown", "requested"])
-async def test_a_step_says_that_its_count_began_again(ritornello_server, app, cause):
-    @app.function
-    async def order() -> str:
-        with pytest.raises(StepFailed) as caught:
-            await app.step.options(attempts=2)(int, "no number")
-        return str(caught.value)
-
-    run = await order.start()
-    session = await (await app.opened()).take(run.id)
-    await session.give(ritornello.Store(0, cause=cause))
-    async with ritornello_server.run(app):
-        assert ("the count began again" in await run.result()) == (cause == "shutdown")
 
 
 @pytest.mark.long

@@ -183,3 +183,20 @@ async def test_a_worker_does_not_begin_a_step_beside_the_thread_of_a_lost_run(ap
         gate.is_open.set()
         await run.result(timeout=60)
     assert gate.notes == ["begun", "ended"] * 2
+
+
+async def test_the_log_says_that_a_thread_outlives_its_cancelled_run(app, caplog):
+    gate = Gate()
+
+    @app.function
+    async def job() -> None:
+        await app.step(gate.block)
+
+    async with working(app):
+        run = await job.start()
+        await waiting.until(lambda: gate.notes)
+        await run.cancel()
+        await waiting.until(lambda: "cannot be interrupted" in caplog.text)
+        gate.is_open.set()
+    assert "current_run().is_cancelled" in caplog.text
+    assert "another worker" not in caplog.text

@@ -10,7 +10,8 @@ import ritornello
 import ritornello.sync
 from ritornello.errors import RunParked, StepFailed
 from ritornello.testing import LocalServer
-from tests.sdk.functions.working import RunToEnd
+from tests.sdk.functions.working import RunToEnd, working
+from tests.waiting import until
 
 pytestmark = pytest.mark.live
 
@@ -183,3 +184,60 @@ async def test_a_step_reads_its_own_attempt(run_to_end: RunToEnd, way: str) -> N
 
     await run_to_end(app, blocking.aio if way == "def" else waiting)
     assert seen == [(1, 1), (1, 2), (1, 1), (2, 2)]
+
+
+@pytest.mark.parametrize("name", [None, "charge"])
+@pytest.mark.parametrize(("rewinds", "expected"), [(False, [1, 2, 3]), (True, [1, 1, 2, 3])])
+async def test_the_next_worker_continues_the_count(
+    ritornello_server, caplog, name, rewinds, expected
+):
+    app = ritornello.App(ritornello_server.url, secrets="A" * 43)
+    attempts = []
+
+    def charge() -> None:
+        attempts.append(ritornello.current_run().step_attempt)
+        raise ConnectionError
+
+    @app.function(sealed=bool(name))
+    async def pay() -> None:
+        # The second step ends after the first failure, so a rewind keeps that note.
+        charging = app.step.options(name=name, attempts=3, pause="1h")(charge)
+        await asyncio.gather(charging, app.step(str))
+
+    async with working(app):
+        run = await pay.start()
+        await until(lambda: attempts)
+    if rewinds:
+        await run.rewind(1)
+    async with ritornello_server.run(app):
+        with pytest.raises(RunParked, match="StepFailed"):
+            await run.result()
+    assert attempts == expected
+    assert "may be done once more" not in caplog.text
+
+
+async def test_the_count_begins_anew_after_later(app, run_to_end):
+    bank = Bank(ConnectionError(), ritornello.Later("1h"), ConnectionError())
+
+    @app.function
+    async def pay() -> int:
+        return await app.step.options(attempts=2)(bank.charge, 999)
+
+    assert await run_to_end(app, pay) == 999
+
+
+async def test_a_warning_precedes_a_step_that_a_kill_may_have_cut_off(
+    app, ritornello_server, caplog
+):
+    def warnings() -> int:
+        return caplog.text.count(f"the step warnings of run {run.id} may be done once more")
+
+    @app.function
+    async def pay() -> list[int]:
+        return [await app.step.options(attempts=1)(warnings) for _ in range(2)]
+
+    run = await pay.start()
+    session = await (await app.opened()).take(run.id)
+    await session.give(ritornello.Store(0, "the worker was killed", "failed"))
+    async with ritornello_server.run(app):
+        assert await run.result() == [1, 1]

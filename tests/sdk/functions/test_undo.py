@@ -15,6 +15,7 @@ from ritornello.errors import RunParked, SessionNotFound, WrongPhase
 from ritornello.testing import LocalServer
 from tests.profiles import SEED
 from tests.sdk.functions.working import in_a_task
+from tests.waiting import until
 
 pytestmark = pytest.mark.live
 
@@ -452,3 +453,85 @@ async def test_a_cancelled_run_is_parked_if_a_repair_lets_it_undo(
         broken.clear()
         await client.unpark(run.id)
         assert await run.result() == "refunded"
+
+
+@pytest.mark.parametrize("kills", [False, True])
+async def test_steps_in_finally_are_done_before_a_task_group_ends(app, run_to_end, caplog, kills):
+    done = []
+
+    async def cancel() -> None:
+        await (await book.get(id=ritornello.current_run().id)).cancel()
+        await until(lambda: ritornello.current_run().is_cancelled)
+
+    def release(what: str) -> None:
+        if ritornello.current_run().step_attempt == 1:
+            raise ConnectionError
+        done.append(what)
+
+    async def clean_up(what: str) -> None:
+        await app.now()
+        await app.step.options(attempts=2)(release, what)
+
+    async def hold() -> None:
+        try:
+            await app.step(cancel)
+        finally:
+            await clean_up("car")
+            await asyncio.gather(clean_up("hotel"))
+        await app.step(done.append, "confirm")
+
+    @app.function(undo=True)
+    async def book() -> None:
+        async with asyncio.TaskGroup() as group:
+            group.create_task(app.receive("paid"))
+            group.create_task(hold())
+
+    with pytest.raises(SessionNotFound):
+        await run_to_end(app, book, kills=kills)
+    assert done == ["car", "hotel"]
+    assert "in a clean-up" not in caplog.text
+
+
+@pytest.mark.parametrize("way", ["exit", "start"])
+async def test_other_clean_ups_raise_cancelled_and_warn(app, ritornello_server, caplog, way):
+    done = []
+
+    class Transaction:
+        async def __aenter__(self): ...
+
+        async def __aexit__(self, *_):
+            await app.step(done.append, "commit")
+
+    @app.function(cancel_children=True)
+    async def book() -> None:
+        if way == "exit":
+            async with Transaction():
+                return
+        try:
+            return
+        finally:
+            done.append(await book.start(after="1d"))
+
+    async with ritornello_server.run(app) as running:
+        await (await book.start(after="1d")).cancel()
+        await running.advance(0)
+    assert not done
+    assert "raises Cancelled in a clean-up" in caplog.text
+
+
+@pytest.mark.parametrize("is_handled", [False, True])
+async def test_a_message_whose_step_is_cancelled_is_named(
+    app, ritornello_server, caplog, is_handled
+):
+    @app.function(undo=True)
+    async def chat() -> None:
+        text = await app.receive("said")
+        await app.step.options(always=is_handled)(str, text)
+        await app.step(print)
+
+    run = await chat.start(key="a")
+    await run.send("said")
+    await run.cancel()
+    async with ritornello_server.run(app) as running:
+        await running.advance(0)
+    assert ("run a of chat has received message 0 (said), but" in caplog.text) != is_handled

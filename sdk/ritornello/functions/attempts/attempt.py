@@ -44,6 +44,7 @@ from ritornello.functions.core.reports import Misfit, Report, unreadable
 from ritornello.functions.definition import Definition, time_text
 from ritornello.functions.execution.activation import Activation, exit_error
 from ritornello.functions.execution.current import CurrentRun
+from ritornello.functions.execution.guard.watching import warn
 from ritornello.functions.execution.leaks import needs_sealed_worker
 from ritornello.functions.execution.places import place_of_error
 from ritornello.functions.hooks import Around
@@ -72,6 +73,19 @@ _NO_TASK = "no live worker has code that fits %s. Such tasks wait %s for one, an
 _MISFIT_AFTER_DEATH = (
     "%s has lost its worker, and does not fit this worker's code. This attempt fails unless "
     "another worker fits. The run can wait 90 seconds, as a killed worker still counts as live"
+)
+_NOT_RETRIED = (
+    "{function} returns after {step} has failed with {error}, so that step is not retried. To "
+    "retry it, let the error pass, or give the step `attempts` and catch StepFailed. If it needs "
+    "no retry, write @app.function(final={error})"
+)
+_RAN_DESPITE_CANCEL = (
+    "%s was cancelled before this attempt, but all its code has run, because it has no step, sleep "
+    "or wait that could raise Cancelled. Put its work into a step, or cancel with force=True"
+)
+_BLOCKS_SCHEDULE = (
+    "the schedule of %s is blocked: its next time has passed, but the failing round is retried "
+    "first. To end such rounds sooner, give the function %s"
 )
 _AFTER_FAILURE = {
     Next.RETRY: "will be retried",
@@ -325,9 +339,12 @@ class Attempt:
         if is_told or activation.refused_clean_up or activation.journal.clean_up:
             await leftovers.report_on(activation, report)
 
+        has_ended = report.verdict is None and report.error is None
+        if has_ended and not report.is_cancelled and not activation.is_blank:
+            self._warn_after_return(activation, arrival)
+
         # The guard's warnings are written with the next record. If none follows, add an empty one.
-        is_last_chance = report.verdict is None and report.error is None
-        if self._world.warnings and is_last_chance and activation.order.length < ROOM:
+        if self._world.warnings and has_ended and activation.order.length < ROOM:
             with suppress(RitornelloError):
                 await self._world.append([Record(0)])
 
@@ -342,6 +359,20 @@ class Attempt:
             log.warning("%s was interrupted, and has failed: %s", self._run, report.verdict.reason)
             self._error = TimeoutError(report.verdict.reason)
         return report
+
+    def _warn_after_return(self, activation: Activation, arrival: Arrival) -> None:
+        """Warn if a function's success hides a failed step or a cancellation."""
+        order = activation.order
+        if (failure := order.failure) is not None:
+            function = activation.definition.name
+            error = type(failure.error).__name__
+            text = _NOT_RETRIED.format(function=function, step=failure.record, error=error)
+            subject = f"failure of {failure.record.step} in {function}"
+            warn(activation, subject, text, leftovers.first_line(activation), UserWarning)
+        elif arrival.has_cancel and not order.is_told:
+            journal = activation.journal
+            if not journal.has_operations and order.length == journal.length:
+                log.warning(_RAN_DESPITE_CANCEL, self._run)
 
     async def _refuse(self, report: Report) -> Ending:
         """End an attempt whose function is not called."""
@@ -544,6 +575,10 @@ class Attempt:
         )
 
         if self.activation is not None:
+            at_ms = self.activation.journal.call.at
+            if ending.next is Next.RETRY and self._rounds.blocks_next(at_ms):
+                cure = "fewer attempts" if self._definition.can_undo else "give_way=True"
+                log.warning(_BLOCKS_SCHEDULE, self._definition.name, cure)
             await self._record_failure(self.activation, error)
         world.note_failure(summary_of(error))
         if (verdict := await self._end(ending)) is not None:

@@ -65,7 +65,7 @@ async def has_missed_cancel(activation: Activation | None) -> bool:
     order = activation.order
     if order.is_told or order.failure is not None or order.is_replaying:
         return False
-    return order.end is None or order.end is activation.own_park
+    return order.end is None or order.end is activation.own_refusal
 
 
 def why_overdue(activation: Activation) -> str:

@@ -55,6 +55,11 @@ class Rounds:
             return None
         return plan.after_ms(at_ms)
 
+    def blocks_next(self, at_ms: int | None) -> bool:
+        """Whether this run is a round whose successor is due."""
+        plan = self._plan
+        return at_ms is not None and plan is not None and plan.after_ms(at_ms) <= self._world.now_ms
+
     def next_call(
         self, journal: Journal, ending: Ending, answer: object, at_ms: int, now_ms: int
     ) -> bytes:

@@ -7,7 +7,7 @@ from uuid import UUID
 
 from msgspec import Struct, to_builtins
 
-from ritornello.functions.execution.activation import current
+from ritornello.functions.execution.activation import current, refuse
 from ritornello.functions.world.routes import Routes, parsed
 from ritornello.runs.answers import EndedPhase, OpenPhase, RunPhase
 from ritornello.times import warn_if_months
@@ -114,7 +114,7 @@ def _text(name: str, value: object) -> str:
 def checked_queries(function: str | None, filters: RunFilter) -> list[dict[str, str]]:
     """Check a user's filters, and return their queries. Open runs come before ended ones."""
     if current.get() is not None:
-        raise RuntimeError("a list differs each time, so a function must read it in a step")
+        refuse(RuntimeError("a list differs each time, so a function must read it in a step"))
     if unknown := filters.keys() - RunFilter.__optional_keys__:
         filter_names = ", ".join(RunFilter.__annotations__)
         raise TypeError(f"there is no filter {min(unknown)}; use {filter_names}")

@@ -35,7 +35,7 @@ from ritornello.functions.calling.seals import seal_for, seals_to_try
 from ritornello.functions.calling.stray_starts import warn_if_stray
 from ritornello.functions.core.waits import Wait
 from ritornello.functions.definition import Definition
-from ritornello.functions.execution.activation import Task, current, current_step
+from ritornello.functions.execution.activation import Task, current, current_step, refuse
 from ritornello.functions.execution.awaited import One
 from ritornello.functions.execution.leaks import (
     hand_back_before,
@@ -452,7 +452,7 @@ class Run(RunBase, Generic[R]):
         In a durable function, use this in a step.
         """
         if current.get() is not None:
-            raise RuntimeError("output differs each time, so a function must follow it in a step")
+            refuse(RuntimeError("output differs each time, so a function must follow it in a step"))
         with if_missing(self._why_gone):
             async for chunk in self.access.client.follow(self.id, ended=ended):
                 yield chunk

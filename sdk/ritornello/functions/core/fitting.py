@@ -71,7 +71,7 @@ def after_uncalled(replay: Stuck, pace: Pace, inspect: Inspect) -> Way:
     new = [*replay.waits.new]
 
     # Other tasks may have waited for the end of a step that failed in an earlier attempt.
-    repeated = [wait for wait in new if (wait.record.task, wait.record.n) in journal.failed]
+    repeated = [wait for wait in new if journal.has_failed(wait.record)]
     if repeated:
         return Admit(repeated)
 

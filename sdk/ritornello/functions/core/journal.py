@@ -75,7 +75,8 @@ class Journal:
     timers: dict[Alarm, Entry] = _EMPTY_DICT  # the timers that have fired
     outside: list[Entry] = _EMPTY_LIST  # interrupted waits that are no operations
     large: set[str] = _EMPTY_SET  # references to the large results of steps
-    failed: set[Place] = _EMPTY_SET  # steps that failed before later records were written
+    failed: set[Place | str] = _EMPTY_SET  # steps that failed before later records were written
+    _tried: dict[tuple[Place | str, str], int] = _EMPTY_DICT  # see `failures_of`
     _mistaken: set[object] = _EMPTY_SET  # recorded steps whose results went to other calls
 
     # Named steps
@@ -97,7 +98,7 @@ class Journal:
 
     trouble: Trouble | None = None  # the error of the last failed attempt
     failing = ""  # the step of `trouble`, if it has not ended since
-    reports = 0  # the number of notes that only people read
+    reports = 0  # the number of notes that a replay can do without
     # The last recorded count of failures, and the attempt that wrote it
     failures: tuple[int, int] | None = None
     format = 0  # the format that the newest marker names
@@ -141,6 +142,7 @@ class Journal:
         self.outside = []
         self.large = set()
         self.failed = set()
+        self._tried = {}
         self._mistaken = set()
 
         self._named = {}
@@ -222,10 +224,16 @@ class Journal:
                 self.unknown["patch", note.patch] = None
             case Kind.FORGET:
                 self.taken.add(note.forget or 0)
+            case _ if note.tried:
+                which, step, failures = note.tried
+                self._tried[which if isinstance(which, str) else (note.task, which), step] = (
+                    failures
+                )
+                self.reports += 1
             case _:
                 # One note may have several of these fields.
                 if note.failed:
-                    self.failed.add(place)
+                    self.failed.add(note.of_name or place)
                 if note.unpatched:
                     self.patches[note.unpatched] = False
                 self.format = max(self.format, format_of(note))
@@ -238,6 +246,14 @@ class Journal:
                 if note.trouble is not None:
                     self.trouble = note.trouble
                     self.failing = note.trouble.step
+
+    def has_failed(self, step: Record) -> bool:
+        """Whether other tasks went on after this step had failed."""
+        return _name_or_place(step) in self.failed
+
+    def failures_of(self, step: Record) -> int:
+        """How many of its own `attempts` a step has used in earlier activations."""
+        return self._tried.get((_name_or_place(step), step.step or ""), 0)
 
     @property
     def has_begun(self) -> bool:
@@ -520,6 +536,10 @@ def check_cluster(recorded: Record, cluster: str | None) -> None:
     old = recorded.cluster or "the cluster of this run"
     new = cluster or "the cluster of this run"
     raise Diverged(f"{_place(recorded)} was {recorded} in {old}, and is now in {new}", _MOVED)
+
+
+def _name_or_place(step: Record) -> Place | str:
+    return step.name or (step.task, step.n or 0)
 
 
 def _place(record: Record) -> str:

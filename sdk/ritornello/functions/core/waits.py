@@ -94,6 +94,7 @@ class Wait(Struct, eq=False):
     text: str = ""  # names the awaited runs for people
     is_repeatable: bool = False  # whether the step does no harm if it is done twice
     until_ms: int | None = None  # the deadline; in a replay, `Order` sets the recorded one
+    is_in_finally: bool = False  # whether the step comes before a cancellation
 
     # For the code that executes the function:
     work: Any = None

@@ -61,6 +61,10 @@ _NO_AWAIT = (
     "an `await` is missing before {}(...), so the call had no effect. If a wrapper may be "
     "cancelled before it awaits a call, make the call inside the wrapper"
 )
+_GOES_ON = (
+    "%s of run %s is in a thread, and cannot be interrupted: it goes on, although the run was "
+    "cancelled. To stop it early, let it check current_run().is_cancelled"
+)
 _UNREAD = "this error has ended a task, and the function has not read it"
 _ABANDONED = "run %s leaves its worker, but its function goes on: it must not catch CancelledError"
 
@@ -103,7 +107,6 @@ class TaskActivation(Activation):
         super().__init__(world, definition, journal)
         self._loop = asyncio.get_running_loop()
         self._watched = WatchedLoop.of(self._loop)
-        self._gets_cancelled = definition.can_undo or self.deadline_ms is not None
 
         self._tasks: dict[asyncio.Task[Any], Context] = {}  # the function's tasks, except `_main`
         self._steps: dict[Wait, asyncio.Task[None]] = {}
@@ -180,7 +183,7 @@ class TaskActivation(Activation):
         while True:
             # While the function's only task drives the run, the worker's task just waits.
             if self._is_inline or (self._is_simple and not main.done() and self.is_open):
-                await (self._stand_by(main) if self._gets_cancelled else self._idle(None))
+                await (self._stand_by(main) if self.gets_cancelled else self._idle(None))
                 continue
             if self._is_simple and self.is_blank:
                 return
@@ -436,7 +439,7 @@ class TaskActivation(Activation):
                 return await super().wait(wait)
             finally:
                 self._is_inline = False
-                is_watched = self._gets_cancelled and self._may_be_cancelled
+                is_watched = self.gets_cancelled and self._may_be_cancelled
                 if is_watched or self._timers or self._waiting or self.order.end is not None:
                     self._wake()
 
@@ -544,7 +547,7 @@ class TaskActivation(Activation):
             self._hidden.update(tasks.values())
             return self._made.pop(work)
 
-        if maker == "TaskGroup.create_task" and self._gets_cancelled:
+        if maker == "TaskGroup.create_task" and self.gets_cancelled:
             internals.unwrap_in(argument)
 
         # Only Python 3.11 makes a task for `wait_for`. The run decides whether it gets a number.
@@ -670,7 +673,10 @@ class TaskActivation(Activation):
             asyncio.run_coroutine_threadsafe(super().publish(name, data), self._loop).result()
 
     def _log_thread(self, step: Wait) -> None:
-        if self.world.loss is not None or self.world.is_stopping:
+        loss = self.world.loss
+        if loss is not None and loss.cause == "removed":
+            log.warning(_GOES_ON, step.record, self.world.view.id)
+        elif loss is not None or self.world.is_stopping:
             log.warning(
                 "%s of run %s is in a thread, and cannot be interrupted: another worker may do it "
                 "again before it has ended. Until then, this worker does not continue the run, and "

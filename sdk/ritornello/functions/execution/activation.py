@@ -49,7 +49,7 @@ from ritornello.functions.core.waits import (
 )
 from ritornello.functions.definition import Definition
 from ritornello.functions.execution.children import Children
-from ritornello.functions.execution.clean_ups import cleans_up
+from ritornello.functions.execution.clean_ups import cleans_up, is_in_finally
 from ritornello.functions.execution.frames import (
     Line,
     callers,
@@ -57,7 +57,7 @@ from ritornello.functions.execution.frames import (
     line_of,
     stack_of_thread,
 )
-from ritornello.functions.execution.guard.watching import Finding, warn
+from ritornello.functions.execution.guard.watching import Finding, warn, warn_always
 from ritornello.functions.execution.places import hang_in
 from ritornello.functions.execution.results import Results
 from ritornello.functions.execution.tries import ONCE, PutOff, Tries
@@ -65,7 +65,7 @@ from ritornello.functions.hooks import Around
 from ritornello.functions.log import log, never_failing
 from ritornello.functions.values.arguments import Known
 from ritornello.functions.values.exact import exact_checksums
-from ritornello.functions.values.final import raised_of, with_shapes
+from ritornello.functions.values.final import raised_of, summary_of, with_shapes
 from ritornello.functions.values.mutations import (
     Contents,
     changed_in,
@@ -73,10 +73,12 @@ from ritornello.functions.values.mutations import (
     surroundings_in,
 )
 from ritornello.functions.world.interface import CANCEL_S, Hang, Interrupted, World
+from ritornello.held import TOLD_TO_STOP
 from ritornello.models import SessionMessage, SessionView
 from ritornello.runs import questions
 from ritornello.runs.checksums import call_key
 from ritornello.runs.failures import is_death, is_timeout
+from ritornello.runs.lines import one_line
 from ritornello.runs.records import CANCEL, DESCENDANTS, ENDED, SLEEPS, Call, Record, is_hand_back
 from ritornello.runs.values import reference_in
 from ritornello.signals import may_be_ctrl_c
@@ -95,6 +97,12 @@ _SAME_KEY = (
     "%s of run %s keeps its key after the rewind, although a new id, a time or the state of an "
     "object differs. If such a value must count, let a step return it, and pass it as an argument"
 )
+_CUT_OFF = (
+    "the step %s of run %s may be done once more than attempts=%d allows: the run's last attempt "
+    "was cut off, and an unfinished call does not count. Let the provider recognise repeats by "
+    "step_key()"
+)
+_REFUSED = "a call in {} was refused with {}, so it was not done, even if that error is caught"
 _SLEEP_MAX_MS = 365 * 86_400_000  # longer sleeps continue in another activation
 OWN_THREAD = (
     "a function can use steps, sleeps, messages and other runs only in its own thread, where they "
@@ -117,13 +125,14 @@ class Left(BaseException):
 class Task(Branch):
     """A task of a function, in an activation."""
 
-    __slots__ = ("activation", "has_operations", "is_unordered")
+    __slots__ = ("_began_in_finally", "activation", "has_operations", "is_unordered")
 
     def __init__(self, activation: "Activation", parent: "Task | None" = None) -> None:
         super().__init__(parent)
         self.activation = activation
         self.has_operations = False
         self.is_unordered = False  # whether the task may have another number in a replay
+        self._began_in_finally: bool = parent is not None and parent.is_in_finally()
         if parent is not None:
             self.undoes = parent.is_undoing()
             self.is_aside = parent.is_aside or (self.undoes and parent.parent is None)
@@ -151,6 +160,12 @@ class Task(Branch):
         While the function handles any exception, its steps may be undoing others.
         """
         return self.handles_error() or self.undoes
+
+    def is_in_finally(self) -> bool:
+        """Whether the caller works for a `finally` block, in a run that can get `Cancelled`."""
+        if not self.activation.gets_cancelled:
+            return False
+        return self._began_in_finally or any(map(is_in_finally, callers()))
 
     def handles_error(self) -> bool:
         """Whether the task is in an `except` block. If that is for `Cancelled`, sets `undoes`.
@@ -253,6 +268,25 @@ def within(task: Task | None) -> Iterator[None]:
         current.reset(token)
 
 
+def refuse(error: Exception) -> NoReturn:
+    """Refuse a call that can never work. End the attempt, so that no `except` can hide that."""
+    task = current.get()
+    if task is None:
+        raise error
+
+    # Earlier releases let a function catch the error, so a replay must be able to do that again.
+    activation = task.activation
+    if threading.get_ident() != activation.thread or not activation.order.is_new:
+        activation.warn_of_refusal(error)
+        raise error
+    if isinstance(error, Park):
+        activation.park(error.reason)
+    line = activation.program_line()
+    error.add_note(f"in {line.file}, line {line.number}")
+    activation.own_refusal = activation.own_refusal or error
+    activation.stop(activation.own_refusal)
+
+
 def exit_error(error: SystemExit, caller: str = "a function") -> RuntimeError:
     """Turn a `SystemExit` into an error: otherwise each attempt would end another worker."""
     return RuntimeError(f"{caller} must not call exit({error}): return, or raise an error")
@@ -264,7 +298,9 @@ class Activation(ABC):
     around_step: "Callable[[Activation, str], Around] | None" = None  # set if there are hooks
     stay: "Callable[[Activation, Store], Awaitable[SessionView | None]] | None" = None
     is_handed_back = False
-    own_park: Park | None = None  # set by `park`, but not if a step or a write raises `Park`
+    # Set by `park` and `refuse`, but not if a step or a write raises `Park`
+    own_refusal: Exception | None = None
+    new_messages: list[SessionMessage] | None = None  # received since the last call of a step
     looks = 0  # how often the guard has looked at tasks and at starts of runs
     seen_steps: frozenset[object] = frozenset()  # the steps that the guard has looked at
     first_lambda: CodeType | None = None  # the code of the first lambda step without a name
@@ -287,6 +323,7 @@ class Activation(ABC):
         if definition.deadline_s is not None:
             begun_ms = journal.call.due_ms or view.created_ms
             self.deadline_ms = begun_ms + round(1000 * definition.deadline_s)
+        self.gets_cancelled = definition.can_undo or self.deadline_ms is not None
         self._begun_ms = world.now_ms
         self._timed_ms = self._begun_ms  # the function's `timeout` counts from this time
 
@@ -532,8 +569,17 @@ class Activation(ABC):
 
     def park_later(self, reason: str) -> None:
         """Like `park`, but the caller goes on."""
-        self.own_park = self.own_park or Park(reason)
-        self.order.stop(self.own_park)
+        self.own_refusal = self.own_refusal or Park(reason)
+        self.order.stop(self.own_refusal)
+
+    @never_failing()
+    def warn_of_refusal(self, error: Exception) -> None:
+        """Call this for a refusal that the function can catch."""
+        # Nodes can read warnings, and the error's text may contain sealed data.
+        summary = summary_of(error) if self.world.seal is None else type(error).__name__
+        line = self.program_line()
+        text = _REFUSED.format(self.definition.name, one_line(summary))
+        warn_always(self, f"refusal {line.number}", text, line, UserWarning)
 
     def refuse_thread(self, line: Line) -> NoReturn:
         """Refuse an operation in another thread. Warn too, because the error may stay unread."""
@@ -814,19 +860,33 @@ class Activation(ABC):
                 step.work.attempt = attempt
             return self._once(step)
 
+        name = _name_of(step)
+        failures = 0
+        if tries.attempts is not None:
+            failures = self.journal.failures_of(step.record)
+            if self._follows_interruption():
+                log.warning(_CUT_OFF, one_line(name), self.world.view.id, tries.attempts)
+
         pause = partial(self._pause_between, step)
+        record = partial(self._record_failures, step.record)
         final = self.definition.final
-        was_interrupted = tries.attempts is not None and self._follows_interruption()
-        return tries.call(once, _name_of(step), final, pause, was_interrupted=was_interrupted)
+        return tries.call(once, name, final, pause, failures=failures, record_failures=record)
+
+    async def _record_failures(self, step: Record, failures: int) -> None:
+        """Record how many of its attempts a step has used, for the run's next worker."""
+        if self.order.report(is_correction=not failures):
+            tried = step.name or step.n or 0, step.step or "", failures
+            with suppress(RitornelloError):
+                await self.world.append([Record(0, step.task, tried=tried)])
 
     def _follows_interruption(self) -> bool:
-        """Whether the last attempt was cut short, and nothing was recorded since."""
-        history = self.world.view.history
-        if not history or self.order.length > self.journal.length:
+        """Whether the last attempt may have ended during a step, and nothing was recorded since."""
+        ends = (end for end in reversed(self.world.view.history) if not is_hand_back(end.reason))
+        end = next(ends, None)
+        if end is None or self.order.length > self.journal.length:
             return False
-        end = history[-1]
-        if end.cause == "shutdown":
-            return not is_hand_back(end.reason)
+        if end.cause == "shutdown":  # most stops let the steps end
+            return end.reason in {TOLD_TO_STOP, WAS_SUSPENDED}
         return is_death(end.cause, end.reason) or is_timeout(end.reason)
 
     async def _once(self, step: Wait) -> Any:  # noqa: ANN401 - any result

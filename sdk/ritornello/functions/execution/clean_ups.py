@@ -37,6 +37,18 @@ def cleans_up(frame: FrameType) -> bool:
         return False
 
 
+def is_in_finally(frame: FrameType) -> bool:
+    """Whether a frame is certainly in a `finally` block of its own function."""
+    if module_of(frame).startswith(_RUNTIME):
+        return False
+    file, line = line_of(frame)
+    try:
+        is_inside = _lines(file, _finally).get(line, 0) > first_line_of(frame)
+        return is_inside and _has_source(place_of(frame)[0])
+    except UNREADABLE:
+        return False
+
+
 def is_guarded(frame: FrameType) -> bool:
     """Whether a frame of the user's code may have to clean up if it is interrupted."""
     if module_of(frame).startswith(_RUNTIME):
@@ -96,7 +108,8 @@ def _guarding_blocks(node: Any) -> list[Any]:  # noqa: ANN401 - any node
 
 
 def _finally(node: ast.AST) -> list[Any]:
-    return getattr(node, "finalbody", [])
+    definitions = ast.FunctionDef, ast.AsyncFunctionDef  # their bodies can run anywhere
+    return [part for part in getattr(node, "finalbody", ()) if not isinstance(part, definitions)]
 
 
 @cache

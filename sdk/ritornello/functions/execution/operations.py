@@ -18,7 +18,7 @@ from ritornello.errors import DeadlineExceeded, RunParked, SessionNotFound
 from ritornello.fields import Seconds
 from ritornello.functions.core.interruptions import Cancelled
 from ritornello.functions.core.waits import For, State, Wait
-from ritornello.functions.execution.activation import Activation, Task, Work
+from ritornello.functions.execution.activation import Activation, Task, Work, refuse
 from ritornello.functions.execution.children import Awaited
 from ritornello.functions.execution.clean_ups import cleans_up
 from ritornello.functions.execution.frames import (
@@ -43,7 +43,9 @@ from ritornello.functions.values.mutations import (
     reachable_by,
 )
 from ritornello.functions.values.shapes import full_name
+from ritornello.models import SessionMessage
 from ritornello.runs.checksums import call_key
+from ritornello.runs.lines import one_line
 from ritornello.runs.records import Call, Record
 from ritornello.times import seconds_of
 from ritornello.verdicts import Park
@@ -51,8 +53,13 @@ from ritornello.verdicts import Park
 OF_RUNS = (RunParked, SessionNotFound, DeadlineExceeded)  # errors of a wait for other runs
 _SKIPPED = (
     "%s of run %s raises Cancelled in a clean-up (%s, line %d). For steps that must be done in any "
-    "case, write app.step.options(always=True)"
+    "case, write app.step.options(always=True). Repeat other calls in `except Cancelled`"
 )
+_UNHANDLED = (
+    "run %s has received %s, but %s after that raises Cancelled. So that work is not done, unless "
+    "`except Cancelled` does it. To finish it despite a cancel, give its steps always=True"
+)
+_NAMED_MAX = 5
 _NOT_REBUILT = "a replay cannot rebuild. Catch it in the step, and raise an error of your own"
 _LOST = (
     "the attribute {} is missing or has another type after {}. Raise an error with plain values, "
@@ -76,14 +83,18 @@ def step_of(
     if name is None:
         n = task.count()
     elif name in activation.names:
-        raise Park(f"two steps have the name {name!r}: give each step of a run its own name")
+        refuse(Park(f"two steps have the name {name!r}: give each step of a run its own name"))
     else:
         task.begin()
         activation.names.add(name)
 
     record = Record(n, task.path, step, args.checksums, name, *args[1:4], cluster=cluster)
     work = Work(activation, call, tries, type_of_answer(call), values=args.values)
-    return Wait(For.STEP, task, record, is_spared=task.is_undoing() or tries.always, work=work)
+    wait = Wait(For.STEP, task, record, is_spared=task.is_undoing() or tries.always, work=work)
+    # Calls on runs raise `Cancelled` and warn: `cancel_children` would silently cancel a new child.
+    if activation.gets_cancelled and not wait.is_spared and cluster is None:
+        wait.is_in_finally = task.is_in_finally()
+    return wait
 
 
 async def do(step: Wait) -> Any:  # noqa: ANN401 - any result
@@ -94,6 +105,8 @@ async def do(step: Wait) -> Any:  # noqa: ANN401 - any result
     # A new step must not begin if its result could never be read back.
     is_usable = work.kind is Any or fault_of(work.kind) is None
     before = look(activation, step)
+    if messages := activation.new_messages:
+        activation.new_messages = None
 
     try:
         if is_usable and activation.begin_alone(step):
@@ -111,9 +124,23 @@ async def do(step: Wait) -> Any:  # noqa: ANN401 - any result
         if before is not None and step.event is not None:
             look_after(activation, step, before)
 
+    if messages:
+        _warn_if_unhandled(activation, step, messages)
     if step.event is not None and step.event.changed and type(work.call) is partial:
         _note_changes(work, step.event, work.before or reachable_by(work.call))
     return _result_of(activation, step, work.kind, activation.definition.final)
+
+
+def _warn_if_unhandled(activation: Activation, step: Wait, messages: list[SessionMessage]) -> None:
+    """Warn if the first step after these messages raises `Cancelled`. They count as received."""
+    if step.event is None or step.event.cancelled != "run" or activation.order.is_replaying:
+        return
+    names = [f"message {message.number} ({message.name})" for message in messages[-_NAMED_MAX:]]
+    if len(messages) > _NAMED_MAX:
+        names.append(f"{len(messages) - _NAMED_MAX} earlier ones")
+    view = activation.world.view
+    run = f"{one_line(view.key or view.id)} of {activation.definition.name}"
+    log.warning(_UNHANDLED, run, one_line(", ".join(names)), step.record)
 
 
 def _note_changes(work: Work, event: Record, reachable: dict[str, Contents]) -> None:
@@ -148,7 +175,7 @@ def event_of(activation: Activation, wait: Wait) -> Record:
 def _warn_if_clean_up(activation: Activation, operation: Record) -> None:
     """Warn if an operation that raises `Cancelled` is called on the way out of a block.
 
-    Such an operation is shielded only if the block has raised an error.
+    Except for a step in `finally`, it is shielded only if the block has raised an error.
     """
     frame = next(filter(cleans_up, chain(callers(), *activation.frames()[:1])), None)
     if frame is not None:

@@ -13,7 +13,6 @@ from ritornello.runs.lines import one_line
 from ritornello.verdicts import Park
 
 _PAUSE_MAX_S = 60.0
-_COUNTED_AGAIN = " (the count began again after an interruption, so there may have been more)"
 
 
 class PutOff(Exception):
@@ -36,23 +35,27 @@ class Tries(NamedTuple):
         final: tuple[type[Exception], ...],
         pause: Callable[[float], Awaitable[None]],
         *,
-        was_interrupted: bool = False,
+        failures: int,
+        record_failures: Callable[[int], Awaitable[None]],
     ) -> Any:  # noqa: ANN401 - any result
         """Call `once` until it succeeds. Raises `StepFailed` after the last attempt.
 
-        `final` errors are raised at once, because another attempt would not help.
+        `final` errors are raised at once, because another attempt would not help. `failures`
+        counts the attempts that have failed in earlier activations.
         """
         pause_s = self.pause_s
-        for attempt in count(1):
+        for attempt in count(failures + 1):
             try:
                 return await once(attempt)
             except Exception as error:
                 if unreachable := hand_back_for(error):
                     raise unreachable from None
+                if attempt > 1 and isinstance(error, Park | Later):
+                    await record_failures(0)  # when the run continues, the step begins anew
                 if self.attempts is None or isinstance(error, (Park, Later, PutOff, *final)):
                     raise
 
-                summary = summary_of(error) + (_COUNTED_AGAIN if was_interrupted else "")
+                summary = summary_of(error)
                 if attempt >= self.attempts:
                     times = "once" if attempt == 1 else f"{attempt} times, the last time"
                     text = f"the step {name} has failed {times} with {summary}"
@@ -61,6 +64,7 @@ class Tries(NamedTuple):
                     "the step %s failed in attempt %d: %s", name, attempt, one_line(summary)
                 )
 
+            await record_failures(attempt)
             await pause(pause_s)
             pause_s = max(min(2 * pause_s, _PAUSE_MAX_S), pause_s)
         raise AssertionError("`count` never ends")

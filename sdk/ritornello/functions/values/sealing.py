@@ -38,7 +38,7 @@ _READABLE = (
     *("n", "task", "step", "name", "cluster", "large", "took", "cancelled", "caught", "outside"),
     *("sleep", "wait", "until", "receive", "message", "timers", "deadlines", "threads", "wait_for"),
     *("of", "failed", "failures", "patch", "unpatched", "overlooked", "quiet", "anew"),
-    *("begun", "line", "awaits", "warnings", "clean_up"),
+    *("begun", "line", "awaits", "warnings", "clean_up", "of_name", "tried"),
 )
 _OWN_REASON = re.compile(
     f"|{RESTARTS}|{SLEEPS}|{LOSS}|its worker is stopping|it was cancelled|killed by its test"

@@ -315,8 +315,9 @@ async def test_a_clean_up_after_the_last_step_is_done_or_logged(
         run = await (build if way == "async with" else build_blocking.aio).start()
         with pytest.raises(SessionNotFound):
             await run.result()
-    assert done == ["delete vm"] * always
-    assert caplog.text.count("write app.step.options(always=True)") == (not always)
+    is_done = always or way != "with"  # the other two ways have a `finally`
+    assert done == ["delete vm"] * is_done
+    assert caplog.text.count("write app.step.options(always=True)") == (not is_done)
 
 
 async def test_a_cancellation_reaches_each_task_in_a_condition(app, ritornello_server):

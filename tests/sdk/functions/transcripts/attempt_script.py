@@ -3,6 +3,7 @@
 import json
 import logging
 from contextlib import contextmanager, suppress
+from contextvars import copy_context
 from copy import copy
 from dataclasses import dataclass
 from types import SimpleNamespace
@@ -91,7 +92,8 @@ class AttemptScript(ritornello.Hooks):
         logged = patch.multiple(log, _log=note, isEnabledFor=bool)
         with logged, patch.object(Client, "theme", theme):
             try:
-                verdict = run(Attempt(definition, world, ThreadActivation).work())
+                attempt = Attempt(definition, world, ThreadActivation)
+                verdict = copy_context().run(run, attempt.work())  # as a worker does
             except Exception as error:  # noqa: BLE001 - as a worker does
                 say(f"the worker counts a failure: {error!r}")
             else:

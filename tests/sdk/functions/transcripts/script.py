@@ -130,13 +130,14 @@ class Script:
 
     def step(self, name: str, *flags: str, task: str = "main", undoes: str = "no") -> None:
         """A step may be `named` or `repeatable`. If it is `alone`, it tries the short way."""
-        assert {*flags} <= {"named", "repeatable", "alone"}
+        assert {*flags} <= {"named", "repeatable", "finally", "alone"}
         if "named" in flags:
             branch = self._task(task)
             record = Record(None, branch.path, name, name=name)
         else:
             branch, record = self._operation(task, step=name)
         wait = Wait(For.STEP, branch, record, is_spared=undoes == "yes", text=name)
+        wait.is_in_finally = "finally" in flags
         wait.is_repeatable = "repeatable" in flags
         if "alone" in flags and self._order.begin_alone(wait):
             self._short = self._waits[name] = wait
