@@ -547,4 +547,4 @@ async def test_a_change_beside_other_tasks_names_both_causes(ritornello_server, 
 
     async with ritornello_server.run(app):
         await (await order.start()).result()
-    assert "items, or another task does so meanwhile" in str(shown[0].message)
+    assert "Or another task has changed it meanwhile" in str(shown[0].message)

@@ -44,11 +44,7 @@ _LOST = (
     "{step} of {function} changes the variable {name}. A replay skips the step, so the function "
     "goes on without the change. Let the step return a changed copy, and use its result"
 )
-_LOST_OR_SHARED = (
-    "{step} of {function} changes the variable {name}, or another task does so meanwhile. If it is "
-    "the step, a replay loses the change: let the step return a changed copy, and use its result. "
-    "If it is another task, give the step a copy"
-)
+_LOST_OR_SHARED = f"{_LOST}. Or another task has changed it meanwhile: then give the step a copy"
 _OTHER = (
     "the variable {name} of {function} has another value in this replay than before. Let a step "
     "return the value, and change it in no step"
