@@ -169,6 +169,13 @@ def _scalar(connection: Connection, query: str) -> str | None:
     return connection.exec_driver_sql(query).scalar()
 
 
+def _limit_locks(connection: Connection) -> None:
+    # With autocommit, no lock outlasts its statement, and PostgreSQL would warn of each SET LOCAL.
+    if not getattr(connection.connection.dbapi_connection, "autocommit", False):
+        for statement in LIMIT_LOCKS.split("; "):
+            connection.exec_driver_sql(statement)
+
+
 def _schema_of(table: sql.Table, bind: Engine | Connection) -> str | None:
     """The table's schema in queries, after `schema_translate_map` is applied."""
     translated = bind.get_execution_options().get("schema_translate_map") or {}
@@ -293,7 +300,7 @@ class _Table:
         if isinstance(bind, Engine):
             with bind.begin() as connection:
                 if locks_rows and self.vendor == "postgresql":
-                    _scalar(connection, LIMIT_LOCKS)
+                    _limit_locks(connection)
                 yield connection
         elif bind.in_transaction():
             yield bind

@@ -301,7 +301,9 @@ class _Table:
         is_own = connections[self._alias].get_autocommit()  # false inside a test's transaction
         with transaction.atomic(self._alias):
             if is_own and self.vendor == "postgresql":
-                self.scalar(LIMIT_LOCKS)
+                with connections[self._alias].cursor() as cursor:
+                    for statement in LIMIT_LOCKS.split("; "):
+                        cursor.execute(statement)
             yield
 
     def _batches(self, uids: Sequence[str]) -> list[Sequence[str]]:

@@ -13,7 +13,7 @@ from ritornello.errors import ClientClosed, Forbidden
 from ritornello.functions.base import AppBase
 from ritornello.functions.hooks import Hooks
 from ritornello.names import OUTBOX_THEME
-from ritornello.outbox.databases import LOCKED, has_code
+from ritornello.outbox.databases import LOCKED, OVERTAKEN, has_code
 from ritornello.outbox.relay import Relay, text_of
 from ritornello.outbox.rows import TABLE, Row, Table
 from ritornello.outbox.schemas import Schemas
@@ -164,7 +164,7 @@ class Courier(Hooks):
                 return
             except Exception as error:  # noqa: BLE001 - each database driver has its own errors
                 last_busy_s = now_s()
-                failures += 1
+                failures = 0 if has_code(error, OVERTAKEN) else failures + 1
                 if failures > _QUIET_FAILURES:
                     _complain(relay, error)
                 else:

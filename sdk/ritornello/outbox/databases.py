@@ -4,14 +4,15 @@
 # other relays would wait in silence. These limits end with the transaction, so they suit any pool.
 # Autocommit would break programs whose listeners begin a transaction, as for SET LOCAL.
 # MySQL has no limit for just one transaction, but it ends a wait with an error by default.
+# Unlike `set_config`, SET needs no privilege. Some drivers take only one statement at a time.
 LIMIT_LOCKS = (
-    "/*NO LOAD BALANCE*/ SELECT set_config('idle_in_transaction_session_timeout', '10s', true), "
-    "set_config('lock_timeout', '20s', true)"
+    "SET LOCAL idle_in_transaction_session_timeout = '10s'; SET LOCAL lock_timeout = '20s'"
 )
 
 # The codes of errors: strings in PostgreSQL, and numbers in MySQL.
 DENIED = ("42501", 1142, 1143)
 LOCKED = ("55P03", 1205)
+OVERTAKEN = ("40001",)  # above READ COMMITTED, if another relay has just changed the same row
 
 
 def has_code(error: Exception, codes: tuple[str | int, ...]) -> bool:

@@ -2,7 +2,7 @@
 
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
-from threading import Event
+from threading import Event, Semaphore
 from uuid import uuid4
 
 import pytest
@@ -70,6 +70,35 @@ def test_a_lock_that_stays_is_logged_with_the_cure(opened, caplog, monkeypatch):
         assert shop.settled() == ["a"]
 
 
+@pytest.mark.parametrize("opened", each("postgres"), indirect=True)
+def test_lost_races_under_repeatable_read_are_no_errors(opened, caplog, monkeypatch):
+    waiting = (
+        "SELECT 1 FROM pg_locks WHERE NOT granted AND transactionid = pg_current_xact_id()::xid"
+    )
+    mark, turns = marks.Marker.mark, Semaphore(0)
+    monkeypatch.setattr(
+        marks.Marker, "mark", lambda *args: turns.acquire(timeout=60) and mark(*args)
+    )
+    with opened() as shop:
+        write(shop, "a")
+        monkeypatch.setenv("PGOPTIONS", r"-c default_transaction_isolation=repeatable\ read")
+
+        def sql(query):
+            if hasattr(shop, "session"):
+                return shop.session.connection().exec_driver_sql(query).all()
+            return shop.sql(query)
+
+        with shop.app.hooks[0].worker():
+            for _ in range(3):
+                with shop.transaction():  # like another relay, which changes the row first
+                    sql("UPDATE ritornello_outbox SET created_ms = 1 WHERE uid = 'a' RETURNING 1")
+                    turns.release()
+                    until_sync(lambda: sql(waiting))
+            turns.release()
+            assert shop.settled() == ["a"]
+    assert "cannot start" not in caplog.text
+
+
 @pytest.mark.parametrize("opened", each("mariadb"), indirect=True)
 def test_only_a_denied_mark_is_left_out(opened):
     def refuse(verb, code):  # the server of the tests has no users
@@ -128,6 +157,16 @@ def test_runs_start_without_the_right_to_update(restricted, caplog):
 
     assert (shop.runs(), shop.rows("uid")) == (["a", "b"], ["held"])
     assert caplog.text.count("lacks the right UPDATE") == 1
+
+
+def test_runs_start_without_the_right_to_call_set_config(restricted, monkeypatch):
+    shop, grant = restricted
+    monkeypatch.setenv("PGTZ", "UTC")  # otherwise Django itself calls it
+    grant("INSERT, UPDATE, DELETE")
+    shop.sql("REVOKE EXECUTE ON FUNCTION set_config FROM PUBLIC")
+    write(shop, "a")
+    drain(shop)
+    assert (shop.runs(), shop.rows()) == (["a"], [])
 
 
 def test_marks_begin_when_the_right_is_granted(restricted, monkeypatch):

@@ -88,6 +88,22 @@ def test_of_two_clusters_that_have_read_a_row_only_one_starts_it(shops):
 
 
 @pytest.mark.parametrize("shops", each("sqlite"), indirect=True)
+def test_a_page_is_not_started_if_another_cluster_has_marked_a_part(shops):
+    shop, other = shops
+
+    def start_one_row():
+        with patch.object(relay, "_PAGE_ROWS", 1):
+            drain(other, dies=True)
+
+    for what in "ab":
+        write(shop, what)
+    with after_the_first(relay.Relay, "_page", start_one_row):
+        drain(shop)
+
+    assert (shop.runs(), other.runs()) == ([], ["a"])
+
+
+@pytest.mark.parametrize("shops", each("sqlite"), indirect=True)
 def test_a_relay_that_stalls_beyond_its_mark_starts_nothing(shops, monkeypatch):
     shop, other = shops
 
