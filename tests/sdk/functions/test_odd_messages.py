@@ -1,12 +1,16 @@
 """Any program can send a run any bytes. Runs, views and repairs survive them."""
 
 import json
+from copy import copy
+from dataclasses import dataclass
+from datetime import date
 from typing import Any
 
+import pydantic
 import pytest
 
 import ritornello.sync
-from ritornello.errors import InvalidMessage, RunParked
+from ritornello.errors import InvalidMessage, RunParked, WrongPhase
 from ritornello.testing import LocalServer
 from tests.sdk.cli.commands import Shell
 
@@ -118,3 +122,56 @@ def test_a_file_from_windows_is_read_or_refused(
         run = listen.start()
         client.send(run.id, "news", data)
         assert run.result() == repr(expected)
+
+
+@dataclass
+class Payment:
+    cents: int
+    day: date
+
+
+class PaymentModel(pydantic.BaseModel):
+    cents: int
+    day: date
+
+
+@pytest.mark.parametrize("kind", [Payment, PaymentModel])
+def test_objects_arrive_as_their_type(ritornello_server: LocalServer, kind: Any) -> None:
+    app = ritornello.sync.App()
+    payment = kind(cents=999, day=date(2030, 1, 31))
+
+    @app.function
+    def ship() -> bool:
+        one = app.receive("paid", type=kind)
+        return app.receive("paid", type=dict[str, list[kind]]) == {"all": [one]} and one == payment
+
+    @app.function
+    def pay() -> None:
+        ship.send("order", "paid", {"all": [payment]})
+
+    with ritornello_server.run(app):
+        run = ship.start(key="order")
+        with pytest.raises(TypeError, match=r"Expected `int`.*cents"):
+            run.send("paid", Payment("many", payment.day))
+        with pytest.raises(TypeError, match=r"at \$\[1\]: date .* put it into a dataclass"):
+            run.send("paid", [payment, payment.day])
+        run.send("paid", payment)
+        pay.start()
+        assert run.result()
+
+
+def test_a_message_to_an_ended_run_names_it(ritornello_server: LocalServer) -> None:
+    app = ritornello.sync.App()
+
+    @app.function
+    def ship() -> None: ...
+
+    with ritornello_server.run(app):
+        run = ship.start(key="order")
+        run.result()
+        with pytest.raises(WrongPhase, match=r"order of ship has returned.*start=") as raised:
+            ship.send("order", "paid")
+    assert "order of ship" in repr(raised.value)
+    assert str(copy(raised.value)) == str(raised.value)
+    errors = Shell(ritornello_server.url)("runs", "send", run.id, "paid").errors
+    assert f"run {run.id} of ship, with the key 'order'" in errors

@@ -155,5 +155,7 @@ async def find_open(call: Call, target: Target) -> OpenRun:
     if run is None:
         raise not_found() if session is None else not_found(_NO_RUN)
     if isinstance(run, EndedRun):
-        raise has_ended(run.run.summary)
+        ended = run.run
+        key = f", with the key {ended.key!r}" if ended.key else ""
+        raise has_ended(f"{ended.summary} (run {ended.id} of {ended.function}{key})")
     return run

@@ -254,8 +254,10 @@ class Function(FunctionBase, StartBase[P, Coroutine[Any, Any, Run[R]]], Generic[
     ) -> None:
         """Send a message to the run with this key. `App.receive` returns it to the run's function.
 
-        `data` can be any JSON value. Avoid None, which `receive` also returns after its timeout. If
-        there is no such run, or it has returned, a new run is started with the arguments in
+        `data` can be any JSON value. Dataclasses and Pydantic models arrive as dicts, unless
+        `receive` has their `type`. Avoid None, which `receive` also returns after its timeout.
+
+        If there is no such run, or it has returned, a new run is started with the arguments in
         `start`. Without `start`, `RunNotFound` or `WrongPhase` is raised.
 
         A message with `start` also begins the next run if it comes after the function's last wait,

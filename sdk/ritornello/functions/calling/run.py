@@ -85,6 +85,10 @@ _REPEATED_S = 3_600
 _WAITS_FOR_GROUP_TEXT = (
     "%s waits for its group: `ritornello runs list --group %s` shows the other runs"
 )
+_RETURNED = (
+    "the run {} of {} has returned already{}. To let a message begin a new run, send it by key, "
+    "with start=(...)"
+)
 _STAYS_PARKED = (
     "A run stays parked, even if its code changes. After a fix, continue it with `run.unpark()` "
     "or `ritornello runs unpark`, or start a new run with another key"
@@ -176,7 +180,8 @@ class CallerBase:
                 # An earlier attempt may have sent the message with another id or time in its data.
                 harmless = (IdempotencyMismatch,)
 
-            missing = f"there is no run {key_or_id} of {definition.name}"
+            its_key = f" (key {self.key!r})" if isinstance(self, RunBase) and self.key else ""
+            missing = f"there is no run {key_or_id} of {definition.name}{its_key}"
             if not isinstance(target, str):
                 missing += self.access.backend.outbox_hint()
             with suppress(*harmless), if_missing(missing):
@@ -186,8 +191,8 @@ class CallerBase:
                     else:  # a repeat would not match the receipt of a transaction
                         answer = await client.once(fields, key)
                 except WrongPhase as error:
-                    error.detail = f"the run {key_or_id} of {definition.name} has returned already"
-                    raise
+                    detail = _RETURNED.format(key_or_id, definition.name, its_key)
+                    raise WrongPhase({**error.fields, "detail": detail}) from None
                 if answer.sealed and seal is None and data is not True:
                     warn_of_clear_message(definition)
 

@@ -1,11 +1,14 @@
 """Writes and reads the data of messages, which can come from any program."""
 
+import re
 from codecs import BOM_UTF8
 from contextlib import suppress
+from dataclasses import is_dataclass
 from typing import Any
 
 import msgspec
 
+from ritornello.functions.values.changes import field_names
 from ritornello.functions.values.encoding import NotKept, encode
 from ritornello.runs.values import BARE_WORD, DEPTH_MAX, is_too_deep
 
@@ -16,10 +19,35 @@ def too_deep(what: str) -> str:
 
 def write_message(data: object, what: str) -> bytes:
     """Encode the data of a message. Raises `NotKept` if a run could not receive it."""
-    encoded = bytes(encode(data, Any, what))
+    try:
+        encoded = bytes(encode(data, Any, what))
+    except NotKept as error:
+        if error.written is None or is_too_deep(bytes(error.written)):
+            raise
+        encoded = bytes(error.written)
+        try:
+            encode(_without_objects(data, what), Any, what)
+        except NotKept as remaining:
+            # A message has no annotation that its sender could change.
+            text = re.sub(
+                r"annotate it as (\w+)", r"put it into a dataclass field of type \1", str(remaining)
+            )
+            raise NotKept(text) from None
     if is_too_deep(encoded):
         raise NotKept(too_deep(what))
     return encoded
+
+
+def _without_objects(data: object, what: str) -> object:
+    """Check each dataclass or model against its own annotations, and replace it with None."""
+    if isinstance(data, dict):
+        return {key: _without_objects(value, what) for key, value in data.items()}
+    if isinstance(data, list | tuple):
+        return [_without_objects(value, what) for value in data]
+    if is_dataclass(data) or hasattr(data, "model_dump") or field_names(data):
+        encode(data, type(data), what)
+        return None
+    return data
 
 
 def bare_word_in(data: bytes) -> bytes | None:
