@@ -184,6 +184,7 @@ class Operations(LazyBase):
         self._sessions: list[HeldSession] = []
         self.results: tuple[Created | Stored | int, ...] = ()
         self.own: set[str] = set()  # sessions that the parent of `link` has created. Not for users
+        self.cancelled: set[str] = set()  # cancelled runs that `new` has found. Not for users
         self._is_committed = False
 
     async def _commit(self) -> tuple[Created | Stored | int, ...]:
@@ -209,6 +210,7 @@ class Operations(LazyBase):
 
         self.results = tuple(map(_result, self._fields, request.results))
         self.own = {linked.id for linked in request.results[-1].linked if linked.own}
+        self.cancelled = {result.id for result in request.results if result.cancelled}
         for session in dict.fromkeys(self._sessions):
             session.keep_up(self._fields, request.results)
         return self.results

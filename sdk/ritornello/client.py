@@ -252,6 +252,10 @@ class ClientBase(Generic[S]):
         request.waits_for_room = waits_for_room
         return await self.front.ask(request)
 
+    def current_trace(self) -> Trace | None:
+        """The trace context for a new session. Not for users."""
+        return self._calls.trace(None)
+
     async def change_all(
         self,
         op: str,

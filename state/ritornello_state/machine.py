@@ -169,6 +169,8 @@ class StateMachine:
         self._upkeep = upkeep
         declaring = Declaring(tables, upkeep)
         self._declaring = declaring
+        # `Applied.runs` of the last batch, for the code that responds to its operations
+        self.last_runs: tuple[Move | Ended, ...] = ()
 
         # Some operations contain others. Each has a table of the operations that it may contain.
         acquires: dict[type[Operation], Handler] = {
@@ -346,6 +348,7 @@ class StateMachine:
             applied.runs = tuple(executor.runs)
             executor.runs = []
             applied.proposer = header.proposer, header.incarnation
+        self.last_runs = applied.runs
 
         if executor.inboxes.losses:
             applied.losses = tuple(executor.inboxes.losses)

@@ -244,6 +244,8 @@ class Service:
     def _answer(self, seq: int, result: Result) -> None:
         if isinstance(result, Failure):
             self._refuse(seq, of_failure(result))
+        elif type(result) is Created and not result.created:
+            self._out.answer(self._gateway.answer(result, None, seq))
         else:
             self._out.answer(answer_of(result, seq))
 

@@ -34,6 +34,7 @@ class Result(Struct, kw_only=True):
     epoch: int = 0
     revision: int = 0
     created: bool = False
+    cancelled: bool = False  # whether `new` has found a cancelled run with its key
     due_ms: int = 0
     parked: bool = False
     dropped_messages: int = 0

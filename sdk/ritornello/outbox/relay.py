@@ -48,6 +48,7 @@ from ritornello.models import SessionView
 from ritornello.names import OUTBOX_THEME
 from ritornello.outbox.marks import UNKNOWN, Marker, error_of, mark_in
 from ritornello.outbox.rows import TABLE, Row, Table, name_row, start_in, wall_ms
+from ritornello.runs.leftovers import ignored_start
 from ritornello.runs.records import Call
 from ritornello.runs.values import is_sealed
 from ritornello.sync import Client
@@ -159,9 +160,12 @@ class Relay:
         A drain does this only when it begins, and after it has started runs. Otherwise, a slow
         relay would try the refused rows again and again, and never reach the rows behind them.
         """
+        self._resume_functions()
+        self._due_ms = wall_ms()
+
+    def _resume_functions(self) -> None:
         now = now_s()
         self._paused = {name: end_s for name, end_s in self._paused.items() if end_s > now}
-        self._due_ms = wall_ms()
 
     def _due(self, count: int) -> list[Row]:
         names = [definition.name for definition in self._app.definitions]
@@ -298,6 +302,9 @@ class Relay:
                 return len(page) // 2
             self._refuse(page[0][0], error)
         else:
+            for (row, _), result in zip(page, request.results[1:], strict=True):
+                if result.cancelled:
+                    _log.warning("%s", ignored_start(row.function, result.id))
             self._table.delete(sorted(uids))  # all relays lock rows in the same order
             self._just_deleted = {*uids}
             self._end_pauses()
@@ -319,6 +326,8 @@ class Relay:
         )
         if is_general:
             self._paused[row.function] = now_s() + _FUNCTION_PAUSE_S
+        else:
+            self._resume_functions()  # this row is out of the way, so the drain still advances
 
         self.complain(
             row.function,

@@ -32,6 +32,15 @@ _GO_ON_TEXT = (
 )
 
 
+def ignored_start(function: str, id: str) -> str:
+    """The warning about a start whose key a cancelled run has."""
+    return (
+        f"run {id} of {function} was cancelled, but still had the key of a new start, so no run "
+        "was started. Use another key, or start again after that run has undone its steps. If it "
+        "returns a result, delete the run first"
+    )
+
+
 def newest_children(run: OpenRun) -> list[str]:
     """The ids of the last runs that a run has started. One too many shows that there are more."""
     ids = (id for record in reversed(run.timeline.records) for id in started_by(record))

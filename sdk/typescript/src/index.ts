@@ -43,16 +43,18 @@ export class Client {
     name: string,
     fields: types.StartFields = {},
     options: ChangeOptions = {},
-  ): Promise<Run<Result> & { created: boolean; declared: boolean; note?: string }> {
+  ): Promise<
+    Run<Result> & { created: boolean; cancelled?: boolean; declared: boolean; note?: string }
+  > {
     const path = `/v1/functions/${segment(name)}/runs`;
     // The server refuses a date with an idempotency key. Seconds stay the same in our retries, but
     // not in the caller's own.
     const after = options.idempotencyKey === undefined ? fromNow(fields.after) : fields.after;
     const ask = { ...options, body: { ...fields, args: withoutDefaults(fields.args), after } };
     const found = await this.#nodes.call<Answer<"runs_start">>(path, ask);
-    const { id, created, declared, note } = found;
+    const { id, created, cancelled, declared, note } = found;
     if (note) warnOnce(note);
-    return Object.assign(this.run<Result>(id), { created, declared, note });
+    return Object.assign(this.run<Result>(id), { created, cancelled, declared, note });
   }
 
   /** Start the planned run of a function's schedule now. */

@@ -248,3 +248,35 @@ def test_the_check_of_secrets_gets_all_rows(opened):
         with ThreadPoolExecutor() as threads:
             rows = threads.submit(shop.app.hooks[0].rows).result()
         assert [one.uid for one in rows] == ["due", "refused", "unknown"]
+
+
+@pytest.mark.parametrize("opened", each("sqlite")[:1], indirect=True)
+def test_endless_refusals_do_not_prolong_the_pause_of_a_function(opened, monkeypatch):
+    monkeypatch.setattr(relay, "_FUNCTION_PAUSE_S", 0)
+    refusals = []
+
+    def on_refusal(_, function, __):
+        refusals.append(function)
+        shop.client.set_policy("pay", max_sessions=2)
+        if len(shop.runs()) < 2 and len(refusals) < 10:
+            write(shop, f"bad-{len(refusals)}", function="post", start="{}")
+
+    monkeypatch.setattr(relay.Relay, "complain", on_refusal)
+    with opened() as shop:
+        shop.client.set_policy("pay", max_sessions=1)
+        for what in "ab":
+            write(shop, what)
+        drain(shop)
+        assert (shop.runs(), refusals[0]) == (["a", "b"], "pay")
+        assert len(refusals) < 10
+
+
+@pytest.mark.parametrize("opened", each("sqlite")[:1], indirect=True)
+def test_a_row_whose_key_a_cancelled_run_has_is_logged(opened, caplog):
+    with opened() as shop:
+        run = shop.pay.start("old", key="a")
+        shop.client.send(run.id, "ritornello.cancel")
+        with shop.transaction():
+            shop.start(shop.pay.options(key="a"), "new")
+        assert shop.settled() == ["old"]
+    assert f"run {run.id} of pay was cancelled, but still had the key" in caplog.text

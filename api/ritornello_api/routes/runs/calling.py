@@ -35,6 +35,7 @@ from ritornello_api.words.problems import Refusal, bad_request, refusal
 from ritornello_api.words.times import M_IS_MINUTES, is_date, may_mean_months
 from ritornello_runs import records
 from ritornello_runs.answers import Run
+from ritornello_runs.leftovers import ignored_start
 from ritornello_runs.records import KEPT_STEPS
 from ritornello_runs.values import BARE_WORD, DEPTH_MAX, is_too_deep
 from ritornello_state import Created, Phase, Sent
@@ -69,6 +70,7 @@ async def start(call: Call) -> web.Response:
 
     call.front.names.number(function, call.principal)
     created: Created = await call.submit(encoded)
+    is_ignored = gateway.has_met_cancelled(created)
     run = await _read_started(call, created.session_id, wait_ms)
     if run is None:
         run = Run(
@@ -85,6 +87,9 @@ async def start(call: Call) -> web.Response:
 
     answer = StartedRun(**asdict(run), created=created.created, declared=gateway.is_declared(theme))
     notes = []
+    if is_ignored:
+        answer.cancelled = True
+        notes.append(ignored_start(function, run.id))
     if not answer.declared:
         notes.append(f"{undeclared(gateway, call.principal, function)}; the run waits for one")
     if isinstance(fields.after, str) and may_mean_months(fields.after):

@@ -2,13 +2,21 @@
 
 from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Any, NamedTuple, TypeVar
 
 from msgspec.structs import replace
 
+from ritornello import fields as build
 from ritornello.client import Client
-from ritornello.errors import BadRequest, Forbidden, LimitExceeded, SessionNotFound, TxnAborted
+from ritornello.errors import (
+    BadRequest,
+    Forbidden,
+    LimitExceeded,
+    RitornelloError,
+    SessionNotFound,
+    TxnAborted,
+)
 from ritornello.fields import Seconds
 from ritornello.functions.calling.repeats import has_other_arguments, warn_of_other_arguments
 from ritornello.functions.calling.run import RunBase, step_for
@@ -23,9 +31,11 @@ from ritornello.functions.execution.leaks import (
 from ritornello.functions.execution.operations import do
 from ritornello.functions.execution.own_thread import refuse_elsewhere
 from ritornello.functions.hooks import carried_by
+from ritornello.functions.log import log
 from ritornello.functions.world.access import Access
 from ritornello.limits import pages_of
 from ritornello.models import Created
+from ritornello.runs.leftovers import ignored_start
 from ritornello.runs.records import SCHEDULE, Call
 from ritornello.times import seconds_of
 
@@ -33,6 +43,8 @@ from ritornello.times import seconds_of
 _PAGE_RUNS = 127
 _PAGE_BYTES = 1 << 20
 _LISTED_MAX = 20_000  # more ids are recorded as ranges
+_UNDO_S = 5.0  # how long a start waits for a cancelled run that has its key
+_LATE_S = 1.0  # added to the timeout of that wait, so that its response can arrive
 
 R = TypeVar("R", bound=RunBase)
 
@@ -77,6 +89,7 @@ class Start:
     is_one: bool
     _parent: str = ""  # the id of the run that the new runs are linked to
     _differs: bool = False  # whether an existing run has other arguments
+    _cancelled: set[str] = field(default_factory=set)  # existing runs that were cancelled
 
     async def runs(
         self,
@@ -105,10 +118,7 @@ class Start:
             work: Work = step.work
             await hand_back_before(self._definition)
             await self._free_keys(task, firsts)
-            keys = keys_of(work.key)[1]
-            outcomes = await self._create(
-                [first._replace(key=key) for first, key in zip(firsts, keys, strict=True)]
-            )
+            outcomes = await self._create_children(task, firsts, keys_of(work.key)[1])
 
             # With a generated key, only an earlier attempt can have created the run.
             existed = [
@@ -154,11 +164,33 @@ class Start:
         self._adopt(task, runs)
         return runs
 
+    async def _create_children(
+        self, task: Task, firsts: list[First], keys: list[str]
+    ) -> list[tuple[str, bool]]:
+        """Like `_create`, but takes over the children that an interrupted attempt has started."""
+        unrecorded = task.activation.children.unrecorded
+        chosen_keys = dict.fromkeys(first.key for first in firsts if first.key)
+        found = await unrecorded.find(self._definition, chosen_keys) if self._parent else {}
+        pairs = zip(firsts, keys, strict=True)
+        missing = [first._replace(key=key) for first, key in pairs if key not in found]
+        new = iter(await self._create(missing))
+        if chosen_keys:
+            self._warn_of_cancelled()
+        return [(found[key], True) if key in found else next(new) for key in keys]
+
     async def _without_parent(self, firsts: list[First], make: Callable[..., R]) -> list[R]:
         if any(first.key is None for first in firsts):  # a replay finds only runs with a key
             refuse_elsewhere()
         warn_if_stray(self._access.backend, self._definition.name)
-        outcomes = [*zip(firsts, await self._create(firsts), strict=True)]
+        created = await self._create(firsts)
+        if self._cancelled and self.is_one:
+            fields = {"op": "get", "id": self._cancelled.pop()}
+            with suppress(RitornelloError):  # above all, the run is gone
+                await self._access.client.ask(fields, _UNDO_S, _UNDO_S + _LATE_S)
+            created = await self._create(firsts)
+        self._warn_of_cancelled()
+
+        outcomes = [*zip(firsts, created, strict=True)]
         for first, (id, is_created) in outcomes:
             if not is_created:
                 # A step that is repeated may pass a new id or time, and that is no mistake.
@@ -166,6 +198,10 @@ class Start:
                     warn_of_other_arguments(self._access, self._definition.name)
                 break
         return [make(id, first.key, created=is_created) for first, (id, is_created) in outcomes]
+
+    def _warn_of_cancelled(self) -> None:
+        for id in sorted(self._cancelled):
+            log.warning("%s", ignored_start(self._definition.name, id))
 
     async def _compare(self, id: str, first: First) -> bool:
         return await has_other_arguments(self._access, self._definition, id, first.call)
@@ -186,6 +222,8 @@ class Start:
     def _adopt(self, task: Task, runs: list[R]) -> None:
         """Note new runs as children of the current one, so that its cancellation reaches them."""
         started = task.activation.children.started
+        if self._parent:
+            task.activation.children.unrecorded.known.update(run.id for run in runs)
         for run in runs:
             run.created = run.created and run not in started
             # A run that is started to undo steps after a cancellation must not be cancelled itself.
@@ -218,7 +256,13 @@ class Start:
 
             if self.is_one:
                 ((first, chunk),) = page
-                answer = await client.new(self._definition.theme, chunk, **self._options_for(first))
+                options = self._options_for(first)
+                fields = build.new(
+                    self._definition.theme, chunk, trace=client.current_trace(), **options
+                )
+                answer = await client.once(fields, None)
+                if answer.cancelled:
+                    self._cancelled.add(answer.id)
                 outcomes.append((answer.id, answer.created))
             else:
                 outcomes += await self._commit(client, page)
@@ -233,6 +277,7 @@ class Start:
         if self._parent:
             txn.link(self._parent)
         answers = [answer for answer in await txn.commit() if isinstance(answer, Created)]
+        self._cancelled |= txn.cancelled
         return [(answer.id, answer.created or answer.id in txn.own) for answer in answers]
 
     def _options_for(self, first: First) -> dict[str, Any]:

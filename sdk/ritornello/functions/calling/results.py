@@ -19,8 +19,8 @@ from ritornello.functions.calling.run import WAIT_S, RunBase, advance_until, unt
 from ritornello.functions.core.journal import Diverged, is_same_cluster
 from ritornello.functions.execution.activation import Task, current
 from ritornello.functions.execution.awaited import Next, Page, cluster_of_all
-from ritornello.functions.execution.children import PAGE
 from ritornello.functions.execution.operations import OF_RUNS, await_runs
+from ritornello.functions.execution.unrecorded_children import PAGE
 from ritornello.functions.values.arguments import Arguments
 from ritornello.functions.values.final import error_of
 from ritornello.functions.world.access import Backend, OtherRun, state_of

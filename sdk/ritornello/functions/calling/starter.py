@@ -185,6 +185,9 @@ class StartBase(Generic[P, T]):
         Its `created` is then False. `after`, `priority` and `group` are the same as in
         `Client.new`. Raises TypeError if the arguments do not fit the function.
 
+        If the run with this key was cancelled and still undoes its steps, a call outside of a
+        function waits up to five seconds for its end. If the key stays taken, a warning is logged.
+
         Type checkers check the function's arguments only in calls without these options. Use
         `options` to have both.
         """

@@ -16,14 +16,13 @@ from ritornello.functions.core.journal import is_same_cluster
 from ritornello.functions.core.order import Order
 from ritornello.functions.core.waits import Poll, State, Wait
 from ritornello.functions.definition import Definition
+from ritornello.functions.execution.unrecorded_children import PAGE, UnrecordedChildren, link_all
 from ritornello.functions.values.final import raised_of
 from ritornello.functions.world.access import Access, OtherRun, state_of
 from ritornello.functions.world.interface import World
 from ritornello.models import SessionMessage
 from ritornello.runs.records import ENDED, Alarm, Record
 from ritornello.runs.values import is_sealed, reference_in
-
-PAGE = 1_000  # the cluster's limit for the targets of a `link`
 
 WithResult = Callable[[Record, Any, Any, int], Awaitable[Record]]
 
@@ -76,6 +75,7 @@ class Children:
         self.started: dict[OtherRun, Definition | None] = {}
         # Calls that free the keys of cancelled children, by cluster, function and key
         self.cancelled: dict[tuple[str, str, str | None], Callable[[], Awaitable[None]]] = {}
+        self.unrecorded = UnrecordedChildren(world, access)
         self._passed_on: set[OtherRun] = set()
         self.ended: dict[OtherRun, Linked] = {}  # runs that `as_completed` has just returned
         self.has_heard_sealed = False  # whether a result or value of another run was sealed
@@ -221,17 +221,15 @@ class Children:
             wait.work.record = wait.record
             step_key = wait.work.key
             definition, keys = starts(step_key)
-            while keys:
-                targets = [{"theme": definition.theme, "key": key} for key in keys[:PAGE]]
-                linked = await self._world.link(targets) or ()
-                ids = by_function.setdefault(definition, [])
-                for state, key in zip(linked, keys, strict=False):
-                    if state.own or (state.id and key.startswith(step_key)):
-                        ids.append(state.id)
-                keys = keys[len(linked) :] if linked else []
+            targets = [{"theme": definition.theme, "key": key} for key in keys]
+            for state, key in zip(await link_all(self._world, targets), keys, strict=False):
+                if state.own or (state.id and key.startswith(step_key)):
+                    by_function.setdefault(definition, []).append(state.id)
 
         for definition, ids in by_function.items():
             client = definition.access.in_style(is_async=self._access.is_async).client
             await self._world.cancel_runs(
                 client, definition.name, ids, can_undo=definition.can_undo
             )
+        if not self._order.is_told:
+            await self.unrecorded.cancel_rewound()

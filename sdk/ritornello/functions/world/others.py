@@ -96,6 +96,28 @@ async def _read_open(client: Client, ids: Sequence[str]) -> list[SessionView]:
     return [view for view in views if view is not None and view.phase != "done"]
 
 
+async def list_children(routes: Routes, parent: str, since_ms: int, **filters: str) -> list[Answer]:
+    query = {"parent": parent, "since": utc(since_ms), **filters}
+    return [parsed(raw, Answer) async for raw in routes.listed("/v1/runs", "runs", query)]
+
+
+async def children_to_cancel(client: Client, parent: SessionView) -> dict[str, list[str]]:
+    """The ids of the open children that are neither cancelled nor meant to go on, by function."""
+    try:
+        runs = await list_children(Routes(client), parent.id, parent.created_ms)
+    except RequestError as error:
+        if error.code not in {"not_found", "forbidden"}:  # old servers say `not_found`
+            raise
+        return {}
+    ids: dict[str, list[str]] = {}
+    for start in range(0, len(runs), _PAGE):
+        for child in await _read_open(client, [run.id for run in runs[start : start + _PAGE]]):
+            names = (message.name for message in child.messages)
+            if function := leftovers.function_if_left(parent.id, child.chunks, names):
+                ids.setdefault(function, []).append(child.id)
+    return ids
+
+
 async def cancel_descendants(client: Client, root: SessionView) -> None:
     """Cancel all descendants of `root`. A run's children are listed only after it is cancelled."""
     routes = Routes(client)
@@ -104,9 +126,8 @@ async def cancel_descendants(client: Client, root: SessionView) -> None:
         children: dict[str, None] = {}
         # List open runs first, so that a run that ends meanwhile is in the second list.
         for ended in ("false", "true"):
-            query = {"parent": parent, "ended": ended, "since": utc(root.created_ms)}
-            async for raw_run in routes.listed("/v1/runs", "runs", query):
-                children[parsed(raw_run, Answer).id] = None
+            runs = await list_children(routes, parent, root.created_ms, ended=ended)
+            children |= dict.fromkeys(run.id for run in runs)
         for id in children:
             with suppress(SessionNotFound, WrongPhase):
                 await _cancel_below(routes, id, root.id)

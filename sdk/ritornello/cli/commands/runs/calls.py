@@ -12,6 +12,7 @@ import msgspec
 from msgspec import Raw
 
 from ritornello import errors
+from ritornello import fields as build
 from ritornello.cli import output
 from ritornello.cli.calling import Seconds, function_name, say_done, utf8
 from ritornello.cli.commands.runs.values import arguments_of, message_in, value_of
@@ -27,6 +28,7 @@ from ritornello.functions.world.routes import (
     path_of,
     segment,
 )
+from ritornello.runs.leftovers import ignored_start
 from ritornello.runs.records import Call
 from ritornello.runs.values import is_sealed
 
@@ -134,10 +136,13 @@ def _start_sealed(routes: Routes, function: str, fields: dict[str, Any]) -> Raw:
     chunk = msgspec.json.encode(seal.call(Call(function, fields["args"], fields["kwargs"])))
     options = {"after": fields.get("after", 0), "priority": fields.get("priority"), "group": group}
     options["on_conflict"] = "reject" if key is None else "return_existing"
-    session = run(routes.client.new(function, chunk, key=key, **options))
+    session = run(routes.client.once(build.new(function, chunk, key=key, **options), None))
 
     answer = run(routes.get(path_of(session.id), dict[str, Raw]))
-    return Raw(msgspec.json.encode(answer | {"created": session.created}))
+    outcome: dict[str, object] = {"created": session.created}
+    if session.cancelled:
+        outcome |= {"cancelled": True, "note": ignored_start(function, session.id)}
+    return Raw(msgspec.json.encode(answer | outcome))
 
 
 @click.command()

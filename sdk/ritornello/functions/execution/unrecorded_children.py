@@ -1,0 +1,113 @@
+"""Finds the children of a run that its journal does not name.
+
+An interrupted attempt may have started a child without recording that. The next attempt repeats the
+start, and gets the child by its key. But a key that the user has chosen is free after the child's
+`keep`. Then the history has the child's id, and the parent's link still keeps its result.
+
+A rewind drops the records of starts, although their children go on.
+"""
+
+import asyncio
+from collections.abc import Collection, Sequence
+from contextlib import nullcontext, suppress
+from functools import cached_property
+
+from ritornello.core.frames import Linked
+from ritornello.errors import RitornelloError
+from ritornello.fields import Fields
+from ritornello.functions.definition import Definition
+from ritornello.functions.log import log
+from ritornello.functions.world.access import Access
+from ritornello.functions.world.interface import World
+from ritornello.functions.world.others import children_to_cancel, list_children
+from ritornello.functions.world.routes import Routes
+from ritornello.runs.records import decoded
+from ritornello.runs.steps import started_by
+
+PAGE = 1_000  # the cluster's limit for the targets of a `link`
+
+
+async def link_all(world: World, targets: Sequence[str | Fields]) -> list[Linked]:
+    """Link any number of runs. Empty if the cluster refuses links."""
+    states: list[Linked] = []
+    while page := targets[len(states) : len(states) + PAGE]:
+        if not (linked := await world.link(page)):
+            break
+        states += linked  # large results cut the response short
+    return states
+
+
+class UnrecordedChildren:
+    """The search of one activation."""
+
+    def __init__(self, world: World, access: Access) -> None:
+        self._world = world
+        self._access = access
+        self._ended: dict[str, dict[str, str]] = {}  # ids by function and key
+        self._caught_up: set[str] = set()  # functions of which this attempt has started a new run
+        self._lock = asyncio.Lock() if access.is_async else nullcontext()
+        self.known: set[str] = set()  # ids that starts have returned in this activation
+
+    @cached_property
+    def _recorded(self) -> set[str]:
+        """The children in all records, including rewound ones."""
+        _, records = decoded(self._world.view.chunks)
+        return {id for record in records for id in started_by(record)}
+
+    async def find(self, definition: Definition, keys: Collection[str]) -> dict[str, str]:
+        """The ids of the children that an interrupted attempt has started with these keys."""
+        history = self._world.view.history
+        if not keys or not history or history[-1].cause == "requested":
+            return {}
+
+        name = definition.name
+        ended = self._ended.setdefault(name, {})
+        found: dict[str, str] = {}
+        if name not in self._caught_up:
+            # Read the keys first, so that a child that loses its key meanwhile is in the history.
+            targets = [{"theme": definition.theme, "key": key} for key in keys]
+            states = dict(zip(keys, await link_all(self._world, targets), strict=False))
+            found = {key: state.id for key, state in states.items() if state.own}
+            free = {key for key, state in states.items() if not state.id}
+            async with self._lock:  # concurrent starts share one list
+                if name not in self._caught_up and not free <= ended.keys():
+                    ended |= await self._list_ended(name)
+                    if not free <= ended.keys():
+                        self._caught_up.add(name)
+
+        ids = {key: ended[key] for key in keys if key in ended and self._is_new(ended[key])}
+        linked = await link_all(self._world, [*ids.values()])
+        # A child from before a restart has the same parent, but its link is no longer `own`.
+        found |= {key: state.id for key, state in zip(ids, linked, strict=False) if state.own}
+        return {key: id for key, id in found.items() if self._is_new(id)}
+
+    def _is_new(self, id: str) -> bool:
+        return id not in self.known and id not in self._recorded
+
+    async def _list_ended(self, function: str) -> dict[str, str]:
+        view = self._world.view
+        # A run records all its starts before it waits.
+        waits_ms = (end.last_ms for end in view.history if end.cause == "requested")
+        since_ms = max(waits_ms, default=view.created_ms)
+        ids: dict[str, str] = {}
+        with suppress(RitornelloError):  # a run must be able to go on without a history
+            routes = Routes(self._access.client, log.debug)
+            runs = await list_children(routes, view.id, since_ms, function=function, ended="true")
+            for run in runs:
+                if run.key and self._is_new(run.id):
+                    ids.setdefault(run.key, run.id)
+        return ids
+
+    async def cancel_rewound(self) -> None:
+        """If the run was rewound, cancel its remaining children. A rewind to 0 leaves no ids."""
+        world = self._world
+        call, records = decoded(world.view.chunks)
+        if world.is_check or all(record.rewind is None for record in records):
+            return
+
+        client = self._access.client
+        has_rounds = call.restarted or call.at is not None
+        for function, ids in (await children_to_cancel(client, world.view)).items():
+            if has_rounds:  # spare the children of earlier rounds
+                ids[:] = [state.id for state in await link_all(world, ids) if state.own]
+            await world.cancel_runs(client, function, ids, can_undo=False)
