@@ -76,16 +76,15 @@ class Timeline:
             if record.published:
                 self.publishing[position] = record
             unknown = chunks[position] if kind_of(record) is Kind.UNKNOWN else None
-            self._take(places, Entry(record, record, position, worker, unknown=unknown))
+            self.warnings |= record.warnings
+            if not record.tried:  # that step is still in progress, and other tasks still wait
+                self._take(places, Entry(record, record, position, worker, unknown=unknown))
             yield 0
         self.entries.sort(key=lambda entry: (entry.last.wait is not None, entry.end))
 
     def _take(self, places: dict[tuple[str, int], Entry], new_entry: Entry) -> None:
         """Add a record that no rewind has dropped. `new_entry` has only this record."""
         record = new_entry.last
-        self.warnings |= record.warnings
-        if record.tried:  # the step is still in progress, and other tasks still wait
-            return
         self.slow.pop(record.task, None)
         self.awaits = self.awaits if record.line else record.awaits
         self.line = "" if format_of(record) else record.line

@@ -483,7 +483,7 @@ async def test_steps_in_finally_are_done_before_a_task_group_ends(app, run_to_en
     @app.function(undo=True)
     async def book() -> None:
         async with asyncio.TaskGroup() as group:
-            group.create_task(app.receive("paid"))
+            group.create_task(app.sleep("1d"))
             group.create_task(hold())
 
     with pytest.raises(SessionNotFound):
