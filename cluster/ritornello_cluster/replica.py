@@ -819,7 +819,6 @@ class Replica:
         self.machine = machine
         self.applied_index = index
         self._applied_term = term
-        self._has_caught_up = True
         self._is_installing = False
         self.checkpoints.resume()
 
@@ -833,7 +832,7 @@ class Replica:
         self._must_release = True
         self.reaper.list_again()
         self.member.rebase(index, term, machine.members)
-        self.queue.use_limits_of(machine)
+        self._check_caught_up()  # the leader may be far ahead of its snapshot
 
         # The snapshot may have the results of this node's batches. Batches without a result are
         # sent again.

@@ -344,6 +344,34 @@ def test_the_leader_waits_for_a_follower_that_loads_slowly(monkeypatch: pytest.M
 
 
 @pytest.mark.slow
+def test_a_node_is_not_ready_until_it_has_the_entries_after_its_snapshot(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    verify = VirtualArrival.verify
+    installs: list[tuple[int, bool]] = []
+
+    def load(self: VirtualArrival, digest: bytes, then: Callable[..., Any]) -> None:
+        self._store._host.call_later(2, verify, self, digest, then)  # noqa: SLF001
+
+    def on_installed() -> None:
+        replica = replica_of(follower)
+        behind = replica_of(leader_of(cluster)).applied_index - replica.applied_index
+        installs.append((behind, replica.is_ready))
+        SimNode.on_installed(follower)
+
+    monkeypatch.setattr(VirtualArrival, "verify", load)
+
+    with healthy_cluster(plan=PLAN) as cluster:
+        follower = lose_disk(cluster)
+        monkeypatch.setattr(follower, "on_installed", on_installed)
+        cluster.run(6)
+        [(behind, was_ready)] = installs
+        assert behind > 10
+        assert not was_ready
+        assert replica_of(follower).is_ready  # although the load has never paused
+
+
+@pytest.mark.slow
 def test_a_leader_with_a_damaged_checkpoint_makes_few_copies_until_another_leads(
     monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
