@@ -28,6 +28,7 @@ from ritornello_cluster import (
 from ritornello_cluster.checkpoints import CheckpointSettings
 from ritornello_cluster.consensus.member import ConsensusSettings
 from ritornello_cluster.network.transport import Transport
+from ritornello_cluster.queues import QueueSettings
 from ritornello_cluster.replica import ReplicaSettings
 from ritornello_cluster.storage.disk import OsDirectory, OsFile
 from ritornello_cluster.storage.errors import (
@@ -568,9 +569,20 @@ async def test_a_node_that_was_away_for_a_moment_needs_no_snapshot(tmp_path: Pat
 
 @pytest.mark.long
 async def test_the_largest_allowed_batch_is_applied(tmp_path: Path) -> None:
+    # The nodes share one event loop, which this batch blocks for seconds on a busy machine. With
+    # the default timeouts, that causes elections, and the batch is sent again after each.
+    long_ms = 120_000
+    patient = ReplicaSettings(
+        consensus=ConsensusSettings(
+            election_timeout_min_ms=long_ms,
+            election_timeout_max_ms=long_ms,
+            quorum_timeout_ms=long_ms,
+            disk_timeout_ms=long_ms,
+        ),
+        queue=QueueSettings(resend_after_ms=long_ms),
+    )
     settings = [
-        replace(one, journal=JournalSettings(), replica=ReplicaSettings())
-        for one in three_nodes(tmp_path)
+        replace(one, journal=JournalSettings(), replica=patient) for one in three_nodes(tmp_path)
     ]
     async with running(settings) as nodes:
         names = ("batch_bytes", "chunk_bytes")

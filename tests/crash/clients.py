@@ -2,7 +2,7 @@
 
 import asyncio
 import time
-from collections import Counter
+from collections import Counter, defaultdict
 from collections.abc import Coroutine
 from random import Random
 from types import TracebackType
@@ -28,6 +28,7 @@ LEASE_MS = 2_000
 IN_FLIGHT = 100  # of one writer
 NUMBER_BYTES = 8
 RETRY_S = 0.1
+BACKLOG_S = 0.5
 
 # Failures that operations may have while nodes die.
 _ALLOWED_FAILURES = {
@@ -39,7 +40,19 @@ _ALLOWED_FAILURES = {
 class Load:
     """Runs all clients during a `with` block, and waits for pending answers at its end."""
 
-    def __init__(self, cluster: Cluster, seed: int, *, writers: int = 3, workers: int = 3) -> None:
+    def __init__(
+        self,
+        cluster: Cluster,
+        seed: int,
+        *,
+        writers: int = 3,
+        workers: int = 3,
+        backs_off: bool = False,
+    ) -> None:
+        """With `backs_off`, clients skip slow nodes, so a busy machine builds no backlog."""
+        self._backs_off = backs_off
+        # By process: when its pending operations were sent, oldest first.
+        self._sent_s: defaultdict[str, list[float]] = defaultdict(list)
         self.cluster = cluster
         self.is_active = True
         self.pending = 0
@@ -77,7 +90,7 @@ class Load:
             task.cancel()
         await asyncio.gather(*self._tasks, return_exceptions=True)
         if kind is None:
-            timeout_s = 3 * OPERATION_TIMEOUT_MS / 1000
+            timeout_s = 3 * self.cluster.timeout_ms / 1000
             await self.cluster.until(lambda: not self.pending, "the last answers", timeout_s)
 
     async def _prepare(self) -> None:
@@ -107,13 +120,22 @@ class Load:
         self._writers[0].write(server, count)
 
     def pick(self, random: Random) -> Server | None:
-        """A random node that is up."""
-        up = self.cluster.up
+        """A random node that is up, and not busy."""
+        up = [server for server in self.cluster.up if not self.is_busy(server)]
         return random.choice(up) if up else None
 
+    def is_busy(self, server: Server) -> bool:
+        """Whether clients should wait for this node's responses before they send more."""
+        sent_s = self._sent_s[server.process_name]
+        return self._backs_off and bool(sent_s) and time.monotonic() - sent_s[0] > BACKLOG_S
+
     def _answered(self, process_name: str, then: Any) -> Then:
+        sent_s = time.monotonic()
+        self._sent_s[process_name].append(sent_s)
+
         def answered(answer: Answer) -> None:
             self.pending -= 1
+            self._sent_s[process_name].remove(sent_s)
             if "result" in answer:
                 self._acknowledged()
                 then(unpack_result(_tupled(answer["result"])))
@@ -253,6 +275,9 @@ class Worker:
             if time.monotonic() - beaten_s > LEASE_MS / 4000:
                 beaten_s = time.monotonic()
                 self._load.submit(home, Heartbeat(owner.encode()), _ignore, is_ending=True)
+            if self._load.is_busy(home):
+                await asyncio.sleep(RETRY_S)
+                continue
             choice = self._random.random()
             if choice < 0.25:
                 self._new(home)

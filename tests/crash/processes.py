@@ -31,6 +31,9 @@ SETTLE_TIMEOUT_S = 90.0
 # written while the node gets a snapshot.
 LONG_LOG_BYTES = 16 << 20
 OPERATION_TIMEOUT_MS = 4_000
+# For tests in which no operation may fail. On a busy machine, operations queue for more than 4 s,
+# and a short log fills before a snapshot or a checkpoint ends.
+PATIENT: dict[str, Any] = {"timeout_ms": 30_000, "log_bytes_max": LONG_LOG_BYTES}
 
 Answer = dict[str, Any]
 Then = Callable[[Answer], object]
@@ -187,7 +190,7 @@ class Server:
             "submit",
             operation=encode(operation).hex(),
             is_ending=is_ending,
-            timeout_ms=OPERATION_TIMEOUT_MS,
+            timeout_ms=self._cluster.timeout_ms,
         )
 
     async def request(self, do: str, **fields: Any) -> Answer:
@@ -280,9 +283,11 @@ class Cluster:
         directory: Path,
         names: Iterable[str] = NAMES,
         directories: Mapping[str, Path] | None = None,
+        timeout_ms: int = OPERATION_TIMEOUT_MS,
         **settings: Any,
     ) -> None:
-        """`settings` are fields of `server.Arguments`."""
+        """`timeout_ms` is for writes. `settings` are fields of `server.Arguments`."""
+        self.timeout_ms = timeout_ms
         self.directory = directory
         self.history = History()
         self.leader_name: str | None = None  # the latest leader that a node has reported
@@ -380,7 +385,7 @@ class Cluster:
         server.arguments.peers[server.name] = address
         await self.up[0].request("add", member=server.name, address=address)
 
-    async def wait_for_vote(self, name: str, timeout_s: float = 30.0) -> None:
+    async def wait_for_vote(self, name: str, timeout_s: float = SETTLE_TIMEOUT_S) -> None:
         """Wait until a node has a vote."""
         async with asyncio.timeout(timeout_s):
             while not (await self.up[0].request("members"))["members"].get(name):

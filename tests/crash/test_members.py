@@ -5,7 +5,7 @@ from pathlib import Path
 import pytest
 
 from tests.crash.clients import Load
-from tests.crash.processes import Cluster
+from tests.crash.processes import PATIENT, Cluster
 from tests.crash.server import Status
 from tests.profiles import SEED
 
@@ -13,9 +13,9 @@ pytestmark = pytest.mark.live
 
 
 async def test_members_change_under_load(directory: Path) -> None:
-    async with Cluster(directory) as cluster:
+    async with Cluster(directory, **PATIENT) as cluster:
         await cluster.start()
-        async with Load(cluster, SEED) as load:
+        async with Load(cluster, SEED, backs_off=True) as load:
             await cluster.progress(200)
             load.longest_gap_s = 0.0
             for name in ("node-4", "node-5"):

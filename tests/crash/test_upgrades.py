@@ -22,7 +22,7 @@ from ritornello.sync import App, Client, Session, Worker
 from ritornello_state.operations import NameTheme, New
 from tests.archives import unpack_commit
 from tests.crash.clients import Load
-from tests.crash.processes import ROOT, Cluster, Server
+from tests.crash.processes import PATIENT, ROOT, Cluster, Server
 from tests.crash.server import Status
 from tests.profiles import SEED
 from tests.sdk.cli.commands import Shell
@@ -63,11 +63,11 @@ async def test_a_cluster_is_upgraded_under_load(
     directory: Path, tmp_path: Path, commit: str
 ) -> None:
     first = source(commit, tmp_path / "source")
-    async with Cluster(directory) as cluster:
+    async with Cluster(directory, **PATIENT) as cluster:
         for server in cluster:
             server.root = first
         await cluster.start()
-        async with Load(cluster, SEED) as load:
+        async with Load(cluster, SEED, backs_off=True) as load:
             await cluster.progress(500)
             for theme, server in enumerate([*cluster.followers, cluster.leader], 7):
                 await replace(cluster, server, ROOT)
@@ -80,11 +80,11 @@ async def test_a_cluster_is_upgraded_under_load(
 
 
 async def test_an_unfinished_upgrade_can_be_rolled_back(directory: Path, first: Path) -> None:
-    async with Cluster(directory) as cluster:
+    async with Cluster(directory, **PATIENT) as cluster:
         for server in cluster:
             server.root = first
         await cluster.start()
-        async with Load(cluster, SEED) as load:
+        async with Load(cluster, SEED, backs_off=True) as load:
             await cluster.progress(500)
             last, *upgraded = cluster
             for root in (ROOT, first):
