@@ -4,6 +4,7 @@ import re
 from collections.abc import Iterator
 from contextlib import suppress
 from dataclasses import dataclass
+from heapq import nlargest
 from pathlib import Path
 from statistics import median
 
@@ -25,6 +26,9 @@ _NOISE = {
 }
 # The history keeps summaries for 30 days, so it must grow. docs/history.md says 250 bytes for each.
 _SUMMARY_BYTES_MAX = 400
+_LEADER_FILES = "leader open files"
+_LEADER_EXTRA_FILES = 12  # the most that a soak without a leak has shown
+_PEAKS = 2  # this many samples may be higher, for example during a snapshot
 
 
 @dataclass(frozen=True, slots=True)
@@ -46,8 +50,10 @@ async def measure(processes: Processes) -> Sample:
     found[SPARED_WORKER] = _of_process(processes.workers[SPARED_WORKER].pid)
     metrics = await processes.metrics(SPARED_NODE)
     found["cluster"] = {"state MiB": metrics["ritornello_state_bytes"] / MIB}
+    # Any node may lead, so take the node with the most files.
+    files = max(_of_process(one.process.pid)["open files"] for one in nodes.values())
     sample = {f"{name} {what}": value for name in found for what, value in found[name].items()}
-    return {"ended": metrics["ritornello_history_runs"], **sample}
+    return {"ended": metrics["ritornello_history_runs"], **sample, _LEADER_FILES: files}
 
 
 def _of_process(pid: int) -> Sample:
@@ -78,6 +84,16 @@ def _baseline(name: str, samples: list[Sample]) -> float:
     return min(values) if name.endswith("open files") else median(values)
 
 
+def _growth_on_leaders(samples: list[Sample]) -> Growth:
+    """Compare the most open files of leaders with the fewest of the spared node.
+
+    Files that are closed when a leader steps down or is killed show no trend over the soak.
+    """
+    fewest = _baseline(f"{SPARED_NODE} open files", samples)
+    most = min(nlargest(_PEAKS + 1, (sample[_LEADER_FILES] for sample in samples)))
+    return Growth(_LEADER_FILES, fewest, most, fewest + _LEADER_EXTRA_FILES + _NOISE["open files"])
+
+
 def growths(samples: list[Sample]) -> Iterator[Growth]:
     """Compare the middle fifth of the time with the last one."""
     fifth = max(1, len(samples) // 5)
@@ -88,5 +104,8 @@ def growths(samples: list[Sample]) -> Iterator[Growth]:
     ended = after.pop("ended") - before["ended"]
     allowed = _NOISE | {"history MiB": _NOISE["disk MiB"] + ended * _SUMMARY_BYTES_MAX / MIB}
     for name, value in after.items():
+        if name == _LEADER_FILES:
+            yield _growth_on_leaders(samples[-3 * fifth :])
+            continue
         limit = before[name] * (1 + _SHARE) + allowed[name.partition(" ")[2]]
         yield Growth(name, before[name], value, limit)
