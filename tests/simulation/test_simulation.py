@@ -35,10 +35,10 @@ QUICK = {
 }
 QUICK_MORE = 200
 SLOW = {
-    "commit_stays_within_verified": 237,
-    "old_terms_are_answered": 242,
-    "acks_name_their_term": 421,
-    "one_vote_a_member": 301,
+    "commit_stays_within_verified": 1037,
+    "old_terms_are_answered": 338,
+    "acks_name_their_term": 613,
+    "one_vote_a_member": 333,
 }
 SLOW_MORE = 2000
 SCRIPTED = "one_change_at_a_time"  # random seeds show its effect too rarely
