@@ -206,3 +206,14 @@ def test_volumes_that_cannot_take_a_full_state_are_reported(memory, size, is_sma
     values = {"resources": {"limits": {"memory": memory}}, "persistence": {"size": size}}
     notes = render_texts(values)["NOTES.txt"]
     assert (f"WARNING: persistence.size is {size}, which is less than" in notes) is is_small
+
+
+@pytest.mark.parametrize(
+    ("values", "scheme"), [({}, "http"), ({"tls": {"secret": "own"}}, "https")]
+)
+def test_the_notes_offer_the_addresses_of_the_pods(values, scheme):
+    notes = render_texts(values)["NOTES.txt"]
+    urls = [f"{scheme}://ritornello-{pod}.ritornello-peers.work.svc:7601" for pod in range(3)]
+    assert f"  RITORNELLO_URL={','.join(urls)}\n" in notes
+    assert ("needs the name *.ritornello-peers.work.svc" in notes) is (scheme == "https")
+    assert "-peers" not in render_texts({**values, "replicas": 1})["NOTES.txt"]
