@@ -175,7 +175,7 @@ $(VENV)-site/.installed: docs/requirements.txt
 
 # The benchmarks for docs/performance.md.
 # Others: cluster, growth, run_costs, run_counts, sizing, state_machine.
-BENCHMARKS ?= peers failovers front_end client handlers functions brokers activations guard operators stored memory history_search argument_search history_cost
+BENCHMARKS ?= peers workers failovers front_end client handlers functions brokers activations guard operators stored memory history_search argument_search history_cost
 # COMPILED=0 measures pure Python instead of the server of `make wheel` and the Docker image.
 COMPILED ?= 1
 .PHONY: bench
@@ -195,11 +195,11 @@ bench: $(VENV)-bench/.installed ## Measure the figures of docs/performance.md (a
 	exit $$status  # a missed goal is no error, because speed depends on the machine
 
 # Benchmarks need an optimised Python, so they have their own environment.
-$(VENV)-bench/.installed: $(PROJECTS) benchmarks/function_peers/requirements.txt
+$(VENV)-bench/.installed: $(PROJECTS) $(wildcard benchmarks/*/requirements.txt)
 	$(INSTALLING)
 	"$$($(PYTHON) benchmarks/machine.py)" -m venv --clear $(VENV)-bench
 	$(VENV)-bench/bin/python -m pip install -e . -e 'sdk[cli]' \
-		-r benchmarks/function_peers/requirements.txt
+		-r benchmarks/function_peers/requirements.txt -r benchmarks/workers/requirements.txt
 	@touch $@
 
 .PHONY: clean

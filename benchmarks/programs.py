@@ -1,6 +1,7 @@
 """Starts and stops the programs that a benchmark compares, and measures their CPU time."""
 
 import asyncio
+import json
 import os
 import signal
 from asyncio.subprocess import Process
@@ -64,6 +65,19 @@ async def first(find: Callable[[], T | None], process: Process, log: Path) -> T:
     except TimeoutError:
         pass
     raise SystemFailed(f"a server did not start:\n{last_words(log)}")
+
+
+async def ask_program(process: Process, command: dict[str, Any], timeout_s: float) -> Any:  # noqa: ANN401 - JSON
+    """Send a line of JSON to a client program, and decode the next line that it prints."""
+    assert process.stdin is not None and process.stdout is not None  # noqa: S101, PT018 - for mypy
+    process.stdin.write(json.dumps(command).encode() + b"\n")
+    try:
+        line = await asyncio.wait_for(process.stdout.readline(), timeout_s)
+    except TimeoutError:
+        raise SystemFailed(f"`{command['do']}` took over {timeout_s:g} s") from None
+    if not line:
+        raise SystemFailed("the client exited unexpectedly")
+    return json.loads(line)
 
 
 def last_words(log: Path) -> str:

@@ -19,6 +19,7 @@ from benchmarks.peers.__main__ import LOADS, compile_load, main, measure
 from benchmarks.peers.ritornello import Ritornello
 from benchmarks.programs import SystemFailed
 from benchmarks.status import MISSED_STATUS
+from benchmarks.workers.jobs import Jobs
 from ritornello.testing import LocalServer
 from ritornello_cluster import Node, NodeSettings
 
@@ -57,6 +58,24 @@ def test_apps_and_bare_workers_drain_a_backlog(tmp_path: Path) -> None:
     done = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=False)  # noqa: S603
     assert done.returncode in {0, MISSED_STATUS}, done.stderr
     assert re.findall(r"\| (\w+) (?:\| [\d,.]+ ){3}", done.stdout) == ["async", "sync"]
+
+
+@pytest.mark.needs("cc")
+def test_ritornello_completes_each_kind_of_load_of_workers(tmp_path: Path) -> None:
+    kinds = ["async-10", "sync-10", "latency", "http", "read", "read-c", "write-follower"]
+    tiny = ["--bursts=1", "--seconds=0.01", f"--directory={tmp_path}", "--loads", *kinds]
+    command = [sys.executable, "-m", "benchmarks.workers", "--only=ritornello", *tiny]
+    done = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=False)  # noqa: S603
+    assert done.returncode == 0, done.stderr
+    assert len(re.findall(r"\| Ritornello \| [\d,.]+(/s| ms) ", done.stdout)) == len(kinds)
+
+
+async def test_a_repeated_job_does_not_hide_a_lost_one() -> None:
+    jobs = Jobs(3)
+    for number in (0, 1, 1):
+        jobs.handle(jobs.payloads[number])
+    with pytest.raises(SystemFailed, match="1 were not handled, and 1 were repeated"):
+        jobs.check()
 
 
 def test_ritornello_completes_all_loads_of_functions(tmp_path: Path) -> None:

@@ -1,7 +1,6 @@
 """Starts a system with its workers and its starter, and measures loads with them."""
 
 import asyncio
-import json
 import sys
 from asyncio.subprocess import PIPE, Process
 from collections.abc import AsyncIterator
@@ -13,7 +12,7 @@ from typing import Any, NamedTuple
 
 from benchmarks.function_peers.loads import Cpu, Load, Rate, Result, Time, Unfinished
 from benchmarks.function_peers.system import PEERS, Server, System
-from benchmarks.programs import SystemFailed, cpu_s, last_words, running
+from benchmarks.programs import SystemFailed, ask_program, cpu_s, last_words, running
 
 WARM_UP_S = 1.0
 ANSWER_TIMEOUT_S = 600.0
@@ -54,16 +53,7 @@ class Bench(NamedTuple):
 
     async def ask(self, do: str, **arguments: float | str) -> Any:  # noqa: ANN401 - JSON
         """Send a command to the starter, and return its answer."""
-        commands, answers = self.starter.stdin, self.starter.stdout
-        assert commands is not None and answers is not None  # noqa: S101, PT018 - for mypy
-        commands.write(json.dumps({"do": do, **arguments}).encode() + b"\n")
-        try:
-            line = await asyncio.wait_for(answers.readline(), ANSWER_TIMEOUT_S)
-        except TimeoutError:
-            raise SystemFailed(f"`{do}` took over {ANSWER_TIMEOUT_S:g} s") from None
-        if not line:
-            raise SystemFailed("the starter exited unexpectedly")
-        return json.loads(line)
+        return await ask_program(self.starter, {"do": do, **arguments}, ANSWER_TIMEOUT_S)
 
     async def _with_cpu(self, do: str, **arguments: float) -> tuple[Any, Cpu]:
         workers_s, servers_s = cpu_s(self.workers), cpu_s(self.server.processes)

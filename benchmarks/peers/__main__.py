@@ -19,6 +19,7 @@ import tempfile
 from collections import defaultdict
 from collections.abc import Callable
 from contextlib import AsyncExitStack
+from functools import partial
 from pathlib import Path
 from statistics import median
 from typing import NamedTuple
@@ -66,9 +67,16 @@ def compile_load(directory: Path) -> Path:
 
 def measure(program: Path, peer: Peer, load: str, callers: int, seconds: float) -> Burst:
     """Load a system for a moment."""
+    return generate_load(program, peer, partial(LOADS[load], peer), callers, seconds)
+
+
+def generate_load(
+    program: Path, peer: Peer, requests: Callable[[int], list[bytes]], callers: int, seconds: float
+) -> Burst:
+    """Run the load generator. `requests` returns the steps that a caller repeats."""
     connections = min(callers, peer.connections_max)
     hellos = [packed(peer.hello(range(one, callers, connections))) for one in range(connections)]
-    steps = [LOADS[load](peer, one) for one in range(callers)]
+    steps = [requests(one) for one in range(callers)]
     values = [peer.module, peer.port(), callers, connections, len(steps[0]), seconds]
     before_s = cpu_s(peer.processes)
     done = subprocess.run(  # noqa: S603 - ours

@@ -7,7 +7,7 @@ messages come from etcd's `rpc.proto`.
 from collections.abc import Iterable
 from contextlib import AsyncExitStack
 
-from benchmarks.peers.peer import DATA, KEY, Peer, ask, packed
+from benchmarks.peers.peer import DATA, KEY, READ_KEY, Readable, ask, packed
 from ritornello.testing.ports import free_ports
 from ritornello_api.dev import HOST
 
@@ -60,7 +60,7 @@ def _if(key: bytes, *, exists: bool, then: Iterable[tuple[int, bytes]]) -> bytes
     return _call("Txn", _message((1, compare), *((2, _message(one)) for one in then)))
 
 
-class Etcd(Peer):
+class Etcd(Readable):
     name = "etcd"
     module = "etcd"
     program = "etcd"
@@ -99,6 +99,9 @@ class Etcd(Peer):
             + _frame(_SETTINGS, b"\0\x04" + window)
             + _frame(_WINDOW_UPDATE, window)
         )
+
+    def read(self, _caller: int) -> list[bytes]:
+        return [_call("Range", _message((1, READ_KEY.encode())))]
 
     def write(self, _caller: int) -> list[bytes]:
         return [_call("Put", _put(KEY, DATA))]

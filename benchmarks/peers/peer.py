@@ -17,6 +17,7 @@ from benchmarks.programs import first, running
 from ritornello_api.dev import HOST
 
 DATA = b"x" * 256
+READ_KEY = "read"  # `benchmarks.workers` stores DATA under this key
 
 # The load generator replaces these; see load.c.
 KEY = b"{{key---------}}"
@@ -94,3 +95,17 @@ class Peer(ABC):
     async def first(self, find: Callable[[], T | None]) -> T:
         """Call `find` until it returns a result, which means that the nodes are ready."""
         return await first(find, self._nodes[0], self._log)
+
+
+class Readable(Peer):
+    """A system in which every node serves linearizable reads."""
+
+    _ports: list[int]
+
+    def follower_ports(self) -> list[int]:
+        leader = self.port()
+        return [port for port in self._ports if port != leader]
+
+    @abstractmethod
+    def read(self, caller: int) -> list[bytes]:
+        """The request that reads `READ_KEY`, packed for the load generator."""

@@ -3,12 +3,16 @@
 import sys
 from contextlib import AsyncExitStack
 from importlib.metadata import version
+from pathlib import Path
 from typing import Any
 
 import msgspec
 
-from benchmarks.peers.peer import DATA, TAG, Peer, ask, packed
+from benchmarks.peers.peer import DATA, READ_KEY, TAG, Readable, ask, packed
 from ritornello_api.dev import LocalCluster
+from ritornello_api.dev.local_cluster import LocalNode
+
+STORED_THEME = 1  # no worker takes its sessions
 
 _HOURS = 36_000
 
@@ -23,20 +27,36 @@ def _held(caller: int, op: str, **fields: Any) -> bytes:  # noqa: ANN401 - any f
     return packed(bytes([request[0] + 2]) + request[1:] + TAG)  # two more fields in the object
 
 
-class Ritornello(Peer):
+class _Cluster(LocalCluster):
+    """Three nodes of the build that an interpreter has."""
+
+    def __init__(self, directory: Path, python: str) -> None:
+        super().__init__(directory, nodes=3, http_port=0, restarts=False)
+        self._python = python
+
+    def command(self, node: LocalNode) -> list[str]:
+        return [self._python, *super().command(node)[1:]]
+
+
+class Ritornello(Readable):
     name = "Ritornello"
     module = "ritornello"
     program = sys.executable
+
+    def __init__(self, directory: Path, python: str | None = None) -> None:
+        super().__init__(directory)
+        self._python = python or sys.executable
 
     @classmethod
     def version(cls) -> str:
         return version("ritornello-server")
 
     async def start(self, stack: AsyncExitStack) -> None:
-        cluster = LocalCluster(self.directory, nodes=3, http_port=0, restarts=False)
+        cluster = _Cluster(self.directory, self._python)
         await stack.enter_async_context(cluster)
         await cluster.wait_until_ready()
         self._cluster = cluster
+        self._ports = [node.http_port for node in cluster.nodes.values()]
         self._nodes = [one.process for one in cluster.nodes.values() if one.process]
 
     def port(self) -> int:
@@ -51,8 +71,11 @@ class Ritornello(Peer):
             b"Sec-WebSocket-Version: 13\r\nSec-WebSocket-Protocol: ritornello.msgpack.v1\r\n\r\n"
         )
 
+    def read(self, caller: int) -> list[bytes]:
+        return [packed(_request(caller, "get", theme=STORED_THEME, key=READ_KEY))]
+
     def write(self, caller: int) -> list[bytes]:
-        return [packed(_request(caller, "new", theme=1, data=DATA, repeat_after=_HOURS))]
+        return [packed(_request(caller, "new", theme=STORED_THEME, data=DATA, repeat_after=_HOURS))]
 
     def lifecycle(self, caller: int) -> list[bytes]:
         append = _held(caller, "append", data=DATA)

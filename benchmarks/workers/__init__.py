@@ -1,0 +1,1 @@
+"""Python workers and readers beside those of other systems: `python -m benchmarks.workers`."""

@@ -1,0 +1,169 @@
+"""Compares Python workers and readers with those of other systems: `python -m benchmarks.workers`.
+
+Each system has three nodes and one client process. They all run at the same time, and are loaded in
+turns, in short bursts. A speedup is the median ratio of bursts from the same round, with its
+standard error. Above 1, Ritornello is faster. docs/performance.md says what each system guarantees.
+
+A system is skipped if its server or client is not installed. The exit status is 1 if a job was lost
+or repeated, or if a program failed.
+"""
+
+import argparse
+import asyncio
+import shutil
+import signal
+import subprocess
+import sys
+from contextlib import AsyncExitStack
+from importlib.util import find_spec
+from pathlib import Path
+from statistics import median
+from tempfile import TemporaryDirectory
+
+from benchmarks.machine import describe
+from benchmarks.markdown import head, row
+from benchmarks.peers.__main__ import PEERS
+from benchmarks.peers.ritornello import Ritornello
+from benchmarks.programs import SystemFailed
+from benchmarks.ratios import describe_ratios
+from benchmarks.status import FAILED_STATUS
+from benchmarks.workers.loads import LOADS, Load
+from benchmarks.workers.measuring import ROOT, System, compare
+
+_PACKAGES = {"redis": ("redis", "hiredis"), "nats": ("nats",), "etcd": ("aetcd",)}
+_FIND_BUILD = """
+from importlib.util import find_spec
+import ritornello
+print("client", ritornello.__file__, "and server", find_spec("ritornello_state.machine").origin)
+"""
+
+
+def _find_build(python: str) -> str:
+    """The files that an interpreter imports, in the directory and environment of the clients."""
+    command = [python, "-c", _FIND_BUILD]
+    done = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=False)  # noqa: S603
+    if done.returncode:
+        raise SystemFailed(f"{python} needs Ritornello's client and server:\n{done.stderr}")
+    return done.stdout.strip()
+
+
+def choose_builds(baseline: str | None, directory: Path) -> list[System]:
+    ours = System(Ritornello.name, Ritornello(directory / "ritornello"))
+    if baseline is None:
+        return [ours]
+    our_files = _find_build(sys.executable)
+    baseline_files = _find_build(baseline)
+    print(f"Ritornello: {our_files}\nBaseline: {baseline_files}")
+    if our_files == baseline_files:
+        print("Both are the same build. Unless you want to measure the noise, check PYTHONPATH.")
+    return [ours, System("Baseline", Ritornello(directory / "baseline", baseline), baseline)]
+
+
+def choose_peers(names: list[str], loads: list[Load], directory: Path) -> list[System]:
+    wanted = {name for load in loads for name in load.peers if name in names}
+    systems = []
+    for kind in PEERS:
+        if kind.module not in wanted:
+            continue
+        if kind.is_missing():
+            print(f"Skipping {kind.name}: put {kind.program} on PATH", file=sys.stderr)
+        elif not all(map(find_spec, _PACKAGES[kind.module])):
+            fix = "pip install -r benchmarks/workers/requirements.txt"
+            print(f"Skipping {kind.name}: {fix}", file=sys.stderr)
+        else:
+            print(kind.name, kind.version())
+            systems.append(System(kind.name, kind(directory / kind.module)))
+    return systems
+
+
+def print_rows(load: Load, times_s: dict[System, list[float]], ours: System) -> None:
+    for system, bursts_s in times_s.items():
+        median_s = median(bursts_s)
+        figure = f"{median_s * 1000:.2f} ms" if load.is_latency else f"{1 / median_s:,.0f}/s"
+        ratios = [their_s / our_s for their_s, our_s in zip(bursts_s, times_s[ours], strict=True)]
+        speedup = "" if system is ours else describe_ratios(ratios)
+        print(row(load.title, system.name, figure, speedup), flush=True)
+
+
+async def run(options: argparse.Namespace, directory: Path) -> None:
+    loads = [load for load in LOADS if load.name in options.loads]
+    systems = choose_builds(options.baseline, directory)
+    systems += choose_peers(options.only, loads, directory)
+    async with AsyncExitStack() as stack:
+        for system in systems:
+            await system.start(stack)
+        print(head("Load", "System", "Median", "Ritornello's speedup"))
+        for load in loads:
+            times_s = await compare(systems, load, options.bursts, options.seconds)
+            print_rows(load, times_s, ours=systems[0])
+
+
+def _find_interpreter(text: str) -> str:
+    path = shutil.which(Path(text).expanduser())
+    if path is None:
+        raise argparse.ArgumentTypeError(f"{text} is not a program; use VENV/bin/python")
+    return str(Path(path).absolute())  # resolving the link would leave its virtual environment
+
+
+def parse() -> argparse.Namespace:
+    parser = argparse.ArgumentParser(
+        prog="python -m benchmarks.workers",
+        description=__doc__,
+        formatter_class=argparse.RawDescriptionHelpFormatter,
+    )
+    add = parser.add_argument
+    loads = [load.name for load in LOADS]
+    systems = [kind.module for kind in PEERS]
+    add(
+        "--loads",
+        nargs="+",
+        action="extend",
+        choices=loads,
+        metavar="LOAD",
+        help=f"{', '.join(loads)} (default: all)",
+    )
+    add(
+        "--only",
+        nargs="+",
+        action="extend",
+        type=str.lower,
+        choices=systems,
+        help="systems to measure; Ritornello and the baseline always run (default: all)",
+    )
+    add(
+        "--baseline",
+        type=_find_interpreter,
+        metavar="PYTHON",
+        help="an interpreter that has another build of Ritornello's server and client",
+    )
+    add("--bursts", type=int, default=14, help="bursts of each load and system (default: 14)")
+    add("--seconds", type=float, default=0.2, help="duration of a burst (default: 0.2)")
+    add("--directory", type=Path, help="directory for all data, on a real disk")
+
+    options = parser.parse_args()
+    options.loads = options.loads or loads
+    options.only = options.only or systems
+    for name in ("bursts", "seconds"):
+        if getattr(options, name) <= 0:
+            parser.error(f"--{name} must be above 0")
+    return options
+
+
+def main() -> int:
+    options = parse()
+    signal.signal(signal.SIGTERM, signal.default_int_handler)  # stop all programs, as with Ctrl-C
+    try:
+        with TemporaryDirectory(prefix="ritornello-bench-", dir=options.directory) as name:
+            directory = Path(name).resolve()
+            print(describe(directory))
+            asyncio.run(run(options, directory))
+    except (SystemFailed, OSError, subprocess.SubprocessError) as error:
+        print(error, file=sys.stderr)
+        return FAILED_STATUS
+    except KeyboardInterrupt:
+        return 130
+    return 0
+
+
+if __name__ == "__main__":
+    sys.exit(main())

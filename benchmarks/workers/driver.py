@@ -1,0 +1,136 @@
+"""The client process of a system: `python -m benchmarks.workers.driver SYSTEM`.
+
+It reads commands from standard input, one JSON object per line. For each, it runs a burst, and
+prints its `Timing`. The class `Client` of the module `on_SYSTEM` has the calls that the system's
+loads need; `on_ritornello` has them all.
+"""
+
+import asyncio
+import importlib
+import json
+import sys
+import time
+from collections.abc import AsyncIterator, Awaitable, Callable
+from contextlib import asynccontextmanager
+from statistics import median
+from typing import TYPE_CHECKING, NamedTuple
+
+import uvloop
+
+from benchmarks.peers.peer import DATA
+from benchmarks.programs import SystemFailed
+from benchmarks.workers.jobs import Jobs
+
+if TYPE_CHECKING:
+    from benchmarks.workers.on_ritornello import Client
+
+_FILL_BATCH = 500
+_IDLE_S = 0.003  # time for a worker to ask for its next job
+_REMOVAL_S = 10.0
+_POLL_S = 0.01
+
+
+class Timing(NamedTuple):
+    each_s: float  # the burst's duration per job or request
+    latency_s: float = 0.0  # the median, if the load measures it
+
+
+class Driver:
+    """One burst of `count` jobs or requests."""
+
+    def __init__(self, client: "Client", count: int, concurrency: int) -> None:
+        self._client = client
+        self._count = count
+        self._concurrency = concurrency
+
+    async def drain(self) -> Timing:
+        return await self._drain(self._client.work)
+
+    async def drain_in_threads(self) -> Timing:
+        return await self._drain(
+            lambda jobs, threads: asyncio.to_thread(self._client.work_in_threads, jobs, threads)
+        )
+
+    async def latency(self) -> Timing:
+        latencies_s = []
+        async with self._idle_worker() as jobs:
+            for number, payload in enumerate(jobs.payloads):
+                await asyncio.sleep(_IDLE_S)
+                begin_s = time.perf_counter()
+                await self._client.create(payload)
+                await jobs.until_acknowledged(number + 1)
+                handled_s, _ = jobs.calls[number]
+                latencies_s.append(handled_s - begin_s)
+        return Timing(jobs.seconds_each(skipped=1), median(latencies_s[1:]))
+
+    async def post(self) -> Timing:
+        async with self._idle_worker() as jobs:
+            for number, payload in enumerate(jobs.payloads):
+                await self._client.post(payload)
+                await jobs.until_acknowledged(number + 1)
+        return Timing(jobs.seconds_each(skipped=1))
+
+    async def read(self) -> Timing:
+        async def read() -> None:
+            if await self._client.read() != DATA:
+                raise SystemFailed("a read returned the wrong value")
+
+        return await self._repeat(read)
+
+    async def write(self) -> Timing:
+        return await self._repeat(self._client.write)
+
+    async def _drain(self, work: Callable[[Jobs, int], Awaitable[None]]) -> Timing:
+        jobs = Jobs(self._count)
+        for start in range(0, jobs.count, _FILL_BATCH):
+            await self._client.fill(jobs.payloads[start : start + _FILL_BATCH])
+        await work(jobs, self._concurrency)
+        await self._check(jobs)
+        return Timing(jobs.seconds_each(skipped=self._concurrency))
+
+    @asynccontextmanager
+    async def _idle_worker(self) -> AsyncIterator[Jobs]:
+        jobs = Jobs(self._count)
+        async with asyncio.TaskGroup() as tasks:
+            worker = tasks.create_task(self._client.work(jobs, self._concurrency))
+            yield jobs
+            await worker
+        await self._check(jobs)
+
+    async def _check(self, jobs: Jobs) -> None:
+        jobs.check()
+        # JetStream removes a message some time after its acknowledgement.
+        deadline_s = time.monotonic() + _REMOVAL_S
+        while left := await self._client.count_jobs():
+            if time.monotonic() > deadline_s:
+                raise SystemFailed(f"the server still has {left} of {jobs.count} jobs")
+            await asyncio.sleep(_POLL_S)
+
+    async def _repeat(self, request: Callable[[], Awaitable[None]]) -> Timing:
+        shared = iter(range(self._count))
+
+        async def call() -> None:
+            for _ in shared:
+                await request()
+
+        begin_s = time.perf_counter()
+        await asyncio.gather(*(call() for _ in range(self._concurrency)))
+        return Timing((time.perf_counter() - begin_s) / self._count)
+
+
+async def serve(system: str) -> None:
+    module = importlib.import_module(f"benchmarks.workers.on_{system}")
+    clients: dict[int, Client] = {}  # by port; they stay connected until the process ends
+    # The loop must keep running between bursts, so that the clients respond to pings.
+    while line := await asyncio.to_thread(sys.stdin.readline):
+        command = json.loads(line)
+        port = command["port"]
+        if port not in clients:
+            clients[port] = module.Client()
+            await clients[port].connect(port)
+        driver = Driver(clients[port], command["count"], command["concurrency"])
+        print(json.dumps(await getattr(driver, command["do"])()), flush=True)
+
+
+if __name__ == "__main__":
+    uvloop.run(serve(sys.argv[1]))
