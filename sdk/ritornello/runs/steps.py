@@ -167,6 +167,11 @@ def started_by(record: Record) -> Iterator[str]:
         yield from (f"{id:x}" for id in reversed(ids))
 
 
+def all_started_by(record: Record) -> Iterator[str]:
+    """Like `started_by`, but complete and oldest first. Too slow for a node."""
+    return (f"{id:x}" for ids in _ranges_in(_id_texts(record)) for id in ids)
+
+
 def _id_texts(record: Record) -> list[str]:
     """The runs that a step has started in this cluster. Many ids are recorded as ranges: 5-8f."""
     if record.cluster or not (record.step or "").endswith(STARTS):

@@ -164,3 +164,26 @@ def test_a_cancel_reaches_a_child_whose_start_was_rewound(ritornello_server, to,
         run.cancel()
         assert [child.get(key).result("1m") for key in ("first", "second")] == ["undone"] * 2
         assert child.get("spared").status().phase == "waiting"
+
+
+async def test_a_rewound_fan_out_gets_no_stale_results(app, ritornello_server, monkeypatch):
+    monkeypatch.setattr("ritornello.runs.steps._ITEMS_MAX", 1)
+    inputs = ["fixed", "wrong"]
+
+    @app.function(keep=0)
+    async def child(text: str) -> str:
+        return text
+
+    @app.function(attempts=1)
+    async def parent() -> list[str]:
+        await app.now()
+        text = await app.step(inputs.pop)
+        runs = await child.start_many({"a": (text,), "b": (text,)})
+        assert text == "fixed"
+        return await app.results(runs)
+
+    async with ritornello_server.run(app) as running:
+        run = await parent.start()
+        await running.advance("1m")
+        await run.rewind(1)
+        assert await run.result() == ["fixed", "fixed"]

@@ -22,7 +22,7 @@ from ritornello.functions.world.interface import World
 from ritornello.functions.world.others import children_to_cancel, list_children
 from ritornello.functions.world.routes import Routes
 from ritornello.runs.records import decoded
-from ritornello.runs.steps import started_by
+from ritornello.runs.steps import all_started_by
 
 PAGE = 1_000  # the cluster's limit for the targets of a `link`
 
@@ -52,7 +52,7 @@ class UnrecordedChildren:
     def _recorded(self) -> set[str]:
         """The children in all records, including rewound ones."""
         _, records = decoded(self._world.view.chunks)
-        return {id for record in records for id in started_by(record)}
+        return {id for record in records for id in all_started_by(record)}
 
     async def find(self, definition: Definition, keys: Collection[str]) -> dict[str, str]:
         """The ids of the children that an interrupted attempt has started with these keys."""
