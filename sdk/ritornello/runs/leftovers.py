@@ -37,7 +37,7 @@ def ignored_start(function: str, id: str) -> str:
     return (
         f"run {id} of {function} was cancelled, but still had the key of a new start, so no run "
         "was started. Use another key, or start again after that run has undone its steps. If it "
-        "returns a result, delete the run first"
+        "returns a result, check whether it has done the work anyway. If not, delete the run first"
     )
 
 
