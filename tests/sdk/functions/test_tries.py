@@ -241,3 +241,19 @@ async def test_a_warning_precedes_a_step_that_a_kill_may_have_cut_off(
     await session.give(ritornello.Store(0, "the worker was killed", "failed"))
     async with ritornello_server.run(app):
         assert await run.result() == [1, 1]
+
+
+async def test_failures_before_later_do_not_fill_the_journal(app, ritornello_server, monkeypatch):
+    monkeypatch.setattr("ritornello.functions.core.order._REPORTS_MAX", 3)
+    bank = Bank(*[ConnectionError(), ritornello.Later("1h")] * 9)
+
+    @app.function
+    async def pay() -> int:
+        return await app.step.options(attempts=2)(bank.charge, 999)
+
+    async with ritornello_server.run(app) as running:
+        run = await pay.start()
+        await running.advance("6h")
+        session = await (await app.opened()).get(run.id)
+        assert sum(b'"tried"' in chunk for chunk in session.chunks) == 4
+        assert await run.result() == 999

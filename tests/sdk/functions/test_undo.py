@@ -535,3 +535,25 @@ async def test_a_message_whose_step_is_cancelled_is_named(
     async with ritornello_server.run(app) as running:
         await running.advance(0)
     assert ("run a of chat has received message 0 (said), but" in caplog.text) != is_handled
+
+
+async def test_a_task_is_shielded_only_until_its_finally_block_ends(app, ritornello_server, caplog):
+    done = []
+
+    async def work(what: str) -> None:
+        await app.step(done.append, what)
+
+    @app.function(undo=True)
+    async def copy() -> None:
+        try:
+            pass
+        finally:
+            await asyncio.wait_for(work("release"), 60)  # a task in Python 3.11
+            resumed = asyncio.create_task(work("copy the rest"))
+        await resumed
+
+    async with ritornello_server.run(app) as running:
+        await (await copy.start(after="1d")).cancel()
+        await running.advance(0)
+    assert done == ["release"]
+    assert "raises Cancelled in a clean-up" in caplog.text

@@ -46,6 +46,7 @@ from ritornello.functions.execution.activation import (
     current,
     exit_error,
 )
+from ritornello.functions.execution.clean_ups import pass_on_finally
 from ritornello.functions.execution.frames import frames_of, stack_of_task, stack_of_thread
 from ritornello.functions.execution.unrecorded import warn_of_left_task
 from ritornello.functions.log import log
@@ -553,7 +554,7 @@ class TaskActivation(Activation):
         # Only Python 3.11 makes a task for `wait_for`. The run decides whether it gets a number.
         is_in_timeout = maker == "wait_for" and argument > 0
         if is_in_timeout and not numbering.counts_as_task(self):
-            return self._add(parent, work, None, how | {"context": copy_context()})
+            return self._add(parent, work, None, how | {"context": self._new_context()})
         return self._start(parent, work, how)
 
     def _start(
@@ -563,10 +564,16 @@ class TaskActivation(Activation):
         if how.get("context") is not None:
             return self._add(parent, work, None, how)
         child = Task(self, parent)
-        how["context"] = copy_context()
+        how["context"] = self._new_context()
         child.is_unordered |= is_unordered
         how["context"].run(current.set, child)
         return self._add(parent, work, crc32(f"{self.world.view.id} {child.path}".encode()), how)
+
+    def _new_context(self) -> Context:
+        context = copy_context()
+        if self.gets_cancelled:
+            pass_on_finally(context)
+        return context
 
     def _add(
         self, parent: Task, work: Coro, number: int | None, how: dict[str, Any]

@@ -49,7 +49,7 @@ from ritornello.functions.core.waits import (
 )
 from ritornello.functions.definition import Definition
 from ritornello.functions.execution.children import Children
-from ritornello.functions.execution.clean_ups import cleans_up, is_in_finally
+from ritornello.functions.execution.clean_ups import cleans_up
 from ritornello.functions.execution.frames import (
     Line,
     callers,
@@ -125,14 +125,13 @@ class Left(BaseException):
 class Task(Branch):
     """A task of a function, in an activation."""
 
-    __slots__ = ("_began_in_finally", "activation", "has_operations", "is_unordered")
+    __slots__ = ("activation", "has_operations", "is_unordered")
 
     def __init__(self, activation: "Activation", parent: "Task | None" = None) -> None:
         super().__init__(parent)
         self.activation = activation
         self.has_operations = False
         self.is_unordered = False  # whether the task may have another number in a replay
-        self._began_in_finally: bool = parent is not None and parent.is_in_finally()
         if parent is not None:
             self.undoes = parent.is_undoing()
             self.is_aside = parent.is_aside or (self.undoes and parent.parent is None)
@@ -160,12 +159,6 @@ class Task(Branch):
         While the function handles any exception, its steps may be undoing others.
         """
         return self.handles_error() or self.undoes
-
-    def is_in_finally(self) -> bool:
-        """Whether the caller works for a `finally` block, in a run that can get `Cancelled`."""
-        if not self.activation.gets_cancelled:
-            return False
-        return self._began_in_finally or any(map(is_in_finally, callers()))
 
     def handles_error(self) -> bool:
         """Whether the task is in an `except` block. If that is for `Cancelled`, sets `undoes`.
@@ -872,12 +865,14 @@ class Activation(ABC):
         final = self.definition.final
         return tries.call(once, name, final, pause, failures=failures, record_failures=record)
 
-    async def _record_failures(self, step: Record, failures: int) -> None:
-        """Record how many of its attempts a step has used, for the run's next worker."""
-        if self.order.report(is_correction=not failures):
-            tried = step.name or step.n or 0, step.step or "", failures
-            with suppress(RitornelloError):
-                await self.world.append([Record(0, step.task, tried=tried)])
+    async def _record_failures(self, step: Record, failures: int) -> bool:
+        """Record how many of its attempts a step has used. False if no more notes are allowed."""
+        if not self.order.report(is_correction=not failures):
+            return False
+        tried = step.name or step.n or 0, step.step or "", failures
+        with suppress(RitornelloError):
+            await self.world.append([Record(0, step.task, tried=tried)])
+        return True
 
     def _follows_interruption(self) -> bool:
         """Whether the last attempt may have ended during a step, and nothing was recorded since."""

@@ -1,20 +1,26 @@
 """Finds out from the source whether a function cleans up, or would have to if it were stopped."""
 
 import ast
+import asyncio
 import linecache
+import threading
 import time
 from collections.abc import Callable, Iterator
+from contextvars import Context, ContextVar
 from functools import cache
 from pathlib import Path
 from types import CodeType, FrameType
-from typing import Any
+from typing import Any, NamedTuple
 
 from ritornello.functions.execution.frames import (
+    Line,
+    callers,
     first_line_of,
     line_of,
     module_of,
     name_of,
     place_of,
+    stack_of_task,
 )
 
 # Sentry wraps each task in a `with`, which holds nothing but its scope and span.
@@ -23,6 +29,17 @@ _HARMLESS = ("asyncio.timeout", "asyncio.TaskGroup")  # context managers that ho
 _STARTED_S = time.time()
 # Errors that occur if the source has gone or changed, or if Python 3.11 parses in two threads
 UNREADABLE = (OSError, SyntaxError, ValueError, SystemError)
+
+
+class FinallyBlock(NamedTuple):
+    """A `finally` block that has created a task."""
+
+    owner: asyncio.Task[Any]  # executes the block
+    line: Line
+
+
+# The block that has created the current task, or one of its ancestors
+created_in: ContextVar[FinallyBlock | None] = ContextVar("created_in", default=None)
 
 
 def cleans_up(frame: FrameType) -> bool:
@@ -37,7 +54,25 @@ def cleans_up(frame: FrameType) -> bool:
         return False
 
 
-def is_in_finally(frame: FrameType) -> bool:
+def pass_on_finally(context: Context) -> None:
+    """If the caller is in a `finally` block, note that in the context of its new task."""
+    frame = next(filter(_is_in_finally, callers()), None)
+    if frame is not None and (owner := asyncio.current_task()) is not None:
+        context.run(created_in.set, FinallyBlock(owner, line_of(frame)))
+
+
+def works_for_finally() -> bool:
+    """Whether the caller is in a `finally` block, or in a task of one that has not ended.
+
+    A task that outlives its block may loop for ever, so a cancellation must reach it.
+    """
+    frames = callers()
+    if (block := created_in.get()) is not None:
+        frames += stack_of_task(block.owner, threading.get_ident())
+    return any(map(_is_in_finally, frames))
+
+
+def _is_in_finally(frame: FrameType) -> bool:
     """Whether a frame is certainly in a `finally` block of its own function."""
     if module_of(frame).startswith(_RUNTIME):
         return False

@@ -20,7 +20,7 @@ from ritornello.functions.core.interruptions import Cancelled
 from ritornello.functions.core.waits import For, State, Wait
 from ritornello.functions.execution.activation import Activation, Task, Work, refuse
 from ritornello.functions.execution.children import Awaited
-from ritornello.functions.execution.clean_ups import cleans_up
+from ritornello.functions.execution.clean_ups import cleans_up, created_in, works_for_finally
 from ritornello.functions.execution.frames import (
     Line,
     callers,
@@ -93,7 +93,7 @@ def step_of(
     wait = Wait(For.STEP, task, record, is_spared=task.is_undoing() or tries.always, work=work)
     # Calls on runs raise `Cancelled` and warn: `cancel_children` would silently cancel a new child.
     if activation.gets_cancelled and not wait.is_spared and cluster is None:
-        wait.is_in_finally = task.is_in_finally()
+        wait.is_in_finally = works_for_finally()
     return wait
 
 
@@ -180,6 +180,8 @@ def _warn_if_clean_up(activation: Activation, operation: Record) -> None:
     frame = next(filter(cleans_up, chain(callers(), *activation.frames()[:1])), None)
     if frame is not None:
         log.warning(_SKIPPED, operation, activation.world.view.id, *line_of(frame))
+    elif (block := created_in.get()) is not None:
+        log.warning(_SKIPPED, operation, activation.world.view.id, *block.line)
 
 
 def _warn_of_class(activation: Activation, error: Exception, raised: str) -> None:

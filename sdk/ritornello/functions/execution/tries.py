@@ -36,7 +36,7 @@ class Tries(NamedTuple):
         pause: Callable[[float], Awaitable[None]],
         *,
         failures: int,
-        record_failures: Callable[[int], Awaitable[None]],
+        record_failures: Callable[[int], Awaitable[bool]],
     ) -> Any:  # noqa: ANN401 - any result
         """Call `once` until it succeeds. Raises `StepFailed` after the last attempt.
 
@@ -44,13 +44,14 @@ class Tries(NamedTuple):
         counts the attempts that have failed in earlier activations.
         """
         pause_s = self.pause_s
+        is_recorded = failures > 0
         for attempt in count(failures + 1):
             try:
                 return await once(attempt)
             except Exception as error:
                 if unreachable := hand_back_for(error):
                     raise unreachable from None
-                if attempt > 1 and isinstance(error, Park | Later):
+                if is_recorded and isinstance(error, Park | Later):
                     await record_failures(0)  # when the run continues, the step begins anew
                 if self.attempts is None or isinstance(error, (Park, Later, PutOff, *final)):
                     raise
@@ -64,7 +65,7 @@ class Tries(NamedTuple):
                     "the step %s failed in attempt %d: %s", name, attempt, one_line(summary)
                 )
 
-            await record_failures(attempt)
+            is_recorded |= await record_failures(attempt)
             await pause(pause_s)
             pause_s = max(min(2 * pause_s, _PAUSE_MAX_S), pause_s)
         raise AssertionError("`count` never ends")
