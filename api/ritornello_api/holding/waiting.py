@@ -27,6 +27,7 @@ from typing import Final
 from ritornello_api.functions.hand_backs import HandBacks
 from ritornello_api.holding.consumers import is_unknown
 from ritornello_api.node.gateway import Gateway
+from ritornello_api.words import requests
 from ritornello_api.words.answers import SessionView
 from ritornello_cluster.failures import NoLeader, Overloaded
 from ritornello_state import Applied, Failure, Phase, encode, targets_of_send, themes_of_new
@@ -180,27 +181,41 @@ class Waiters:
             self._timer = self._loop.call_later(_CHECK_S, self._check_all)
         return waiter
 
-    def expect(self, theme: int) -> None:
-        """Look for a waiter for a session that this node is about to create.
+    def expect_request(self, request: requests.Request, target: Target | None = None) -> None:
+        """Look for waiters for the sessions that a valid request is about to create or wake.
 
-        Call this before the operation is submitted. Then both can travel in the same batch.
+        Call this before the request is submitted, in the same turn of the loop. Then the Acquires
+        can travel in its batch. `target` is for a request that does not name its session.
         """
+        if not self._queues:
+            return
+        if isinstance(request, requests.New):
+            delay = request.repeat_after
+            if delay is not None and not (delay and requests.seconds_to_ms(delay)):
+                self._expect(request.theme)
+        elif isinstance(request, requests.Send):
+            targets = [request.target if target is None else target]
+            for theme in self._themes_to_wake(targets, may_start=request.start is not None):
+                self._expect(theme)
+        elif isinstance(request, requests.Txn):
+            for operation in request.operations:
+                self.expect_request(operation)
+
+    def _expect(self, theme: int) -> None:
         if theme in self._queues:
             if not self._expected:
                 self._loop.call_soon(self._serve_expected)
             self._expected[theme] = self._expected.get(theme, 0) + 1
 
-    def expect_message(self, target: Target) -> None:
-        """Like `expect`, for a session that is about to get a message."""
-        if self._queues:
-            for theme in self._themes_to_wake([target]):
-                self.expect(theme)
-
-    def _themes_to_wake(self, targets: Iterable[Target]) -> list[int]:
-        """The themes of the sessions that a message would make due."""
+    def _themes_to_wake(self, targets: Iterable[Target], *, may_start: bool) -> list[int]:
+        """The themes of the sessions that a message would create, or make due."""
         themes = []
-        for session in map(self._gateway.outline, dict.fromkeys(targets)):
-            if session is not None and session.phase is Phase.WAITING:
+        for target in dict.fromkeys(targets):
+            session = self._gateway.outline(target)
+            if session is None or session.phase is Phase.DONE:
+                if may_start and not isinstance(target, int):
+                    themes.append(target[0])
+            elif session.phase is Phase.WAITING:
                 # If a worker still has the run in memory, leave the run to that worker's node.
                 stay = self._gateway.stays.of(session.session_id)
                 if stay is None or self.prefer(session.theme, stay.consumer):
@@ -225,7 +240,9 @@ class Waiters:
 
     def _on_logged(self, batch: bytes) -> None:
         """Look for waiters for the sessions that a batch of another node creates or wakes."""
-        if themes := themes_of_new(batch) + self._themes_to_wake(targets_of_send(batch)):
+        # The batch is not decoded. A message without an open session probably has `start`.
+        woken = self._themes_to_wake(targets_of_send(batch), may_start=True)
+        if themes := themes_of_new(batch) + woken:
             for theme, count in Counter(themes).items():
                 self._serve(theme, count)
 

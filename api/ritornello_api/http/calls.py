@@ -406,10 +406,11 @@ class Call:
         """Do an encoded operation. Raises `Refusal`.
 
         If the client leaves first, the result goes to `abandoned`. `asked` and `target` are for the
-        audit log: see `Audit.watch`.
+        audit log and for idle workers: see `Audit.watch` and `Waiters.expect_request`.
         """
         if asked is not None:
             encoded = self.front.audit.sign(self, asked, encoded, target)
+            self.front.waiters.expect_request(asked, target)
 
         def begin(callback: Callback) -> None:
             if asked is not None and is_logged:

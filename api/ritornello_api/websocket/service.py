@@ -342,9 +342,8 @@ class Service:
     def _new(self, request: requests.New) -> None:
         late: Callback | None
         if request.repeat_after is not None:
-            if not request.repeat_after:
-                self._front.waiters.expect(request.theme)
             encoded = request.encoded(None)
+            self._front.waiters.expect_request(request)
             late = None
             on_result: Callback = partial(self._on_changed, request.seq, 0, op.New)
         else:
@@ -594,10 +593,6 @@ class Service:
         is_same_session = session_id and (epoch is None or self._gateway.epoch(session_id) == epoch)
         return session_id if is_same_session else target
 
-    def _send(self, request: requests.Send) -> None:
-        self._front.waiters.expect_message(request.target)
-        self._transact(request)
-
     def _transact(self, request: requests.TxnRequest | requests.Txn) -> None:
         """Do one operation, or all operations of a transaction."""
         operations = request.operations if isinstance(request, requests.Txn) else (request,)
@@ -630,8 +625,10 @@ class Service:
                 failures_heard.setdefault(session, operation.heard)
 
         on_result = partial(self._on_transacted, request.seq, name, operations, sessions)
+        encoded = self._front.audit.sign(self, request, request.encoded(name))
+        self._front.waiters.expect_request(request)
         self._consumer.submit(
-            self._front.audit.sign(self, request, request.encoded(name)),
+            encoded,
             self._front.audit.watch(self, request, on_result),
             tuple(failures_heard),
             weight=request.weight,
@@ -935,7 +932,7 @@ class Service:
             requests.SetValues: Service._change,
             requests.ResetFailures: Service._change,
             requests.Link: Service._link,
-            requests.Send: Service._send,
+            requests.Send: Service._transact,
             requests.Touch: Service._transact,
             requests.Unpark: Service._transact,
             requests.Take: Service._take,

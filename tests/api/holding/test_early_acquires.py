@@ -6,6 +6,7 @@ import pytest
 
 from ritornello.names import theme_number
 from ritornello_api.holding.waiting import Waiters
+from ritornello_api.words import requests
 from ritornello_state import encode, encode_batch, themes_of_new
 from ritornello_state import operations as op
 from tests.api.fakes import Answers, FakeCluster
@@ -26,7 +27,7 @@ class Setting:
     def create(self, *operations: op.New) -> None:
         """Create sessions at this node."""
         for one in operations:
-            self.waiters.expect(one.theme)
+            self.waiters.expect_request(requests.New(theme=one.theme, repeat_after=0))
             self.node.submit(encode(one), lambda _: None)
         self.cluster.loop.advance(0)
 
@@ -70,12 +71,13 @@ def test_a_session_is_handed_out_with_the_message_that_wakes_it(at: Setting, is_
 
     def announce() -> None:
         if is_here:
-            at.waiters.expect_message(message.target)
+            at.waiters.expect_request(requests.Send(name="paid"), message.target)
             at.cluster.loop.advance(0)
         else:
             at.log(op.Idempotent(b"key", 1000, message))
 
-    announce()  # there is no such session
+    if is_here:
+        announce()  # there is no such session
     at.cluster.do(op.New(SHIP, b"order\n1"))
     announce()  # it is active
     assert at.node.submitted == 0
@@ -84,6 +86,20 @@ def test_a_session_is_handed_out_with_the_message_that_wakes_it(at: Setting, is_
     assert at.node.submitted == 1
     at.node.commit(message)
     assert at.found == [["1"]]
+
+
+def test_a_message_of_another_node_may_start_a_session(at: Setting) -> None:
+    message = op.Send((SHIP, b"order-1"), "paid", start=b"")
+    at.log(message)
+    at.node.commit(message)
+    assert at.found == [["1"]]
+
+
+@pytest.mark.parametrize("delay", [None, 0.5, "1", "5m"])
+def test_a_session_that_will_not_be_due_is_not_expected(at: Setting, delay: Any) -> None:
+    at.waiters.expect_request(requests.New(theme=SHIP, repeat_after=delay))
+    at.cluster.loop.advance(0)
+    assert at.node.submitted == 0
 
 
 def test_after_an_acquire_in_vain_the_next_one_waits_for_a_commit(at: Setting) -> None:

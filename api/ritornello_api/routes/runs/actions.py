@@ -368,7 +368,7 @@ async def _plan_new_run(call: Call, filters: lists.Filters, run: Run, began_ms: 
         remember_for=_REMEMBERED_S,
     )
     effects = {"new runs that do all steps again": {run.function: 1}}
-    return partial(call.submit, new.encoded(None)), effects
+    return partial(call.submit, new.encoded(None), asked=new, is_logged=False), effects
 
 
 def _call_in(row: rows.Run | None) -> records.Call | None:

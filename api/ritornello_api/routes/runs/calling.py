@@ -69,7 +69,7 @@ async def start(call: Call) -> web.Response:
         _check(call, function, theme, fields)
 
     call.front.names.number(function, call.principal)
-    created: Created = await call.submit(encoded)
+    created: Created = await call.submit(encoded, asked=new, is_logged=False)
     is_ignored = gateway.has_met_cancelled(created)
     run = await _read_started(call, created.session_id, wait_ms)
     if run is None:
