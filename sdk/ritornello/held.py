@@ -306,6 +306,13 @@ class HeldSession:
         self.verdict = verdict
         return self._request(fields, timeout, is_verdict=True)
 
+    def _last_request(self, verdict: Verdict) -> Request:
+        """The request for the verdict of a handler or function whose work is over."""
+        request = self._verdict_request(verdict, None)
+        # A process that may be killed for this session must not hold the next one.
+        request.lends_slot = self.limiter is None
+        return request
+
     def _default_verdict_request(
         self, error: BaseException | None, *, was_told_to_stop: bool = True
     ) -> Request:
@@ -485,7 +492,7 @@ class HeldSession:
         if verdict is None:
             return
         if self.is_held:
-            await self._end(self._verdict_request(verdict, None))
+            await self._end(self._last_request(verdict))
         elif not self.is_lost:
             warnings.warn(
                 f"a handler returned {verdict!r} for a session that it had already ended",
@@ -495,20 +502,18 @@ class HeldSession:
 
     async def end_run(self, verdict: Finish | Remove, handled: int) -> Result:
         """Give a verdict that covers a run's messages below `handled`. Not for users."""
-        request = self._verdict_request(verdict, None)
+        request = self._last_request(verdict)
         request.fields["handled"] = handled
         return await self._send_verdict(request)
 
     async def stay(self, verdict: Store, stay: Stay) -> SessionView | None:
         """Store the session, and hold it again if it comes back in time. Not for users."""
         held = self.core_held
-        slot = self.core_held.slot
         held.stay = stay
         try:
-            await self._end(self._verdict_request(verdict, None))
+            await self._end(self._last_request(verdict))
             if view := await self.front.wait(stay.back):
                 self._has_verdict = False
-                held.slot = slot
             return view
         finally:
             held.stay = None

@@ -31,6 +31,7 @@ from ritornello.core.mailbox import Mailbox
 from ritornello.core.requests import FOREVER, Held
 from ritornello.errors import LeaseLost, RitornelloError
 from ritornello.fields import Theme
+from ritornello.front import running_loop
 from ritornello.handlers import WorkerBase, WorkerOptions
 from ritornello.models import SessionView
 from ritornello.session import Session
@@ -131,7 +132,13 @@ class Worker(WorkerBase[Handle, Middleware]):
         core = self._client.core
 
         def on_session(held: Held, view: SessionView) -> None:
-            core.reply(mailbox, self._begin, (held, view))
+            here = running_loop()
+            if here is loop:
+                mailbox.post_from_loop(self._begin, (held, view))
+            elif here is None:  # a thread of a `MixedWorker` has freed the slot
+                mailbox.post(self._begin, (held, view))
+            else:
+                core.reply(mailbox, self._begin, (held, view))
 
         def on_refused(error: RitornelloError) -> None:
             with suppress(RuntimeError):  # the loop may be closed
@@ -174,7 +181,7 @@ class Worker(WorkerBase[Handle, Middleware]):
         """Start the handler of a pushed session in a new task, or give the session back."""
         held, view = delivery
         handle = self._by_theme.get(view.theme)
-        if self.is_stopping or handle is None:
+        if self.is_stopping or handle is None or held.is_gone_at(now_s()):
             self._client.core.give_back(held)
             self._free_slot(held)
             return

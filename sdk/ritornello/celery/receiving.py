@@ -16,7 +16,7 @@ from ritornello.celery.errors import ConnectionLost
 from ritornello.celery.inbox import Inbox
 from ritornello.core.core import Core
 from ritornello.core.frames import Message
-from ritornello.core.requests import FOREVER, Held, Request, Slot
+from ritornello.core.requests import FOREVER, Held, Request
 from ritornello.errors import ClientClosed, LeaseLost, RitornelloError
 from ritornello.front import run
 from ritornello.models import SessionView, ThemeView
@@ -86,11 +86,13 @@ class Delivery:
             done=self._on_answer,
             held=(held,),
             is_verdict=True,
+            lends_slot=True,
             is_unconditional=True,
         )
         self.core.post_if_open(held.home.ask, request)
 
     def _on_answer(self, answer: Message | RitornelloError) -> None:
+        self.held.home.free_slot(self.held)
         if isinstance(answer, RitornelloError):
             _log.warning("%s may be delivered again: %s", self.name, answer)
         elif answer.parked:
@@ -138,7 +140,6 @@ class Receiver:
     # These callbacks run in the client's thread.
 
     def _on_arrival(self, held: Held, view: SessionView) -> None:
-        held.slot = Slot.AT_VERDICT
         held.watch(partial(self._on_loss, held))
         delivery = Delivery(self._core, held, view)
 

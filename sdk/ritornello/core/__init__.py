@@ -4,6 +4,7 @@
     frames        encodes requests, and decodes answers
     turns         the order of the requests of held sessions, so that each is done once
     leases        when leases expire, and the heartbeats that renew them
+    slots         which pushed sessions a worker is working on, and which wait for that
     credit        how many sessions the server may push
     conversation  the requests and sessions of a client or worker, which survive reconnects. It has
                   no socket, thread or clock, so tests can simulate every failure

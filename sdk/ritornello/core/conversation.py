@@ -25,7 +25,8 @@ from ritornello.core.clock import SUSPEND_S
 from ritornello.core.credit import Credit
 from ritornello.core.frames import Message, Result
 from ritornello.core.leases import Leases
-from ritornello.core.requests import FOREVER, Held, Request, Slot, Stage, Stay, ignore, own_error
+from ritornello.core.requests import FOREVER, Held, Request, Stage, Stay, ignore, own_error
+from ritornello.core.slots import Arrival, Slots
 from ritornello.core.turns import Turns, count_failure, is_asked_again
 from ritornello.errors import (
     ClientClosed,
@@ -48,12 +49,14 @@ _HEAD_BYTES = 5  # maximum size of the header of a request list
 _LEASE_S = 30.0  # default: older servers do not send the length of leases
 _CLAIMING = frozenset({"touch", "txn"})  # requests that may move a session to this connection
 _RESUMED = "resumed"  # the cause of a loss: the session was resumed over another connection
+_NO_SLOT = "its worker had no free slot"
 _RECHECK_S = 0.5  # interval for checking expired sessions with a pending verdict
 _LOGGED_FAILURES = 5  # number of temporary refusals of a request before the first log message
 _LOG_AGAIN_S = 60.0
 _FOLLOWERS_MAX = 1024  # a server's limit for waiting `follow` requests on one connection
 _WAIT_END_S = 0.2  # do not repeat an `acquire` with less time left
 
+# Called in the core's thread, or in one that calls `Intake.free_slot`. It must not block.
 OnSession = Callable[[Held, SessionView], None]
 
 
@@ -118,6 +121,7 @@ class Conversation:
     _is_closed: bool = False
     _turns: Turns = field(init=False)
     leases: Leases = field(init=False)
+    slots: Slots = field(init=False)
     credit: Credit = field(init=False)
     _naming: naming.Naming = field(init=False)
 
@@ -126,7 +130,8 @@ class Conversation:
         self._suspended_s = self.suspended()
         self._turns = Turns(self)
         self.leases = Leases(self.held, self._send_first, self.now)
-        self.credit = Credit(self._send_first, self.try_later)
+        self.slots = Slots(self._start_work)
+        self.credit = Credit(self.slots, self._send_first, self.try_later)
         self._naming = naming.Naming(self._send_first)
 
     # For callers
@@ -157,10 +162,6 @@ class Conversation:
         if error is not None:
             count_failure(request)
             self.answer(request, error)
-        elif request.is_verdict and request.held[0].slot is Slot.AT_VERDICT:
-            # The work is over, so ask for the next session before the verdict is answered.
-            request.held[0].slot = Slot.EARLY
-            self.credit.free_slot_early()
 
     def _refusal(self, request: Request) -> RitornelloError | None:
         """The error with which the client itself refuses a new request, if any."""
@@ -196,14 +197,16 @@ class Conversation:
 
     def free_slot(self, held: Held) -> None:
         """Let the next session come, because the work on a pushed session has ended."""
-        if held.slot is not Slot.FREE:
-            held.slot = Slot.FREE
-            self.credit.free_slot()
+        self.slots.free(held)
+        self.credit.give()
 
     def unsubscribe(self) -> None:
         """Stop requesting sessions. Sessions that still arrive go back to the cluster."""
+        waiting = self.slots.pop_waiting()  # first, so that no other thread starts one
         self.on_session = None
         self.credit.subscribe((), 0)
+        for held in waiting:
+            self.give_back(held)
 
     def give_back_idle(self) -> None:
         """Give the held sessions without a pending request back to the cluster."""
@@ -225,6 +228,7 @@ class Conversation:
     def close(self) -> None:
         """Fail all pending requests, and give up all sessions."""
         self._is_closed = True
+        self.slots.pop_waiting()
         if self.credit.on_refused is not None:
             self.credit.on_refused(ClientClosed("the client is closed"))
 
@@ -259,9 +263,6 @@ class Conversation:
         self, held: Held, cause: str, reason: str, *, at_once: bool = False
     ) -> None:
         """Give the client's own verdict for a session."""
-        if held.slot is Slot.AT_VERDICT:  # the function has not returned, and may hang
-            held.slot = Slot.AT_END
-
         fields = {"op": "store", "id": held.id, "epoch": held.epoch, "cause": cause}
         if at_once:
             fields["repeat_after"] = 0
@@ -517,6 +518,8 @@ class Conversation:
             self._sent_requests[request.seq] = request
             self._in_flight += request.weight
             parts.append(part)
+            if request.lends_slot:
+                self.credit.lend_slot(request.held[0], now_s)
         return frames.together(parts) if parts else None
 
     def tick(self) -> float:
@@ -532,6 +535,9 @@ class Conversation:
         if now_s >= self._next_bound_s:
             self._check_bounds(now_s)
         self._end_stays(now_s)
+        if self.slots.waiting:  # saves the lock, because this runs before each frame
+            for held in self.slots.pop_overdue(now_s):
+                self.give_back(held, _NO_SLOT)
 
         heartbeat_s = self.leases.beat()
         retry_s = self._retries[0][0] if self._retries else FOREVER
@@ -587,10 +593,8 @@ class Conversation:
         # A part of the limit is reserved, so that heartbeats never wait for callers' requests.
         if self._urgent_requests and self._in_flight < self._window + limits.IN_FLIGHT_SPARE:
             return self._urgent_requests.popleft()
-        if is_own or self._in_flight >= self._window:
-            return None
 
-        while self._ready_requests:
+        while self._ready_requests and not is_own and self._in_flight < self._window:
             request = self._ready_requests.popleft()
             request.is_queued = False
             if not request.is_over or request.is_unconditional:
@@ -598,6 +602,11 @@ class Conversation:
             # The caller has left, but later requests of a session may wait for this request.
             if any(held.current is request or request in held.ahead for held in request.held):
                 return request
+
+        # Credit follows the verdicts, which may make sessions due that must be handed out first.
+        if self.credit.is_owed:
+            self.credit.give()
+            return self._next_request(is_own=True)
         return None
 
     def _put_back(self, request: Request) -> None:
@@ -889,14 +898,16 @@ class Conversation:
         stay = held.stay
         if stay is not None and stay.back.set_running_or_notify_cancel():
             self.stays[held.id] = held, stay
-        if held.slot is Slot.EARLY or stay is not None:
+        if stay is not None:
             self.free_slot(held)
+        elif self.slots.drop_unstarted(held):
+            self.credit.give()
 
     def _end_stays(self, now_s: float) -> None:
         """End the stays whose time is over, or whose slots other sessions have taken."""
         while self.stays:
             held, stay = next(iter(self.stays.values()))
-            if now_s < stay.until_s and len(self.stays) <= self.credit.free:
+            if now_s < stay.until_s and len(self.stays) <= self.slots.wanted:
                 return
             del self.stays[held.id]
             stay.back.set_result(None)
@@ -1000,15 +1011,14 @@ class Conversation:
         sessions, request.given = request.given, []
         for held, view in sessions:
             if view is not None:
-                self.credit.occupy()
                 self._deliver(held, view)
 
     def _deliver(self, held: Held, view: SessionView) -> None:
         """Pass a pushed session to the handler that waits in memory for it, or to the worker."""
-        held.slot = Slot.AT_END
         if held.id in self.stays:
             old, stay = self.stays.pop(held.id)
-            if old.stay is stay and not old.loss and self.on_session and stay.fits(view):
+            can_go_on = old.stay is stay and not old.loss and self.on_session and stay.fits(view)
+            if can_go_on and self.slots.occupy(old):
                 old.take_over(held)
                 self.held[held.id] = old
                 self.bound(old, old.progress_s, old.total_s)
@@ -1016,9 +1026,20 @@ class Conversation:
                 return
             stay.back.set_result(None)
 
-        # A node leaves out the chunks if it believes that the worker still has the run in memory.
-        # The worker does not, so read the whole session.
-        if self.worker_id and not view.chunks:
+        if self.on_session is None or held.is_gone:
+            self.give_back(held)
+            self.credit.give()
+            return
+
+        # A node leaves out the chunks if it believes that the worker still has the run in memory,
+        # from an earlier epoch. The worker does not, so it must read the whole session.
+        is_partial = not view.chunks and bool(self.worker_id) and view.epoch > 1
+        self.slots.add(Arrival(held, view, held.since_s, is_partial))
+
+    def _start_work(self, arrival: Arrival) -> None:
+        """Pass on a session that has got a slot. Any thread can, unless the session is partial."""
+        held, view, _, is_partial = arrival
+        if is_partial:
             fields = {"op": "get", "id": held.id}
             until_s = self.now() + self.options.timeout_s
             self.ask(Request(fields, until_s, partial(self._on_session_read, held)))

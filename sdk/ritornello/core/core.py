@@ -25,7 +25,7 @@ from ritornello.core.link import Link
 from ritornello.core.mailbox import Mailbox
 from ritornello.core.nodes import Nodes, folder_of
 from ritornello.core.outage import Outage
-from ritornello.core.requests import Held, Request, Slot, Stage
+from ritornello.core.requests import Held, Request, Stage
 from ritornello.core.resolver import new_resolver
 from ritornello.core.rest import Ask, EventStream, Rest, check
 from ritornello.core.thread import CoreThread
@@ -186,8 +186,9 @@ class Intake:
 
     def free_slot(self, held: Held) -> None:
         """Report that the work on a session has ended, so that the next session can come."""
-        if held.slot is not Slot.FREE:
-            self._core.post(self._link.conversation.free_slot, held)
+        conversation = self._link.conversation
+        if not self._core.is_open or not conversation.slots.hand_over(held):
+            self._core.post(conversation.free_slot, held)
 
     def close(self, within_s: float) -> "Future[None]":
         """Wait up to `within_s` for pending requests, then disconnect."""
@@ -469,7 +470,7 @@ class Core:
         worker_id: str = "",
         is_stopping: Callable[[], bool] = lambda: False,
     ) -> Intake:
-        """Open a separate connection for a worker. The core's thread calls the callbacks."""
+        """Open a separate connection for a worker. The core's thread calls `on_refused`."""
 
         async def begin() -> Intake:
             link = self._new_link()

@@ -5,7 +5,8 @@ from functools import partial
 
 from ritornello import limits
 from ritornello.core.frames import Message
-from ritornello.core.requests import Request
+from ritornello.core.requests import Held, Request
+from ritornello.core.slots import Slots
 from ritornello.errors import BadRequest, RequestError, RitornelloError
 
 
@@ -13,8 +14,12 @@ class Credit:
     """The credit of one connection."""
 
     def __init__(
-        self, send_first: Callable[[Request], None], try_later: Callable[[Request], None]
+        self,
+        slots: Slots,
+        send_first: Callable[[Request], None],
+        try_later: Callable[[Request], None],
     ) -> None:
+        self._slots = slots
         self._send_first = send_first
         self._try_later = try_later
         # Called if the server permanently refuses to push sessions
@@ -27,9 +32,7 @@ class Credit:
         self._is_on = False  # whether credit may be given over the current connection
         self._themes: tuple[int, ...] = ()
         self._wants_messages = False
-        self._slots = 0  # maximum number of sessions at a time
-        self._busy = 0  # slots in use
-        self._early = 0  # slots freed by `free_slot_early`, but not yet by `free_slot`
+        self.is_owed = False  # whether slots were lent since the last call of `give`
 
         self._sent_themes: tuple[int, ...] = ()  # the themes for which the server has credit
         self._unused_credit = 0  # number of sessions that the server may still push
@@ -44,37 +47,18 @@ class Credit:
         """Receive sessions of these themes, up to `slots` at a time, and perhaps their messages."""
         self._wants_messages = messages
         self._themes = tuple(sorted(themes))
-        self._slots = slots
-        self._give()
+        self._slots.resize(slots)
+        self.give()
 
-    @property
-    def free(self) -> int:
-        """The number of slots that are not in use."""
-        return max(self._slots - self._busy, 0)
-
-    def free_slot(self) -> None:
-        """Free the slot of a session that has ended."""
-        if self._early:
-            self._early -= 1
-            return
-        self._busy -= 1
-        self._give()
-
-    def free_slot_early(self) -> None:
-        """Free a session's slot before its verdict is answered. `free_slot` must follow.
-
-        At most `slots` slots can be freed early, so that sessions do not pile up when answers are
-        slow.
-        """
-        if self._early < self._slots:
-            self._early += 1
-            self._busy -= 1
-            self._give()
+    def lend_slot(self, held: Held, now_s: float) -> None:
+        """Owe credit for a session whose verdict is in a frame. `give` must follow."""
+        self._slots.lend(held, now_s)
+        self.is_owed = True
 
     def begin(self) -> None:
         """Start with a new connection."""
         self._is_on = True
-        self._give()
+        self.give()
 
     def pause(self) -> None:
         """Stop pushes over this connection, before the client moves to another one."""
@@ -97,6 +81,7 @@ class Credit:
 
     def end(self) -> None:
         """Reset the credit, because the connection is closed."""
+        self._slots.end_loans()  # or the next connection's credit would overtake their verdicts
         self._is_on = False
         self.is_accepted = False
         self._sent_themes = ()
@@ -106,25 +91,21 @@ class Credit:
         self.is_settled = True
 
     def used(self) -> None:
-        """Use a slot for a pushed session."""
-        self._busy += 1
+        """Use one credit for a pushed session."""
         if not self._theme_changes:
             self._unused_credit -= 1
-
-    def occupy(self) -> None:
-        """Use a slot for a session that came without credit."""
-        self._busy += 1
 
     def _on_settled(self, _: Message | RitornelloError) -> None:
         self.is_settled = True
 
-    def _give(self) -> None:
-        """Give the server credit for all free slots."""
+    def give(self) -> None:
+        """Give the server credit for all free and lent slots."""
+        self.is_owed = False
         if not self._is_on or (self._themes and self.is_stopping()):
             return
 
         # Credit for the same themes adds up. With other themes, the server drops the old credit.
-        slots = min(self.free, limits.COUNT_MAX)
+        slots = min(self._slots.wanted, limits.COUNT_MAX)
         is_new = self._themes != self._sent_themes
         count = slots if is_new else slots - self._unused_credit
         if not is_new and count <= 0:

@@ -75,6 +75,13 @@ class Mailbox:
             # activity of the caller's durable function.
             here.call_soon(self._wake_late, here, _GATHER_TURNS, context=Context())
 
+    def post_from_loop(self, call: Callable[[Any], object], argument: object) -> None:
+        """Like `post`, in the mailbox's own loop, which needs no system call to wake up."""
+        self._calls.append((call, argument))
+        if not self._is_woken:
+            self.loop.call_soon(self.run_calls, context=Context())
+            self._is_woken = True
+
     def _wake_late(self, here: asyncio.AbstractEventLoop, turns: int) -> None:
         if turns and self._gathering is not None:
             here.call_soon(self._wake_late, here, turns - 1)

@@ -48,6 +48,7 @@ class Request:
     is_once: bool = False  # if its answer is lost, a repeat could do it twice
     held: "tuple[Held, ...]" = ()  # the request's sessions; several only for a transaction
     is_verdict: bool = False
+    lends_slot: bool = False  # the work is over, so credit follows this verdict: see `slots`
     waits_for_room: bool = True  # whether to retry while a temporary limit refuses the request
     # Set for the verdict of a session without a user. This verdict is sent even if earlier
     # requests failed. Otherwise, heartbeats would renew the session's lease for ever.
@@ -121,15 +122,6 @@ class Stage(Enum):
     OVER = auto()  # ended by a verdict, or lost
 
 
-class Slot(Enum):
-    """When the work on a pushed session ends, so that its worker can get another session."""
-
-    AT_END = auto()  # when its handler returns
-    AT_VERDICT = auto()  # before the verdict is answered, because a function has returned by then
-    EARLY = auto()  # the verdict was sent, and is not answered yet
-    FREE = auto()  # the work has ended, or the session was not pushed
-
-
 @dataclass(slots=True, eq=False)
 class Stay:
     """After its verdict, a handler waits for the session to come back."""
@@ -190,7 +182,6 @@ class Held:
     # Called after a loss
     watchers: dict[Callable[[LeaseLost], None], None] = field(default_factory=dict)
 
-    slot: Slot = Slot.FREE
     stay: Stay | None = None
 
     begun_s: float = 0.0  # when its time limits were set
@@ -228,7 +219,6 @@ class Held:
         self.is_resumed = True
         self.has_mail = False
         self.stage = new.stage
-        self.slot = new.slot
         self.presumed_loss = None
         self.stay = None
 

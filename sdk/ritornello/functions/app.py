@@ -10,7 +10,6 @@ from typing import TYPE_CHECKING, Any, Literal, ParamSpec, TypeVar, Unpack, over
 from uuid import UUID, uuid4
 
 from ritornello.client import Client
-from ritornello.core.requests import Slot
 from ritornello.errors import RunParked, SessionNotFound
 from ritornello.fields import Seconds
 from ritornello.functions.app_client import AppClient
@@ -433,9 +432,6 @@ def add_async_work(worker: Worker, parts: AppParts) -> None:
 
 def _handler_for(definition: Definition, worker: Worker) -> Handle:
     async def handle(session: Session) -> Verdict | None:
-        # The next run can begin while the cluster stores the result of this run.
-        if session.limiter is None:
-            session.core_held.slot = Slot.AT_VERDICT
         world = world_of(session, worker, definition.access.backend.rehearsal)
         return await Attempt(definition, world, TaskActivation).work()
 

@@ -262,7 +262,7 @@ class Worker(WorkerBase[Handle, Middleware]):
             )
 
     def _queue_session(self, held: Held, view: SessionView) -> None:
-        """Queue a session. Called in the core's thread."""
+        """Queue a session that has got a slot. Called in any thread."""
         self._deliveries.put((held, view))
 
     # Sessions
@@ -274,7 +274,7 @@ class Worker(WorkerBase[Handle, Middleware]):
             held, view = delivery
             handle = self._by_theme.get(view.theme)
             try:
-                if self.is_stopping or handle is None:
+                if self.is_stopping or handle is None or held.is_gone_at(self._client.core.now_s()):
                     self._client.core.give_back(held)
                 else:
                     self._new_context().run(self._handle, held, view, handle)

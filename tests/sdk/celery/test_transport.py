@@ -115,7 +115,7 @@ def test_prefetched_tasks_keep_their_place_if_their_worker_stops_or_dies(ritorne
 
 def test_verdicts(ritornello_server, client, app):
     ritornello_server.clock.freeze()
-    client.new(THEME, "not from Celery", key="foreign", after=0)
+    client.new(THEME, "not from Celery", key="foreign", priority=0, after=0)
     for name in ("rejected", "requeued", "prefetched", "left"):
         app.send_task("a", task_id=name)
     with app.connection() as connection:

@@ -1,0 +1,203 @@
+"""How many commits a handled session needs, and what saving one must not change."""
+
+import asyncio
+import heapq
+import random
+from contextlib import asynccontextmanager
+from itertools import count
+
+import aiohttp
+import pytest
+
+import ritornello
+import ritornello.sync
+from ritornello import Finish, Remove, Store
+from ritornello_state import EventKind
+from tests.profiles import IS_LONG, SEED
+from tests.sdk.apps import connections_of
+from tests.waiting import until, until_sync
+
+pytestmark = pytest.mark.live
+
+CALL = '{"function": "job"}'
+BARE = ["async worker", "sync worker"]
+IN_APP = ["async handler", "sync handler", "async function", "sync function", "mixed handler"]
+
+
+class Commits:
+    """Counts the commits that change sessions. Ticks and heartbeats depend on the time."""
+
+    def __init__(self, node):
+        self.count = 0
+        self.ended = 0
+        node.front.gateway.watchers.append(self)
+
+    def on_applied(self, applied):
+        kinds = [event[0] for event in applied.raw_events]
+        self.count += any(kind != EventKind.POLICY_CHANGED for kind in kinds)
+        self.ended += kinds.count(EventKind.REMOVED) + kinds.count(EventKind.DONE)
+
+
+@asynccontextmanager
+async def working(node, kind, handle=lambda _: Remove(), *, concurrency=1, hook=None):
+    """Run a worker for the theme `job`. `hook` gets the worker and the handled session."""
+
+    async def handle_async(session):
+        return handle(session)
+
+    async def function_async():
+        pass
+
+    def function_sync():
+        pass
+
+    style, noun = kind.split()
+    app = ritornello.App(node.url)
+    is_async = style == "async"
+    async with ritornello.Client(node.url) as client:
+        if kind == "async worker":
+            owner = ritornello.Worker(client, concurrency=concurrency)
+        elif kind == "sync worker":
+            sync_client = ritornello.sync.Client.beside(client)
+            owner = ritornello.sync.Worker(sync_client, concurrency=concurrency)
+        else:
+            owner = app.aio if is_async else app.sync
+
+        if noun == "function":
+            owner.function(name="job")(function_async if is_async else function_sync)
+        else:
+            owner.handler("job")(handle_async if is_async else handle)
+        if style == "mixed":
+            app.aio.handler("other")(handle_async)
+
+        worker = owner if noun == "worker" else owner.worker(concurrency)
+        if hook is not None:
+            worker.on_handled(lambda handled: hook(worker, handled))
+        task = asyncio.create_task(worker.run() if is_async else asyncio.to_thread(worker.run))
+        try:
+            yield task
+        finally:
+            worker.stop()
+            await task
+            await asyncio.to_thread(connections_of(app).close)
+
+
+async def fill(client, sessions, theme="job"):
+    await asyncio.gather(*(client.new(theme, CALL, after=0) for _ in range(sessions)))
+
+
+@pytest.mark.parametrize("kind", BARE + IN_APP)
+async def test_a_session_of_a_backlog_needs_one_commit(node, client, kind):
+    await fill(client, 10)
+    await fill(client, 10, "other" if "mixed" in kind else "job")
+    commits = Commits(node)
+    async with working(node, kind):
+        await until(lambda: commits.ended == 20)
+    assert commits.count == 1 + 20
+
+
+@pytest.mark.parametrize("kind", BARE)
+async def test_concurrent_handlers_share_their_commits(node, client, kind):
+    await fill(client, 300)
+    commits = Commits(node)
+    async with working(node, kind, concurrency=10):
+        await until(lambda: commits.ended == 300)
+    assert commits.count <= 150  # 31 at best. The scheduler decides which verdicts share a frame
+
+
+async def test_an_idle_worker_gets_a_session_in_the_commit_that_creates_it(node, client):
+    async def transact():
+        async with client.txn() as txn:
+            txn.new("job", after=0)
+
+    async def post(path, **body):
+        async with aiohttp.request("POST", f"{node.url}/v1/{path}", **body) as response:
+            assert response.ok, await response.text()
+
+    new = {"op": "new", "theme": "job", "repeat_after": 0}
+    keys = map(str, count())
+    ways = {
+        "new": lambda: client.new("job", after=0),
+        "txn": transact,
+        "send": lambda: client.send(("job", next(keys)), "go", start=b""),
+        "send to a result": lambda: client.send(("job", "0"), "go", start=b""),
+        "HTTP": lambda: post("themes/job/sessions", json={"repeat_after": 0}),
+        "HTTP, 0": lambda: post("themes/job/sessions?repeat_after=0", data=b"x"),
+        "HTTP, 0s": lambda: post("themes/job/sessions?repeat_after=0s", data=b"x"),
+        "HTTP, past": lambda: post("themes/job/sessions?repeat_after=2001-01-01T00:00Z", data=b"x"),
+        "HTTP, txn": lambda: post("txn", json={"operations": [new]}),
+        "HTTP, send": lambda: post("themes/job/keys/b/send", json={"name": "go", "start": ""}),
+        "HTTP, run": lambda: post("functions/job/runs", json={}),
+        "HTTP, run with a key": lambda: post("functions/job/runs", json={"key": next(keys)}),
+    }
+
+    def handle(session):
+        session.receive()
+        return Finish(keep="1d")
+
+    async def count_commits(create):
+        await until(lambda: len(node.front.waiters))
+        commits = Commits(node)
+        await create()
+        await until(lambda: commits.ended)
+        return commits.count
+
+    async with working(node, "async worker", handle):
+        for name, create in ways.items():
+            # A timer of the node can begin a batch between the session and the Acquire.
+            assert min([await count_commits(create) for _ in range(3)]) == 2, name
+
+
+@pytest.mark.parametrize("kind", BARE)
+@pytest.mark.parametrize("seed", range(SEED, SEED + (30 if IS_LONG else 2)))
+async def test_priorities_and_fifo_order_hold_while_hooks_stop_workers(node, client, kind, seed):
+    chance = random.Random(seed)
+    jobs = [(chance.randrange(3), number, chance.randint(1, 3)) for number in range(12)]
+    for priority, number, _ in jobs:
+        await client.new("job", key=str(number), priority=priority, after=0)
+    calls = []
+
+    def handle(session):
+        calls.append(("handler", int(session.key), session.attempts))
+        _, _, attempts = jobs[int(session.key)]
+        return Store(after=0) if session.attempts < attempts else Remove()
+
+    def hook(worker, handled):
+        calls.append(("hook", int(handled.key), handled.attempts))
+        if chance.random() < 0.2 or len(calls) == len(expected):
+            worker.stop()
+
+    expected = []
+    positions = count(len(jobs))
+    queue = sorted((priority, number, number, 1) for priority, number, _ in jobs)
+    while queue:
+        priority, _, number, attempt = heapq.heappop(queue)
+        expected += [("handler", number, attempt), ("hook", number, attempt)]
+        if attempt < jobs[number][2]:
+            heapq.heappush(queue, (priority, next(positions), number, attempt + 1))
+
+    while len(calls) < len(expected):
+        async with working(node, kind, handle, hook=hook) as task:
+            await task
+    assert calls == expected
+
+
+async def test_no_handler_starts_for_a_session_that_was_removed_while_it_waited(node, client):
+    for key in "abc":
+        await client.new("job", key=key, after=0)
+    keys = []
+
+    def handle(session):
+        keys.append(session.key)
+        return Remove()
+
+    def hook(_, handled):
+        if handled.key == "a":
+            other = ritornello.sync.Client.beside(client)
+            view = other.get(("job", "b"))
+            other.resume(view.id, view.epoch).remove()
+            until_sync(lambda: other.get(("job", "c")).phase == "active")
+
+    async with working(node, "sync worker", handle, hook=hook):
+        await until(lambda: "c" in keys)
+    assert keys == ["a", "c"]
