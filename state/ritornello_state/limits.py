@@ -140,7 +140,8 @@ class Limits:
         4 * MIB,
         64 * KIB,
         64 * MIB,
-        "A batch is one log entry, of which a node has several copies in memory.",
+        """A batch is one log entry, of which a node has several copies in memory. Sending it must
+        take less than the election timeout.""",
     )
     batch_operations: int = bounded(
         4096, 1, 65_536, "While a node applies a batch, it answers no requests."
