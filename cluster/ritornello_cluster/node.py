@@ -568,9 +568,14 @@ class Node(Greeter):
 
         Reading from `machine` is then linearizable. Raises `OperationError`.
         """
+        await self._catch_up(self.replica.queue.read, timeout_ms)
+
+    async def _catch_up(
+        self, begin: Callable[[Callback, float], object], timeout_ms: int | None = None
+    ) -> None:
         future: asyncio.Future[Result] = self._loop.create_future()
         timeout_s = self._timeout_s if timeout_ms is None else timeout_ms / 1000
-        self.replica.queue.read(partial(set_once, future), timeout_s)
+        begin(partial(set_once, future), timeout_s)
         answer = await future
         if isinstance(answer, Failure):
             raise OperationError(answer)
@@ -651,7 +656,7 @@ class Node(Greeter):
 
         self._is_copying = True
         try:
-            await self.read()
+            await self._catch_up(replica.queue.barrier)  # the copy must have the current time
             async with copied(
                 replica,
                 checkpoint,
@@ -747,7 +752,8 @@ class Node(Greeter):
             if remaining_s <= 0:
                 raise TimeoutError(f"{self.settings.node_id} is not ready: {self.status()}")
             try:
-                await self.read(timeout_ms=max(int(remaining_s * 1000), 1))
+                # A barrier also shows that this node can write.
+                await self._catch_up(self.replica.queue.barrier, max(int(remaining_s * 1000), 1))
             except OperationError as error:
                 if not error.failure.retryable:
                     raise

@@ -37,6 +37,7 @@ from ritornello_cluster.memory import may_replace
 from ritornello_cluster.meters import DURATION_BUCKETS_S, LATENCY_BUCKETS_S
 from ritornello_cluster.outage import Outage
 from ritornello_cluster.queues import Batch, Callback, DoubleQueue, QueueSettings
+from ritornello_cluster.read_index import ReadIndex
 from ritornello_cluster.reaper import Reaper
 from ritornello_cluster.reasons import reason_of
 from ritornello_cluster.room import refusal_for
@@ -72,6 +73,8 @@ _HANDOVER_S: Final = 10.0  # timeout for the leadership transfer before a leader
 NEW_TICK_PAGE: Final = 1024
 _TICK_PAUSE_S: Final = 10e-6  # the pause between two full Ticks, per session of a page
 _LATE_HALF_LIFE_S: Final = 5.0  # how fast the usual delay of Ticks decays
+# A read causes a Tick if the last one is this old, so that an idle cluster's history expires.
+READ_TICK_MS: Final = MINUTE_MS
 
 
 @dataclass(frozen=True, slots=True)
@@ -208,6 +211,15 @@ class Replica:
         self.membership.hand_over = lambda: self.transfer(_HANDOVER_S, lambda _: None)
 
         self.queue = DoubleQueue(node_id, incarnation, host, self, settings.queue, guards)
+        self._read_index = ReadIndex(
+            self.member,
+            host,
+            lambda: self.applied_index,
+            self.queue.on_read_index,
+            timeout_s=settings.consensus.election_timeout_min_ms / 1000,
+        )
+        self.queue.begin_read_index = self._begin_read_index
+
         timeout_s = 2 * settings.consensus.election_timeout_max_ms / 1000
         self.handovers = Handovers(
             self.member,
@@ -328,6 +340,7 @@ class Replica:
         self.checkpoints.stop()
         self.snapshots.stop()
         self.queue.fail(reason)
+        self._read_index.abort()
         if self._history is not None:
             self._history.stop()
 
@@ -463,6 +476,36 @@ class Replica:
         set_limits, self._pending_limits = self._pending_limits, []
         return tick + set_limits
 
+    # Reads
+
+    def _begin_read_index(self) -> bool:
+        if not self.is_ready or self._read_needs_tick():
+            return False
+        return self._read_index.begin(self.incarnation)
+
+    def _read_needs_tick(self) -> bool:
+        """Whether this node leads, and a read would miss something without a new Tick."""
+        if not (self.is_leader and self.clock.is_late):
+            return False
+        now_ms = self.clock.now_ms
+        return self._has_due_work(now_ms) or now_ms - self.machine.now_ms >= READ_TICK_MS
+
+    def _has_due_work(self, now_ms: int) -> bool:
+        next_wake_ms = self.machine.next_wake_ms
+        return next_wake_ms is not None and next_wake_ms <= now_ms
+
+    def _on_read_index_request(self, peer: str, request: messages.ReadIndexRequest) -> None:
+        if self._read_needs_tick():
+            self.queue.flush()
+        self._read_index.on_request(peer, request)
+        if self.is_leader:
+            # The peer now waits for the whole log, so delay neither its entries nor their commit.
+            replication = self.member.replication
+            replication.on_forwarded(peer, self.member.log.last_index)
+            replication.send_commit_index(0)
+            if replication.has_unsent:
+                self.need_turn()
+
     # `member.Observer`
 
     def on_leader(self) -> None:
@@ -477,6 +520,7 @@ class Replica:
             self._streams.clear()
 
         self.handovers.is_admitting = True
+        self._read_index.abort()
         self.queue.restart()
         self._check_ready()
 
@@ -493,6 +537,10 @@ class Replica:
         match message:
             case messages.Forward():
                 self._on_forward(peer, message)
+            case messages.ReadIndexRequest():
+                self._on_read_index_request(peer, message)
+            case messages.ReadIndexResponse():
+                self._read_index.on_response(peer, message)
             case messages.Declined():
                 self.queue.on_declined(message.stream, message.position)
             case messages.Offer():
@@ -692,6 +740,7 @@ class Replica:
                 self._schedule_apply()
             if member.replication.progress:
                 member.replication.send_commit_index(urgent_index)
+            self._read_index.check()
         except Exception as error:  # noqa: BLE001 - the state may be inconsistent, so stop
             self.on_failure(error)
 
@@ -995,8 +1044,7 @@ class Replica:
 
     def _lead(self) -> None:
         """Do the leader's periodic work: send a Tick if work is due, reap, and drop old results."""
-        next_wake_ms = self.machine.next_wake_ms
-        if next_wake_ms is not None and next_wake_ms <= self.clock.now_ms and self.clock.is_late:
+        if self._has_due_work(self.clock.now_ms) and self.clock.is_late:
             self.queue.flush()
         self.reaper.check_leases(self.machine)
         self._forget_removed()

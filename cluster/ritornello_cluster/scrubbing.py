@@ -118,8 +118,8 @@ class Scrubber:
         self.journal.unwanted_index = index
         while self.journal.scrubbed_index < index or checkpoints.index < index:
             # A segment is removed only when a checkpoint is beyond it. So add an entry, in case the
-            # log is idle: a read appends a barrier.
-            replica.queue.read(lambda _: None, _RETRY_S)
+            # log is idle.
+            replica.queue.barrier(lambda _: None, _RETRY_S)
             await asyncio.sleep(_POLL_S)
             if replica.machine.applied_index > checkpoints.index and not checkpoints.full_error:
                 checkpoints.begin()

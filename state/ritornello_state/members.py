@@ -35,6 +35,7 @@ DENSE_LEVEL: Final = 12  # small results count as less again: see `discounts`
 VERDICTS_LEVEL: Final = 13  # only a verdict covers a message, also for runs: see `inboxes`
 HEADROOM_LEVEL: Final = 13  # a full cluster drains: see `capacity` and `superseded`
 TIES_LEVEL: Final = 13  # an interrupted session keeps its place despite a tie or a short lease
+READ_INDEX_LEVEL: Final = 13  # nodes confirm reads without a log entry
 
 SPREAD_BITS: Final = 40  # the number of low bits of a cluster's id that offset its session ids
 

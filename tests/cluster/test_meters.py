@@ -129,6 +129,7 @@ async def test_the_metrics_of_a_node_follow_its_work(tmp_path: Path) -> None:
         before = node.meters()
         for number in range(50):
             await node.submit(New(number % 5, b"%d" % number, bytes(200)))
+        batches = node.meters().batches
         await node.read()
         after = node.meters()
 
@@ -141,9 +142,10 @@ async def test_the_metrics_of_a_node_follow_its_work(tmp_path: Path) -> None:
         assert (after.term, after.leader_changes, after.elections) == (1, 1, 1)
         assert after.committed_index == after.applied_index == after.leader_commit_index
         assert gain(lambda one: one.applied_index) == gain(lambda one: one.batches)
-        assert gain(lambda one: one.operations) >= 51
+        assert gain(lambda one: one.operations) >= 50
         assert after.operations == after.answered
         assert gain(lambda one: one.reads) == 1
+        assert after.batches == batches, "a read needs no commit"
         assert gain(lambda one: one.commit_s.count) == gain(lambda one: one.batches)
         assert gain(lambda one: one.batch_operations.total) == gain(lambda one: one.operations)
         assert gain(lambda one: one.batch_bytes.total) > 50 * 200

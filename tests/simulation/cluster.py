@@ -29,6 +29,7 @@ from tests.simulation.histories import Histories, have_settled
 from tests.simulation.listeners import Listener, counting_warnings
 from tests.simulation.network import Conditions, VirtualNetwork
 from tests.simulation.node import DiskSpeed, SimNode
+from tests.simulation.readers import Reader
 from tests.simulation.runs import THEME, Runs
 from tests.simulation.talkers import Talker
 from tests.simulation.world import World, library_clock
@@ -94,6 +95,7 @@ class Plan:
     first_level: int = LEVEL  # level of nodes until their first restart
     has_history: bool = False
     has_standby: bool = False  # one more node, which has `node.standby` only now and then
+    has_reader: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -171,12 +173,16 @@ WITH_STANDBY = (1, 4, 8)
 WITH_CONVERSATIONS = (4, 10, 12)
 # A seed with this remainder of 64 fills the state instead.
 WITH_BACKLOG = 58
+# With this remainder of 64, clients mostly read.
+WITH_READER = 41
 
 
 def plan_of(seed: int) -> Plan:
     """The plan of a seed."""
     if seed % 64 == WITH_BACKLOG:
         return plan_with_backlog(_workload_of(seed))
+    if seed % 64 == WITH_READER:
+        return _plan_with_reader(seed)
     plan = _plan_of(seed)
     if seed % 16 in WITH_MOVES:
         plan = replace(plan, faults=(*plan.faults, "one_sided", "one_sided", "move", "move_leader"))
@@ -205,6 +211,26 @@ def plan_with_backlog(workload: Workload) -> Plan:
         lease_grace_max_ms=4_000,
     )
     return Plan(fault_s=4, writers=0, workers=0, settings=settings, workload=workload)
+
+
+def _plan_with_reader(seed: int) -> Plan:
+    plan = _plan_of(seed)
+    # A leader that is cut off steps down only long after it was replaced.
+    consensus = replace(plan.settings.consensus, quorum_timeout_ms=2_500)
+    return replace(
+        plan,
+        conditions=(LAN, replace(HOSTILE, hostile_part=0.2), plan.conditions)[seed // 64 % 3],
+        fault_s=10,
+        fault_every_s=0.4,
+        faults=(*plan.faults, *("depose",) * 40, *("add", "remove") * 3),
+        isolation_s=(0.2, 1.5),
+        settings=replace(plan.settings, consensus=consensus),
+        is_listed=True,
+        writers=0,
+        workers=0,
+        has_reader=True,
+        has_standby=seed // 64 % 2 == 0,
+    )
 
 
 def _workload_of(seed: int) -> Workload:
@@ -299,6 +325,7 @@ class Cluster:
         self.programs = [Program(self, f"program-{number}") for number in range(plan.programs)]
         self.talkers = [Talker(self, f"talker-{number}") for number in range(plan.talkers)]
         self.talkers += [Listener(self, f"listener-{number}") for number in range(plan.listeners)]
+        self.readers = [Reader(self, "reader")] if plan.has_reader else []
         self.backlog = plan.workload and Backlog(self, plan.workload)
         self.is_faulty = True
         self.may_fail: set[str] = set()  # nodes that the plan's script may cause to fail
@@ -435,7 +462,8 @@ class Cluster:
         """Inject a random fault, and schedule the next one."""
         if not self.is_faulty:
             return
-        self.inject(self.world.random.choice(self.plan.faults))
+        if not any(reader.avoided for reader in self.readers):  # let "depose" finish
+            self.inject(self.world.random.choice(self.plan.faults))
         self.world.at(
             self.world.random.expovariate(1 / self.plan.fault_every_s), self.inject_faults
         )
@@ -501,6 +529,9 @@ class Cluster:
             case "come_back":
                 if leader is not None and self.network.is_whole:
                     self.play(self.come_back(leader))
+            case "depose":
+                if self.is_complete() and self.network.is_whole:
+                    self.play(self.readers[0].depose(leader))
             case "one_way":
                 self.network.cut(node.name, other)
                 self.world.at(random.uniform(0.5, 5), self.network.heal)
@@ -624,11 +655,11 @@ class Cluster:
         network.isolate(first.name, follower)
         yield random.uniform(0.05, 0.3)
         network.cut(*late)
-        second = yield from self._next_leader(first)
+        second = yield from self.next_leader(first)
         network.heal(except_for=late)
         yield random.uniform(0.001, 0.005)
         network.isolate(second.name, follower)
-        third = yield from self._next_leader(second)
+        third = yield from self.next_leader(second)
         if third is first:
             yield random.choice((0, 0.001, 0.01))
             rest = [one for one in first.others if one not in {second.name, follower}]
@@ -636,7 +667,7 @@ class Cluster:
             yield random.uniform(0.01, 0.3)
         network.heal()
 
-    def _next_leader(self, before: SimNode) -> Generator[float, None, SimNode]:
+    def next_leader(self, before: SimNode) -> Generator[float, None, SimNode]:
         for _ in range(4000):
             leader = self.leader()
             if leader is not None and leader is not before:
@@ -668,7 +699,7 @@ class Cluster:
         self.network.heal()
         for node in self.nodes.values():
             self.revive(node)
-        for client in (*self.writers, *self.workers):
+        for client in (*self.writers, *self.workers, *self.readers):
             client.is_active = False
         self.runs.is_closing = True
         self.conversations.is_closing = True

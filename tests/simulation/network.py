@@ -224,7 +224,13 @@ class VirtualNetwork:
 
     def heal(self, except_for: tuple[str, str] | None = None) -> None:
         """Repair all cut directions except for one, and deliver the held messages."""
-        cuts = self._cuts - {except_for}
+        self._repair(self._cuts - {except_for})
+
+    def join(self, first: str, second: str) -> None:
+        """Repair both directions between two nodes."""
+        self._repair({(first, second), (second, first)})
+
+    def _repair(self, cuts: set[tuple[str, str]]) -> None:
         self._cuts -= cuts
         for sender, receiver in sorted(cuts):
             connection = self._connections.get(frozenset((sender, receiver)))

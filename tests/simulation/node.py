@@ -19,7 +19,7 @@ from ritornello_cluster.storage.errors import StorageError
 from ritornello_cluster.storage.journal import JournalFiles, JournalSettings
 from ritornello_cluster.storage.records import Identity, Incarnation, Record
 from ritornello_state import Applied, StateMachine
-from ritornello_state.members import DECLARATIONS_LEVEL, LEVEL
+from ritornello_state.members import DECLARATIONS_LEVEL, LEVEL, READ_INDEX_LEVEL
 from tests.simulation.disk import VirtualDirectory
 from tests.simulation.histories import HistoryDisk
 from tests.simulation.network import VirtualNetwork
@@ -27,6 +27,7 @@ from tests.simulation.store import CheckpointDisk, VirtualStore
 from tests.simulation.world import VirtualHost, World
 
 FIRST_HISTORY_CODE = 23  # of `HistoryWanted`
+FIRST_READ_INDEX_CODE = 25
 
 JOURNAL = JournalSettings(segment_bytes=16 * 1024)
 
@@ -100,6 +101,7 @@ class SimNode:
             self.disk, self.is_new = old_disk(name), False
         self.starts = 0
         self._knows_history = True
+        self._knows_read_index = True
         self.incarnation = 0
         self.replica: Replica | None = None
         self.host: VirtualHost | None = None
@@ -143,6 +145,7 @@ class SimNode:
         self.starts += 1
         self.is_up, self.is_refusing = True, False
         self._knows_history = level >= DECLARATIONS_LEVEL
+        self._knows_read_index = level >= READ_INDEX_LEVEL
         if self.has_history and self._knows_history:
             self.history = self.history_disk.keeper(machine, host)
         self.replica = Replica(
@@ -287,6 +290,7 @@ class SimNode:
 
     def _receive(self, replica: Replica, peer: str, payload: bytes) -> None:
         assert self._knows_history or payload[1] < FIRST_HISTORY_CODE, "an unknown message"
+        assert self._knows_read_index or payload[1] < FIRST_READ_INDEX_CODE, "an unknown message"
         try:
             replica.receive(peer, payload)
         except MalformedMessageError as error:

@@ -723,7 +723,7 @@ def cut_off(cluster: Cluster, node: SimNode) -> None:
 def hang(_: Cluster, node: SimNode, hang_s: float = 8) -> None:
     """Let a disk hang with a write at once, because the random clients may pause just now."""
     node.hang(hang_s)
-    replica_of(node).queue.read(lambda _: None, 30.0)
+    replica_of(node).queue.barrier(lambda _: None, 30.0)
 
 
 @pytest.mark.slow

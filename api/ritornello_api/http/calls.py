@@ -435,6 +435,11 @@ class Call:
         read = partial(self.front.gateway.read, timeout_ms=self.timeout_ms)
         checked(await self.wait_for(read))
 
+    async def update_time(self) -> None:
+        """Like `catch_up`, for a handler that needs a current `Gateway.now_ms`."""
+        update = partial(self.front.gateway.update_time, timeout_ms=self.timeout_ms)
+        checked(await self.wait_for(update))
+
     async def catch_up_unless_stale(self) -> None:
         if not self.accepts_stale:
             await self.catch_up()

@@ -226,6 +226,11 @@ class Gateway:
         """Call back once this node has applied all changes that were acknowledged before now."""
         self._queue.read(callback, (self.timeout_ms if timeout_ms is None else timeout_ms) / 1000)
 
+    def update_time(self, callback: Callback, *, timeout_ms: int | None = None) -> None:
+        """Like `read`, but also bring `now_ms` up to date, which costs a commit."""
+        timeout_s = (self.timeout_ms if timeout_ms is None else timeout_ms) / 1000
+        self._queue.barrier(callback, timeout_s)
+
     @property
     def _queue(self) -> DoubleQueue:
         return self._node.replica.queue

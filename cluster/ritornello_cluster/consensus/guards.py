@@ -26,7 +26,7 @@ class Guards:
     retries_are_recognised: bool = True  # a resent batch keeps its sequence number
     batches_stay_in_order: bool = True  # batches after a declined one are declined too
     leases_get_grace: bool = True  # a new or suspended leader waits before it reaps
-    reads_wait_for_barrier: bool = True  # a read waits until a barrier in the log is applied
+    reads_wait_for_barrier: bool = True  # a read waits for a quorum, or for a barrier in the log
 
 
 ALL_GUARDS = Guards()

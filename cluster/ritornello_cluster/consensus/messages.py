@@ -228,6 +228,23 @@ class HistoryPiece(NamedTuple):
     data: bytes
 
 
+class ReadIndexRequest(NamedTuple):
+    """Asks a voter for the last index of its log, see `read_index`."""
+
+    term: int  # not used
+    incarnation: int  # of the reading node
+    number: int  # identifies the round within that incarnation
+
+
+class ReadIndexResponse(NamedTuple):
+    """The response to the `ReadIndexRequest` with this incarnation and number."""
+
+    term: int  # not used
+    incarnation: int
+    number: int
+    last_index: int
+
+
 # The first element of a message is its code, which is its position in this union. A code never gets
 # another meaning, so add new messages at the end, and remove none.
 Message = (
@@ -257,6 +274,8 @@ Message = (
     | Relay  # 22: only to peers that support level 5
     | HistoryWanted  # 23: these two only to peers that support level 7
     | HistoryPiece  # 24
+    | ReadIndexRequest  # 25: these two only in clusters of level 13
+    | ReadIndexResponse  # 26
 )
 _BY_CODE: Final[dict[int, type[Message]]] = dict(enumerate(get_args(Message), 1))
 _CODES: Final[dict[type[Message], int]] = {kind: code for code, kind in _BY_CODE.items()}

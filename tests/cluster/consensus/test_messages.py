@@ -69,6 +69,8 @@ def test_codes_keep_their_meaning() -> None:
         22: "Relay",
         23: "HistoryWanted",
         24: "HistoryPiece",
+        25: "ReadIndexRequest",
+        26: "ReadIndexResponse",
     }
 
 

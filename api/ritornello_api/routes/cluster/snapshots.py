@@ -68,7 +68,7 @@ async def download_history(call: Call) -> web.Response:
     start = number_in(options, "start", 0, 0, END_MAX)
     stop = number_in(options, "stop", END_MAX, 0, END_MAX)
     # The backup's state may come from another node, or another node may have erased runs.
-    await call.catch_up()
+    await call.update_time()
     history.require_history(call)
 
     gateway = call.front.gateway

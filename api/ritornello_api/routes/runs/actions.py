@@ -74,7 +74,7 @@ async def act(call: Call) -> web.Response:
         raise bad_request("say which runs to change, for example with a `function`")
     _check_request(fields, options, is_ended=is_ended)
 
-    await call.catch_up()
+    await call.update_time()
     gateway = call.front.gateway
     answer = RunChanges(fields.id or f"{gateway.now_ms}-{gateway.time_ms}-{secrets.token_hex(4)}")
     *times_ms, _ = answer.id.split("-")
@@ -126,7 +126,7 @@ async def _wait_past_dry_run(call: Call, began_ms: int) -> None:
     # later than the dry run, so wait for the next tick.
     while gateway.now_ms <= began_ms < gateway.time_ms:
         await asyncio.sleep(0.02)
-        await call.catch_up()
+        await call.update_time()
 
 
 async def _make_changes(changes: list[Change], answer: RunChanges, *, dry_run: bool) -> None:
