@@ -308,6 +308,9 @@ class Worker(WorkerBase[Handle, Middleware]):
                     verdict = self._wrap_in_middleware(handle)(session)
                 except Park as parked:
                     verdict = parked
+                except (KeyboardInterrupt, SystemExit):
+                    self.is_stopping = True  # or another thread could get the stored session
+                    raise
                 if held in self._busy:  # false if the session was given back meanwhile
                     run(session.give(verdict))
                 lacks_verdict = session.is_held
