@@ -114,6 +114,7 @@ class Worker:
         return names
 
     def reconnect(self) -> None:
+        self.conversation.take()  # this frame is lost
         self.conversation.end_connection("cut")
         self.responses.clear()
         self.credit = 0

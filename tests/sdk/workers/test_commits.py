@@ -3,6 +3,7 @@
 import asyncio
 import heapq
 import random
+import sys
 from contextlib import asynccontextmanager
 from itertools import count
 
@@ -20,6 +21,14 @@ from tests.waiting import until, until_sync
 pytestmark = pytest.mark.live
 
 CALL = '{"function": "job"}'
+PROGRAM = """
+import ritornello
+app = ritornello.App({url!r})
+
+@app.handler("job")
+async def job(session):
+    return ritornello.Remove()
+"""
 BARE = ["async worker", "sync worker"]
 IN_APP = ["async handler", "sync handler", "async function", "sync function", "mixed handler"]
 
@@ -94,6 +103,21 @@ async def test_a_session_of_a_backlog_needs_one_commit(node, client, kind):
     async with working(node, kind):
         await until(lambda: commits.ended == 20)
     assert commits.count == 1 + 20
+
+
+@pytest.mark.parametrize(("flags", "expected"), [((), 1 + 10), (("--isolate",), 2 * 10)])
+async def test_the_command_prefetches_unless_it_isolates(node, client, tmp_path, flags, expected):
+    (tmp_path / "jobs.py").write_text(PROGRAM.format(url=node.url), "utf-8")
+    await fill(client, 10)
+    commits = Commits(node)
+    command = (sys.executable, "-m", "ritornello", "run", "jobs:app", "--concurrency", "1")
+    process = await asyncio.create_subprocess_exec(*command, *flags, cwd=tmp_path)
+    try:
+        await until(lambda: commits.ended == 10 or process.returncode)
+    finally:
+        process.terminate()
+        await process.wait()
+    assert commits.count == expected
 
 
 @pytest.mark.parametrize("kind", BARE)
