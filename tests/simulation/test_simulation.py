@@ -30,7 +30,7 @@ QUICK = {
     "retries_are_recognised": 3,
     "batches_stay_in_order": 9,
     "reads_wait_for_barrier": 0,
-    "disks_are_known": 74,
+    "disks_are_known": 98,
     "leases_get_grace": 62,
 }
 QUICK_MORE = 200
