@@ -361,10 +361,11 @@ def of_state(used_bytes: int, limit_bytes: int, starts_bytes: float = inf) -> Fo
     """Compare the size of the state with its limit, and with the limit for new runs."""
     if used_bytes > STATE_HIGH * limit_bytes:
         full_bytes = min(_STATE_FULL * limit_bytes, STARTS_FULL * starts_bytes)
+        how_full = "full" if used_bytes >= limit_bytes else "nearly full"
         yield ClusterWarning(
             "state_full",
             "bad" if used_bytes > full_bytes else "warn",
-            f"The cluster is nearly full: it uses {_size(used_bytes)} of {_size(limit_bytes)}",
+            f"The cluster is {how_full}: it uses {_size(used_bytes)} of {_size(limit_bytes)}",
             f"It refuses new sessions and runs at {_size(int(min(starts_bytes, limit_bytes)))}. "
             "Remove sessions that you no longer need, or raise the limit `state_bytes`.",
         )

@@ -152,7 +152,8 @@ class App(AppBase):
 
         if task is None:
             return publish()
-        step = step_for(task, task.activation.definition.access, "app.publish", publish, (name,))
+        access = task.activation.definition.access
+        step = step_for(task, access, "app.publish", publish, (name,), passes_in_finally=True)
         return task.activation.awaitable(operations.do(step), "app.publish")
 
     def now(self) -> Coroutine[Any, Any, datetime]:

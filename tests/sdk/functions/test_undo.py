@@ -2,6 +2,7 @@
 
 import asyncio
 import random
+import time
 from collections import Counter
 from contextlib import suppress
 from typing import Any
@@ -557,3 +558,104 @@ async def test_a_task_is_shielded_only_until_its_finally_block_ends(app, ritorne
         await running.advance(0)
     assert done == ["release"]
     assert "raises Cancelled in a clean-up" in caplog.text
+
+
+def _cancel_own_run(function: Any) -> None:
+    function.get(id=ritornello.current_run().id).cancel()
+    while not ritornello.current_run().is_cancelled:
+        time.sleep(0.01)
+
+
+@pytest.mark.parametrize("cause", ["attempts", "final", "bug", "always"])
+def test_a_clean_up_that_fails_after_the_cancel_parks_the_run(ritornello_server, caplog, cause):
+    app = ritornello.sync.App()
+    broken = {cause}
+
+    def release() -> None:
+        if broken - {"bug"}:
+            raise Declined if cause == "final" else ConnectionError
+
+    @app.function(undo=True, attempts=2, final=Declined)
+    def book() -> str:
+        try:
+            app.step(lambda: _cancel_own_run(book))
+            if cause == "always":
+                app.step.options(attempts=1, always=True)(release)
+        finally:
+            if cause != "always":
+                app.step.options(attempts=2)(release)
+            assert "bug" not in broken
+        return "released"
+
+    with ritornello_server.run(app) as running:
+        repaired, forced = book.start(), book.start()
+        running.advance("1h")
+        repaired.unpark()
+        running.advance("1h")
+        assert repaired.status().phase == forced.status().phase == "parked"
+        assert ("ritornello runs rewind" in caplog.text) == (cause != "bug")
+
+        forced.cancel(force=True)
+        with pytest.raises(SessionNotFound):
+            forced.result()
+        broken.clear()
+        repaired.rewind("release")
+        assert repaired.result() == "released"
+
+
+@pytest.mark.parametrize("fails", ["work", "earlier cleanup"])
+def test_a_cancel_removes_a_run_with_another_recorded_error(ritornello_server, caplog, fails):
+    app = ritornello.sync.App()
+
+    def work() -> None:
+        if fails == "work":
+            _cancel_own_run(book)
+            raise Declined
+
+    @app.function(undo=True, final=(Declined, ValueError))
+    def book() -> None:
+        try:
+            app.step(work)
+        finally:
+            app.step(int, "1" if fails == "work" else "x")
+
+    with ritornello_server.run(app) as running:
+        run = book.start()
+        running.advance(0)
+        if fails != "work":
+            run.cancel()
+        with pytest.raises(SessionNotFound):
+            run.result()
+    assert "without undoing" not in caplog.text
+    assert "cleanup belongs in `finally`" in caplog.text
+
+
+@pytest.mark.parametrize("cancel_in", ["step", "sleep"])
+def test_finally_publishes_sends_and_starts_inside_a_step(ritornello_server, cancel_in):
+    app = ritornello.sync.App()
+    done = []
+
+    @app.function
+    def refund() -> None:
+        app.step(done.append, app.receive("amount"))
+
+    def start_refund() -> str:
+        done.append("start")
+        return refund.start(key=ritornello.step_key()).key
+
+    @app.function(cancel_children=True)
+    def book() -> None:
+        try:
+            app.step(lambda: _cancel_own_run(book))
+            if cancel_in == "sleep":
+                app.sleep("1d")
+        finally:
+            app.publish("status", "cleaning")
+            refund.send(app.step(start_refund), "amount", 5)
+        app.step(done.append, "confirm")
+
+    with ritornello_server.run(app) as running:
+        running.kill()
+        book.start()
+        running.advance("1h")
+    assert done == ["start", 5]

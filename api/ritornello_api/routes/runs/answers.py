@@ -9,7 +9,7 @@ class StartedRun(Run, kw_only=True):
     """The run that a start has created, or that had the key already.
 
     If no worker has `declared` the function, its name and the arguments were not checked.
-    `cancelled` is true if the run with the key was cancelled, so that the work will not be done.
+    `cancelled` is true if the run with the key was cancelled, so that the work may not be done.
     """
 
     created: bool

@@ -50,7 +50,7 @@ from ritornello.functions.execution.places import place_of_error
 from ritornello.functions.hooks import Around
 from ritornello.functions.log import log
 from ritornello.functions.needs import hand_back_for, raise_if_still_unmet
-from ritornello.functions.values.final import summary_of
+from ritornello.functions.values.final import first_error, is_final, summary_of
 from ritornello.functions.world.interface import World
 from ritornello.runs.causes import with_own_place
 from ritornello.runs.failures import failures_in_a_row
@@ -68,6 +68,16 @@ _TRACE_CHARS = 8_000
 
 _NOT_SEALED = "%s is not sealed, because it was started by code without sealed=True"
 _ABANDONED = "%s was cancelled without undoing its steps, because it stops before its next one: %s"
+_NOT_TOLD = "%s was cancelled, and is removed, but it stops before it gets Cancelled: %s"
+_USE_FINALLY = (
+    ". After StepFailed or a final error, `except Cancelled` is skipped, so cleanup belongs in "
+    "`finally`"
+)
+_NEEDS_REWIND = (
+    "this error is recorded, so an unpark does not call the step again. For that, rewind the run "
+    "with `ritornello runs rewind RUN --to N`, or run.rewind(N). N is the entry before the failed "
+    "{} in `ritornello runs show RUN`, or 0"
+)
 _NO_SCHEDULE = "ended the schedule of %s, because no worker has had it for %s"
 _NO_TASK = "no live worker has code that fits %s. Such tasks wait %s for one, and then fail"
 _MISFIT_AFTER_DEATH = (
@@ -77,7 +87,7 @@ _MISFIT_AFTER_DEATH = (
 _NOT_RETRIED = (
     "{function} returns after {step} has failed with {error}, so that step is not retried. To "
     "retry it, let the error pass, or give the step `attempts` and catch StepFailed. If it needs "
-    "no retry, write @app.function(final={error})"
+    "no retry, write @app.function(final={error}), which applies to all its steps"
 )
 _RAN_DESPITE_CANCEL = (
     "%s was cancelled before this attempt, but all its code has run, because it has no step, sleep "
@@ -186,6 +196,8 @@ class Attempt:
             # Break a reference cycle: the tracebacks of these errors refer to this object.
             self._error = None
             self._undecided = None
+            if self.activation is not None:
+                self.activation.recorded_errors.clear()
 
     @property
     def _run(self) -> str:
@@ -424,7 +436,9 @@ class Attempt:
             self._undecided = report.error
             match decision:
                 case Need.MISSED_CANCEL:
-                    run.has_missed_cancel = await facts.has_missed_cancel(self.activation)
+                    run.has_missed_cancel = await facts.has_missed_cancel(
+                        self.activation, report.error
+                    )
                 case Need.IN_ORDER:
                     run.is_in_order = await facts.is_in_order(self._definition)
                 case Need.RETRY_TIME:
@@ -483,7 +497,7 @@ class Attempt:
                 return await self._park(verdict, ending.failure)
             case Next.ABANDON, Activation() as activation:
                 await activation.cancel_others([])
-                log.warning(_ABANDONED, self._run, one_line(ending.reason))
+                self._log_missed_cancel(activation, ending)
                 await unreceived.end_run(activation, Remove())
                 return None
             case Next.REMOVE, Activation() as activation:
@@ -500,6 +514,13 @@ class Attempt:
         if isinstance(verdict, Store) and verdict.pause_group:
             return await self._pause_group(verdict)
         return verdict
+
+    def _log_missed_cancel(self, activation: Activation, ending: Ending) -> None:
+        reason = one_line(ending.reason)
+        if ending.cause is not None and is_final(ending.cause, self._definition.final):
+            reason += _USE_FINALLY
+        # Shielded steps may have undone the others.
+        log.warning(_NOT_TOLD if activation.has_shielded_steps else _ABANDONED, self._run, reason)
 
     async def _decide_again(self, verdict: Store | Park) -> Verdict | None:
         """End a run that is still open, after trying to store its result or its new call."""
@@ -561,6 +582,11 @@ class Attempt:
         attempts = self._definition.attempts
         self._error = error
         hide_ours(error)
+        if ending.next is Next.PARK and self.activation is not None:
+            step = self.activation.step_with(first_error(error))
+            if step is not None:
+                with suppress(AttributeError):  # a frozen dataclass takes no note
+                    error.add_note(_NEEDS_REWIND.format(step.record.name or step.record.step))
 
         # In a test, attempts follow each other at once, so log only the first and last traceback.
         is_news = not world.is_test or world.failures in {1, attempts}

@@ -11,6 +11,7 @@ from ritornello.functions.core.journal import Diverged
 from ritornello.functions.core.reports import Misfit, Report
 from ritornello.functions.definition import Definition, time_text
 from ritornello.functions.execution.activation import Activation
+from ritornello.functions.execution.clean_ups import is_from_finally
 from ritornello.functions.world.interface import World
 from ritornello.models import Policy, SessionMessage
 from ritornello.runs.records import (
@@ -53,11 +54,11 @@ async def _messages_of(activation: Activation) -> tuple[SessionMessage, ...]:
     return *world.view.messages, *messages
 
 
-async def has_missed_cancel(activation: Activation | None) -> bool:
+async def has_missed_cancel(activation: Activation | None, error: Exception | None) -> bool:
     """Whether the run is cancelled, but its function has stopped before it could be told.
 
-    This is false if a step has failed or has raised `Park`, or if the code does not fit the
-    journal. Then a repair lets the function undo its steps.
+    This is false if a step has failed or has raised `Park`, if a cleanup has failed, or if the code
+    does not fit the journal. Then a repair lets the function undo its steps.
     """
     if activation is None or not await has_cancel(activation):
         return False
@@ -65,7 +66,19 @@ async def has_missed_cancel(activation: Activation | None) -> bool:
     order = activation.order
     if order.is_told or order.failure is not None or order.is_replaying:
         return False
+    # If the cleanup had failed before, the cancellation is meant to remove the failed run.
+    if error is not None and order.has_reached_cancel and _is_from_clean_up(activation, error):
+        return False
     return order.end is None or order.end is activation.own_refusal
+
+
+def _is_from_clean_up(activation: Activation, error: Exception) -> bool:
+    """Whether an error comes from a `finally` block, or from a step that is shielded otherwise."""
+    step = activation.step_with(error)
+    if is_from_finally(error) or (step is not None and step.is_spared):
+        return True
+    members = error.exceptions if isinstance(error, ExceptionGroup) else ()
+    return any(_is_from_clean_up(activation, member) for member in members)
 
 
 def why_overdue(activation: Activation) -> str:

@@ -204,6 +204,8 @@ class Start:
             log.warning("%s", ignored_start(self._definition.name, id))
 
     async def _compare(self, id: str, first: First) -> bool:
+        if id in self._cancelled:  # that has its own warning
+            return False
         return await has_other_arguments(self._access, self._definition, id, first.call)
 
     async def _free_keys(self, task: Task, firsts: list[First]) -> None:

@@ -196,7 +196,9 @@ class CallerBase:
                 if answer.sealed and seal is None and data is not True:
                     warn_of_clear_message(definition)
 
-        await as_step(self.access, f"{definition.name}.send", send, (key_or_id, name, data))
+        step = f"{definition.name}.send"
+        args = key_or_id, name, data
+        await as_step(self.access, step, send, args, passes_in_finally=call is None)
 
 
 def must_await(method: Callable[P, Coroutine[Any, Any, T]]) -> Callable[P, Coroutine[Any, Any, T]]:
@@ -696,10 +698,19 @@ def step_for(
     call: Callable[[], Awaitable[Any]],
     args: tuple[Any, ...],
     kwargs: Mapping[str, Any] | None = None,
+    *,
+    passes_in_finally: bool = False,
 ) -> Wait:
+    """Create the step for a call on runs. A cancellation stops it even in `finally`, by default.
+
+    A start must not pass there, because `cancel_children` would silently cancel the new child.
+    """
     activation = task.activation
     checksums = arguments_of(args, kwargs or {}, activation.known)
-    return step_of(task, name, checksums, call, cluster=activation.children.cluster_of(access))
+    cluster = activation.children.cluster_of(access)
+    return step_of(
+        task, name, checksums, call, cluster=cluster, passes_in_finally=passes_in_finally
+    )
 
 
 async def as_step(
@@ -707,8 +718,14 @@ async def as_step(
     name: str,
     call: Callable[[], Awaitable[T]],
     args: tuple[Any, ...] = (),
+    *,
+    passes_in_finally: bool = False,
 ) -> T:
     """Await a call. In a durable function, it becomes a step with these arguments."""
     task = current.get()
-    value: T = await (call() if task is None else do(step_for(task, access, name, call, args)))
+    if task is None:
+        return await call()
+    value: T = await do(
+        step_for(task, access, name, call, args, passes_in_finally=passes_in_finally)
+    )
     return value

@@ -27,7 +27,8 @@
 To *give up* a run is to park it. A schedule only ends its round, because the next one is another
 chance. A run that has *missed its cancellation* is removed instead of parked: its function stops
 before it can get `Cancelled`, so each further cancellation would park it again. If a cancellation
-has just unparked it, its first failure is enough.
+has just unparked it, its first failure is enough. A run whose cleanup fails after the cancellation
+has not missed it.
 
 Some facts cost a request, so the table returns a `Need` when it gets to them.
 """

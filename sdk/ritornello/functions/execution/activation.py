@@ -299,6 +299,7 @@ class Activation(ABC):
     first_lambda: CodeType | None = None  # the code of the first lambda step without a name
     has_operations = False  # whether the guard has seen a step, sleep or wait for a message
     early_effect: Finding | None = None  # the first effect outside of a step before any of those
+    has_shielded_steps = False  # whether it has called a step that a cancellation lets pass
     receives = False  # whether the function has called `receive`
     has_read_clock = False  # whether the function has called `loop.time`
     refused_clean_up: tuple[str, Line] | None = None  # a step that was called on the way out
@@ -332,6 +333,7 @@ class Activation(ABC):
         self.questions: set[int] = set()  # the numbers of the questions that await an answer
 
         self.outer_error = sys.exception()  # set if the whole worker runs in an `except` block
+        self.recorded_errors: list[tuple[Exception, Wait]] = []  # each with the step that raised it
         self.answer: Any = None  # the function's return value
         self.anew: Call | None = None  # if set, the run restarts with this call
         self.unused: list[int] = []  # messages received after `restart`, with no step since
@@ -385,6 +387,10 @@ class Activation(ABC):
 
     def raises(self, error: BaseException) -> None:  # noqa: B027 - only event loops need it
         """Note that the function gets the error of a step, or `Cancelled`."""
+
+    def step_with(self, error: BaseException) -> Wait | None:
+        """The step that has recorded this error, and so raises it in each replay."""
+        return next((step for raised, step in self.recorded_errors if raised is error), None)
 
     def frames(self) -> Sequence[Iterable[FrameType]]:
         """The frames of each task that waits, the main one first."""

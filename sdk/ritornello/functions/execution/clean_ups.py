@@ -8,7 +8,9 @@ import time
 from collections.abc import Callable, Iterator
 from contextvars import Context, ContextVar
 from functools import cache
+from itertools import starmap
 from pathlib import Path
+from traceback import walk_tb
 from types import CodeType, FrameType
 from typing import Any, NamedTuple
 
@@ -72,11 +74,17 @@ def works_for_finally() -> bool:
     return any(map(_is_in_finally, frames))
 
 
-def _is_in_finally(frame: FrameType) -> bool:
-    """Whether a frame is certainly in a `finally` block of its own function."""
+def is_from_finally(error: BaseException) -> bool:
+    """Whether a `finally` block has raised an error. False for one that it has only let pass."""
+    return any(starmap(_is_in_finally, walk_tb(error.__traceback__)))
+
+
+def _is_in_finally(frame: FrameType, earlier_line: int | None = None) -> bool:
+    """Whether a frame is, or was, certainly in a `finally` block of its own function."""
     if module_of(frame).startswith(_RUNTIME):
         return False
     file, line = line_of(frame)
+    line = earlier_line or line
     try:
         is_inside = _lines(file, _finally).get(line, 0) > first_line_of(frame)
         return is_inside and _has_source(place_of(frame)[0])

@@ -53,7 +53,8 @@ from ritornello.verdicts import Park
 OF_RUNS = (RunParked, SessionNotFound, DeadlineExceeded)  # errors of a wait for other runs
 _SKIPPED = (
     "%s of run %s raises Cancelled in a clean-up (%s, line %d). For steps that must be done in any "
-    "case, write app.step.options(always=True). Repeat other calls in `except Cancelled`"
+    "case, write app.step.options(always=True). Make calls on runs inside a step, and give a "
+    "start key=ritornello.step_key()"
 )
 _UNHANDLED = (
     "run %s has received %s, but %s after that raises Cancelled. So that work is not done, unless "
@@ -76,6 +77,7 @@ def step_of(
     name: str | None = None,
     cluster: str | None = None,
     tries: Tries = ONCE,
+    passes_in_finally: bool = True,
 ) -> Wait:
     """Create the wait for a step, for `do`. `cluster` is for a step that uses runs."""
     activation = task.activation
@@ -91,9 +93,9 @@ def step_of(
     record = Record(n, task.path, step, args.checksums, name, *args[1:4], cluster=cluster)
     work = Work(activation, call, tries, type_of_answer(call), values=args.values)
     wait = Wait(For.STEP, task, record, is_spared=task.is_undoing() or tries.always, work=work)
-    # Calls on runs raise `Cancelled` and warn: `cancel_children` would silently cancel a new child.
-    if activation.gets_cancelled and not wait.is_spared and cluster is None:
-        wait.is_in_finally = works_for_finally()
+    if activation.gets_cancelled:
+        wait.is_in_finally = passes_in_finally and not wait.is_spared and works_for_finally()
+        activation.has_shielded_steps |= wait.is_spared or wait.is_in_finally
     return wait
 
 
@@ -238,6 +240,7 @@ def _result_of(
         if wait.kind is For.STEP:
             _warn_of_class(activation, error, record.error.types[0])
             _warn_of_attributes(activation, record, error, lost_in(error, record.error, wait.error))
+            activation.recorded_errors.append((error, wait))
             activation.raises(error)
         raise error.with_traceback(None if wait.error is None else wait.error.__traceback__)
 
