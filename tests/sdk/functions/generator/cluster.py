@@ -171,8 +171,11 @@ class Cluster:
         session.stalls += 1
         session.updated_ms = self._clock.now_ms
 
-    def link(self, parent: Session, id: str, *, notify: bool = False) -> Linked:
-        child = self.sessions[id]
+    def link(self, parent: Session, to: str | dict[str, Any], *, notify: bool = False) -> Linked:
+        child = self.sessions[to] if isinstance(to, str) else self._by_key(to)
+        if child is None:
+            return Linked("", "removed")
+        id = child.id
         if child.has_ended:
             data = child.chunks[0] if child.phase == "done" else b""
             return Linked(id, child.phase, child.updated_ms, child.creator is parent, data)

@@ -6,6 +6,7 @@ from concurrent.futures import Future
 from contextlib import suppress
 from contextvars import ContextVar
 from functools import partial
+from types import SimpleNamespace
 from typing import TYPE_CHECKING, Any, TypeVar
 
 from ritornello.core.frames import Linked, Message
@@ -231,6 +232,13 @@ class Front:
 
 class _Core:
     is_in_parent = is_open = False
+    options = SimpleNamespace(timeout_s=0)
+
+    def rest(self, *_: object) -> Future[bytes]:
+        """List the history. It is empty, because results never expire here."""
+        page: Future[bytes] = Future()
+        page.set_result(b'{"runs": []}')
+        return page
 
     def ask(self, request: Request) -> None:
         """Read a run. `Front.wait` then lets the time for the answer pass."""
