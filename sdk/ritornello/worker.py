@@ -135,10 +135,10 @@ class Worker(WorkerBase[Handle, Middleware]):
             here = running_loop()
             if here is loop:
                 mailbox.post_from_loop(self._begin, (held, view))
-            elif here is None:  # a thread of a `MixedWorker` has freed the slot
-                mailbox.post(self._begin, (held, view))
-            else:
+            elif core.owns(here):
                 core.reply(mailbox, self._begin, (held, view))
+            else:  # a thread of a `MixedWorker` has freed the slot
+                mailbox.post(self._begin, (held, view))
 
         def on_refused(error: RitornelloError) -> None:
             with suppress(RuntimeError):  # the loop may be closed

@@ -361,6 +361,10 @@ class Core:
         """Run the posted calls, even if a signal handler has interrupted the last wake-up."""
         self._thread.mailbox.wake()
 
+    def owns(self, loop: asyncio.AbstractEventLoop | None) -> bool:
+        """Whether this is the loop of the core's thread."""
+        return loop is self._thread.loop
+
     def reply(self, mailbox: Mailbox, call: Callable[[Any], object], argument: Any) -> None:  # noqa: ANN401 - `call` decides the type
         """Call a function in a user's event loop, from the core's thread. Raises RuntimeError.
 

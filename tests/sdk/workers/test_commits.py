@@ -4,7 +4,7 @@ import asyncio
 import heapq
 import random
 import sys
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, closing
 from itertools import count
 
 import aiohttp
@@ -225,3 +225,21 @@ async def test_no_handler_starts_for_a_session_that_was_removed_while_it_waited(
     async with working(node, "sync worker", handle, hook=hook):
         await until(lambda: "c" in keys)
     assert keys == ["a", "c"]
+
+
+async def test_a_thread_with_a_running_loop_passes_its_slot_to_an_async_handler(
+    node, client, monkeypatch
+):
+    monkeypatch.setenv("PYTHONASYNCIODEBUG", "1")  # new loops refuse calls from other threads
+    for priority, theme in enumerate(["job", "other"] * 5):
+        await client.new(theme, priority=priority, after=0)
+    commits = Commits(node)
+
+    def handle(session):
+        if isinstance(session, ritornello.sync.Session):
+            asyncio._set_running_loop(foreign)  # noqa: SLF001 - as libraries with greenlets do
+        return Remove()
+
+    with closing(asyncio.new_event_loop()) as foreign:
+        async with working(node, "mixed handler", handle):
+            await until(lambda: commits.ended == 10)
