@@ -19,7 +19,8 @@ _THEME = "jobs"
 _DAY_S = 86_400
 
 
-def _on_handled(jobs: Jobs, stop: Callable[[], None], _handled: ritornello.Handled) -> None:
+def _count(jobs: Jobs, stop: Callable[[], None], _task: object = None) -> None:
+    """Count a finished job. `on_handled` cannot be used, because it turns prefetching off."""
     jobs.acknowledge()
     if jobs.remaining <= 0:
         stop()
@@ -47,11 +48,13 @@ class Client:
     async def work(self, jobs: Jobs, concurrency: int) -> None:
         """Run a worker until all jobs are acknowledged."""
         worker = ritornello.Worker(self._client, concurrency=concurrency)
-        worker.on_handled(partial(_on_handled, jobs, worker.stop))
+        count = partial(_count, jobs, worker.stop)
 
         @worker.handler(_THEME)
         async def handle(session: ritornello.Session) -> ritornello.Remove:
             jobs.handle(session.data)
+            if task := asyncio.current_task():  # it ends with the response to the verdict
+                task.add_done_callback(count)
             return ritornello.Remove()
 
         await worker.run()
@@ -59,11 +62,11 @@ class Client:
     def work_in_threads(self, jobs: Jobs, concurrency: int) -> None:
         with ritornello.sync.Client(self._url) as client:
             worker = ritornello.sync.Worker(client, concurrency=concurrency)
-            worker.on_handled(partial(_on_handled, jobs, worker.stop))
 
             @worker.handler(_THEME)
             def handle(session: ritornello.sync.Session) -> ritornello.Remove:
                 jobs.handle(session.data)
+                _count(jobs, worker.stop)
                 return ritornello.Remove()
 
             worker.run()

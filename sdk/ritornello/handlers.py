@@ -136,7 +136,8 @@ class WorkerBase(Generic[Handle, Around]):
     def on_handled(self, call: Hook) -> Hook:
         """Call a function after each handled session. The function must not block.
 
-        If handlers run in threads, several threads may call the function at the same time.
+        If handlers run in threads, several threads may call the function at the same time. A
+        worker with such a hook does not prefetch, so each session needs two commits.
         """
         _add_or_replace(self._hooks, call)
         return call
@@ -294,6 +295,7 @@ class WorkerBase(Generic[Handle, Around]):
 
     def _admit_at_once(self, session: HeldSession) -> bool:
         """Begin an attempt. Returns False if `_admit_after_death` must decide."""
+        session.has_hook = bool(self._hooks)
         # Functions apply `suspects` themselves, because their journals count their attempts.
         if session.theme not in self.run_themes:
             session.has_handler = True

@@ -85,6 +85,7 @@ class HeldSession:
     timeout_ends_s = FOREVER  # when the `timeout` of an app ends, by `awake_s`. Not for users
     is_reported = False  # whether the session's failure was already logged. Not for users
     trouble = ""  # reason recorded for a failure; by default, the error's type. Not for users
+    has_hook = False  # whether `on_handled` follows the verdict. Not for users
     # Set if the process can be killed for this session. `limiter(key, seconds, reason)` sets a time
     # limit, or removes it if `seconds` is None.
     limiter: Callable[[Hashable, float | None, str], None] | None = None  # Not for users
@@ -309,8 +310,9 @@ class HeldSession:
     def _last_request(self, verdict: Verdict) -> Request:
         """The request for the verdict of a handler or function whose work is over."""
         request = self._verdict_request(verdict, None)
-        # A process that may be killed for this session must not hold the next one.
-        request.lends_slot = self.limiter is None
+        # A process that may be killed for this session must not hold the next one. And a hook may
+        # stop the worker, pause the theme or change the queue, and expect that to come first.
+        request.lends_slot = self.limiter is None and not self.has_hook
         return request
 
     def _default_verdict_request(

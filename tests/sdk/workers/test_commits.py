@@ -16,7 +16,7 @@ from ritornello import Finish, Remove, Store
 from ritornello_state import EventKind
 from tests.profiles import IS_LONG, SEED
 from tests.sdk.apps import connections_of
-from tests.waiting import until, until_sync
+from tests.waiting import until
 
 pytestmark = pytest.mark.live
 
@@ -48,8 +48,8 @@ class Commits:
 
 
 @asynccontextmanager
-async def working(node, kind, handle=lambda _: Remove(), *, concurrency=1, hook=None):
-    """Run a worker for the theme `job`. `hook` gets the worker and the handled session."""
+async def working(node, kind, handle=lambda _: Remove(), *, concurrency=1, prepare=None):
+    """Run a worker for the theme `job`. `prepare` gets the worker first."""
 
     async def handle_async(session):
         return handle(session)
@@ -80,8 +80,8 @@ async def working(node, kind, handle=lambda _: Remove(), *, concurrency=1, hook=
             app.aio.handler("other")(handle_async)
 
         worker = owner if noun == "worker" else owner.worker(concurrency)
-        if hook is not None:
-            worker.on_handled(lambda handled: hook(worker, handled))
+        if prepare is not None:
+            prepare(worker)
         task = asyncio.create_task(worker.run() if is_async else asyncio.to_thread(worker.run))
         try:
             yield task
@@ -174,57 +174,54 @@ async def test_an_idle_worker_gets_a_session_in_the_commit_that_creates_it(node,
 
 @pytest.mark.parametrize("kind", BARE)
 @pytest.mark.parametrize("seed", range(SEED, SEED + (30 if IS_LONG else 2)))
-async def test_priorities_and_fifo_order_hold_while_hooks_stop_workers(node, client, kind, seed):
+async def test_priorities_and_fifo_order_hold_while_handlers_stop_workers(node, client, kind, seed):
     chance = random.Random(seed)
     jobs = [(chance.randrange(3), number, chance.randint(1, 3)) for number in range(12)]
     for priority, number, _ in jobs:
         await client.new("job", key=str(number), priority=priority, after=0)
     calls = []
+    workers = []
 
     def handle(session):
-        calls.append(("handler", int(session.key), session.attempts))
+        calls.append((int(session.key), session.attempts))
+        if chance.random() < 0.2 or len(calls) == len(expected):
+            workers[-1].stop()
         _, _, attempts = jobs[int(session.key)]
         return Store(after=0) if session.attempts < attempts else Remove()
-
-    def hook(worker, handled):
-        calls.append(("hook", int(handled.key), handled.attempts))
-        if chance.random() < 0.2 or len(calls) == len(expected):
-            worker.stop()
 
     expected = []
     positions = count(len(jobs))
     queue = sorted((priority, number, number, 1) for priority, number, _ in jobs)
     while queue:
         priority, _, number, attempt = heapq.heappop(queue)
-        expected += [("handler", number, attempt), ("hook", number, attempt)]
+        expected.append((number, attempt))
         if attempt < jobs[number][2]:
             heapq.heappush(queue, (priority, next(positions), number, attempt + 1))
 
     while len(calls) < len(expected):
-        async with working(node, kind, handle, hook=hook) as task:
+        async with working(node, kind, handle, prepare=workers.append) as task:
             await task
     assert calls == expected
 
 
-async def test_no_handler_starts_for_a_session_that_was_removed_while_it_waited(node, client):
-    for key in "abc":
-        await client.new("job", key=key, after=0)
-    keys = []
+@pytest.mark.parametrize("kind", BARE)
+async def test_groups_take_turns_although_a_hook_stops_each_worker(node, client, kind):
+    await client.set_policy("job", take_turns=1)
+    for group in "aabb":
+        await client.new("job", group, group=group, after=0)
+    groups = []
 
     def handle(session):
-        keys.append(session.key)
+        groups.append(session.data.decode())
         return Remove()
 
-    def hook(_, handled):
-        if handled.key == "a":
-            other = ritornello.sync.Client.beside(client)
-            view = other.get(("job", "b"))
-            other.resume(view.id, view.epoch).remove()
-            until_sync(lambda: other.get(("job", "c")).phase == "active")
+    def add_hook(worker):
+        worker.on_handled(lambda _: worker.stop())
 
-    async with working(node, "sync worker", handle, hook=hook):
-        await until(lambda: "c" in keys)
-    assert keys == ["a", "c"]
+    for _ in range(4):
+        async with working(node, kind, handle, prepare=add_hook) as task:
+            await task
+    assert groups == [*"abab"]
 
 
 async def test_a_thread_with_a_running_loop_passes_its_slot_to_an_async_handler(
