@@ -664,6 +664,8 @@ class Replica:
             self._turn_is_due = False
             member.flush()
             if self.applied_index < member.committed_index:
+                if self.is_leader:
+                    member.replication.send_awaited_commit()
                 self._schedule_apply()
         except Exception as error:  # noqa: BLE001 - the state is uncertain after it, so stop
             self.on_failure(error)

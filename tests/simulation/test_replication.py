@@ -260,3 +260,14 @@ def test_a_follower_of_an_earlier_release_is_never_spare() -> None:
         for _ in range(3):
             _, later_s = quiet.write(quiet.leader, DUE)
             assert max(later_s.values()) == pytest.approx(NETWORK_S, abs=1e-5)
+
+
+def test_a_forwarding_follower_is_told_of_the_commit_before_the_leader_applies() -> None:
+    with quiet_cluster() as quiet:
+        leader, follower = quiet.leader.replica, quiet.followers[0]
+        progress = leader.member.replication.progress[follower.name]
+        were_told: list[bool] = []
+        leader.on_applied = lambda applied: were_told.append(progress.commit_told >= applied.index)
+        follower.replica.queue.submit(encode(STORED), lambda _: None, 5.0)
+        quiet.cluster.run(0.01)
+        assert were_told[-1]

@@ -269,6 +269,13 @@ class Replication:
             if progress.is_connected and progress.sent_s <= before_s:
                 self._heartbeat(peer, progress)
 
+    def send_awaited_commit(self) -> None:
+        """Tell followers that their batches are committed, before the leader applies these."""
+        for peer, progress in self.progress.items():
+            is_awaited = progress.commit_told < progress.awaited_index <= self._commit_index
+            if is_awaited and progress.is_connected:
+                self._heartbeat(peer, progress)
+
     def send_commit_index(self, urgent_index: int) -> None:
         """Tell the followers what is committed: with the next entry, or after `COMMIT_DELAY_S`.
 
