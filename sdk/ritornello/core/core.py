@@ -189,6 +189,8 @@ class Intake:
         conversation = self._link.conversation
         if not self._core.is_open or not conversation.slots.hand_over(held):
             self._core.post(conversation.free_slot, held)
+        elif not conversation.slots.waiting:
+            self._core.wake()  # see `Core._ask_together`
 
     def close(self, within_s: float) -> "Future[None]":
         """Wait up to `within_s` for pending requests, then disconnect."""
@@ -421,8 +423,23 @@ class Core:
             raise ClientClosed("the client is closed")
         if home is None:
             self.post(self._ask, request, here)
+        elif here is None and request.lends_slot and home.slots.waiting:
+            self._ask_together(request, home)
         else:  # urgent: the work is repeated if the program dies before the request is sent
             self.post(home.ask, request, here, is_urgent=True)
+
+    def _ask_together(self, verdict: Request, home: Conversation) -> None:
+        """Let a thread's verdict share a frame with those of sessions that are about to start.
+
+        The last thread wakes the core before its handler starts, so no verdict waits for a handler.
+        """
+        self._check_process()
+        try:
+            self._thread.mailbox.post_gathered(home.ask, verdict)
+        except RuntimeError as error:
+            raise ClientClosed("the client is closed") from error
+        if not home.slots.waiting:  # the last session has started meanwhile
+            self.wake()
 
     def submit(
         self, request: Request, home: Conversation | None = None
@@ -482,6 +499,7 @@ class Core:
             link.conversation.on_session = on_session
             link.conversation.credit.on_refused = on_refused
             link.conversation.credit.is_stopping = is_stopping
+            link.conversation.slots.on_several_waiting = self._thread.mailbox.gather
             link.start()
             return Intake(self, link)
 

@@ -75,6 +75,15 @@ class Mailbox:
             # activity of the caller's durable function.
             here.call_soon(self._wake_late, here, _GATHER_TURNS, context=Context())
 
+    def post_gathered(self, call: Callable[[Any], object], argument: object) -> None:
+        """Like `post`, but after `gather`, leave the wake-up to a later caller or to the timer."""
+        posted = (call, argument)
+        self._calls.append(posted)
+        if self._is_closed:
+            self._refuse(posted)
+        elif self._gathering is None and not self._is_woken:
+            self.wake()
+
     def post_from_loop(self, call: Callable[[Any], object], argument: object) -> None:
         """Like `post`, in the mailbox's own loop, which needs no system call to wake up."""
         self._calls.append((call, argument))

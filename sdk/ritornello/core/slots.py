@@ -32,6 +32,7 @@ class Slots:
 
     def __init__(self, start: Callable[[Arrival], None]) -> None:
         self._start = start
+        self.on_several_waiting: Callable[[], None] = lambda: None
         self._lock = threading.RLock()  # also held during `start`, which keeps sessions in order
         self._count = 0
         self._busy: set[Held] = set()
@@ -59,6 +60,8 @@ class Slots:
             self._unstarted.add(arrival.held)
             self.waiting[arrival.held] = arrival
             self._start_waiting()
+            if len(self.waiting) > 1:
+                self.on_several_waiting()
 
     def occupy(self, held: Held) -> bool:
         """Take a slot for work that needs no start. Returns False if none is free."""
