@@ -185,6 +185,11 @@ class Consumer:
             for target in about:
                 last_requests[target] = waiting
 
+    @property
+    def awaits_results(self) -> bool:
+        """Whether an operation on a session is in flight."""
+        return bool(self._last_requests)
+
     def _on_result(self, about: Sequence[Target], callback: Callback, result: Result) -> None:
         last_requests = self._last_requests
         for target in about:

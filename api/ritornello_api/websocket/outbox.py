@@ -115,6 +115,13 @@ class Outbox:
             self._is_flush_scheduled = True
             self._loop.call_soon(self.flush)
 
+    def answer_with_next(self, answer: Any) -> None:  # noqa: ANN401 - any answer
+        """Let a response wait for the next frame. The caller must know that one will follow."""
+        was_scheduled = self._is_flush_scheduled
+        self._is_flush_scheduled = True
+        self.answer(answer)
+        self._is_flush_scheduled = was_scheduled
+
     def answer_session(
         self, answer: SessionAnswer | SessionsAnswer | LinkedAnswer | OutputAnswer
     ) -> None:

@@ -859,7 +859,13 @@ class Service:
         if themes and request.count:
             self._prepare_to_hold(request)
         self._knows_messages |= request.messages
-        self._out.answer(DoneAnswer(seq=request.seq))
+
+        # Credit that follows a verdict shares the frame of its response, which saves a wake-up.
+        is_refill = self._pusher is not None and themes == self._pusher.themes
+        if is_refill and self._consumer.awaits_results:
+            self._out.answer_with_next(DoneAnswer(seq=request.seq))
+        else:
+            self._out.answer(DoneAnswer(seq=request.seq))
 
         if self._pusher is None and not self._consumer.is_gone:
             self._pusher = Pusher(
