@@ -91,7 +91,7 @@ async def run(options: argparse.Namespace, directory: Path) -> None:
     systems += choose_peers(options.only, loads, directory)
     async with AsyncExitStack() as stack:
         for system in systems:
-            await system.start(stack)
+            await system.start(stack, options.loop)
         print(head("Load", "System", "Median", "Ritornello's speedup"))
         for load in loads:
             times_s = await compare(systems, load, options.bursts, options.seconds)
@@ -135,6 +135,12 @@ def parse() -> argparse.Namespace:
         type=_find_interpreter,
         metavar="PYTHON",
         help="an interpreter that has another build of Ritornello's server and client",
+    )
+    add(
+        "--loop",
+        choices=("uvloop", "asyncio"),
+        default="uvloop",
+        help="the event loop of all clients (default: uvloop)",
     )
     add("--bursts", type=int, default=14, help="bursts of each load and system (default: 14)")
     add("--seconds", type=float, default=0.2, help="duration of a burst (default: 0.2)")

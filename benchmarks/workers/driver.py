@@ -1,4 +1,4 @@
-"""The client process of a system: `python -m benchmarks.workers.driver SYSTEM`.
+"""The client process of a system: `python -m benchmarks.workers.driver SYSTEM LOOP`.
 
 It reads commands from standard input, one JSON object per line. For each, it runs a burst, and
 prints its `Timing`. The class `Client` of the module `on_SYSTEM` has the calls that the system's
@@ -133,4 +133,5 @@ async def serve(system: str) -> None:
 
 
 if __name__ == "__main__":
-    uvloop.run(serve(sys.argv[1]))
+    run = uvloop.run if sys.argv[2] == "uvloop" else asyncio.run
+    run(serve(sys.argv[1]))

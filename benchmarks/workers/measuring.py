@@ -33,10 +33,10 @@ class System:
         self._log = peer.directory / "client.log"
         self._each_s: dict[Load, float] = {}  # from the last burst, to size the next one
 
-    async def start(self, stack: AsyncExitStack) -> None:
+    async def start(self, stack: AsyncExitStack, loop: str) -> None:
         self.peer.directory.mkdir()
         await self.peer.start(stack)
-        command = [self._python, "-m", "benchmarks.workers.driver", self.peer.module]
+        command = [self._python, "-m", "benchmarks.workers.driver", self.peer.module, loop]
         self._driver = await stack.enter_async_context(
             running(command, self._log, cwd=ROOT, stdin=PIPE, stdout=PIPE)
         )
