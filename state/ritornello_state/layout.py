@@ -23,7 +23,7 @@ from ritornello_state.members import (
     VERDICTS_LEVEL,
     Members,
 )
-from ritornello_state.policy import RANGES_BELOW_LEVEL_3, RANGES_BELOW_LEVEL_6, Defaults, Policy
+from ritornello_state.policy import POLICY_RANGES, Defaults, Policy, ranges_at
 from ritornello_state.results import pack_result
 from ritornello_state.transitions import READY, STORED
 
@@ -47,11 +47,16 @@ LEVEL_BY_VERSION: Final = {
     INBOXES_VERSION: INBOXES_LEVEL,
     STARTS_VERSION: VERDICTS_LEVEL,
 }
-# These settings follow the defaults in a stored policy. Trailing zeros are left out.
-LATER_SETTINGS: Final = ("in_order", "history", "take_turns", "keep_parked_ms")
+
+# The columns of a stored policy. Unused ones at the end are left out, so that older releases
+# write the same bytes.
+FIRST_SETTINGS: Final = tuple(ranges_at(1))
+EARLY_SETTINGS: Final = tuple(ranges_at(DEFAULTS_LEVEL))  # they include the first ones
+LATER_SETTINGS: Final = tuple([name for name in POLICY_RANGES if name not in EARLY_SETTINGS])
+POLICY_COLUMNS: Final = (*EARLY_SETTINGS, "started_us", "defaults", "manual", *LATER_SETTINGS)
 POLICY_LENGTHS: Final = (
-    len(RANGES_BELOW_LEVEL_3),
-    *[len(RANGES_BELOW_LEVEL_6) + extra for extra in (1, 3, 4, 5, 6, 7)],
+    len(FIRST_SETTINGS),
+    *[POLICY_COLUMNS.index(last) + 1 for last in ("started_us", "manual", *LATER_SETTINGS)],
 )
 
 # An int of 60 bits has two digits in CPython, and needs 32 bytes.
@@ -250,7 +255,7 @@ def policy_fields(
     policy: Policy, started_us: int = 0, defaults: Defaults | None = None
 ) -> tuple[Any, ...]:
     """The stored form of a policy. Later additions are left out if they are not used."""
-    values = tuple([getattr(policy, name) for name in RANGES_BELOW_LEVEL_6])
+    values = tuple([getattr(policy, name) for name in EARLY_SETTINGS])
     later = [getattr(policy, name) for name in LATER_SETTINGS]
     while later and not later[-1]:
         later.pop()
@@ -259,7 +264,7 @@ def policy_fields(
         settings, manual = defaults or Defaults((), ())
         return (*values, started_us, settings, manual, *later)
 
-    older_count = len(RANGES_BELOW_LEVEL_3)
+    older_count = len(FIRST_SETTINGS)
     return (*values, started_us) if any(values[older_count:]) else values[:older_count]
 
 

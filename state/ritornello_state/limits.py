@@ -116,14 +116,17 @@ class Range(NamedTuple):
     maximum: int
     reason: str
     multiple_of: int = 1
+    since: int = 1  # the first level that has this setting
 
 
-def bounded(default: int, minimum: int, maximum: int, reason: str, multiple_of: int = 1) -> Any:  # noqa: ANN401 - a dataclass field stands for its value
+def bounded(
+    default: int, minimum: int, maximum: int, reason: str, multiple_of: int = 1, since: int = 1
+) -> Any:  # noqa: ANN401 - a dataclass field stands for its value
     """A dataclass field with a `Range` in its metadata."""
     reason = " ".join(reason.split())
     return field(
         default=default,
-        metadata={"range": Range(default, minimum, maximum, reason, multiple_of)},
+        metadata={"range": Range(default, minimum, maximum, reason, multiple_of, since)},
     )
 
 

@@ -33,8 +33,6 @@ from ritornello_state.members import FUNCTIONS_LEVEL, LIMITS_LEVEL, members_of
 from ritornello_state.ordered import OrderedInts
 from ritornello_state.policy import (
     POLICY_RANGES,
-    RANGES_BELOW_LEVEL_3,
-    RANGES_BELOW_LEVEL_6,
     Defaults,
     History,
     Policy,
@@ -243,8 +241,8 @@ def _theme(tables: Tables, fields: tuple[Any, ...]) -> records.Theme:
     tables.themes[checked_int(theme_id, THEME_MAX)] = theme
 
     require(len(policy) in layout.POLICY_LENGTHS, "the policy has an unknown number of settings")
-    settings = dict(zip(RANGES_BELOW_LEVEL_6, policy, strict=False))
-    later = policy[len(RANGES_BELOW_LEVEL_6) :]  # see `layout.policy_fields`
+    settings = dict(zip(layout.EARLY_SETTINGS, policy, strict=False))
+    later = policy[len(layout.EARLY_SETTINGS) :]  # see `layout.policy_fields`
     newest = later[3:]
     later = later[:3]
     if newest:
@@ -257,7 +255,7 @@ def _theme(tables: Tables, fields: tuple[Any, ...]) -> records.Theme:
         started_us, *defaults = later
         if not defaults:
             require(
-                any(policy[len(RANGES_BELOW_LEVEL_3) : -1]), "the policy has unnecessary settings"
+                any(policy[len(layout.FIRST_SETTINGS) : -1]), "the policy has unnecessary settings"
             )
         elif defaults != [(), ()] or not newest:
             theme.defaults = _defaults(*defaults)

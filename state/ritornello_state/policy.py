@@ -9,7 +9,7 @@ from dataclasses import dataclass
 from enum import IntEnum
 from typing import NamedTuple
 
-from ritornello_state.limits import DAY_MS, HOUR_MS, LIMIT_RANGES, SECOND_MS, bounded, ranges
+from ritornello_state.limits import DAY_MS, HOUR_MS, LIMIT_RANGES, SECOND_MS, Range, bounded, ranges
 
 _MASK = 2**64 - 1
 _REPEAT_MAX_MS = LIMIT_RANGES["repeat_after_ms"].default
@@ -36,7 +36,10 @@ class History(IntEnum):
 
 @dataclass(frozen=True, slots=True)
 class Policy:
-    """The settings of a theme. A limit of 0 means no limit."""
+    """The settings of a theme. A limit of 0 means no limit.
+
+    They are stored in this order, so a new one comes last, and its default is 0.
+    """
 
     repeat_ms: int = bounded(
         10 * SECOND_MS, 0, _REPEAT_MAX_MS, "Delay of a Store without repeat_after_ms."
@@ -63,25 +66,36 @@ class Policy:
     max_sessions: int = bounded(
         0, 0, 2**31 - 1, "Sessions in the theme that are not done; 0: no limit."
     )
-    # The fields below need level 3: see `RANGES_BELOW_LEVEL_3`.
     max_active_per_group: int = bounded(
-        0, 0, 2**31 - 1, "Active sessions of each group at a time; 0: no limit."
+        0, 0, 2**31 - 1, "Active sessions of each group at a time; 0: no limit.", since=4
     )
     max_starts_per_minute: int = bounded(
-        0, 0, 1_000_000, "Sessions that Acquire hands out per minute; 0: no limit."
+        0, 0, 1_000_000, "Sessions that Acquire hands out per minute; 0: no limit.", since=4
     )
-    # Needs level 6: see `RANGES_BELOW_LEVEL_6`.
     in_order: int = bounded(
-        0, 0, 1, "1: the sessions of a group go one at a time, in the order of their creation."
+        0,
+        0,
+        1,
+        "1: the sessions of a group go one at a time, in the order of their creation.",
+        since=6,
     )
-    # Needs level 7: see `RANGES_BELOW_LEVEL_7`. The value is 0, or a `History` plus 1.
+    # The value is 0, or a `History` plus 1.
     history: int = bounded(
-        0, 0, 4, "What the history keeps of ended sessions; auto: what the function declares."
+        0,
+        0,
+        4,
+        "What the history keeps of ended sessions; auto: what the function declares.",
+        since=7,
     )
-    # The fields below need level 9: see `RANGES_BELOW_LEVEL_9`.
-    take_turns: int = bounded(0, 0, 1, "1: groups take turns, so that none waits behind another.")
+    take_turns: int = bounded(
+        0, 0, 1, "1: groups take turns, so that none waits behind another.", since=9
+    )
     keep_parked_ms: int = bounded(
-        0, 0, _REPEAT_MAX_MS, "How long a session stays parked before it is removed; 0: no limit."
+        0,
+        0,
+        _REPEAT_MAX_MS,
+        "How long a session stays parked before it is removed; 0: no limit.",
+        since=9,
     )
 
     def delay_ms(self, session_id: int, attempts: int) -> int:
@@ -116,15 +130,14 @@ class Defaults(NamedTuple):
 
 
 POLICY_RANGES = ranges(Policy)
-# Settings that exist below level 3. Newer settings are written only if one of them is set, so that
-# older releases write the same bytes.
-RANGES_BELOW_LEVEL_3 = dict(list(POLICY_RANGES.items())[:9])
-RANGES_BELOW_LEVEL_6 = dict(list(POLICY_RANGES.items())[:11])
-RANGES_BELOW_LEVEL_7 = dict(list(POLICY_RANGES.items())[:12])
-RANGES_BELOW_LEVEL_9 = dict(list(POLICY_RANGES.items())[:13])
 DEFAULT_POLICY = Policy()
 # The default policy of themes with a name, such as the themes of durable functions.
 NAMED_POLICY = Policy(backoff=int(Backoff.EXPONENTIAL))
+
+
+def ranges_at(level: int) -> dict[str, Range]:
+    """The settings of a policy that a cluster of this level has."""
+    return {name: allowed for name, allowed in POLICY_RANGES.items() if allowed.since <= level}
 
 
 def _mix(session_id: int, attempts: int) -> int:

@@ -6,7 +6,6 @@ As in `execution`, each method makes all its checks before it changes anything.
 from dataclasses import replace
 from typing import Any
 
-from ritornello_state import policy
 from ritornello_state.errors import (
     LimitExceeded,
     Malformed,
@@ -24,8 +23,8 @@ from ritornello_state.limits import (
     TIME_MAX_MS,
     Range,
 )
-from ritornello_state.members import DECLARATIONS_LEVEL, LIMITS_LEVEL, LINKS_LEVEL, TURNS_LEVEL
-from ritornello_state.policy import DEFAULT_POLICY, NAMED_POLICY, Defaults
+from ritornello_state.members import LIMITS_LEVEL
+from ritornello_state.policy import DEFAULT_POLICY, NAMED_POLICY, Defaults, ranges_at
 from ritornello_state.records import Theme, ThemeName
 from ritornello_state.tables import Tables
 
@@ -102,14 +101,7 @@ class Upkeep:
     @property
     def _policy_ranges(self) -> dict[str, Range]:
         """The settings of a policy that the cluster's level has."""
-        level = self._tables.level
-        if level >= TURNS_LEVEL:
-            return policy.POLICY_RANGES
-        if level >= DECLARATIONS_LEVEL:
-            return policy.RANGES_BELOW_LEVEL_9
-        if level >= LINKS_LEVEL:
-            return policy.RANGES_BELOW_LEVEL_7
-        return policy.RANGES_BELOW_LEVEL_6 if level >= LIMITS_LEVEL else policy.RANGES_BELOW_LEVEL_3
+        return ranges_at(self._tables.level)
 
     def _follow_defaults(self, theme: Theme, manual: tuple[str, ...]) -> None:
         """Give all settings their defaults, except those in `manual`."""

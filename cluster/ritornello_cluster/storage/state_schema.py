@@ -40,8 +40,8 @@ from ritornello_state.layout import (
     FUNCTIONS_VERSION,
     INBOXES_VERSION,
     KEYS,
-    LATER_SETTINGS,
     LINKS_VERSION,
+    POLICY_COLUMNS,
     POLICY_LENGTHS,
     RESULTS_VERSION,
     STARTS_VERSION,
@@ -49,7 +49,6 @@ from ritornello_state.layout import (
     Identity,
 )
 from ritornello_state.members import LIMITS_LEVEL, Members
-from ritornello_state.policy import RANGES_BELOW_LEVEL_6
 
 # The versions of the format. A file has its version in `user_version` too. Raise FORMAT_VERSION
 # whenever LAYOUT_VERSION is raised.
@@ -425,13 +424,12 @@ def _tuples(value: Any) -> Any:  # noqa: ANN401 - any JSON value
 
 
 # See `layout.policy_fields`.
-_SETTINGS = (*RANGES_BELOW_LEVEL_6, "started_us", "defaults", "manual", *LATER_SETTINGS)
-_POLICIES = [_SETTINGS[:length] for length in POLICY_LENGTHS]
+_POLICIES = [POLICY_COLUMNS[:length] for length in POLICY_LENGTHS]
 
 
 def _theme_row(fields: Row) -> Row:
     theme_id, policy, paused, served = fields
-    settings = dict(zip(_SETTINGS, policy, strict=False))
+    settings = dict(zip(POLICY_COLUMNS, policy, strict=False))
     return (theme_id, _json(settings), int(paused), served)
 
 

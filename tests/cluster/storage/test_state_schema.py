@@ -60,7 +60,7 @@ from ritornello_state.members import (
     encode_members,
 )
 from ritornello_state.operations import Append, New, SetPolicy, Store, Tick
-from ritornello_state.policy import RANGES_BELOW_LEVEL_3, RANGES_BELOW_LEVEL_6
+from ritornello_state.policy import ranges_at
 from ritornello_state.records import (
     ANSWERS,
     CHECK,
@@ -221,11 +221,11 @@ def written(file: StateFile, *items: Item) -> list[str]:
 
 
 def test_extreme_values_round_trip(file: StateFile) -> None:
-    policy = tuple(one.maximum for one in RANGES_BELOW_LEVEL_6.values())
+    policy = tuple(one.maximum for one in ranges_at(5).values())
     history = ((1, "\0 \N{SNOWMAN} \"'\\ \U0001f600", INT63, 0, 2**48 - 1), (5, "", 1, 2, 3))
     items = [
         Item(THEME, 2**32 - 1, (2**32 - 1, (*policy, INT63), True, INT63)),
-        Item(THEME, 0, (0, policy[: len(RANGES_BELOW_LEVEL_3)], False, 0)),
+        Item(THEME, 0, (0, policy[: len(ranges_at(1))], False, 0)),
         Item(CONSUMER, b"\0\xff", (b"\0\xff", 0)),
         Item(CONSUMER, b"", (b"", 2**48 - 1)),
         Item(WINDOW, "n\0\N{SNOWMAN}", ("n\0\N{SNOWMAN}", INT63, -1)),
