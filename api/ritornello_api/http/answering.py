@@ -5,14 +5,17 @@ module formats such responses itself, and writes them at once. aiohttp sends all
 """
 
 import asyncio
+import time
 from collections.abc import Awaitable, Mapping
+from email.utils import formatdate
+from functools import lru_cache
 from http import HTTPStatus
 from typing import Any
 
 from aiohttp import HttpVersion11, web
 from aiohttp.abc import AbstractStreamWriter
-from aiohttp.helpers import rfc822_formatted_time
 
+from ritornello_api.http.aiohttp_internals import RequestWithHook
 from ritornello_api.http.room import Room
 from ritornello_api.security import Principal
 
@@ -27,7 +30,7 @@ _STATUS_LINES = {
 _EMPTY = frozenset((204, 304))
 
 
-class HttpRequest(web.BaseRequest):
+class HttpRequest(RequestWithHook):
     """A request, with additional data of this server."""
 
     added: Mapping[str, str] = {}  # headers to add to any response
@@ -57,7 +60,7 @@ class HttpRequest(web.BaseRequest):
         if self.transport is not None:
             self.transport.abort()
 
-    async def _prepare_hook(self, response: web.StreamResponse) -> None:
+    def add_headers(self, response: web.StreamResponse) -> None:
         headers = response.headers
         headers["Server"] = SERVER
         for name, value in self.added.items():
@@ -70,7 +73,17 @@ class HttpRequest(web.BaseRequest):
 class Answer(web.Response):
     """A complete response."""
 
+    _is_written = False  # whether `prepare` has written the whole response
+    _unfinished: web.BaseRequest | None = None  # the request, while aiohttp writes the response
+
+    @property
+    def keep_alive(self) -> bool | None:
+        decided = super().keep_alive
+        return True if decided is None and self._is_written else decided
+
     async def prepare(self, request: web.BaseRequest) -> AbstractStreamWriter | None:
+        if self._is_written:
+            return None
         body = self.body
         if (
             not isinstance(request, HttpRequest)
@@ -82,12 +95,12 @@ class Answer(web.Response):
             or request.version != HttpVersion11
             or request.method == "HEAD"
         ):
+            self._unfinished = request
             return await super().prepare(request)
 
         transport = request.transport
         if transport is None or transport.is_closing():
             raise ConnectionResetError("the client has left")
-        self._keep_alive = True
 
         head = [_STATUS_LINES[self.status]]
         headers = self.headers
@@ -98,22 +111,28 @@ class Answer(web.Response):
         head += [f"{name}: {value}\r\n" for name, value in headers.items()]
         head += [f"{name}: {value}\r\n" for name, value in added.items()]
         head.append(
-            f"Content-Length: {len(body)}\r\nDate: {rfc822_formatted_time()}\r\n"
+            f"Content-Length: {len(body)}\r\nDate: {_http_date(int(time.time()))}\r\n"
             f"Server: {SERVER}\r\n\r\n"
         )
 
         transport.write("".join(head).encode() + body)
-        self._eof_sent = True
+        self._is_written = True
         if request.protocol.writing_paused:
             await _in_time(request, request.writer.drain())  # Earlier responses are still unread.
         return None
 
     async def write_eof(self, data: bytes = b"") -> None:
-        request = self._req
+        request = self._unfinished
+        self._unfinished = None
         if isinstance(request, HttpRequest):
             await _in_time(request, super().write_eof(data))
-        else:
+        elif not self._is_written:
             await super().write_eof(data)
+
+
+@lru_cache(maxsize=1)
+def _http_date(now_s: int) -> str:
+    return formatdate(now_s, usegmt=True)
 
 
 async def _in_time(request: HttpRequest, writing: Awaitable[None]) -> None:

@@ -16,6 +16,7 @@ from typing import Any
 from aiohttp import web
 from aiohttp.http_exceptions import LineTooLong
 
+from ritornello_api.http.aiohttp_internals import InspectableProtocol
 from ritornello_api.http.calls import REQUEST_ID
 from ritornello_api.http.credentials import OWNER
 from ritornello_api.process.descriptors import EXTRA_CONNECTIONS
@@ -53,18 +54,8 @@ class Server(web.Server):
         next_id: NextId,
         request_factory: Callable[..., web.BaseRequest],
     ) -> None:
-        super().__init__(
-            handler,
-            request_factory=request_factory,
-            handler_cancellation=True,
-            access_log=None,
-            auto_decompress=False,
-            keepalive_timeout=settings.idle_timeout_ms / 1000,
-            lingering_time=_LINGER_S,
-            max_field_size=settings.header_bytes,
-            max_headers=_HEADERS_MAX,
-            max_line_size=settings.header_bytes,
-        )
+        super().__init__(handler, request_factory=request_factory, handler_cancellation=True)
+        self.loop = asyncio.get_running_loop()
         self.settings = settings
         self.next_id = next_id
         self.count = 0  # number of connections within the limits
@@ -74,7 +65,7 @@ class Server(web.Server):
 
     def __call__(self, host: str = "") -> "Protocol":
         """Make the protocol of a new connection from a host."""
-        protocol = Protocol(self, host, loop=self._loop, **self._kwargs)
+        protocol = Protocol(self, host)
         self.place(protocol)
         return protocol
 
@@ -85,7 +76,7 @@ class Server(web.Server):
         """
         problem = self._problem(protocol.host)
         if problem is not None:
-            self._extra.setdefault(protocol, self._loop.time())
+            self._extra.setdefault(protocol, self.loop.time())
             return problem
         self._extra.pop(protocol, None)
         protocol.has_place = True
@@ -122,7 +113,7 @@ class Server(web.Server):
         """Wait until another connection can be accepted, possibly as an extra connection."""
         while len(self._extra) >= EXTRA_CONNECTIONS:
             oldest, since_s = next(iter(self._extra.items()))
-            wait_s = since_s + _EXTRA_S - self._loop.time()
+            wait_s = since_s + _EXTRA_S - self.loop.time()
             if wait_s > 0:
                 await asyncio.sleep(min(wait_s, _POLL_S))
             else:
@@ -133,17 +124,27 @@ def _too_many(detail: str) -> Problem:
     return refusal("too_many_connections", detail, retry_after_ms=1000).problem
 
 
-class Protocol(web.RequestHandler):
+class Protocol(InspectableProtocol):
     """One connection."""
 
     __slots__ = ("_has_eof", "_needs_client", "_server", "handshake", "has_place", "host")
 
-    def __init__(self, server: Server, host: str, **given: Any) -> None:  # noqa: ANN401 - arguments of aiohttp
-        if host == OWNER:
-            given["keepalive_timeout"] = _OWNER_IDLE_S
-        # Setting SO_KEEPALIVE fails on macOS if the client has left. So the listener sets the
-        # option instead of aiohttp, and handles the error.
-        super().__init__(server, tcp_keepalive=False, **given)
+    def __init__(self, server: Server, host: str) -> None:
+        settings = server.settings
+        super().__init__(
+            server,
+            loop=server.loop,
+            access_log=None,
+            auto_decompress=False,
+            keepalive_timeout=_OWNER_IDLE_S if host == OWNER else settings.idle_timeout_ms / 1000,
+            lingering_time=_LINGER_S,
+            max_field_size=settings.header_bytes,
+            max_headers=_HEADERS_MAX,
+            max_line_size=settings.header_bytes,
+            # Setting SO_KEEPALIVE fails on macOS if the client has left. So the listener sets the
+            # option instead of aiohttp, and handles the error.
+            tcp_keepalive=False,
+        )
         self._server = server
         self.host = host  # the key under which connections are counted, see `address_key`
         self.has_place = False  # False for an extra connection above the limits
@@ -166,7 +167,7 @@ class Protocol(web.RequestHandler):
             if not request.content.is_eof():
                 self.force_close()
                 raise ConnectionResetError("the client has left")
-            if not self._messages:
+            if not self.has_queued_requests:
                 self.close()  # closes after the current response
 
     def need_client(self) -> None:
@@ -187,17 +188,16 @@ class Protocol(web.RequestHandler):
         open, unless the handler of the current request called `need_client`.
         """
         self._has_eof = True
-        request = self._current_request
-        awaits_response = self._messages or (self._waiter is None and self._request_count)
+        awaits_response = self.has_queued_requests or self.is_handling_request
         if (
             not awaits_response
             or self._needs_client
-            or self._upgraded
+            or self.is_upgraded
             or self.ssl_context is not None  # TLS connections cannot be half closed
-            or (request is not None and not request.content.is_eof())
+            or self.is_reading_body
         ):
             return False
-        if not self._messages:
+        if not self.has_queued_requests:
             self.close()  # closes after the current response
         return True
 

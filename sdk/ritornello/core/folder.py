@@ -21,9 +21,7 @@ from importlib.util import find_spec
 from pathlib import Path
 from tempfile import TemporaryDirectory, gettempdir
 
-import aiohttp
-from aiohttp.client_proto import ResponseHandler
-
+from ritornello.core.aiohttp_internals import SocketConnector
 from ritornello.core.interpreter import python
 from ritornello.errors import FolderError
 from ritornello.runs.lines import one_line
@@ -69,7 +67,7 @@ if sys.platform != "win32":
     os.register_at_fork(after_in_child=_disconnect_fork)
 
 
-class FolderConnector(aiohttp.BaseConnector):
+class FolderConnector(SocketConnector):
     """Connects all requests of a client to the folder's socket."""
 
     def __init__(self, folder: Path) -> None:
@@ -80,7 +78,7 @@ class FolderConnector(aiohttp.BaseConnector):
         # The task that starts the server. All requests share it, and their timeouts do not end it.
         self._starting: asyncio.Task[None] | None = None
 
-    async def _create_connection(self, *_: object, **__: object) -> ResponseHandler:
+    async def connect_socket(self) -> socket.socket:
         try:
             while (connected := self._connect_to_same()) is None:
                 if self._starting is None or self._starting.done():
@@ -91,7 +89,7 @@ class FolderConnector(aiohttp.BaseConnector):
                 await asyncio.shield(self._starting)
         except OSError as error:
             raise FolderError(f"cannot use the folder {self._folder}: {error}") from error
-        return (await self._loop.create_unix_connection(self._factory, sock=connected))[1]
+        return connected
 
     def _connect_to_same(self) -> socket.socket | None:
         """Connect, unless the folder's data was replaced.

@@ -14,6 +14,7 @@ from aiohttp import ClientWebSocketResponse, WSCloseCode, WSMsgType
 
 from ritornello import limits
 from ritornello.core import clock, frames
+from ritornello.core.aiohttp_internals import handshake_headers, transport_of
 from ritornello.core.conversation import Conversation
 from ritornello.core.nodes import Nodes, http_url
 from ritornello.core.outage import cause_of
@@ -49,7 +50,7 @@ _LEFT = 4000  # close code after which the server keeps the sessions for this cl
 
 def cluster_of(ws: ClientWebSocketResponse) -> str:
     """The random id of the cluster at the other end; empty if the server does not name it."""
-    return ws._response.headers.get(CLUSTER_HEADER, "")  # noqa: SLF001 - aiohttp has no public way
+    return handshake_headers(ws).get(CLUSTER_HEADER, "")
 
 
 class Socket:
@@ -69,9 +70,8 @@ class Socket:
     def __init__(self, url: str, ws: ClientWebSocketResponse) -> None:
         self.url = url
         self.ws = ws
-        # Saved now, because a closed WebSocket has no transport. aiohttp has no public attribute
-        # for it.
-        self._transport = ws._writer.transport  # noqa: SLF001
+        # Saved now, because a closed WebSocket has no transport.
+        self._transport = transport_of(ws)
         self.cluster = cluster_of(ws)
         self._is_tls = ws.get_extra_info("sslcontext") is not None
         self.is_sending = False
