@@ -20,7 +20,7 @@ from ritornello_cluster.consensus.member import Member
 from ritornello_cluster.introduction import Introduction
 from ritornello_state.members import SPREAD_BITS, STANDBY_LEVEL, Listed, Members, encode_members
 
-_log = logging.getLogger(__name__)
+_log = logging.getLogger("ritornello_cluster.beginning")  # users configure this name
 
 
 @dataclass(eq=False)

@@ -49,7 +49,10 @@ def may_mean_months(text: str) -> bool:
 
 @cache  # only once, so that callers cannot fill the log
 def _warn_of_months() -> None:
-    logging.getLogger(__name__).warning("a request has a time such as 6M: %s", M_IS_MINUTES)
+    # Users configure this name.
+    logging.getLogger("ritornello_api.words.times").warning(
+        "a request has a time such as 6M: %s", M_IS_MINUTES
+    )
 
 
 def until_ms(text: str) -> float | None:

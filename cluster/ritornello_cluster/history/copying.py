@@ -21,7 +21,7 @@ from ritornello_cluster.history.spans import Span
 from ritornello_state.limits import KIB
 from ritornello_state.members import DECLARATIONS_LEVEL
 
-_log = logging.getLogger(__name__)
+_log = logging.getLogger("ritornello_cluster.history.copying")  # users configure this name
 
 _PIECE_BYTES = 256 * KIB
 _ANSWER_S = 10.0
