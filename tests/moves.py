@@ -29,7 +29,7 @@ from ritornello.testing.ports import free_ports
 from ritornello_api.memory.server import MemoryServer
 from ritornello_api.process.statuses import ExitStatus
 from ritornello_cluster import Address, Node
-from ritornello_state.members import LEVEL
+from ritornello_state.levels import LEVEL
 from ritornello_state.operations import Tick
 from tests.api.commands.disks import die, run
 from tests.api.servers import HTTP, REPLICA, one_node, running

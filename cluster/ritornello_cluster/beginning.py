@@ -18,7 +18,8 @@ from random import Random
 from ritornello_cluster.consensus.host import Host
 from ritornello_cluster.consensus.member import Member
 from ritornello_cluster.introduction import Introduction
-from ritornello_state.members import SPREAD_BITS, STANDBY_LEVEL, Listed, Members, encode_members
+from ritornello_state.levels import STANDBY_LEVEL
+from ritornello_state.members import SPREAD_BITS, Listed, Members, encode_members
 
 _log = logging.getLogger("ritornello_cluster.beginning")  # users configure this name
 

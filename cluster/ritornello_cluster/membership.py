@@ -19,7 +19,8 @@ from ritornello_cluster.consensus.host import Host
 from ritornello_cluster.consensus.member import Member
 from ritornello_cluster.consensus.messages import MemberChange, MemberChangeAnswered
 from ritornello_cluster.introduction import Introduction
-from ritornello_state.members import STANDBY_LEVEL, Listed, Members, encode_members
+from ritornello_state.levels import STANDBY_LEVEL
+from ritornello_state.members import Listed, Members, encode_members
 
 _log = logging.getLogger(__name__)
 

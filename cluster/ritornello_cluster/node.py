@@ -67,7 +67,8 @@ from ritornello_cluster.storage.records import Identity, Incarnation, Record
 from ritornello_cluster.storage.space import Space
 from ritornello_cluster.storage.state_file import StateFile
 from ritornello_state import Applied, Failure, Operation, Result, StateMachine, encode
-from ritornello_state.members import DEFAULTS_LEVEL, Members
+from ritornello_state.levels import DEFAULTS_LEVEL
+from ritornello_state.members import Members
 from ritornello_state.operations import Idempotent, Release, Signed, Txn
 
 _log = logging.getLogger(__name__)

@@ -11,7 +11,8 @@ from dataclasses import dataclass
 from ritornello_cluster.consensus.host import Host
 from ritornello_cluster.consensus.member import Member
 from ritornello_cluster.consensus.messages import ReadIndexRequest, ReadIndexResponse
-from ritornello_state.members import READ_INDEX_LEVEL, Members
+from ritornello_state.levels import READ_INDEX_LEVEL
+from ritornello_state.members import Members
 
 # Rounds ask only the fastest quorum. All voters are asked this often, in case one has become slow.
 BROADCAST_PERIOD_S = 0.02

@@ -48,6 +48,7 @@ from ritornello_state import Applied, StateMachine, encode
 from ritornello_state.codec import decode_header
 from ritornello_state.errors import Refused
 from ritornello_state.events import EventKind
+from ritornello_state.levels import LEVEL
 from ritornello_state.limits import (
     DAY_MS,
     HOUR_MS,
@@ -57,7 +58,7 @@ from ritornello_state.limits import (
     SECOND_MS,
     bounded,
 )
-from ritornello_state.members import LEVEL, Members
+from ritornello_state.members import Members
 from ritornello_state.operations import ForgetProposer, SetLimits, Tick
 
 _log = logging.getLogger(__name__)

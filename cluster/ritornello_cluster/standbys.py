@@ -9,7 +9,7 @@ from collections.abc import Collection
 
 from ritornello_cluster.consensus.member import Member
 from ritornello_cluster.introduction import Introduction
-from ritornello_state.members import STANDBY_LEVEL
+from ritornello_state.levels import STANDBY_LEVEL
 
 _SAMPLE_S = 1.0
 _SAMPLES_MAX = 3600

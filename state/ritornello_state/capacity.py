@@ -10,7 +10,7 @@ from typing import Any, Final
 from ritornello_state import limits
 from ritornello_state import operations as op
 from ritornello_state.errors import LimitExceeded, Refused
-from ritornello_state.members import HEADROOM_LEVEL
+from ritornello_state.levels import HEADROOM_LEVEL
 from ritornello_state.tables import Tables
 
 # The second field of these operations is an epoch, a verdict with one, or the children of a run.

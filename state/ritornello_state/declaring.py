@@ -16,7 +16,7 @@ from typing import Any
 from ritornello_state import limits
 from ritornello_state.capacity import Capacity
 from ritornello_state.errors import LimitExceeded, Malformed, NameConflict, Refused
-from ritornello_state.members import TURNS_LEVEL
+from ritornello_state.levels import TURNS_LEVEL
 from ritornello_state.operations import NameTheme
 from ritornello_state.policy import History
 from ritornello_state.records import Declaration, Deletion, Function, Pulse, Worker

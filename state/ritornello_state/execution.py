@@ -40,6 +40,14 @@ from ritornello_state.interruptions import (
     kept_due_ms,
     may_keep_place,
 )
+from ritornello_state.levels import (
+    DEFAULTS_LEVEL,
+    FUNCTIONS_LEVEL,
+    HEADROOM_LEVEL,
+    INTERRUPTIONS_LEVEL,
+    LINKS_LEVEL,
+    VERDICTS_LEVEL,
+)
 from ritornello_state.limits import (
     CHUNK_OVERHEAD_BYTES,
     COUNTER_MAX,
@@ -67,14 +75,6 @@ from ritornello_state.limits import (
     UNREAD_NOTICES_MAX,
 )
 from ritornello_state.links import NO_NOTICE, ON_END, ON_VALUE
-from ritornello_state.members import (
-    DEFAULTS_LEVEL,
-    FUNCTIONS_LEVEL,
-    HEADROOM_LEVEL,
-    INTERRUPTIONS_LEVEL,
-    LINKS_LEVEL,
-    VERDICTS_LEVEL,
-)
 from ritornello_state.operations import Cause, Handled, Link, New, OnConflict, Park, Remove, Replace
 from ritornello_state.policy import History
 from ritornello_state.records import (

@@ -5,8 +5,8 @@ Otherwise, each deployment would send the oldest sessions behind all that are wa
 
 from typing import Final
 
+from ritornello_state.levels import TIES_LEVEL
 from ritornello_state.limits import RETURNS_MAX
-from ritornello_state.members import TIES_LEVEL
 from ritornello_state.operations import Cause
 from ritornello_state.policy import DEFAULT_POLICY
 from ritornello_state.records import ID_MASK, PRIORITY_SHIFT, Session

@@ -10,7 +10,7 @@ from operator import attrgetter
 from typing import Any, Final, NamedTuple
 
 from ritornello_state import codec, records
-from ritornello_state.members import (
+from ritornello_state.levels import (
     DECLARATIONS_LEVEL,
     DEFAULTS_LEVEL,
     FUNCTIONS_LEVEL,
@@ -21,8 +21,8 @@ from ritornello_state.members import (
     SIGNED_LEVEL,
     TURNS_LEVEL,
     VERDICTS_LEVEL,
-    Members,
 )
+from ritornello_state.members import Members
 from ritornello_state.policy import POLICY_RANGES, Defaults, Policy, ranges_at
 from ritornello_state.results import pack_result
 from ritornello_state.transitions import READY, STORED

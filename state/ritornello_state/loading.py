@@ -16,6 +16,7 @@ from ritornello_state import codec, layout, records
 from ritornello_state.damage import checked_int, damaged, require
 from ritornello_state.declaring import hash_of
 from ritornello_state.errors import DamagedStateError, Failure
+from ritornello_state.levels import FUNCTIONS_LEVEL, LIMITS_LEVEL
 from ritornello_state.limits import (
     COUNTER_MAX,
     LIMIT_RANGES,
@@ -29,7 +30,7 @@ from ritornello_state.links import ON_VALUE
 from ritornello_state.loading_keys import complete_keys
 from ritornello_state.loading_sessions import add_group, add_sessions, grow, owner_of
 from ritornello_state.machine import StateMachine
-from ritornello_state.members import FUNCTIONS_LEVEL, LIMITS_LEVEL, members_of
+from ritornello_state.members import members_of
 from ritornello_state.ordered import OrderedInts
 from ritornello_state.policy import (
     POLICY_RANGES,

@@ -33,15 +33,7 @@ from ritornello_state.events import Event, Move, RawEvent
 from ritornello_state.execution import Executor
 from ritornello_state.inboxes import Loss, RemovedRun
 from ritornello_state.ledger import Capture
-from ritornello_state.limits import (
-    COUNTER_MAX,
-    LIMIT_RANGES,
-    LIMITS,
-    RECEIPT_OVERHEAD_BYTES,
-    STARTS_PERCENT,
-    Limits,
-)
-from ritornello_state.members import (
+from ritornello_state.levels import (
     DECLARATIONS_LEVEL,
     DEFAULTS_LEVEL,
     FUNCTIONS_LEVEL,
@@ -50,11 +42,16 @@ from ritornello_state.members import (
     LINKS_LEVEL,
     RANDOM_IDS_LEVEL,
     TURNS_LEVEL,
-    Members,
-    decode_members,
-    is_members,
-    skipped_ids,
 )
+from ritornello_state.limits import (
+    COUNTER_MAX,
+    LIMIT_RANGES,
+    LIMITS,
+    RECEIPT_OVERHEAD_BYTES,
+    STARTS_PERCENT,
+    Limits,
+)
+from ritornello_state.members import Members, decode_members, is_members, skipped_ids
 from ritornello_state.operations import GROWN, OPERATION_BY_CODE, Operation, field_names, shapes
 from ritornello_state.policy import Policy
 from ritornello_state.records import (

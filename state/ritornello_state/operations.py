@@ -18,8 +18,8 @@ from itertools import product
 from types import NoneType, UnionType
 from typing import ClassVar, TypeVar, cast, dataclass_transform, get_args, get_origin
 
+from ritornello_state.levels import LEVEL
 from ritornello_state.limits import PRIORITY_DEFAULT
-from ritornello_state.members import LEVEL
 
 Target = int | tuple[int, bytes]
 

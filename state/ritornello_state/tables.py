@@ -32,6 +32,7 @@ from ritornello_state.expiries import Expiries
 from ritornello_state.fingerprints import Fingerprints
 from ritornello_state.leases import LeaseCalendar
 from ritornello_state.ledger import Ledger, Undo, mark_stored
+from ritornello_state.levels import LIMITS_LEVEL, LINKS_LEVEL, MARKERS_LEVEL, RESULTS_LEVEL
 from ritornello_state.limits import (
     CHUNK_OVERHEAD_BYTES,
     DELETION_BYTES,
@@ -42,13 +43,7 @@ from ritornello_state.limits import (
     Limits,
 )
 from ritornello_state.links import Links
-from ritornello_state.members import (
-    LIMITS_LEVEL,
-    LINKS_LEVEL,
-    MARKERS_LEVEL,
-    RESULTS_LEVEL,
-    Members,
-)
+from ritornello_state.members import Members
 from ritornello_state.ordered import OrderedInts
 from ritornello_state.packed import PackedSessions
 from ritornello_state.policy import DEFAULT_POLICY, NAMED_POLICY, POLICY_RANGES, Policy

@@ -12,8 +12,8 @@ from ritornello.core import levels
 from ritornello.core.frames import Message
 from ritornello.functions.world.cluster import ClusterWorld
 from ritornello.testing import LocalServer
-from ritornello_state import members
-from ritornello_state.members import DEFAULTS_LEVEL, LEVEL
+from ritornello_state import levels as server_levels
+from ritornello_state.levels import DEFAULTS_LEVEL, LEVEL
 from tests.api.servers import REPLICA, server
 from tests.api.websocket.clients import connect
 from tests.sdk.functions.working import working
@@ -36,9 +36,9 @@ def seen(monkeypatch: pytest.MonkeyPatch) -> list[int]:
 
 def test_client_and_server_agree_on_the_levels() -> None:
     assert levels.NEWEST_LEVEL == LEVEL
-    assert levels.INBOXES_LEVEL == members.INBOXES_LEVEL
+    assert levels.INBOXES_LEVEL == server_levels.INBOXES_LEVEL
     for name in ("FUNCTIONS_LEVEL", "LINKS_LEVEL", "DECLARATIONS_LEVEL", "MARKERS_LEVEL"):
-        assert getattr(levels, name) == getattr(members, name)
+        assert getattr(levels, name) == getattr(server_levels, name)
 
 
 def test_the_features_of_an_older_server_give_a_lower_bound() -> None:

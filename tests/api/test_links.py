@@ -11,8 +11,8 @@ import pytest
 
 from ritornello_api.security.tokens import new_token
 from ritornello_api.websocket.frames import MSGPACK
+from ritornello_state.levels import DEFAULTS_LEVEL
 from ritornello_state.limits import MIB
-from ritornello_state.members import DEFAULTS_LEVEL
 from tests.api.http.client import Client as Caller
 from tests.api.http.client import client
 from tests.api.in_memory import in_memory

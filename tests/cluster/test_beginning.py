@@ -5,7 +5,8 @@ from unittest.mock import Mock
 
 from ritornello_cluster.beginning import Beginning
 from ritornello_cluster.introduction import Introduction
-from ritornello_state.members import LEVEL, decode_members
+from ritornello_state.levels import LEVEL
+from ritornello_state.members import decode_members
 
 
 def test_empty_nodes_beside_a_restored_one_neither_begin_nor_vote():

@@ -6,7 +6,7 @@ from dataclasses import replace
 import pytest
 
 from ritornello_cluster import MembersError, Node
-from ritornello_state.members import LEVEL
+from ritornello_state.levels import LEVEL
 from ritornello_state.operations import New
 from tests.cluster.test_membership import make_older, of_level
 from tests.cluster.test_node import FAST, running, three_nodes

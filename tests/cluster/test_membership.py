@@ -21,7 +21,7 @@ from ritornello_cluster.storage.disk import OsDirectory, make_directory
 from ritornello_cluster.storage.errors import LaterLevelError
 from ritornello_cluster.storage.journal_files import JournalFiles
 from ritornello_cluster.storage.records import Identity
-from ritornello_state.members import FUNCTIONS_LEVEL, LEVEL
+from ritornello_state.levels import FUNCTIONS_LEVEL, LEVEL
 from ritornello_state.operations import New, Send
 from tests.cluster.test_node import (
     FAST,

@@ -7,14 +7,8 @@ import pytest
 
 from ritornello_cluster import Node, SettingsError
 from ritornello_cluster.storage.errors import LaterLevelError
-from ritornello_state.members import (
-    LEVEL,
-    STANDBY_LEVEL,
-    Listed,
-    Members,
-    decode_members,
-    encode_members,
-)
+from ritornello_state.levels import LEVEL, STANDBY_LEVEL
+from ritornello_state.members import Listed, Members, decode_members, encode_members
 from ritornello_state.operations import New
 from tests.cluster.test_membership import all_voters, of_level, one_more_node, votes
 from tests.cluster.test_node import data_of, ready_node, running, single_node, started, three_nodes

@@ -20,8 +20,8 @@ import pytest
 from ritornello import Options
 from ritornello.errors import LimitExceeded
 from ritornello.testing import Cluster
+from ritornello_state.levels import LEVEL
 from ritornello_state.limits import MIB
-from ritornello_state.members import LEVEL
 from tests.crash import programs
 from tests.crash.test_upgrades import source
 

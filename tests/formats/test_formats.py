@@ -23,7 +23,7 @@ from ritornello_cluster.consensus.log import NO_OP
 from ritornello_cluster.replica import ReplicaSettings
 from ritornello_cluster.storage.state_reading import connect, has_table
 from ritornello_state import Backoff, Phase, StateMachine
-from ritornello_state.members import DEFAULTS_LEVEL, LEVEL, LINKS_LEVEL
+from ritornello_state.levels import DEFAULTS_LEVEL, LEVEL, LINKS_LEVEL
 from ritornello_state.operations import NameTheme, New, Send
 from tests import archives
 from tests.formats.write import content, stored

@@ -13,8 +13,8 @@ import pytest
 from ritornello_api.commands.disk import STATE, read_checkpoint
 from ritornello_cluster import Node, OperationError
 from ritornello_state import Phase, StateMachine, encode, encode_batch
+from ritornello_state.levels import INBOXES_LEVEL
 from ritornello_state.limits import SEQUENCE_MAX
-from ritornello_state.members import INBOXES_LEVEL
 from ritornello_state.operations import AcquireSession, Handled, Remove, Send, Store
 from ritornello_state.results import Dropped
 from tests.api.commands.disks import run

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from ritornello_state.members import LEVEL
+from ritornello_state.levels import LEVEL
 from tests.earlier.releases import RELEASES
 from tests.kubernetes import readme
 from tests.kubernetes.release import URL, admin_token, pods, settle, undisturbed
@@ -47,7 +47,10 @@ def test_the_upgrade_keeps_data_tokens_and_values():
         f"--values mine.yaml --set image.tag=at-{commit},podLabels.team=orders"
     )
     settle()
-    source = Path("earlier/state/ritornello_state/members.py").read_text()
+    # The level is in `levels.py`, or up to 0.9.0 in `members.py`.
+    source = "".join(
+        path.read_text() for path in Path("earlier/state/ritornello_state").glob("*.py")
+    )
     [earlier_level] = re.findall(r"^LEVEL: Final = (\d+)", source, re.MULTILINE)
     until(lambda: level() == int(earlier_level))
     before, token = pods(), admin_token()

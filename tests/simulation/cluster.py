@@ -16,8 +16,8 @@ from ritornello_cluster.queues import QueueSettings
 from ritornello_cluster.replica import ReplicaSettings
 from ritornello_cluster.storage.records import Record
 from ritornello_state import Applied, Result, encode
+from ritornello_state.levels import FUNCTIONS_LEVEL, LEVEL, VERDICTS_LEVEL
 from ritornello_state.limits import DAY_MS
-from ritornello_state.members import FUNCTIONS_LEVEL, LEVEL, VERDICTS_LEVEL
 from ritornello_state.operations import DeleteHistory, Erase, SetPolicy
 from ritornello_state.policy import History
 from tests.simulation.backlogs import HANDLERS, Backlog, Workload

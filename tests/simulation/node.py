@@ -19,7 +19,7 @@ from ritornello_cluster.storage.errors import StorageError
 from ritornello_cluster.storage.journal import JournalFiles, JournalSettings
 from ritornello_cluster.storage.records import Identity, Incarnation, Record
 from ritornello_state import Applied, StateMachine
-from ritornello_state.members import DECLARATIONS_LEVEL, LEVEL, READ_INDEX_LEVEL
+from ritornello_state.levels import DECLARATIONS_LEVEL, LEVEL, READ_INDEX_LEVEL
 from tests.simulation.disk import VirtualDirectory
 from tests.simulation.histories import HistoryDisk
 from tests.simulation.network import VirtualNetwork

@@ -10,7 +10,7 @@ from ritornello_cluster.membership import Change
 from ritornello_cluster.read_index import BROADCAST_PERIOD_S, ReadIndex
 from ritornello_cluster.replica import READ_TICK_MS, ReplicaSettings
 from ritornello_state import Phase, Result
-from ritornello_state.members import READ_INDEX_LEVEL
+from ritornello_state.levels import READ_INDEX_LEVEL
 from ritornello_state.operations import New
 from tests.simulation.checks import ViolationError
 from tests.simulation.cluster import WITH_READER, Cluster, simulate, simulated

@@ -11,8 +11,9 @@ import pytest
 from ritornello_cluster.introduction import pack, unpack
 from ritornello_cluster.standbys import Lags
 from ritornello_state import encode
+from ritornello_state.levels import LEVEL, STANDBY_LEVEL
 from ritornello_state.limits import DAY_MS
-from ritornello_state.members import LEVEL, STANDBY_LEVEL, encode_members
+from ritornello_state.members import encode_members
 from ritornello_state.operations import Erase, New
 from tests.simulation.cluster import STANDBY, Cluster, Plan, simulated
 from tests.simulation.store import VirtualArrival

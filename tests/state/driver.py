@@ -18,7 +18,7 @@ from ritornello_state import (
     encode_batch,
 )
 from ritornello_state.layout import FIELDS
-from ritornello_state.members import (
+from ritornello_state.levels import (
     DECLARATIONS_LEVEL,
     DEFAULTS_LEVEL,
     FUNCTIONS_LEVEL,
@@ -29,10 +29,8 @@ from ritornello_state.members import (
     SIGNED_LEVEL,
     TURNS_LEVEL,
     VERDICTS_LEVEL,
-    Listed,
-    Members,
-    encode_members,
 )
+from ritornello_state.members import Listed, Members, encode_members
 from ritornello_state.operations import (
     Acquire,
     Append,

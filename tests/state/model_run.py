@@ -42,7 +42,7 @@ from ritornello_state.errors import (
     TxnAborted,
 )
 from ritornello_state.leases import BUCKET_MS
-from ritornello_state.members import LEVEL
+from ritornello_state.levels import LEVEL
 from ritornello_state.operations import (
     OPERATIONS,
     Txn,

@@ -14,6 +14,7 @@ from ritornello_state import LIMITS, Cause, OnConflict, Phase
 from ritornello_state import operations as op
 from ritornello_state.declaring import hash_of
 from ritornello_state.errors import Malformed, TxnAborted, UnknownOperation, UnsupportedVersion
+from ritornello_state.levels import LEVEL
 from ritornello_state.limits import (
     LIMIT_RANGES,
     MIB,
@@ -25,7 +26,6 @@ from ritornello_state.limits import (
     TRACE_BYTES_MAX,
     Range,
 )
-from ritornello_state.members import LEVEL
 from ritornello_state.operations import (
     Acquire,
     AcquireSession,

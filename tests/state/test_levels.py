@@ -9,7 +9,8 @@ from itertools import islice
 import pytest
 
 from ritornello_state import StateMachine, load
-from ritornello_state.members import LEVEL, is_members
+from ritornello_state.levels import LEVEL
+from ritornello_state.members import is_members
 from tests.profiles import SEED
 from tests.state.disk import Disk, whole
 from tests.state.driver import Driver, level_entry, replay, rich_batches

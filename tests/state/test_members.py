@@ -7,9 +7,9 @@ from hypothesis import strategies as st
 from ritornello_state import StateMachine, encode_batch, load
 from ritornello_state.codec import encode_value
 from ritornello_state.errors import Malformed, Refused
+from ritornello_state.levels import RANDOM_IDS_LEVEL
 from ritornello_state.limits import COUNTER_MAX
 from ritornello_state.members import (
-    RANDOM_IDS_LEVEL,
     Listed,
     Members,
     decode_members,

@@ -41,7 +41,7 @@ from ritornello_api.words.times import duration_ms
 from ritornello_cluster.queues import Callback
 from ritornello_state import Failure, Result
 from ritornello_state.errors import RevisionMismatch, SessionNotFound
-from ritornello_state.members import VERDICTS_LEVEL
+from ritornello_state.levels import VERDICTS_LEVEL
 from ritornello_state.operations import Target
 
 EPOCH = "Ritornello-Epoch"

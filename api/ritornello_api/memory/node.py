@@ -33,7 +33,8 @@ from ritornello_cluster.queues import Batch, Callback, DoubleQueue, QueueSetting
 from ritornello_cluster.reaper import Reaper
 from ritornello_cluster.reasons import reason_of
 from ritornello_state import Failure, Result, StateMachine, encode
-from ritornello_state.members import LEVEL, Listed, Members, encode_members
+from ritornello_state.levels import LEVEL
+from ritornello_state.members import Listed, Members, encode_members
 from ritornello_state.operations import Heartbeat, Tick
 
 _log = logging.getLogger(__name__)

@@ -40,8 +40,8 @@ from ritornello_runs.values import is_sealed_run
 from ritornello_state import Applied, Cause, EventKind, Failure, Phase, Policy, Result
 from ritornello_state.codec import encode_without_messages
 from ritornello_state.errors import LeaseLost, SessionNotFound
+from ritornello_state.levels import VERDICTS_LEVEL
 from ritornello_state.limits import MIB, TIME_MAX_MS
-from ritornello_state.members import VERDICTS_LEVEL
 from ritornello_state.operations import CAUSE_NAMES, Target
 from ritornello_state.policy import DEFAULT_POLICY
 from ritornello_state.records import SCHEDULE_KEY

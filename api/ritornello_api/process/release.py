@@ -9,7 +9,7 @@ from urllib.parse import unquote, urlsplit
 from ritornello_cluster.condition import DISTRIBUTION, version
 from ritornello_cluster.storage import segments, state_schema
 from ritornello_state import machine
-from ritornello_state.members import LEVEL
+from ritornello_state.levels import LEVEL
 
 __all__ = ["commit", "description", "version"]
 

@@ -36,7 +36,7 @@ from ritornello_api.words.identifiers import session_text
 from ritornello_api.words.problems import Problem
 from ritornello_state import Applied, Created, Done, Failure, Outcome
 from ritornello_state.codec import encode_signed
-from ritornello_state.members import SIGNED_LEVEL
+from ritornello_state.levels import SIGNED_LEVEL
 from ritornello_state.operations import Target
 
 _log = logging.getLogger("ritornello_api.audit")

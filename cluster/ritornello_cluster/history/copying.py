@@ -18,8 +18,8 @@ from ritornello_cluster.history.file import HistoryFile
 from ritornello_cluster.history.keeper import Keeper
 from ritornello_cluster.history.rows import Copy, GarbledError, packed, unpacked
 from ritornello_cluster.history.spans import Span
+from ritornello_state.levels import DECLARATIONS_LEVEL
 from ritornello_state.limits import KIB
-from ritornello_state.members import DECLARATIONS_LEVEL
 
 _log = logging.getLogger("ritornello_cluster.history.copying")  # users configure this name
 

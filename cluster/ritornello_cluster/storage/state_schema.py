@@ -48,7 +48,8 @@ from ritornello_state.layout import (
     TURNS_VERSION,
     Identity,
 )
-from ritornello_state.members import LIMITS_LEVEL, Members
+from ritornello_state.levels import LIMITS_LEVEL
+from ritornello_state.members import Members
 
 # The versions of the format. A file has its version in `user_version` too. Raise FORMAT_VERSION
 # whenever LAYOUT_VERSION is raised.

@@ -18,7 +18,8 @@ from ritornello_cluster.storage.disk import OsDirectory, make_directory
 from ritornello_cluster.storage.journal_files import JournalFiles, JournalSettings
 from ritornello_cluster.storage.records import Commit, Entry, Identity
 from ritornello_state import StateMachine, encode, encode_batch
-from ritornello_state.members import STANDBY_LEVEL, Listed, Members, encode_members
+from ritornello_state.levels import STANDBY_LEVEL
+from ritornello_state.members import Listed, Members, encode_members
 from ritornello_state.operations import (
     Acquire,
     Append,

@@ -9,7 +9,7 @@ import pytest
 from ritornello_api.process import release
 from ritornello_api.process.statuses import ExitStatus
 from ritornello_api.server import Server
-from ritornello_state.members import LEVEL
+from ritornello_state.levels import LEVEL
 from tests.api.http.client import Client, client
 from tests.api.servers import READY_S, cluster_of_three, one_more, running
 from tests.waiting import until

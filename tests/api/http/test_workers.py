@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from ritornello_state.members import DEFAULTS_LEVEL, LINKS_LEVEL
+from ritornello_state.levels import DEFAULTS_LEVEL, LINKS_LEVEL
 from tests.api.http.client import Answer, Client, client, token_holders
 from tests.api.in_memory import in_memory
 from tests.api.servers import REPLICA, running, server, three_nodes

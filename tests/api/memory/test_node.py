@@ -23,7 +23,7 @@ from ritornello_state import (
     encode,
     encode_batch,
 )
-from ritornello_state.members import LEVEL
+from ritornello_state.levels import LEVEL
 from ritornello_state.operations import (
     Acquire,
     AcquireSession,

@@ -13,7 +13,7 @@ import ritornello
 import ritornello.sync
 from ritornello.errors import DeadlineExceeded
 from ritornello.testing import LocalServer
-from ritornello_state.members import DECLARATIONS_LEVEL
+from ritornello_state.levels import DECLARATIONS_LEVEL
 from tests.api.http.client import Client
 from tests.api.servers import REPLICA, server
 from tests.sdk.cli.commands import Shell

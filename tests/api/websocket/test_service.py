@@ -18,7 +18,7 @@ from ritornello_api.websocket.frames import FRAME_REQUESTS_MAX, JSON
 from ritornello_api.words import requests as ask
 from ritornello_cluster.failures import TimedOut
 from ritornello_state import Phase
-from ritornello_state.members import LEVEL
+from ritornello_state.levels import LEVEL
 from ritornello_state.operations import SetLimits, SetPolicy, Touch
 from tests.api.held_back import HeldBack
 from tests.api.http.client import token_holders

@@ -47,7 +47,7 @@ from ritornello_cluster.storage.state_schema import (
 )
 from ritornello_state import Capture, Item
 from ritornello_state.layout import FIELDS
-from ritornello_state.members import (
+from ritornello_state.levels import (
     DECLARATIONS_LEVEL,
     DEFAULTS_LEVEL,
     FUNCTIONS_LEVEL,
@@ -55,10 +55,8 @@ from ritornello_state.members import (
     LINKS_LEVEL,
     RESULTS_LEVEL,
     VERDICTS_LEVEL,
-    Listed,
-    Members,
-    encode_members,
 )
+from ritornello_state.members import Listed, Members, encode_members
 from ritornello_state.operations import Append, New, Remove, Replace, Send
 from ritornello_state.policy import POLICY_RANGES
 from ritornello_state.records import SESSION, THEME

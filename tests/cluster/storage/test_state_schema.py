@@ -45,8 +45,7 @@ from ritornello_state.layout import (
     TURNS_VERSION,
     fields_of,
 )
-from ritornello_state.limits import LIMIT_RANGES
-from ritornello_state.members import (
+from ritornello_state.levels import (
     DECLARATIONS_LEVEL,
     DEFAULTS_LEVEL,
     FUNCTIONS_LEVEL,
@@ -55,10 +54,9 @@ from ritornello_state.members import (
     RESULTS_LEVEL,
     TURNS_LEVEL,
     VERDICTS_LEVEL,
-    Listed,
-    Members,
-    encode_members,
 )
+from ritornello_state.limits import LIMIT_RANGES
+from ritornello_state.members import Listed, Members, encode_members
 from ritornello_state.operations import Append, New, SetPolicy, Store, Tick
 from ritornello_state.policy import ranges_at
 from ritornello_state.records import (

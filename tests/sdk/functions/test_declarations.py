@@ -19,7 +19,7 @@ import ritornello
 from ritornello.errors import NotConnected
 from ritornello.functions.working.presence import Presence
 from ritornello.testing import LocalServer
-from ritornello_state.members import LINKS_LEVEL
+from ritornello_state.levels import LINKS_LEVEL
 from tests.api.servers import REPLICA, server
 from tests.sdk.functions.working import working
 

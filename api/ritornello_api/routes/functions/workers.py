@@ -17,8 +17,8 @@ from ritornello_api.words.problems import Refusal, bad_request, refusal
 from ritornello_api.words.requests import Theme
 from ritornello_state import encode
 from ritornello_state.declaring import hash_of
+from ritornello_state.levels import TURNS_LEVEL
 from ritornello_state.limits import WORKER_CHARS_MAX, WORKER_RENEWS_MS
-from ritornello_state.members import TURNS_LEVEL
 from ritornello_state.operations import Declare, Leave, Renew
 from ritornello_state.policy import History
 
