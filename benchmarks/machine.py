@@ -41,7 +41,7 @@ def describe(directory: Path | None = None) -> str:
 
 
 def _is_compiled() -> bool:
-    found = find_spec("ritornello_state.machine")
+    found = find_spec("ritornello_state.tables")
     return found is not None and not str(found.origin).endswith(".py")
 
 

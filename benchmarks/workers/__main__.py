@@ -34,7 +34,7 @@ _PACKAGES = {"redis": ("redis", "hiredis"), "nats": ("nats",), "etcd": ("aetcd",
 _FIND_BUILD = """
 from importlib.util import find_spec
 import ritornello
-print("client", ritornello.__file__, "and server", find_spec("ritornello_state.machine").origin)
+print("client", ritornello.__file__, "and server", find_spec("ritornello_state.tables").origin)
 """
 
 
