@@ -21,45 +21,75 @@ NEW_NAMES = {
 
 # Modules that have moved within `ritornello_api`: the old package, the new one, and their names.
 MOVED = (
-    ("", "holding.", "budget consumers waiting"),
     ("", "http.", "openapi"),
     ("", "node.", "gateway"),
     ("", "process.", "descriptors release signals statuses"),
     ("", "runs.", "questions"),
     ("", "sessions.", "listing"),
     ("", "telemetry.", "audit health logs metrics tracing"),
-    ("", "words.", "answers identifiers problems requests tracecontext"),
+    ("", "schemas.", "identifiers problems requests tracecontext"),
     ("commands.", "dev.", "chaos"),
-    ("holding.", "node.", "stays"),
     ("http.", "routes.cluster.", "activity health members metrics snapshots"),
     ("http.", "routes.functions.", "workers"),
     ("http.", "routes.runs.", "questions"),
     ("http.", "routes.sessions.", "consumers events listing operate output themes"),
     ("http.", "routes.site.", "access console document"),
-    ("runs.", "routes.runs.", "actions answers calling changing counts erasing"),
-    ("runs.", "routes.runs.", "finding history lists reading requests shortening"),
+    ("runs.", "routes.runs.", "actions counts erasing history lists requests"),
     ("security.", "login.", "provider"),
     ("security.", "telemetry.", "audit"),
-    ("websocket.", "telemetry.", "meters"),
     ("words.", "node.", "views"),
 )
 # Modules that have also changed their own names.
 RENAMED = {
+    "answers": "schemas.responses",
+    "budget": "operators.error_budget",
     "commands.dev": "dev.command",
+    "consumers": "operators.consumer_operator",
     "histories": "runs.history_search",
     "history": "sessions.recent_events",
+    "holding": "operators",  # Python imports it before `holding.history`
     "holding.history": "sessions.recent_events",
+    "holding.stays": "node.affinity",
     "http.cluster": "routes.cluster.status",
     "http.functions": "routes.functions.declared",
     "http.routes": "routes.table",
     "http.sessions": "routes.sessions.operations",
     "names": "sessions.theme_names",
+    "runs.answers": "routes.runs.responses",
+    "runs.calling": "routes.runs.start_and_send",
+    "runs.changing": "routes.runs.cancel_and_repair",
+    "runs.finding": "routes.runs.lookup",
+    "runs.reading": "routes.runs.show",
     "runs.remembered": "routes.runs.deleting",
     "runs.routes": "routes.runs.table",
+    "runs.shortening": "routes.runs.retention",
     "security.command": "commands.new_token",
-    "security.login": "login.people",
+    "security.login": "login.oidc",
     "security.repairs": "telemetry.audited_changes",
     "telemetry.audited_repairs": "telemetry.audited_changes",
+    "waiting": "operators.long_poll",
+    "websocket.meters": "telemetry.counters",
+    "words": "schemas",  # Python imports it before `words.views`
+}
+# Modules of the old packages that have moved since. Only these full names find them.
+MOVED_LATER = {
+    "api.commands.rebirth": "ritornello_api.commands.new_cluster",
+    "api.http.answering": "ritornello_api.http.responses",
+    "api.http.paths": "ritornello_api.http.router",
+    "api.websocket.outbox": "ritornello_api.websocket.send_queue",
+    "cluster.copies": "ritornello_cluster.backups",
+    "cluster.meters": "ritornello_cluster.metrics",
+    "cluster.queues": "ritornello_cluster.double_queue",
+    "state.execution": "ritornello_state.apply.session_operations",
+    "state.expiries": "ritornello_state.indexes.expiries",
+    "state.layout": "ritornello_state.checkpoints.layout",
+    "state.leases": "ritornello_state.indexes.leases",
+    "state.ledger": "ritornello_state.checkpoints.change_tracker",
+    "state.loading": "ritornello_state.loading.loader",
+    "state.machine": "ritornello_state.state_machine",
+    "state.ordered": "ritornello_state.containers.ordered_ints",
+    "state.roll": "ritornello_state.containers.id_index",
+    "state.upkeep": "ritornello_state.apply.admin_operations",
 }
 _MOVED = {
     f"ritornello_api.{old}{name}": f"ritornello_api.{new}{name}"
@@ -69,6 +99,8 @@ _MOVED = {
 
 
 def _new_name(name: str) -> str:
+    if name in MOVED_LATER:
+        return MOVED_LATER[name]
     top, dot, rest = name.partition(".")
     new_name = NEW_NAMES.get(top, top) + dot + rest
     return _MOVED.get(new_name, new_name)

@@ -14,9 +14,9 @@ from pathlib import Path
 from typing import Any
 
 from helm.settings import json_schema
+from ritornello_api.schemas.identifiers import THEME_PATTERN
 from ritornello_api.security.principals import Scope
 from ritornello_api.security.tokens_file import NAME_CHARS_MAX
-from ritornello_api.words.identifiers import THEME_PATTERN
 
 CHART = Path(__file__).parent / "ritornello"
 

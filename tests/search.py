@@ -25,7 +25,7 @@ SEARCHES = {
     "rollouts": "{python} -m tests.sdk.functions.generator.rollouts --first {seed} --seeds 20",
     "schedules": "{python} -m tests.sdk.functions.generator.deployments --first {seed} --seeds 200",
     "kills": "{python} -m tests.crash --seed {seed} --steps 50",
-    "models": f"{_TESTS} --tier=long tests/state tests/cluster/storage tests/api/holding",
+    "models": f"{_TESTS} --tier=long tests/state tests/cluster/storage tests/api/operators",
     "undo": f"{_TESTS} --tier=long tests/sdk/functions/test_undo.py",
     "workers": f"{_TESTS} --tier=long tests/sdk/cli/test_crossing.py",
     "disks": f"{_TESTS} -n0 --tier=long tests/crash -k 'power or disks'",

@@ -8,7 +8,7 @@ from packaging.version import Version
 
 from ritornello_cluster.storage import segments, state_schema
 from ritornello_runs.records import MARKERS
-from ritornello_state.layout import version_at
+from ritornello_state.checkpoints.layout import version_at
 from ritornello_state.levels import LEVEL, LINKS_LEVEL, MARKERS_LEVEL
 
 ROOT = Path(__file__).parents[1]

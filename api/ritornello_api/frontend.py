@@ -5,15 +5,17 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Protocol
 
-from ritornello_api.holding.budget import ErrorBudget
-from ritornello_api.holding.consumers import Consumers
-from ritornello_api.holding.endings import Endings
-from ritornello_api.holding.waiting import Waiters
 from ritornello_api.node.gateway import Gateway
-from ritornello_api.output.following import Following
+from ritornello_api.operators.consumer_operator import Consumers
+from ritornello_api.operators.end_waiters import Endings
+from ritornello_api.operators.error_budget import ErrorBudget
+from ritornello_api.operators.long_poll import Waiters
+from ritornello_api.output.live_output import Following
 from ritornello_api.runs.children import KeptChildren
 from ritornello_api.runs.history_search import HistorySearch
 from ritornello_api.runs.questions import Questions
+from ritornello_api.schemas.problems import Refusal, of_failure
+from ritornello_api.schemas.requests import seconds_to_ms
 from ritornello_api.security import Authenticator, Principal
 from ritornello_api.sessions.recent_events import RecentEvents
 from ritornello_api.sessions.theme_names import Names
@@ -21,21 +23,19 @@ from ritornello_api.settings.addresses import is_loopback
 from ritornello_api.settings.build import HttpSettings
 from ritornello_api.telemetry.activity import Activity
 from ritornello_api.telemetry.audit import Audit
+from ritornello_api.telemetry.counters import WebSocketMeters
 from ritornello_api.telemetry.dropped_messages import DroppedMessages
 from ritornello_api.telemetry.evictions import Evictions
 from ritornello_api.telemetry.health import Health
-from ritornello_api.telemetry.meters import WebSocketMeters
 from ritornello_api.telemetry.metrics import Metrics
 from ritornello_api.telemetry.tracing import Tracing
 from ritornello_api.telemetry.warning_list import WarningList
-from ritornello_api.words.problems import Refusal, of_failure
-from ritornello_api.words.requests import seconds_to_ms
 from ritornello_state import Failure, Result
 from ritornello_state.errors import SessionNotFound
 from ritornello_state.operations import Target
 
 if TYPE_CHECKING:  # The module needs the extra `login`, which may be missing.
-    from ritornello_api.login.people import Login
+    from ritornello_api.login.oidc import Login
 
 Known = Callable[[Refusal | None], object]
 

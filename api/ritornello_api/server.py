@@ -24,10 +24,10 @@ from typing import Any
 import uvloop
 
 from ritornello_api.frontend import FrontEnd
-from ritornello_api.holding.budget import ErrorBudget
 from ritornello_api.http.app import Http
 from ritornello_api.http.listening import HttpListener
 from ritornello_api.node.gateway import Gateway
+from ritornello_api.operators.error_budget import ErrorBudget
 from ritornello_api.process import descriptors, signals
 from ritornello_api.process.statuses import ExitStatus, disk_status
 from ritornello_api.routes.site import console
@@ -38,9 +38,9 @@ from ritornello_api.telemetry import logs
 from ritornello_api.telemetry.health import Health
 from ritornello_api.telemetry.tracing import Tracing
 from ritornello_cluster import Address, MisalignedError, RemovedError, SettingsError
+from ritornello_cluster.error_text import reason_of
 from ritornello_cluster.network.errors import NetworkError
 from ritornello_cluster.network.settings import Bind
-from ritornello_cluster.reasons import reason_of
 from ritornello_cluster.storage.errors import StorageError
 
 _log = logging.getLogger(__name__)
@@ -206,7 +206,7 @@ class Server:
             _log.info("%s serves %s://%s", self.settings.node.node_id, scheme, Address(host, port))
 
     async def _start_login(self, tokens: Tokens) -> None:
-        from ritornello_api.login.people import Login  # noqa: PLC0415 - needs the extra `login`
+        from ritornello_api.login.oidc import Login  # noqa: PLC0415 - needs the extra `login`
 
         login = await asyncio.to_thread(Login, self.settings.login, tokens)
         self.front.tokens = login

@@ -1,11 +1,11 @@
 """Decides when to write a checkpoint, and how far to truncate the log after it.
 
 The changes since the last checkpoint go to the store in pieces, while batches continue (see
-`ritornello_state.ledger`). The store writes them in one transaction, with the index of the last
-applied entry. Then the log is truncated, except for entries that followers still need. If the log
-has become too large, these entries are dropped too, and the followers get a snapshot. After an
-erasure, they are kept in memory but not on disk. So no follower delays the erasure, and a slow
-follower can still catch up.
+`ritornello_state.checkpoints.change_tracker`). The store writes them in one transaction, with the
+index of the last applied entry. Then the log is truncated, except for entries that followers still
+need. If the log has become too large, these entries are dropped too, and the followers get a
+snapshot. After an erasure, they are kept in memory but not on disk. So no follower delays the
+erasure, and a slow follower can still catch up.
 
 Entries before a checkpoint are never applied again. So a checkpoint is committed only when the
 history has synced the runs that these entries have ended.

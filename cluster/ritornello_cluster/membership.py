@@ -4,7 +4,7 @@ A member is identified by its disk, not by its name. A node that has lost its da
 votes, so it returns as a learner, which gets all entries but does not vote. The node gets its vote
 back when it has caught up. New nodes join in the same way. Only `standbys` never get a vote.
 
-`beginning` creates the first list.
+`bootstrap` creates the first list.
 """
 
 import logging
@@ -13,12 +13,12 @@ from random import Random
 from typing import NamedTuple
 
 from ritornello_cluster import standbys
-from ritornello_cluster.beginning import Beginning
+from ritornello_cluster.bootstrap import Beginning
 from ritornello_cluster.consensus.guards import Guards
 from ritornello_cluster.consensus.host import Host
 from ritornello_cluster.consensus.member import Member
 from ritornello_cluster.consensus.messages import MemberChange, MemberChangeAnswered
-from ritornello_cluster.introduction import Introduction
+from ritornello_cluster.node_info import Introduction
 from ritornello_state.levels import STANDBY_LEVEL
 from ritornello_state.members import Listed, Members, encode_members
 

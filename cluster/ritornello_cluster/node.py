@@ -20,11 +20,12 @@ from functools import partial
 from typing import Any, Protocol, Self
 
 from ritornello_cluster import reports
-from ritornello_cluster.collector import Collector
+from ritornello_cluster.backups import CopyInUseError, StateCopy, copied
 from ritornello_cluster.consensus import messages
 from ritornello_cluster.consensus.log import Log, Recovered
 from ritornello_cluster.consensus.messages import MalformedMessageError
-from ritornello_cluster.copies import CopyInUseError, StateCopy, copied
+from ritornello_cluster.double_queue import Callback, Caller, Waiting
+from ritornello_cluster.error_text import reason_of
 from ritornello_cluster.failures import (
     ClusterError,
     MembersError,
@@ -33,11 +34,11 @@ from ritornello_cluster.failures import (
     SettingsError,
     Stopping,
 )
+from ritornello_cluster.gc_tuning import Collector
 from ritornello_cluster.history.keeper import Keeper
 from ritornello_cluster.history.writer import HistoryThread, Writer
-from ritornello_cluster.introduction import Introduction
 from ritornello_cluster.membership import Change
-from ritornello_cluster.meters import NodeMeters, Survey, survey
+from ritornello_cluster.metrics import NodeMeters, Survey, survey
 from ritornello_cluster.network.errors import (
     BindError,
     MalformedPayloadError,
@@ -49,8 +50,7 @@ from ritornello_cluster.network.settings import Address, addresses_in
 from ritornello_cluster.network.settings import Identity as NetworkIdentity
 from ritornello_cluster.network.tls import TlsSource
 from ritornello_cluster.network.transport import Greeter, Transport, check_security
-from ritornello_cluster.queues import Callback, Caller, Waiting
-from ritornello_cluster.reasons import reason_of
+from ritornello_cluster.node_info import Introduction
 from ritornello_cluster.recovery import align, check_presence
 from ritornello_cluster.replica import Replica
 from ritornello_cluster.reports import MemberStatus, Status

@@ -17,30 +17,30 @@ from random import Random
 from time import perf_counter
 from typing import Final, Protocol
 
+from ritornello_cluster.availability import Outage
 from ritornello_cluster.checkpoints import Checkpoints, CheckpointSettings, Store
 from ritornello_cluster.clock import COMPARE_S, Clock
-from ritornello_cluster.condition import UNKNOWN, Condition, pack, unpack
 from ritornello_cluster.consensus import messages
 from ritornello_cluster.consensus.guards import ALL_GUARDS, Guards
 from ritornello_cluster.consensus.host import Host, Network, Timer, Write
 from ritornello_cluster.consensus.log import NO_OP, Log
 from ritornello_cluster.consensus.member import ConsensusSettings, Member
 from ritornello_cluster.consensus.messages import MalformedMessageError, Message
+from ritornello_cluster.disk_space import refusal_for
+from ritornello_cluster.double_queue import Batch, Callback, DoubleQueue, QueueSettings
+from ritornello_cluster.error_text import reason_of
 from ritornello_cluster.failures import RemovedError
-from ritornello_cluster.handovers import Handovers
 from ritornello_cluster.histogram import Histogram
-from ritornello_cluster.history.copying import Copying
+from ritornello_cluster.history.backfill import Copying
 from ritornello_cluster.history.keeper import Keeper
-from ritornello_cluster.introduction import NOBODY, Introduction
+from ritornello_cluster.leadership_transfer import Handovers
 from ritornello_cluster.membership import Membership
 from ritornello_cluster.memory import may_replace
-from ritornello_cluster.meters import DURATION_BUCKETS_S, LATENCY_BUCKETS_S
-from ritornello_cluster.outage import Outage
-from ritornello_cluster.queues import Batch, Callback, DoubleQueue, QueueSettings
+from ritornello_cluster.metrics import DURATION_BUCKETS_S, LATENCY_BUCKETS_S
+from ritornello_cluster.node_info import NOBODY, Introduction
+from ritornello_cluster.peer_status import UNKNOWN, Condition, pack, unpack
 from ritornello_cluster.read_index import ReadIndex
 from ritornello_cluster.reaper import Reaper
-from ritornello_cluster.reasons import reason_of
-from ritornello_cluster.room import refusal_for
 from ritornello_cluster.snapshots import Snapshots
 from ritornello_cluster.standbys import Lags
 from ritornello_cluster.startup import Startup
@@ -430,7 +430,7 @@ class Replica:
         if not self.is_stopped:
             self.member.receive(peer, payload)
 
-    # `queues.Sender`
+    # `double_queue.Sender`
 
     def is_open(self) -> bool:
         if self.is_leader:

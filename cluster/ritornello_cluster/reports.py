@@ -5,9 +5,9 @@ from collections.abc import Container, Iterable
 from dataclasses import dataclass
 from typing import Literal
 
-from ritornello_cluster.condition import UNKNOWN, Condition, version
-from ritornello_cluster.meters import NodeMeters, PeerMeters
+from ritornello_cluster.metrics import NodeMeters, PeerMeters
 from ritornello_cluster.network.transport import Transport
+from ritornello_cluster.peer_status import UNKNOWN, Condition, version
 from ritornello_cluster.replica import Replica
 from ritornello_cluster.settings import NodeSettings
 from ritornello_cluster.storage.journal import Journal

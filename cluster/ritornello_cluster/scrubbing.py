@@ -14,9 +14,9 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 from pathlib import Path
 
-from ritornello_cluster.copies import answer_of
+from ritornello_cluster.backups import answer_of
+from ritornello_cluster.error_text import reason_of
 from ritornello_cluster.history.keeper import Keeper
-from ritornello_cluster.reasons import reason_of
 from ritornello_cluster.replica import Replica
 from ritornello_cluster.storage.checkpoint import CheckpointThread
 from ritornello_cluster.storage.errors import StorageError

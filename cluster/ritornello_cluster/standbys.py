@@ -8,7 +8,7 @@ from collections import deque
 from collections.abc import Collection
 
 from ritornello_cluster.consensus.member import Member
-from ritornello_cluster.introduction import Introduction
+from ritornello_cluster.node_info import Introduction
 from ritornello_state.levels import STANDBY_LEVEL
 
 _SAMPLE_S = 1.0

@@ -12,9 +12,9 @@ wait happens once, so a later fault between two followers does not make them unr
 
 from collections.abc import Mapping
 
-from ritornello_cluster.condition import Condition
 from ritornello_cluster.consensus.host import Host
 from ritornello_cluster.consensus.member import Member
+from ritornello_cluster.peer_status import Condition
 
 # Twice the time for which Kubernetes caches names. A fault that lasts longer is not worth waiting
 # for, because the node can serve its clients.

@@ -23,20 +23,22 @@ all nodes that apply the same log have the same state. The only dependency is ms
 Why not ...
 
 * ... objects with behaviour (`session.append(data)`)? Each change of a session must update the
-  indexes, respect the limits, allow a rollback, and reach the checkpoint. `tables` and `ledger` do
-  this for all operations, so no operation can forget one of these steps.
+  indexes, respect the limits, allow a rollback, and reach the checkpoint. `tables` and
+  `change_tracker` do this for all operations, so no operation can forget one of these steps.
 * ... SQLite in memory? SQLite has transactions and indexes, but each operation would need several
   statements.
 * ... copy the state for a checkpoint, or fork? A copy or a fork costs time for all sessions,
   although only a few have changed. The ledger copies only records that change while a checkpoint is
   written.
-* ... heaps of deadlines? See `ordered` and `leases`.
+* ... heaps of deadlines? See `ordered_ints` and `leases`.
 * ... exceptions as results? Results are stored and compared, but an exception keeps its stack
   frames in memory.
 
 See also `docs/design.md`.
 """
 
+from ritornello_state.checkpoints.change_tracker import Capture
+from ritornello_state.checkpoints.layout import FIELDS, LAYOUT_VERSION, Item
 from ritornello_state.codec import (
     BATCH_VERSION,
     encode,
@@ -45,19 +47,17 @@ from ritornello_state.codec import (
     targets_of_send,
     themes_of_new,
 )
-from ritornello_state.deletions import Deleted
 from ritornello_state.ended import End, Ended
 from ritornello_state.errors import DamagedStateError, Failure, Outcome
 from ritornello_state.events import Event, EventKind
-from ritornello_state.layout import FIELDS, LAYOUT_VERSION, Item
-from ritornello_state.ledger import Capture
+from ritornello_state.indexes.tombstones import Deleted
 from ritornello_state.limits import LIMITS, Limits, NodeLimits
-from ritornello_state.loading import Loader, load
-from ritornello_state.machine import Applied, StateMachine
+from ritornello_state.loading.loader import Loader, load
 from ritornello_state.operations import Cause, OnConflict, Operation
 from ritornello_state.policy import Backoff, Policy
 from ritornello_state.records import HistoryEntry, Session, Theme
 from ritornello_state.results import Acquired, Created, Done, Dropped, Linked, Result, Sent, Stored
+from ritornello_state.state_machine import Applied, StateMachine
 from ritornello_state.transitions import TRANSITIONS, Act, Actor, Phase, Transition
 
 __all__ = [

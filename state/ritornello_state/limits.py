@@ -77,8 +77,8 @@ SHORTENED_MAX: Final = 1000  # results in one ShortenKeep, for the same reason a
 
 SMALL_RESULT_BYTES: Final = 3000  # a larger result may stay unpacked
 
-# What a small result counts at levels 10 and 11: see `discounts`. Nodes of earlier releases count
-# the same, so these values must not change.
+# What a small result counts at levels 10 and 11: see `size_accounting`. Nodes of earlier releases
+# count the same, so these values must not change.
 RESULT_OVERHEAD_BYTES: Final = 230
 RESULT_HISTORY_BYTES: Final = 20  # per history entry; a result has at least one entry
 RESULT_KEY_BYTES: Final = 80

@@ -481,7 +481,7 @@ class ForgetFunction(Operation):
 class DeleteHistory(Operation):
     """Delete what the history has of a session so far. Returns None.
 
-    The state remembers the deletion for `keep_ms`: see `deletions`.
+    The state remembers the deletion for `keep_ms`: see `tombstones`.
     """
 
     session_id: int

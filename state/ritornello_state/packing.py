@@ -14,7 +14,8 @@ caller knows it, and so are the fields of a lease.
 from collections.abc import Sequence
 from typing import Any, Final
 
-from ritornello_state import codec, layout
+from ritornello_state import codec
+from ritornello_state.checkpoints import layout
 from ritornello_state.limits import CHUNK_OVERHEAD_BYTES, SESSION_OVERHEAD_BYTES
 from ritornello_state.records import ID_BITS, HistoryEntry, Session, Theme
 from ritornello_state.transitions import Phase

@@ -8,10 +8,12 @@ its theme and its consumer, and these know sessions only by id.
 
 from typing import ClassVar, Final, NamedTuple
 
-from ritornello_state.blocks import Blocks
-from ritornello_state.discounts import Discounts
+from ritornello_state.containers.blocks import Blocks
+from ritornello_state.containers.group_queues import Groups
+from ritornello_state.containers.id_index import Roll
+from ritornello_state.containers.ordered_ints import OrderedInts
+from ritornello_state.containers.sharded_dict import Shards
 from ritornello_state.errors import Failure
-from ritornello_state.groups import Groups
 from ritornello_state.limits import (
     CHUNK_OVERHEAD_BYTES,
     DECLARATION_OVERHEAD_BYTES,
@@ -30,11 +32,9 @@ from ritornello_state.limits import (
     WORKER_OVERHEAD_BYTES,
 )
 from ritornello_state.operations import Cause
-from ritornello_state.ordered import OrderedInts
 from ritornello_state.policy import DEFAULT_POLICY, Defaults, Policy
 from ritornello_state.results import Result, weight
-from ritornello_state.roll import Roll
-from ritornello_state.shards import Shards
+from ritornello_state.size_accounting import Discounts
 from ritornello_state.transitions import ACTIVE, DONE, NOTHING, READY, STORED, WAITING, Phase
 
 # The kinds of records, in the order of a checkpoint: records refer only to earlier ones.
@@ -94,7 +94,7 @@ class HistoryEntry(NamedTuple):
 
 
 class Record:
-    """Base class of all records. Its fields belong to `ledger`, which tracks every change."""
+    """Base class of all records. Its fields belong to `change_tracker`."""
 
     __slots__ = ("captured", "digest", "mark", "saved")
     kind: ClassVar[int]
@@ -750,7 +750,7 @@ class Removal(NamedTuple):
 
 
 class Function(Record):
-    """A theme that workers have declared: see `declaring`."""
+    """A theme that workers have declared: see `worker_operations`."""
 
     kind = FUNCTION
     changeable: ClassVar[tuple[str, ...]] = ("removal",)
@@ -833,7 +833,7 @@ class Pulse(Record):
 
 
 class Deletion(Record):
-    """Says that rows of a session were deleted from the history: see `deletions`."""
+    """Says that rows of a session were deleted from the history: see `tombstones`."""
 
     __slots__ = ("expires_ms", "log_index", "only_details", "session_id")
     kind = DELETION

@@ -24,14 +24,20 @@ from itertools import chain, starmap
 from typing import Final
 
 from ritornello_state import packing, records
-from ritornello_state.deletions import ERASURE, Deletions
-from ritornello_state.discounts import Discounts
+from ritornello_state.checkpoints.change_tracker import Ledger, Undo, mark_stored
+from ritornello_state.containers.ordered_ints import OrderedInts
+from ritornello_state.containers.sharded_dict import Shards
 from ritornello_state.errors import Failure, LimitExceeded, Malformed, Refused
 from ritornello_state.events import EventKind, RawEvent
-from ritornello_state.expiries import Expiries
-from ritornello_state.fingerprints import Fingerprints
-from ritornello_state.leases import LeaseCalendar
-from ritornello_state.ledger import Ledger, Undo, mark_stored
+from ritornello_state.indexes.due_index import Sleeping
+from ritornello_state.indexes.expiries import Expiries
+from ritornello_state.indexes.fingerprints import Fingerprints
+from ritornello_state.indexes.leases import LeaseCalendar
+from ritornello_state.indexes.links import Links
+from ritornello_state.indexes.packed_sessions import PackedSessions
+from ritornello_state.indexes.starts import Starts
+from ritornello_state.indexes.superseded import SupersededResults
+from ritornello_state.indexes.tombstones import ERASURE, Deletions
 from ritornello_state.levels import LIMITS_LEVEL, LINKS_LEVEL, MARKERS_LEVEL, RESULTS_LEVEL
 from ritornello_state.limits import (
     CHUNK_OVERHEAD_BYTES,
@@ -42,10 +48,7 @@ from ritornello_state.limits import (
     THEME_MAX,
     Limits,
 )
-from ritornello_state.links import Links
 from ritornello_state.members import Members
-from ritornello_state.ordered import OrderedInts
-from ritornello_state.packed import PackedSessions
 from ritornello_state.policy import DEFAULT_POLICY, NAMED_POLICY, POLICY_RANGES, Policy
 from ritornello_state.records import (
     HELD_MS,
@@ -78,10 +81,7 @@ from ritornello_state.records import (
     Worker,
 )
 from ritornello_state.results import Created, Result
-from ritornello_state.shards import Shards
-from ritornello_state.sleeping import Sleeping
-from ritornello_state.starts import Starts
-from ritornello_state.superseded import SupersededResults
+from ritornello_state.size_accounting import Discounts
 from ritornello_state.transitions import (
     ACTIVE,
     DONE,
@@ -171,9 +171,9 @@ class Tables:
 
         # Checked at the end of the batch. These are dicts, not sets, to keep the order:
         self.idle: dict[Theme | Consumer, None] = {}  # dropped if they have no sessions
-        # Themes whose `roll` may have many ids of removed sessions. They are not in `idle`, because
-        # all nodes must drop the same themes at the same time. `to_tidy` may differ between nodes:
-        # it is empty after loading a checkpoint.
+        # Themes whose `id_index` may have many ids of removed sessions. They are not in `idle`,
+        # because all nodes must drop the same themes at the same time. `to_tidy` may differ between
+        # nodes: it is empty after loading a checkpoint.
         self.to_tidy: dict[Theme, None] = {}
         # Ids of sessions whose messages are dropped if the session is done or removed.
         self.unneeded: dict[int, None] = {}

@@ -13,11 +13,11 @@ import itertools
 from collections.abc import Callable
 from typing import Any, NamedTuple
 
-from ritornello_api.holding.budget import ErrorBudget
+from ritornello_api.node.affinity import Stays
 from ritornello_api.node.gateway import Gateway
-from ritornello_api.node.stays import Stays
+from ritornello_api.operators.error_budget import ErrorBudget
+from ritornello_cluster.double_queue import Callback
 from ritornello_cluster.failures import TimedOut
-from ritornello_cluster.queues import Callback
 from ritornello_state import Failure, Operation, Result, StateMachine, encode, encode_batch
 from ritornello_state.operations import Tick
 

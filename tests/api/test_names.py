@@ -2,8 +2,8 @@
 
 import pytest
 
+from ritornello_api.schemas.identifiers import theme_number
 from ritornello_api.security.tokens_file import parse_file
-from ritornello_api.words.identifiers import theme_number
 from tests.api.http.client import Client
 from tests.api.websocket.clients import Client as WebSocket
 

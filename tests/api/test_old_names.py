@@ -47,7 +47,7 @@ def test_modules_that_have_moved_are_found(tmp_path: Path) -> None:
         "import old_names\n"  # the installed copy may be older
         "import api.requests, ritornello_api.problems, ritornello_api.commands.chaos\n"
         "from ritornello_api import requests\n"
-        "from ritornello_api.words import problems, requests as moved\n"
+        "from ritornello_api.schemas import problems, requests as moved\n"
         "assert api.requests is requests is moved\n"
         "assert ritornello_api.problems is problems\n"
         "assert ritornello_api.commands.chaos.__name__ == 'ritornello_api.dev.chaos'"

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Literal
 import pytest
 
 import ritornello
-from ritornello_api.words.identifiers import theme_number
+from ritornello_api.schemas.identifiers import theme_number
 from tests.api.http.client import client
 from tests.api.security.files import entry
 from tests.api.servers import REPLICA, Running, server

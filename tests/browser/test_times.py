@@ -4,7 +4,7 @@ from typing import TYPE_CHECKING
 
 import pytest
 
-from ritornello_api.words.times import duration_ms
+from ritornello_api.schemas.times import duration_ms
 from tests.api.servers import Running
 
 if TYPE_CHECKING:

@@ -27,8 +27,8 @@ from ritornello_cluster import (
 )
 from ritornello_cluster.checkpoints import CheckpointSettings
 from ritornello_cluster.consensus.member import ConsensusSettings
+from ritornello_cluster.double_queue import QueueSettings
 from ritornello_cluster.network.transport import Transport
-from ritornello_cluster.queues import QueueSettings
 from ritornello_cluster.replica import ReplicaSettings
 from ritornello_cluster.storage.disk import OsDirectory, OsFile
 from ritornello_cluster.storage.errors import (

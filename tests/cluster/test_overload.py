@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from ritornello_cluster import Node, OperationError
-from ritornello_cluster.queues import QueueSettings
+from ritornello_cluster.double_queue import QueueSettings
 from ritornello_state import Created, Operation
 from ritornello_state.operations import Await, Claim, Finish, Idempotent, New
 from tests.cluster.test_node import FAST, single_node

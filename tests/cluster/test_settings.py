@@ -11,8 +11,8 @@ from ritornello_cluster import Address, Node, NodeSettings, SettingsError
 from ritornello_cluster.checkpoints import CheckpointSettings
 from ritornello_cluster.consensus.member import ConsensusSettings
 from ritornello_cluster.consensus.messages import Append, Chunk, Forward, encode
+from ritornello_cluster.double_queue import QueueSettings
 from ritornello_cluster.network.settings import TRANSPORT_RANGES, TransportSettings
-from ritornello_cluster.queues import QueueSettings
 from ritornello_cluster.replica import ReplicaSettings
 from ritornello_cluster.storage.disk import OsDirectory
 from ritornello_cluster.storage.journal_files import JournalFiles, JournalSettings

@@ -23,10 +23,10 @@ import uvloop
 
 from ritornello_cluster import Address, Node, NodeSettings, Security
 from ritornello_cluster.checkpoints import CheckpointSettings
+from ritornello_cluster.double_queue import QueueSettings
 from ritornello_cluster.failures import ClusterError, OperationError, RemovedError
 from ritornello_cluster.network.errors import NetworkError
 from ritornello_cluster.network.settings import TransportSettings
-from ritornello_cluster.queues import QueueSettings
 from ritornello_cluster.replica import ReplicaSettings
 from ritornello_cluster.storage.errors import StorageError
 from ritornello_cluster.storage.journal_files import JournalSettings

@@ -12,7 +12,7 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 from ritornello import App, Cancelled, Later
-from ritornello_api.words.identifiers import theme_number
+from ritornello_api.schemas.identifiers import theme_number
 from tests.api.servers import Running, server
 from tests.doors.cases import Then
 from tests.sdk.functions.working import working

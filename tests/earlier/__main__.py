@@ -11,6 +11,7 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 
 from tests.archives import unpack_commit
+from tests.earlier.moved import todays_path
 from tests.earlier.names import Tests
 from tests.earlier.plugin import function_of
 from tests.earlier.releases import RELEASES, ROOT, listed
@@ -33,12 +34,13 @@ def check(
     own, wanted = set(), set()
     for file, name in public:
         code, reads_files = source.code(file, name), source.reads_files(file, name)
-        if (file, name, code) in seen and not reads_files:
+        if (todays_path(file), name, code) in seen and not reads_files:
             continue
-        seen.add((file, name, code))
+        seen.add((todays_path(file), name, code))
         test = f"{file}::{name}"
         own.add(test)
-        is_different = reads_files or code != today.code(file, name)  # or it runs anyway
+        # A test that is the same today runs anyway.
+        is_different = reads_files or code != today.code(todays_path(file), name)
         if is_different and said.words in test and test not in by_chance:
             wanted.add(test)
     print(f"{release}: {len(public)} public tests, of which {len(wanted)} run", flush=True)  # noqa: T201

@@ -13,6 +13,7 @@ from tests.earlier.releases import ROOT
 
 _PRODUCT = ("api", "cluster", "state", "sdk")
 _FOLDERS = ("tests/api", "tests/examples", "tests/sdk")  # the others test what users never call
+_HELPERS = ("tests/cluster", "tests/state")  # public tests import a few helpers from these
 _MOVES = "tests/moves.py"  # it imports private helpers from these folders
 NODE_MODULES = "tests/clients/node_modules"  # for the Node.js examples; they are not committed
 
@@ -40,7 +41,7 @@ def use_todays_product(source: Tests, root: Path) -> None:
         for one in (ROOT / folder).iterdir():
             if not (root / folder / one.name).exists():
                 (root / folder / one.name).symlink_to(one)
-    for folder in _FOLDERS:
+    for folder in _FOLDERS + _HELPERS:
         for path in (root / folder).rglob("*.py"):
             source.remove_private(path.relative_to(root).as_posix())
     if (root / _MOVES).exists():

@@ -32,7 +32,7 @@ async def test_a_run_continues_from_each_record_with_the_same_keys(
     ritornello_server: LocalServer, saved: dict[str, Any], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     # The saved messages include an answer, which only the server may send.
-    monkeypatch.setattr("ritornello_api.words.requests.check_message", lambda *_: None)
+    monkeypatch.setattr("ritornello_api.schemas.requests.check_message", lambda *_: None)
     set_clock(ritornello_server)
     app = ritornello.App(ritornello_server.url)
     shop = Shop(app)

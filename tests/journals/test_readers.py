@@ -25,7 +25,7 @@ from ritornello.models import Cause, SessionMessage
 from ritornello.runs import repairs
 from ritornello.runs.records import Call, Record, record_of
 from ritornello.runs.status import OpenRun
-from ritornello_api.words.requests import TxnRequest
+from ritornello_api.schemas.requests import TxnRequest
 from tests.sdk.functions.generator.changed import trials as changed
 from tests.sdk.functions.generator.cluster import Session
 from tests.sdk.functions.generator.oracle import trials as oracle

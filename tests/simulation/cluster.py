@@ -10,9 +10,9 @@ from dataclasses import dataclass, field, replace
 from ritornello_cluster.checkpoints import CheckpointSettings
 from ritornello_cluster.consensus.guards import ALL_GUARDS, Guards
 from ritornello_cluster.consensus.member import ConsensusSettings
+from ritornello_cluster.double_queue import QueueSettings
 from ritornello_cluster.failures import NoLeader, RemovedError
 from ritornello_cluster.membership import Change
-from ritornello_cluster.queues import QueueSettings
 from ritornello_cluster.replica import ReplicaSettings
 from ritornello_cluster.storage.records import Record
 from ritornello_state import Applied, Result, encode

@@ -12,8 +12,8 @@ from ritornello.names import theme_number
 from ritornello.runs.records import call_of
 from ritornello.runs.timeline import Timeline
 from ritornello_state import Applied, StateMachine
+from ritornello_state.apply.inboxes import RemovedRun
 from ritornello_state.events import EventKind
-from ritornello_state.inboxes import RemovedRun
 from tests.simulation.checks import ViolationError
 
 CHATS = 3  # the theme of plain sessions

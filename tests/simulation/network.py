@@ -12,7 +12,7 @@ from dataclasses import dataclass
 from itertools import permutations
 from typing import Protocol
 
-from ritornello_cluster.introduction import Introduction
+from ritornello_cluster.node_info import Introduction
 from tests.simulation.world import World
 
 SILENCE_S = 3.0

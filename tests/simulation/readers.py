@@ -3,7 +3,7 @@
 from collections.abc import Iterator
 from typing import TYPE_CHECKING
 
-from ritornello_cluster.queues import Callback
+from ritornello_cluster.double_queue import Callback
 from ritornello_cluster.replica import Replica
 from ritornello_state import Failure, Result
 from ritornello_state.operations import New

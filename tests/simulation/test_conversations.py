@@ -6,8 +6,8 @@ import pytest
 
 from ritornello.functions.attempts import unreceived
 from ritornello_cluster.replica import ReplicaSettings
-from ritornello_state import inboxes
-from ritornello_state.execution import Executor
+from ritornello_state.apply import inboxes
+from ritornello_state.apply.session_operations import Executor
 from ritornello_state.levels import VERDICTS_LEVEL
 from ritornello_state.tables import Tables
 from tests.simulation.checks import ViolationError

@@ -6,7 +6,6 @@ from functools import partial
 
 import pytest
 
-from ritornello_cluster.condition import UNKNOWN, pack
 from ritornello_cluster.consensus.messages import Report
 from ritornello_cluster.consensus.replication import (
     CALLERS_S,
@@ -15,6 +14,7 @@ from ritornello_cluster.consensus.replication import (
     SMALL_ENTRY_BYTES,
     SPARE_PERIOD_S,
 )
+from ritornello_cluster.peer_status import UNKNOWN, pack
 from ritornello_state import Created, Operation, Result, encode
 from ritornello_state.operations import New, Remove
 from tests.simulation.cluster import Cluster, Plan, simulated

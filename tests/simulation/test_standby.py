@@ -8,7 +8,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from ritornello_cluster.introduction import pack, unpack
+from ritornello_cluster.node_info import pack, unpack
 from ritornello_cluster.standbys import Lags
 from ritornello_state import encode
 from ritornello_state.levels import LEVEL, STANDBY_LEVEL

@@ -17,7 +17,7 @@ from ritornello_state import (
     encode,
     encode_batch,
 )
-from ritornello_state.layout import FIELDS
+from ritornello_state.checkpoints.layout import FIELDS
 from ritornello_state.levels import (
     DECLARATIONS_LEVEL,
     DEFAULTS_LEVEL,

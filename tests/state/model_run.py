@@ -41,7 +41,7 @@ from ritornello_state.errors import (
     FAILURES,
     TxnAborted,
 )
-from ritornello_state.leases import BUCKET_MS
+from ritornello_state.indexes.leases import BUCKET_MS
 from ritornello_state.levels import LEVEL
 from ritornello_state.operations import (
     OPERATIONS,
@@ -74,7 +74,7 @@ from tests.state.model import (
     failures_of,
     without_texts,
 )
-from tests.state.model_declaring import DeclaringModel
+from tests.state.model_workers import DeclaringModel
 
 T = TypeVar("T")
 

@@ -12,7 +12,7 @@ from typing import TypeVar
 
 from ritornello_state import LIMITS, Cause, OnConflict, Phase
 from ritornello_state import operations as op
-from ritornello_state.declaring import hash_of
+from ritornello_state.apply.worker_operations import hash_of
 from ritornello_state.errors import Malformed, TxnAborted, UnknownOperation, UnsupportedVersion
 from ritornello_state.levels import LEVEL
 from ritornello_state.limits import (
@@ -75,7 +75,6 @@ from tests.state.model import (
     ModelSession,
     Raw,
 )
-from tests.state.model_declaring import DeclaringModel
 from tests.state.model_run import (
     Abandon,
     Batch,
@@ -93,6 +92,7 @@ from tests.state.model_run import (
     failure_of_script,
     shorten,
 )
+from tests.state.model_workers import DeclaringModel
 
 T = TypeVar("T")
 

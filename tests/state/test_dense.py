@@ -5,13 +5,13 @@ from random import Random
 
 import pytest
 
-from ritornello_state import fingerprints
-from ritornello_state.blocks import Blocks
-from ritornello_state.fingerprints import Fingerprints
+from ritornello_state.containers.blocks import Blocks
+from ritornello_state.indexes import fingerprints
+from ritornello_state.indexes.due_index import Sleeping
+from ritornello_state.indexes.fingerprints import Fingerprints
+from ritornello_state.indexes.timetable import Timetable
 from ritornello_state.limits import COUNTER_MAX
 from ritornello_state.records import HELD_MS, ID_BITS, ID_MASK
-from ritornello_state.sleeping import Sleeping
-from ritornello_state.timetable import Timetable
 from tests.profiles import SEED
 
 IDS = [*range(40), *range(COUNTER_MAX - 20, COUNTER_MAX + 1)]

@@ -13,8 +13,8 @@ import msgpack
 import pytest
 
 from ritornello_state import Applied, Failure, Operation, encode, encode_batch, load
+from ritornello_state.apply.worker_operations import hash_of
 from ritornello_state.codec import plain
-from ritornello_state.declaring import hash_of
 from ritornello_state.errors import LimitExceeded, Malformed, UnknownOperation
 from ritornello_state.limits import LIMIT_RANGES
 from ritornello_state.operations import (

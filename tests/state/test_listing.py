@@ -7,9 +7,10 @@ import pytest
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, precondition, rule
 
-from ritornello_state import StateMachine, load, roll
+from ritornello_state import StateMachine, load
+from ritornello_state.containers import id_index
+from ritornello_state.containers.id_index import Roll
 from ritornello_state.operations import New, Operation, Pause, Remove, Resume
-from ritornello_state.roll import Roll
 from tests.state.driver import Driver, everything
 from tests.state.model_run import Run
 from tests.state.model_steps import Writer
@@ -50,7 +51,7 @@ def themes(machine: StateMachine) -> set[int]:
 def block_ids(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> int:
     """The block size of the roll: a small size, for many blocks, and the real size."""
     size: int = request.param
-    monkeypatch.setattr(roll, "_BLOCK_IDS", size)
+    monkeypatch.setattr(id_index, "_BLOCK_IDS", size)
     return size
 
 
@@ -60,9 +61,9 @@ class RollMachine(RuleBasedStateMachine):
     def __init__(self) -> None:
         super().__init__()
         self.patch = pytest.MonkeyPatch()
-        self.patch.setattr(roll, "_BLOCK_IDS", 3)
-        self.patch.setattr(roll, "_SPARE_IDS", 2)
-        self.patch.setattr(roll, "_TIDY_BLOCKS", 2)
+        self.patch.setattr(id_index, "_BLOCK_IDS", 3)
+        self.patch.setattr(id_index, "_SPARE_IDS", 2)
+        self.patch.setattr(id_index, "_TIDY_BLOCKS", 2)
         self.roll = Roll()
         self.known: list[int] = []
         self.gone: set[int] = set()

@@ -22,7 +22,7 @@ from ritornello_state import (
     load,
 )
 from ritornello_state.errors import StaleTerm
-from ritornello_state.leases import BUCKET_MS
+from ritornello_state.indexes.leases import BUCKET_MS
 from ritornello_state.limits import TIME_MAX_MS
 from ritornello_state.operations import Store, Tick
 from ritornello_state.records import HELD_MS

@@ -8,15 +8,8 @@ from itertools import islice, product
 
 import pytest
 
-from ritornello_state import (
-    DamagedStateError,
-    Phase,
-    Session,
-    StateMachine,
-    Theme,
-    fingerprints,
-    load,
-)
+from ritornello_state import DamagedStateError, Phase, Session, StateMachine, Theme, load
+from ritornello_state.indexes import fingerprints
 from ritornello_state.limits import YEAR_MS
 from ritornello_state.operations import (
     Acquire,

@@ -5,8 +5,9 @@ import tracemalloc
 
 import pytest
 
-from ritornello_state import Failure, Operation, fingerprints, load
+from ritornello_state import Failure, Operation, load
 from ritornello_state import operations as op
+from ritornello_state.indexes import fingerprints
 from ritornello_state.limits import DAY_MS, MIB, STARTS_PERCENT
 from tests.state.driver import LEVEL_9, LEVEL_10, LEVEL_12, Driver, everything, replay
 

@@ -81,7 +81,7 @@ from ritornello_state import (
     encode_batch,
     load,
 )
-from ritornello_state.layout import Identity
+from ritornello_state.checkpoints.layout import Identity
 from ritornello_state.limits import LIMIT_RANGES
 from ritornello_state.operations import Store, Tick
 from ritornello_state.policy import POLICY_RANGES, History

@@ -27,7 +27,7 @@ from ritornello_state import (
     Session,
     Stored,
 )
-from ritornello_state.declaring import hash_of
+from ritornello_state.apply.worker_operations import hash_of
 from ritornello_state.errors import KeyConflict, NotStale, TxnAborted
 from ritornello_state.limits import DAY_MS, HOUR_MS, LIMIT_RANGES, MINUTE_MS, SECOND_MS, YEAR_MS
 from ritornello_state.operations import (

@@ -22,6 +22,7 @@ from ritornello_api.commands.bucket import Bucket, FileOrBucket, temporary_file
 from ritornello_api.commands.disk import HISTORY, JOURNAL, STATE, read_node
 from ritornello_api.commands.download import Source
 from ritornello_api.commands.folder import inside
+from ritornello_api.commands.formatting import moment, sessions
 from ritornello_api.commands.history import (
     History,
     pages_of,
@@ -34,13 +35,12 @@ from ritornello_api.commands.needed_secrets import (
     secrets_in_history,
     secrets_in_state,
 )
-from ritornello_api.commands.phrases import moment, sessions
-from ritornello_api.commands.rebirth import write_checkpoint
+from ritornello_api.commands.new_cluster import write_checkpoint
 from ritornello_api.commands.refusals import BackupError, refusals
 from ritornello_cluster.history.spans import Span
 from ritornello_cluster.storage.errors import disk_errors
 from ritornello_cluster.storage.state_file import Summary, put_in_place, receive
-from ritornello_state.deletions import Deleted
+from ritornello_state.indexes.tombstones import Deleted
 
 _MIB = 1 << 20
 # The state is downloaded at most this often, if erasures keep making it out of date.

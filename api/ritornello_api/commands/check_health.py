@@ -16,8 +16,8 @@ import click
 from ritornello_api.process.statuses import ExitStatus
 from ritornello_api.settings import SettingsCommand, read_flags, settings_options
 from ritornello_cluster import Address
+from ritornello_cluster.error_text import reason_of
 from ritornello_cluster.network.settings import Bind, addresses_in
-from ritornello_cluster.reasons import reason_of
 
 _TIMEOUT_S = 10.0
 

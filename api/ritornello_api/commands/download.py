@@ -15,11 +15,11 @@ import click
 from ritornello_api.commands.bucket import progress
 from ritornello_api.commands.folder import SOCKET
 from ritornello_api.commands.refusals import BackupError
-from ritornello_api.words.files import text_in
+from ritornello_api.schemas.files import text_in
+from ritornello_cluster.error_text import reason_of
 from ritornello_cluster.history.file import HistoryFile
 from ritornello_cluster.history.rows import Download, GarbledError, unpacked
 from ritornello_cluster.history.spans import Span, missing
-from ritornello_cluster.reasons import reason_of
 from ritornello_cluster.storage.state_file import create_private, remove_all
 
 if TYPE_CHECKING:

@@ -14,7 +14,7 @@ import click
 from msgspec.structs import replace
 
 from ritornello_api.commands.disk import HISTORY, Replay, opened
-from ritornello_api.commands.phrases import counted, moment
+from ritornello_api.commands.formatting import counted, moment
 from ritornello_cluster.history.file import HistoryFile, owner_of
 from ritornello_cluster.history.rows import Copy, deletions_of, end_of, moved
 from ritornello_cluster.history.spans import Span, joined, missing
@@ -22,7 +22,7 @@ from ritornello_cluster.storage.disk_id import known_id
 from ritornello_cluster.storage.errors import DamagedError, StorageError, disk_errors
 from ritornello_cluster.storage.state_file import create_private, remove_all
 from ritornello_state import StateMachine
-from ritornello_state.deletions import Deleted
+from ritornello_state.indexes.tombstones import Deleted
 
 
 def whole_log(machine: StateMachine) -> Span:

@@ -5,7 +5,7 @@ from collections.abc import Iterable
 
 import click
 
-from ritornello_api.commands.phrases import counted
+from ritornello_api.commands.formatting import counted
 from ritornello_cluster.history.rows import Copy
 from ritornello_runs.values import secrets_in
 from ritornello_state import StateMachine

@@ -4,12 +4,12 @@ from datetime import UTC, datetime
 
 import click
 
+from ritornello_api.schemas.times import utc_date
 from ritornello_api.security.errors import FileError
 from ritornello_api.security.principals import Scope
 from ritornello_api.security.tokens import hash_token, new_token
 from ritornello_api.security.tokens_file import parse_file
 from ritornello_api.settings.kinds import to_toml
-from ritornello_api.words.times import utc_date
 
 _SCOPES = [scope.name.lower() for scope in Scope]
 

@@ -22,9 +22,9 @@ from ritornello_api.commands.disk import (
     read_checkpoint,
     read_journal,
 )
+from ritornello_api.commands.formatting import moment, sessions
 from ritornello_api.commands.history import History, pages_on_disk, whole_log
-from ritornello_api.commands.phrases import moment, sessions
-from ritornello_api.commands.rebirth import check_empty, make_member, release_all
+from ritornello_api.commands.new_cluster import check_empty, make_member, release_all
 from ritornello_api.commands.refusals import CommandError, refusals
 from ritornello_api.commands.restore import identity_or_refuse, next_steps
 from ritornello_api.commands.salvage import Salvaged, salvage

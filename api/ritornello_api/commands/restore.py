@@ -11,8 +11,8 @@ import click
 from ritornello_api.commands.backup import replacing
 from ritornello_api.commands.backup_file import read_backup
 from ritornello_api.commands.bucket import Bucket, FileOrBucket
-from ritornello_api.commands.phrases import moment, sessions
-from ritornello_api.commands.rebirth import check_empty, make_member, release_all
+from ritornello_api.commands.formatting import moment, sessions
+from ritornello_api.commands.new_cluster import check_empty, make_member, release_all
 from ritornello_api.commands.refusals import CommandError, refusals
 from ritornello_api.settings.table import CLUSTER_ID, NODE_ID, SETTINGS
 from ritornello_cluster.network.settings import CLUSTER_CHARS_MAX

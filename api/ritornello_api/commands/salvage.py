@@ -11,7 +11,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 
 from ritornello_api.commands.disk import Replay, opened, read_checkpoint
-from ritornello_api.commands.rebirth import digest_of
+from ritornello_api.commands.new_cluster import digest_of
 from ritornello_api.commands.refusals import CommandError
 from ritornello_api.commands.salvage_journal import JournalScan, scan_journal
 from ritornello_api.commands.salvage_state import CheckpointScan, scan_checkpoint

@@ -15,12 +15,13 @@ from pathlib import Path
 from typing import Any
 
 from ritornello_api.commands.disk import rolled_back
-from ritornello_api.commands.rebirth import SESSION_STEP
+from ritornello_api.commands.new_cluster import SESSION_STEP
 from ritornello_cluster.storage.state_reading import chunk_tables, connect
 from ritornello_cluster.storage.state_schema import BY_LAYOUT, TABLE_BY_KIND, Row
-from ritornello_state import FIELDS, Cause, Item, Loader, Phase, StateMachine, layout
+from ritornello_state import FIELDS, Cause, Item, Loader, Phase, StateMachine
+from ritornello_state.checkpoints import layout
+from ritornello_state.checkpoints.layout import FUNCTIONS_VERSION, LAYOUT_VERSION
 from ritornello_state.errors import DamagedStateError
-from ritornello_state.layout import FUNCTIONS_VERSION, LAYOUT_VERSION
 from ritornello_state.limits import COUNTER_MAX, HOUR_MS, SEQUENCE_MAX, TIME_MAX_MS
 from ritornello_state.policy import DEFAULT_POLICY
 from ritornello_state.records import (

@@ -12,8 +12,8 @@ import msgspec
 from msgspec import UNSET, Meta, Struct, UnsetType
 
 from ritornello_api.node.gateway import Gateway
+from ritornello_api.schemas.problems import bad_request
 from ritornello_api.security import Principal
-from ritornello_api.words.problems import bad_request
 from ritornello_state.limits import TIME_MAX_MS
 
 _Text = Annotated[str, Meta(max_length=500)]

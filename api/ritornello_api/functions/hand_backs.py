@@ -18,7 +18,7 @@ from ritornello_api.functions.declarations import without_schema
 from ritornello_api.node.gateway import Gateway
 from ritornello_api.node.readonly import Session
 from ritornello_api.node.views import is_group_free
-from ritornello_api.words.requests import Decline
+from ritornello_api.schemas.requests import Decline
 from ritornello_runs.failures import PAUSES, is_timeout
 from ritornello_runs.records import HANDED_BACK
 from ritornello_state import Applied, Cause, EventKind, Phase

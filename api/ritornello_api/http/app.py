@@ -17,18 +17,19 @@ from multidict import CIMultiDict, CIMultiDictProxy
 
 from ritornello_api.frontend import FrontEnd
 from ritornello_api.http import bodies
-from ritornello_api.http.answering import Answer, HttpRequest
+from ritornello_api.http.body_reader import ROOM_BYTES
 from ritornello_api.http.calls import REQUEST_ID, TIMEOUT, Call, timeout_of
 from ritornello_api.http.credentials import READING, login_token, principal_of, runs_in, take_ticket
 from ritornello_api.http.listening import HttpListener
+from ritornello_api.http.memory_budget import Room
 from ritornello_api.http.origins import Origins
-from ritornello_api.http.paths import Paths
 from ritornello_api.http.protocol import Protocol as Connection
 from ritornello_api.http.protocol import Server
-from ritornello_api.http.receiving import ROOM_BYTES
-from ritornello_api.http.room import Room
+from ritornello_api.http.responses import Answer, HttpRequest
 from ritornello_api.http.route import Route
+from ritornello_api.http.router import Paths
 from ritornello_api.http.streams import EVENT_STREAM, reconnect_later
+from ritornello_api.schemas.problems import INTERNAL, PROBLEM_TYPE, Refusal, refusal
 from ritornello_api.security import (
     ANYBODY,
     Forbidden,
@@ -41,7 +42,6 @@ from ritornello_api.security import (
 from ritornello_api.settings.build import HttpSettings
 from ritornello_api.telemetry import logs
 from ritornello_api.telemetry.audit import DONE, Actor
-from ritornello_api.words.problems import INTERNAL, PROBLEM_TYPE, Refusal, refusal
 from ritornello_state import Outcome
 
 _log = logging.getLogger(__name__)

@@ -17,8 +17,8 @@ from typing import Annotated, Any, TypeVar, get_args
 import msgspec
 from msgspec import UNSET, Meta, Raw, Struct, defstruct, structs
 
-from ritornello_api.words.problems import Refusal, bad_request, explained, refusal
-from ritornello_api.words.requests import Request, Targeted, Txn, TxnRequest, operations_of
+from ritornello_api.schemas.problems import Refusal, bad_request, explained, refusal
+from ritornello_api.schemas.requests import Request, Targeted, Txn, TxnRequest, operations_of
 
 JSON = "application/json"
 MSGPACK = "application/msgpack"

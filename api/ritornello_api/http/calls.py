@@ -13,20 +13,16 @@ from aiohttp import web
 from msgspec import UNSET, Struct, structs
 
 from ritornello_api.frontend import FrontEnd
-from ritornello_api.holding.consumers import Held, handed_out
 from ritornello_api.http import bodies, codings, etags
-from ritornello_api.http.answering import Answer, HttpRequest
+from ritornello_api.http.body_reader import Bound, receive
 from ritornello_api.http.credentials import READING
-from ritornello_api.http.receiving import Bound, receive
+from ritornello_api.http.responses import Answer, HttpRequest
 from ritornello_api.node.gateway import NAMED
-from ritornello_api.security import Principal
-from ritornello_api.sessions.theme_names import ALWAYS_RESOLVED
-from ritornello_api.telemetry.audit import Actor
-from ritornello_api.words import tracecontext
-from ritornello_api.words.answers import CreatedAnswer, RevisionAnswer, SessionView, StoredAnswer
-from ritornello_api.words.identifiers import A_THEME, session_number, theme_number, whole_number
-from ritornello_api.words.problems import Refusal, bad_request, of_failure, refusal
-from ritornello_api.words.requests import (
+from ritornello_api.operators.consumer_operator import Held, handed_out
+from ritornello_api.schemas import tracecontext
+from ritornello_api.schemas.identifiers import A_THEME, session_number, theme_number, whole_number
+from ritornello_api.schemas.problems import Refusal, bad_request, of_failure, refusal
+from ritornello_api.schemas.requests import (
     Append,
     Link,
     New,
@@ -37,8 +33,17 @@ from ritornello_api.words.requests import (
     epoch_of,
     key_of,
 )
-from ritornello_api.words.times import duration_ms
-from ritornello_cluster.queues import Callback
+from ritornello_api.schemas.responses import (
+    CreatedAnswer,
+    RevisionAnswer,
+    SessionView,
+    StoredAnswer,
+)
+from ritornello_api.schemas.times import duration_ms
+from ritornello_api.security import Principal
+from ritornello_api.sessions.theme_names import ALWAYS_RESOLVED
+from ritornello_api.telemetry.audit import Actor
+from ritornello_cluster.double_queue import Callback
 from ritornello_state import Failure, Result
 from ritornello_state.errors import RevisionMismatch, SessionNotFound
 from ritornello_state.levels import VERDICTS_LEVEL

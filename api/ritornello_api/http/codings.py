@@ -7,7 +7,7 @@ import zlib
 
 from multidict import CIMultiDictProxy
 
-from ritornello_api.words.problems import bad_request, refusal
+from ritornello_api.schemas.problems import bad_request, refusal
 
 _CODINGS = ("gzip", "deflate")
 

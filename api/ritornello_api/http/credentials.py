@@ -14,8 +14,8 @@ from collections.abc import Mapping, Sequence
 from urllib.parse import parse_qs
 
 from ritornello_api.frontend import FrontEnd
-from ritornello_api.http.answering import HttpRequest
 from ritornello_api.http.origins import is_own_page
+from ritornello_api.http.responses import HttpRequest
 from ritornello_api.security import Forbidden, Principal, Unauthenticated, Use
 from ritornello_api.security.tickets import run_of
 from ritornello_api.security.tokens import is_signed

@@ -4,7 +4,7 @@ import base64
 import binascii
 from collections.abc import Mapping
 
-from ritornello_api.words.problems import bad_request
+from ritornello_api.schemas.problems import bad_request
 
 _NUMBER_BYTES = 8
 

@@ -12,9 +12,9 @@ from typing import NamedTuple
 from msgspec import UNSET
 
 from ritornello_api.http import bodies
-from ritornello_api.words.answers import SessionView
-from ritornello_api.words.identifiers import session_number, session_text, whole_number
-from ritornello_api.words.problems import bad_request
+from ritornello_api.schemas.identifiers import session_number, session_text, whole_number
+from ritornello_api.schemas.problems import bad_request
+from ritornello_api.schemas.responses import SessionView
 
 PATTERN = '^"[0-9]+(-[0-9a-f]+)?"$'
 

@@ -20,8 +20,8 @@ from ritornello_api.http.problem_schemas import PROBLEM_SCHEMAS
 from ritornello_api.http.route import NO_BODY, Option, Reply, Route
 from ritornello_api.http.schemas import REFERENCE, Schemas
 from ritornello_api.process import release
-from ritornello_api.words import answers, requests
-from ritornello_api.words.problems import PROBLEM_TYPE, STATUSES, of_failure
+from ritornello_api.schemas import requests, responses
+from ritornello_api.schemas.problems import PROBLEM_TYPE, STATUSES, of_failure
 from ritornello_state.errors import LeaseLost
 from ritornello_state.policy import POLICY_RANGES
 
@@ -158,7 +158,7 @@ _ERROR_HEADERS = {"WWW-Authenticate": (401,), "Upgrade": (426,), "Retry-After": 
 # Headers that a response may omit. Nodes before 0.9.0 do not send the phase.
 _OPTIONAL_HEADERS = frozenset({"ETag", "Ritornello-Epoch", "Ritornello-Phase", "Retry-After"})
 
-_VIEW = answers.SessionView(
+_VIEW = responses.SessionView(
     id="1a",
     theme=3_855_989_105,
     theme_name="ship",
@@ -175,7 +175,7 @@ _VIEW = answers.SessionView(
     deadline_ms=1_767_225_691_000,
     size_bytes=7,
     history=[
-        answers.CauseView(
+        responses.CauseView(
             cause="failed",
             reason="the carrier does not answer",
             times=1,
@@ -185,28 +185,28 @@ _VIEW = answers.SessionView(
     ],
     chunks=[b"ship it"],
 )
-_CREATED = answers.CreatedAnswer(id="1a", epoch=0, revision=1, created=True)
-_STORED = answers.StoredAnswer(id="1a", revision=3, due_ms=1_767_225_660_000, parked=False)
+_CREATED = responses.CreatedAnswer(id="1a", epoch=0, revision=1, created=True)
+_STORED = responses.StoredAnswer(id="1a", revision=3, due_ms=1_767_225_660_000, parked=False)
 _EXAMPLES: dict[Any, Any] = {
-    answers.SessionView: _VIEW,
-    answers.SessionsAnswer: answers.SessionsAnswer(sessions=[_VIEW]),
-    answers.CreatedAnswer: _CREATED,
-    answers.RevisionAnswer: answers.RevisionAnswer(revision=6),
-    answers.StoredAnswer: _STORED,
-    answers.SentAnswer: answers.SentAnswer(id="1a", number=0, created=False),
-    answers.LinkedAnswer: answers.LinkedAnswer(
+    responses.SessionView: _VIEW,
+    responses.SessionsAnswer: responses.SessionsAnswer(sessions=[_VIEW]),
+    responses.CreatedAnswer: _CREATED,
+    responses.RevisionAnswer: responses.RevisionAnswer(revision=6),
+    responses.StoredAnswer: _STORED,
+    responses.SentAnswer: responses.SentAnswer(id="1a", number=0, created=False),
+    responses.LinkedAnswer: responses.LinkedAnswer(
         linked=[
-            answers.LinkedView(
+            responses.LinkedView(
                 id="2f", phase="done", at_ms=1_767_225_660_000, own=True, data=b"label 7"
             ),
-            answers.LinkedView(id="30", phase="open"),
+            responses.LinkedView(id="30", phase="open"),
         ]
     ),
-    answers.HeldAnswer: answers.HeldAnswer(held=12, now_ms=1_767_225_600_000),
-    answers.TxnAnswer: answers.TxnAnswer(
+    responses.HeldAnswer: responses.HeldAnswer(held=12, now_ms=1_767_225_600_000),
+    responses.TxnAnswer: responses.TxnAnswer(
         results=[
-            answers.RevisionAnswer(revision=6),
-            answers.AcquiredAnswer(id="2f", epoch=1, revision=2),
+            responses.RevisionAnswer(revision=6),
+            responses.AcquiredAnswer(id="2f", epoch=1, revision=2),
         ]
     ),
     requests.New: {"key": "order-1", "text": "ship it", "repeat_after": 0.5},
@@ -295,7 +295,7 @@ def document(routes: Sequence[Route]) -> dict[str, Any]:
 
 def _types(routes: Sequence[Route]) -> Iterator[Any]:
     """The types of all requests and responses."""
-    yield answers.TxnResult  # used only inside `TxnAnswer`
+    yield responses.TxnResult  # used only inside `TxnAnswer`
     yield Any
     for route in routes:
         for body in (body_of(route), *(reply.body for reply in route.replies)):

@@ -16,9 +16,9 @@ browsers.
 from collections.abc import Mapping
 from functools import lru_cache
 
+from ritornello_api.schemas.problems import refusal
 from ritornello_api.settings.addresses import is_loopback
 from ritornello_api.settings.build import HttpSettings
-from ritornello_api.words.problems import refusal
 from ritornello_cluster import Address
 
 _ALL = "*"

@@ -6,8 +6,8 @@ One schema has the fields of all codes, because generated clients could not tell
 from typing import get_args
 
 from ritornello_api.http.schemas import REFERENCE, Schema
-from ritornello_api.words.answers import PhaseName
-from ritornello_api.words.problems import STATUSES
+from ritornello_api.schemas.problems import STATUSES
+from ritornello_api.schemas.responses import PhaseName
 
 _TEXT: Schema = {"type": "string"}
 _INTEGER: Schema = {"type": "integer", "format": "int64"}

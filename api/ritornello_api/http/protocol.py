@@ -20,8 +20,7 @@ from ritornello_api.http.aiohttp_internals import InspectableProtocol
 from ritornello_api.http.calls import REQUEST_ID
 from ritornello_api.http.credentials import OWNER
 from ritornello_api.process.descriptors import EXTRA_CONNECTIONS
-from ritornello_api.settings.build import HttpSettings
-from ritornello_api.words.problems import (
+from ritornello_api.schemas.problems import (
     INTERNAL,
     PROBLEM_TYPE,
     Problem,
@@ -29,6 +28,7 @@ from ritornello_api.words.problems import (
     bad_request,
     refusal,
 )
+from ritornello_api.settings.build import HttpSettings
 
 _LINGER_S = 2.0  # maximum time to read the rest of a body that is not needed
 _HEADERS_MAX = 64

@@ -9,8 +9,8 @@ from aiohttp import web
 
 from ritornello_api.http.bodies import STRUCTURED
 from ritornello_api.http.calls import Call
+from ritornello_api.schemas import requests
 from ritornello_api.security import Scope
-from ritornello_api.words import requests
 
 Handler = Callable[[Call], Awaitable[web.StreamResponse]]
 

@@ -5,7 +5,7 @@ from typing import Annotated, Any
 
 from msgspec import UNSET, Meta, Struct, UnsetType, defstruct, structs
 
-from ritornello_api.words.problems import bad_request
+from ritornello_api.schemas.problems import bad_request
 from ritornello_state.limits import Range
 
 # Numbers in the cluster's log have 64 bits.

@@ -2,9 +2,9 @@
 
 from msgspec import json
 
-from ritornello_api.http.answering import Answer
 from ritornello_api.http.calls import APPLIED_INDEX
-from ritornello_api.words.problems import Problem
+from ritornello_api.http.responses import Answer
+from ritornello_api.schemas.problems import Problem
 
 EVENT_STREAM = "text/event-stream"
 STREAM_HEADERS = {

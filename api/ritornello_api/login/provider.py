@@ -13,7 +13,7 @@ import jwt
 import msgspec
 
 from ritornello_api.settings.addresses import is_protected
-from ritornello_cluster.reasons import reason_of
+from ritornello_cluster.error_text import reason_of
 from ritornello_state.limits import MIB
 
 REFRESH_S = 300.0  # a key that the provider has withdrawn works for this long

@@ -6,7 +6,7 @@ from typing import cast
 from ritornello_api.memory.node import TIMEOUT_MS, MemoryNode
 from ritornello_api.node.gateway import Gateway
 from ritornello_cluster import Node
-from ritornello_cluster.queues import DoubleQueue
+from ritornello_cluster.double_queue import DoubleQueue
 
 
 class MemoryGateway(Gateway):

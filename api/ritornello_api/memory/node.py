@@ -14,14 +14,15 @@ from functools import partial
 from typing import Any, NoReturn
 
 from ritornello_api.memory.time import MovableClock
-from ritornello_api.words.problems import refusal
+from ritornello_api.schemas.problems import refusal
 from ritornello_cluster import Address, MembersError, MemberStatus, Status
-from ritornello_cluster.condition import Condition, version
+from ritornello_cluster.double_queue import Batch, Callback, DoubleQueue, QueueSettings, Waiting
+from ritornello_cluster.error_text import reason_of
 from ritornello_cluster.failures import ClusterError, OperationError
 from ritornello_cluster.histogram import Histogram
 from ritornello_cluster.history.keeper import HistorySettings, Keeper
 from ritornello_cluster.history.writer import Writer
-from ritornello_cluster.meters import (
+from ritornello_cluster.metrics import (
     DURATION_BUCKETS_S,
     LATENCY_BUCKETS_S,
     NodeMeters,
@@ -29,9 +30,8 @@ from ritornello_cluster.meters import (
     survey,
 )
 from ritornello_cluster.node import Listener, set_once
-from ritornello_cluster.queues import Batch, Callback, DoubleQueue, QueueSettings, Waiting
+from ritornello_cluster.peer_status import Condition, version
 from ritornello_cluster.reaper import Reaper
-from ritornello_cluster.reasons import reason_of
 from ritornello_state import Failure, Result, StateMachine, encode
 from ritornello_state.levels import LEVEL
 from ritornello_state.members import Listed, Members, encode_members

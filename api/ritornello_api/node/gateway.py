@@ -17,12 +17,14 @@ from typing import Any, Literal, NamedTuple, Protocol
 
 from msgspec import UNSET, UnsetType
 
+from ritornello_api.node.affinity import Stays
 from ritornello_api.node.cancelled_runs import CancelledRuns
 from ritornello_api.node.readonly import Function, Message, Session, State, Theme
-from ritornello_api.node.stays import Stays
 from ritornello_api.node.views import answer_of, linked_view, view_of
 from ritornello_api.node.worker_themes import WorkerThemes
-from ritornello_api.words.answers import (
+from ritornello_api.schemas.identifiers import session_text
+from ritornello_api.schemas.requests import Part
+from ritornello_api.schemas.responses import (
     Answer,
     LinkedAnswer,
     LinkedView,
@@ -30,12 +32,10 @@ from ritornello_api.words.answers import (
     SessionView,
     TxnAnswer,
 )
-from ritornello_api.words.identifiers import session_text
-from ritornello_api.words.requests import Part
 from ritornello_cluster import MemberStatus, Node, NodeSettings
+from ritornello_cluster.double_queue import Callback, DoubleQueue
 from ritornello_cluster.history.keeper import Keeper
 from ritornello_cluster.network.tls import TlsSource
-from ritornello_cluster.queues import Callback, DoubleQueue
 from ritornello_runs.values import is_sealed_run
 from ritornello_state import Applied, Cause, EventKind, Failure, Phase, Policy, Result
 from ritornello_state.codec import encode_without_messages

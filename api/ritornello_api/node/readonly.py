@@ -11,7 +11,7 @@ from collections.abc import Container, Iterator, Mapping, Sequence
 from typing import Any, Protocol
 
 from ritornello_state import Phase, Policy
-from ritornello_state.deletions import Deleted
+from ritornello_state.indexes.tombstones import Deleted
 from ritornello_state.limits import Limits
 from ritornello_state.members import Members
 from ritornello_state.operations import Target

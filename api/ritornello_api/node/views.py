@@ -6,8 +6,9 @@ from typing import Final
 from msgspec import UNSET, UnsetType
 
 from ritornello_api.node.readonly import Message, Session, Value
-from ritornello_api.words import tracecontext
-from ritornello_api.words.answers import (
+from ritornello_api.schemas import tracecontext
+from ritornello_api.schemas.identifiers import key_text, session_text
+from ritornello_api.schemas.responses import (
     AcquiredAnswer,
     Answer,
     CauseView,
@@ -22,7 +23,6 @@ from ritornello_api.words.answers import (
     SessionView,
     StoredAnswer,
 )
-from ritornello_api.words.identifiers import key_text, session_text
 from ritornello_state import Acquired, Created, Dropped, Phase, Result, Sent, Stored, records
 from ritornello_state.operations import CAUSE_NAMES
 from ritornello_state.records import NEVER

@@ -6,9 +6,9 @@ from functools import cache
 from importlib import metadata
 from urllib.parse import unquote, urlsplit
 
-from ritornello_cluster.condition import DISTRIBUTION, version
+from ritornello_cluster.peer_status import DISTRIBUTION, version
 from ritornello_cluster.storage import segments, state_schema
-from ritornello_state import machine
+from ritornello_state import state_machine
 from ritornello_state.levels import LEVEL
 
 __all__ = ["commit", "description", "version"]
@@ -45,5 +45,5 @@ def description() -> str:
         f"supports cluster levels 1 to {LEVEL}\n"
         f"reads journal formats {segments.OLDEST_VERSION} to {segments.VERSION}, "
         f"state.db formats {state_schema.OLDEST_VERSION} to {state_schema.FORMAT_VERSION}\n"
-        f"compiled: {'no' if machine.__file__.endswith('.py') else 'yes'}"
+        f"compiled: {'no' if state_machine.__file__.endswith('.py') else 'yes'}"
     )

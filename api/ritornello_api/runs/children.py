@@ -10,11 +10,11 @@ from typing import NamedTuple
 
 from ritornello_api.node.gateway import Gateway
 from ritornello_api.node.readonly import Session
-from ritornello_api.words.identifiers import key_text, may_be_named, session_number, theme_number
+from ritornello_api.schemas.identifiers import key_text, may_be_named, session_number, theme_number
 from ritornello_runs.records import KEPT_STEPS, call_of
 from ritornello_state import Phase
+from ritornello_state.indexes.links import GENERATED_KEY
 from ritornello_state.limits import THEME_MAX
-from ritornello_state.links import GENERATED_KEY
 
 _TURN_IDS = 256  # ids to read before the node does other work
 _NEXT_PAGE_S = 60  # how long an index is kept for the next page of an erasure

@@ -7,8 +7,8 @@ from msgspec import UNSET
 
 from ritornello_api.node.views import message_view
 from ritornello_api.runs.journals import Pacer, read
-from ritornello_api.words.answers import SessionView
-from ritornello_api.words.identifiers import key_text, session_text
+from ritornello_api.schemas.identifiers import key_text, session_text
+from ritornello_api.schemas.responses import SessionView
 from ritornello_cluster.history import rows
 from ritornello_cluster.history.rows import FinalPhase
 from ritornello_runs.answers import Run

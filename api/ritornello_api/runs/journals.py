@@ -3,7 +3,7 @@
 import asyncio
 from collections.abc import Sequence
 
-from ritornello_api.words.answers import SessionView
+from ritornello_api.schemas.responses import SessionView
 from ritornello_runs.records import call_of
 from ritornello_runs.status import OpenRun
 from ritornello_runs.timeline import Timeline

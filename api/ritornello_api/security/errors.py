@@ -1,6 +1,6 @@
 """Errors for refused clients and invalid files.
 
-Refusal (of ritornello_api.words.problems)
+Refusal (of ritornello_api.schemas.problems)
 ├── Unauthenticated     unauthenticated   401   no token, or an unknown one
 └── Forbidden           forbidden         403   a known token that does not allow the request
 
@@ -14,7 +14,7 @@ No message contains a token, or a part of one.
 
 from typing import ClassVar
 
-from ritornello_api.words.problems import Problem, Refusal
+from ritornello_api.schemas.problems import Problem, Refusal
 
 
 class Unauthenticated(Refusal):

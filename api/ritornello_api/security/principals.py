@@ -6,8 +6,8 @@ from dataclasses import dataclass, field
 from enum import IntEnum
 from hashlib import sha256
 
+from ritornello_api.schemas.identifiers import theme_number
 from ritornello_api.security.errors import Forbidden
-from ritornello_api.words.identifiers import theme_number
 from ritornello_state.limits import THEME_MAX
 
 

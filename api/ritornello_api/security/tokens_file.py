@@ -24,11 +24,11 @@ from collections.abc import Callable
 from datetime import date
 from typing import Any, NamedTuple
 
+from ritornello_api.schemas.files import text_in
+from ritornello_api.schemas.identifiers import A_THEME, theme_number
+from ritornello_api.schemas.times import utc_date
 from ritornello_api.security.errors import FileError
 from ritornello_api.security.principals import Principal, Scope, Themes, theme_of_steps
-from ritornello_api.words.files import text_in
-from ritornello_api.words.identifiers import A_THEME, theme_number
-from ritornello_api.words.times import utc_date
 from ritornello_runs.lines import odd_character
 
 TOKEN_PREFIX = "rit_"  # noqa: S105 - lets secret scanners find leaked tokens

@@ -18,8 +18,8 @@ from typing import NamedTuple
 from ritornello_api.node.gateway import Gateway
 from ritornello_api.node.readonly import Session, State, Theme
 from ritornello_api.node.views import view_of
-from ritornello_api.words.answers import SessionView
-from ritornello_api.words.identifiers import key_text
+from ritornello_api.schemas.identifiers import key_text
+from ritornello_api.schemas.responses import SessionView
 from ritornello_state import Phase
 from ritornello_state.limits import THEME_MAX
 from ritornello_state.records import ID_MASK

@@ -20,8 +20,8 @@ from typing import NamedTuple, Self
 
 from ritornello_api.node.gateway import Gateway
 from ritornello_state import Applied
-from ritornello_state.deletions import ERASURE
 from ritornello_state.events import RawEvent
+from ritornello_state.indexes.tombstones import ERASURE
 
 # The most memory that an event takes if keys have up to 256 bytes, the default limit.
 EVENT_BYTES = 512

@@ -10,10 +10,10 @@ from functools import partial
 from typing import Any, Final
 
 from ritornello_api.node.gateway import Gateway
+from ritornello_api.schemas import requests
+from ritornello_api.schemas.identifiers import A_THEME, theme_number
+from ritornello_api.schemas.problems import Refusal, bad_request, of_failure
 from ritornello_api.security import Principal, Scope
-from ritornello_api.words import requests
-from ritornello_api.words.identifiers import A_THEME, theme_number
-from ritornello_api.words.problems import Refusal, bad_request, of_failure
 from ritornello_state import Failure, Result, encode
 from ritornello_state.errors import NameConflict
 from ritornello_state.operations import NameTheme

@@ -27,11 +27,11 @@ from ritornello_api.settings.table import (
 from ritornello_cluster import Address, ClusterError, NodeSettings, Security, TlsFiles
 from ritornello_cluster.checkpoints import CheckpointSettings
 from ritornello_cluster.consensus.member import ConsensusSettings
+from ritornello_cluster.double_queue import QueueSettings
 from ritornello_cluster.history.keeper import HistorySettings
 from ritornello_cluster.network.errors import NetworkError, SecurityError
 from ritornello_cluster.network.settings import Bind, addresses_in
 from ritornello_cluster.network.tls import load_contexts
-from ritornello_cluster.queues import QueueSettings
 from ritornello_cluster.replica import ReplicaSettings
 from ritornello_cluster.settings import LOOPBACK
 from ritornello_cluster.storage.journal_files import JournalSettings

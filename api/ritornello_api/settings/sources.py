@@ -11,9 +11,9 @@ from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
 from pathlib import Path
 
+from ritornello_api.schemas.files import text_in
 from ritornello_api.settings.kinds import InvalidValueError, read_text, read_toml, show
 from ritornello_api.settings.table import GROUPS, SETTINGS, TABLE, VARIABLE_PREFIX, Setting, Value
-from ritornello_api.words.files import text_in
 from ritornello_runs.lines import odd_character
 from ritornello_state.limits import MIB
 

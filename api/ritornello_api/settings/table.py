@@ -24,9 +24,9 @@ from typing import Any, NamedTuple
 from ritornello_cluster import Address, NodeSettings
 from ritornello_cluster.checkpoints import CheckpointSettings
 from ritornello_cluster.consensus.member import ConsensusSettings
+from ritornello_cluster.double_queue import QueueSettings
 from ritornello_cluster.history.keeper import HistorySettings
 from ritornello_cluster.network.settings import CLUSTER_CHARS_MAX, Bind
-from ritornello_cluster.queues import QueueSettings
 from ritornello_cluster.replica import ReplicaSettings
 from ritornello_cluster.storage.journal_files import JournalSettings
 from ritornello_state.limits import (

@@ -17,11 +17,11 @@ from typing import NamedTuple
 
 from ritornello_api.node.gateway import Gateway, ThemeView
 from ritornello_api.runs import causes
+from ritornello_api.schemas.requests import Acquire
+from ritornello_api.telemetry.counters import HttpMeter, WebSocketMeters
 from ritornello_api.telemetry.failures import Failures
 from ritornello_api.telemetry.functions import FunctionMeters
-from ritornello_api.telemetry.meters import HttpMeter, WebSocketMeters
-from ritornello_api.words.requests import Acquire
-from ritornello_cluster.meters import REQUEST_BUCKETS_S, Survey
+from ritornello_cluster.metrics import REQUEST_BUCKETS_S, Survey
 from ritornello_state import Applied, EventKind
 
 STEP_MS = 10_000

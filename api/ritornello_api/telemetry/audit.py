@@ -22,6 +22,9 @@ from hashlib import sha256
 from typing import Any, NamedTuple, Protocol, TypeVar
 
 from ritornello_api.node.gateway import Gateway, Outline
+from ritornello_api.schemas import requests
+from ritornello_api.schemas.identifiers import session_text
+from ritornello_api.schemas.problems import Problem
 from ritornello_api.security import Principal, Rates, address_key
 from ritornello_api.telemetry import logs
 from ritornello_api.telemetry.audited_changes import (
@@ -31,9 +34,6 @@ from ritornello_api.telemetry.audited_changes import (
     is_run,
     may_cancel,
 )
-from ritornello_api.words import requests
-from ritornello_api.words.identifiers import session_text
-from ritornello_api.words.problems import Problem
 from ritornello_state import Applied, Created, Done, Failure, Outcome
 from ritornello_state.codec import encode_signed
 from ritornello_state.levels import SIGNED_LEVEL

@@ -8,8 +8,8 @@ from collections.abc import Callable, Iterator, Sequence
 from typing import Any
 
 from ritornello_api.node.gateway import Gateway, Outline
-from ritornello_api.words import requests
-from ritornello_api.words.identifiers import session_text
+from ritornello_api.schemas import requests
+from ritornello_api.schemas.identifiers import session_text
 from ritornello_runs.questions import belongs_to_question, question_of
 from ritornello_runs.records import CANCEL, DESCENDANTS, call_of, record_of
 from ritornello_state import Phase

@@ -11,9 +11,9 @@ from collections.abc import Callable, Iterable
 
 from ritornello_api.node.gateway import Gateway
 from ritornello_api.runs import journals
-from ritornello_api.words.identifiers import session_text
+from ritornello_api.schemas.identifiers import session_text
 from ritornello_state import Applied
-from ritornello_state.inboxes import Loss, RemovedRun
+from ritornello_state.apply.inboxes import Loss, RemovedRun
 
 _log = logging.getLogger(__name__)
 

@@ -11,8 +11,8 @@ from itertools import islice
 from ritornello_api.functions.declarations import without_schema
 from ritornello_api.node.gateway import FAILURES, Gateway
 from ritornello_api.node.readonly import Session
+from ritornello_api.schemas.identifiers import session_text
 from ritornello_api.telemetry import warnings
-from ritornello_api.words.identifiers import session_text
 from ritornello_state import Cause, Phase
 from ritornello_state.records import SCHEDULE_KEY
 

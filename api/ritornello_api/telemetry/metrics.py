@@ -31,19 +31,17 @@ from prometheus_client.metrics_core import (
 )
 from prometheus_client.registry import Collector
 
-from ritornello_api.holding.consumers import Consumers
-from ritornello_api.holding.waiting import Waiters
 from ritornello_api.node.gateway import Gateway
+from ritornello_api.operators.consumer_operator import Consumers
+from ritornello_api.operators.long_poll import Waiters
 from ritornello_api.process import release
+from ritornello_api.schemas.requests import op_name
+from ritornello_api.schemas.responses import PhaseName
 from ritornello_api.security.files import Watched
 from ritornello_api.sessions.recent_events import RecentEvents
 from ritornello_api.telemetry import logs
 from ritornello_api.telemetry.activity import Activity
-from ritornello_api.telemetry.dropped_messages import DroppedMessages
-from ritornello_api.telemetry.evictions import Evictions
-from ritornello_api.telemetry.functions import FunctionMeter, FunctionMeters
-from ritornello_api.telemetry.health import Health
-from ritornello_api.telemetry.meters import (
+from ritornello_api.telemetry.counters import (
     LAG_PERIOD_S,
     OTHER,
     HttpMeter,
@@ -51,12 +49,14 @@ from ritornello_api.telemetry.meters import (
     RefusalMeter,
     WebSocketMeters,
 )
+from ritornello_api.telemetry.dropped_messages import DroppedMessages
+from ritornello_api.telemetry.evictions import Evictions
+from ritornello_api.telemetry.functions import FunctionMeter, FunctionMeters
+from ritornello_api.telemetry.health import Health
 from ritornello_api.telemetry.warning_list import WarningList
-from ritornello_api.words.answers import PhaseName
-from ritornello_api.words.requests import op_name
 from ritornello_cluster.histogram import Histogram, HistogramValues
 from ritornello_cluster.history.keeper import HistoryStatus
-from ritornello_cluster.meters import NodeMeters, Survey
+from ritornello_cluster.metrics import NodeMeters, Survey
 
 CONTENT_TYPE = CONTENT_TYPE_PLAIN_0_0_4
 PREFIX = "ritornello_"

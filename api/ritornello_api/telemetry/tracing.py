@@ -25,7 +25,7 @@ from collections.abc import Mapping
 from typing import TYPE_CHECKING, Any, Self
 
 from ritornello_api.process import release
-from ritornello_api.words.requests import op_name
+from ritornello_api.schemas.requests import op_name
 
 if TYPE_CHECKING:
     from opentelemetry.context import Context

@@ -21,6 +21,7 @@ from msgspec.structs import replace
 
 from ritornello_api.functions.schedules import failing_schedules, plan_of
 from ritornello_api.node.gateway import Gateway
+from ritornello_api.schemas.identifiers import theme_number
 from ritornello_api.security.files import Watched
 from ritornello_api.security.tls import ServerTls
 from ritornello_api.telemetry import warnings
@@ -31,7 +32,6 @@ from ritornello_api.telemetry.full_workers import full_workers
 from ritornello_api.telemetry.last_backup import LastBackup
 from ritornello_api.telemetry.unserved_runs import UnservedRuns
 from ritornello_api.telemetry.warnings import CODES, IDLE_MS, LEVELS, ClusterWarning
-from ritornello_api.words.identifiers import theme_number
 from ritornello_cluster import MemberStatus
 from ritornello_state.limits import MINUTE_MS
 

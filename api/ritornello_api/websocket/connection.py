@@ -20,7 +20,9 @@ import logging
 from aiohttp import WebSocketError, WSCloseCode, WSMessage, WSMsgType, web
 
 from ritornello_api.frontend import FrontEnd
-from ritornello_api.holding.consumers import Liveness
+from ritornello_api.operators.consumer_operator import Liveness
+from ritornello_api.schemas.identifiers import WORKER_ID
+from ritornello_api.schemas.responses import MessageView
 from ritornello_api.security import Principal, Unauthenticated
 from ritornello_api.telemetry.audit import Actor
 from ritornello_api.websocket.frames import (
@@ -31,10 +33,8 @@ from ritornello_api.websocket.frames import (
     Hello,
     UnreadableError,
 )
-from ritornello_api.websocket.outbox import Outbox
+from ritornello_api.websocket.send_queue import Outbox
 from ritornello_api.websocket.service import Service
-from ritornello_api.words.answers import MessageView
-from ritornello_api.words.identifiers import WORKER_ID
 from ritornello_state import Cause
 
 _log = logging.getLogger(__name__)

@@ -19,9 +19,9 @@ from typing import Annotated, Any, Literal
 import msgspec
 from msgspec import UNSET, Meta, Raw, Struct, UnsetType
 
-from ritornello_api.words.answers import Answer, SessionView
-from ritornello_api.words.problems import explained
-from ritornello_api.words.requests import InvalidRequest, WebSocketRequest
+from ritornello_api.schemas.problems import explained
+from ritornello_api.schemas.requests import InvalidRequest, WebSocketRequest
+from ritornello_api.schemas.responses import Answer, SessionView
 
 MSGPACK = "ritornello.msgpack.v1"
 JSON = "ritornello.json.v1"

@@ -3,8 +3,8 @@
 import asyncio
 from collections.abc import Callable
 
-from ritornello_api.holding.waiting import Waiter, Waiters
-from ritornello_api.words.answers import SessionView
+from ritornello_api.operators.long_poll import Waiter, Waiters
+from ritornello_api.schemas.responses import SessionView
 from ritornello_state import Failure
 
 CREDIT_MAX = 16_384

@@ -23,20 +23,42 @@ import msgspec
 from msgspec import msgpack
 
 from ritornello_api.frontend import FrontEnd
-from ritornello_api.functions.earlier import abandon_of
-from ritornello_api.holding.consumers import Consumer, Held, handed_out, is_unknown
-from ritornello_api.holding.endings import CONSUMER_ENDINGS_MAX, RETRY_AFTER_MS, Ending
-from ritornello_api.holding.waiting import Waiter
+from ritornello_api.functions.compat import abandon_of
+from ritornello_api.node.affinity import Stay
 from ritornello_api.node.gateway import AcquiredCallback
-from ritornello_api.node.stays import Stay
 from ritornello_api.node.views import answer_of
-from ritornello_api.output.following import Followed, Reader, place_in
+from ritornello_api.operators.consumer_operator import Consumer, Held, handed_out, is_unknown
+from ritornello_api.operators.end_waiters import CONSUMER_ENDINGS_MAX, RETRY_AFTER_MS, Ending
+from ritornello_api.operators.long_poll import Waiter
+from ritornello_api.output.live_output import Followed, Reader, place_in
 from ritornello_api.output.recent import Page, Place
+from ritornello_api.schemas import requests
+from ritornello_api.schemas.identifiers import session_text
+from ritornello_api.schemas.problems import (
+    DRAINING,
+    INTERNAL,
+    Problem,
+    Refusal,
+    bad_request,
+    of_failure,
+    refusal,
+)
+from ritornello_api.schemas.requests import InvalidRequest
+from ritornello_api.schemas.responses import (
+    DeclinedAnswer,
+    DoneAnswer,
+    HeldAnswer,
+    MessageView,
+    OutputAnswer,
+    SessionAnswer,
+    SessionsAnswer,
+    SessionView,
+)
 from ritornello_api.security import Forbidden, Principal, Scope
 from ritornello_api.sessions.theme_names import ALWAYS_RESOLVED
 from ritornello_api.telemetry.audit import Actor
 from ritornello_api.telemetry.audited_changes import is_cancellation
-from ritornello_api.telemetry.meters import TIMED_MAX, TIMED_ONE_IN
+from ritornello_api.telemetry.counters import TIMED_MAX, TIMED_ONE_IN
 from ritornello_api.websocket.frames import (
     ErrorAnswer,
     LeaseLostPush,
@@ -47,32 +69,10 @@ from ritornello_api.websocket.frames import (
     ResumedAnswer,
     SessionPush,
 )
-from ritornello_api.websocket.outbox import Outbox
 from ritornello_api.websocket.pushing import Pusher
-from ritornello_api.words import requests
-from ritornello_api.words.answers import (
-    DeclinedAnswer,
-    DoneAnswer,
-    HeldAnswer,
-    MessageView,
-    OutputAnswer,
-    SessionAnswer,
-    SessionsAnswer,
-    SessionView,
-)
-from ritornello_api.words.identifiers import session_text
-from ritornello_api.words.problems import (
-    DRAINING,
-    INTERNAL,
-    Problem,
-    Refusal,
-    bad_request,
-    of_failure,
-    refusal,
-)
-from ritornello_api.words.requests import InvalidRequest
+from ritornello_api.websocket.send_queue import Outbox
+from ritornello_cluster.double_queue import Callback
 from ritornello_cluster.failures import Overloaded
-from ritornello_cluster.queues import Callback
 from ritornello_state import Acquired, Created, Done, Dropped, Failure, Linked, Result, encode
 from ritornello_state import operations as op
 from ritornello_state.errors import LeaseLost, SessionNotFound

@@ -193,7 +193,7 @@ class MemberChangeAnswered(NamedTuple):
 
 
 class Report(NamedTuple):
-    """The sender's condition, see `condition`."""
+    """The sender's condition, see `peer_status`."""
 
     term: int
     data: bytes
@@ -207,7 +207,7 @@ class Relay(NamedTuple):
 
 
 class HistoryWanted(NamedTuple):
-    """Asks for rows in a gap of the sender's history, see `history.copying`."""
+    """Asks for rows in a gap of the sender's history, see `history.backfill`."""
 
     term: int  # not used
     number: int

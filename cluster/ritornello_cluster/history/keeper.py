@@ -25,7 +25,7 @@ from ritornello_cluster.history.spans import Span
 from ritornello_cluster.history.writer import Call, Part, Run, Work, WorkResult, Writer
 from ritornello_cluster.storage.errors import StorageError
 from ritornello_state import Applied, Ended, StateMachine
-from ritornello_state.deletions import Deleted
+from ritornello_state.indexes.tombstones import Deleted
 from ritornello_state.limits import DAY_MS, GIB, HOUR_MS, MIB, MINUTE_MS, bounded
 
 _log = logging.getLogger(__name__)

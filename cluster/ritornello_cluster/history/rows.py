@@ -13,7 +13,7 @@ import msgspec
 from msgspec import Struct
 
 from ritornello_cluster.history.spans import Span
-from ritornello_state.deletions import Deleted
+from ritornello_state.indexes.tombstones import Deleted
 
 _POSITION_BITS = 20  # one log entry ends far fewer than 2**20 sessions
 END_MAX = 2**63 - 1

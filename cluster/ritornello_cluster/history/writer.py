@@ -15,11 +15,11 @@ from pathlib import Path
 from queue import SimpleQueue
 from typing import Any, NamedTuple
 
+from ritornello_cluster.error_text import reason_of
 from ritornello_cluster.history.ends import row_of
 from ritornello_cluster.history.file import HistoryFile
 from ritornello_cluster.history.rows import Deletion, end_of
 from ritornello_cluster.history.spans import Span
-from ritornello_cluster.reasons import reason_of
 from ritornello_cluster.storage.errors import ClosedError, DamagedError, StorageError
 from ritornello_cluster.storage.ownership import check_database
 from ritornello_cluster.storage.state_file import remove_all

@@ -18,7 +18,7 @@ from enum import StrEnum
 from functools import partial
 from typing import Protocol, cast
 
-from ritornello_cluster.introduction import NOBODY, Introduction
+from ritornello_cluster.error_text import reason_of
 from ritornello_cluster.network.errors import (
     FrameError,
     OversizedError,
@@ -30,7 +30,7 @@ from ritornello_cluster.network.errors import (
 from ritornello_cluster.network.frames import HEADER_BYTES, PING, FrameReader, frame, header
 from ritornello_cluster.network.handshake import Handshake, Hello, Role, encode_refusal
 from ritornello_cluster.network.settings import Address, Counters, Identity, TransportSettings
-from ritornello_cluster.reasons import reason_of
+from ritornello_cluster.node_info import NOBODY, Introduction
 
 # If the parts of a burst are smaller than this on average, joining them is cheaper than a `writev`
 # with many parts. Larger parts are passed to the loop as they are, which may avoid a copy.

@@ -26,9 +26,9 @@ from typing import Any
 
 import msgpack
 
-from ritornello_cluster.introduction import NOBODY, Introduction, pack, unpack
 from ritornello_cluster.network.errors import Reason, Refused, RefusedByPeer
 from ritornello_cluster.network.settings import CLUSTER_CHARS_MAX, INCARNATION_MAX, Identity
+from ritornello_cluster.node_info import NOBODY, Introduction, pack, unpack
 from ritornello_state.limits import PROPOSER_CHARS_MAX
 
 MAJOR = 1

@@ -23,6 +23,7 @@ from dataclasses import dataclass
 from operator import attrgetter
 from typing import Any
 
+from ritornello_cluster.error_text import reason_of
 from ritornello_cluster.network.certificates import (
     Validity,
     authority_validity,
@@ -30,7 +31,6 @@ from ritornello_cluster.network.certificates import (
 )
 from ritornello_cluster.network.errors import TlsFilesError
 from ritornello_cluster.network.settings import Counters, TlsFiles
-from ritornello_cluster.reasons import reason_of
 
 _log = logging.getLogger(__name__)
 

@@ -40,7 +40,7 @@ from dataclasses import dataclass, replace
 from functools import partial
 from typing import Any, Protocol
 
-from ritornello_cluster.introduction import NOBODY, Introduction
+from ritornello_cluster.error_text import reason_of
 from ritornello_cluster.network.connection import Connection, Ending
 from ritornello_cluster.network.errors import (
     MalformedPayloadError,
@@ -51,7 +51,7 @@ from ritornello_cluster.network.errors import (
 )
 from ritornello_cluster.network.handshake import Hello, Role
 from ritornello_cluster.network.listening import listen
-from ritornello_cluster.network.names import AddressInfo, look_up
+from ritornello_cluster.network.resolver import AddressInfo, look_up
 from ritornello_cluster.network.settings import (
     Address,
     Bind,
@@ -63,7 +63,7 @@ from ritornello_cluster.network.settings import (
     check_node_id,
 )
 from ritornello_cluster.network.tls import TlsSource, is_for, names_of, tls_problem
-from ritornello_cluster.reasons import reason_of
+from ritornello_cluster.node_info import NOBODY, Introduction
 
 _log = logging.getLogger(__name__)
 

@@ -19,7 +19,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Self
 
-from ritornello_cluster.reasons import reason_of
+from ritornello_cluster.error_text import reason_of
 
 # Errors of a failing device, and of a damaged file system. Only Linux has EUCLEAN.
 _FAILING = {errno.EIO, errno.EBADMSG, getattr(errno, "EUCLEAN", errno.EIO)}

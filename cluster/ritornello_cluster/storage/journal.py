@@ -49,7 +49,7 @@ from queue import Empty, SimpleQueue
 from typing import NamedTuple
 
 from ritornello_cluster.histogram import Histogram
-from ritornello_cluster.meters import FSYNC_BUCKETS_S
+from ritornello_cluster.metrics import FSYNC_BUCKETS_S
 from ritornello_cluster.storage.errors import ClosedError, DiskError, DiskFullError, StorageError
 from ritornello_cluster.storage.journal_files import JournalFiles, JournalSettings, Recovered
 from ritornello_cluster.storage.records import ENTRY_OVERHEAD_BYTES, TEXT_MAX_BYTES, Entry, Record

@@ -52,7 +52,7 @@ from ritornello_cluster.storage.state_reading import (
     sqlite_errors,
 )
 from ritornello_state import Item, StateMachine
-from ritornello_state.deletions import ERASURE
+from ritornello_state.indexes.tombstones import ERASURE
 from ritornello_state.records import CHECK, MESSAGE, META, SESSION
 
 _log = logging.getLogger(__name__)

@@ -5,7 +5,7 @@ import gc
 import sqlite3
 from collections.abc import Callable, Generator, Iterator
 
-from ritornello_cluster.reasons import reason_of
+from ritornello_cluster.error_text import reason_of
 from ritornello_cluster.storage.errors import DamagedError
 from ritornello_cluster.storage.state_reading import has_table, read_records
 from ritornello_cluster.storage.state_schema import GROUPS, TABLES

@@ -25,7 +25,7 @@ from ritornello_cluster.storage.errors import (
 )
 from ritornello_cluster.storage.state_schema import Row, Table
 from ritornello_state import FIELDS, Item
-from ritornello_state.layout import item_bytes
+from ritornello_state.checkpoints.layout import item_bytes
 from ritornello_state.records import SESSION
 
 SQLITE_OLDEST = (3, 15, 0)  # first version with row values, as in `(a, b) IN (VALUES (?, ?))`

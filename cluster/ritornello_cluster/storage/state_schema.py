@@ -34,7 +34,7 @@ import msgpack
 import msgspec
 
 from ritornello_state import FIELDS, codec, records
-from ritornello_state.layout import (
+from ritornello_state.checkpoints.layout import (
     DECLARATIONS_VERSION,
     DEFAULTS_VERSION,
     FUNCTIONS_VERSION,

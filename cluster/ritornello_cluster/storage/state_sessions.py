@@ -22,8 +22,9 @@ from typing import BinaryIO
 
 from ritornello_cluster.storage import state_reading
 from ritornello_cluster.storage.state_reading import Span, connect, read_sessions
-from ritornello_state import discounts, packing, preparing
-from ritornello_state.preparing import Bounds, Prepared, prepare
+from ritornello_state import packing, size_accounting
+from ritornello_state.loading import preparation
+from ritornello_state.loading.preparation import Bounds, Prepared, prepare
 from ritornello_system.cgroups import cores
 
 _log = logging.getLogger(__name__)
@@ -40,7 +41,7 @@ _PIECES_MAX = 8
 # A helper must run the same code as the node, even if the package was upgraded since its start.
 _CODE = [
     Path(module.__file__ or "").stat().st_mtime_ns
-    for module in (discounts, packing, preparing, state_reading)
+    for module in (size_accounting, packing, preparation, state_reading)
 ]
 
 

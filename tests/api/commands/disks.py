@@ -8,7 +8,7 @@ from typing import Any
 from click.testing import CliRunner, Result
 
 from ritornello.testing.ports import free_ports
-from ritornello_api.commands.rebirth import write_state
+from ritornello_api.commands.new_cluster import write_state
 from ritornello_api.main import main
 from ritornello_cluster import Address, Node, NodeSettings
 from ritornello_cluster.checkpoints import CheckpointSettings

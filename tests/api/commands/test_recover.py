@@ -15,7 +15,7 @@ from random import Random
 import pytest
 
 from ritornello_api.commands.disk import read_checkpoint
-from ritornello_api.commands.rebirth import EPOCH_STEP, write_state
+from ritornello_api.commands.new_cluster import EPOCH_STEP, write_state
 from ritornello_api.commands.recover import Kind, examine
 from ritornello_api.commands.salvage_journal import scan_journal
 from ritornello_api.process.statuses import ExitStatus

@@ -13,7 +13,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from ritornello_api.commands.disk import read_checkpoint
-from ritornello_api.commands.rebirth import (
+from ritornello_api.commands.new_cluster import (
     EPOCH_STEP,
     INDEX_STEP,
     REASON,

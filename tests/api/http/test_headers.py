@@ -9,8 +9,8 @@ from typing import Any
 import pytest
 from aiohttp import ClientSession
 
+from ritornello_api.schemas.identifiers import session_text
 from ritornello_api.security import new_token
-from ritornello_api.words.identifiers import session_text
 from tests.api.http import raw
 from tests.api.http.client import Client, client
 from tests.api.security.files import entry

@@ -12,7 +12,7 @@ from aiohttp import hdrs
 
 from ritornello_api.http.route import Route
 from ritornello_api.routes.table import ROUTES
-from ritornello_api.words.problems import STATUSES
+from ritornello_api.schemas.problems import STATUSES
 from ritornello_cluster import failures
 from ritornello_state import Failure
 from ritornello_state.errors import FAILURES

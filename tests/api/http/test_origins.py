@@ -7,8 +7,8 @@ import pytest
 from aiohttp import ClientSession, WSServerHandshakeError
 
 from ritornello_api.http.origins import Origins, is_own_name
+from ritornello_api.schemas.problems import Refusal
 from ritornello_api.settings.build import HttpSettings
-from ritornello_api.words.problems import Refusal
 from ritornello_cluster import Address
 from tests.api.http import raw
 from tests.api.http.client import Client, client

@@ -20,7 +20,7 @@ from tests.api.http.raw import Slow
 from tests.api.http.test_listing import new
 from tests.api.servers import HTTP, REPLICA, Running, server
 from tests.cluster.storage.state_files import verify
-from tests.cluster.test_copies import copies as copies_in
+from tests.cluster.test_backups import copies as copies_in
 from tests.waiting import until
 
 pytestmark = pytest.mark.live

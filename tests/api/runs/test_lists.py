@@ -11,7 +11,7 @@ import ritornello
 from ritornello.testing import LocalServer
 from ritornello_api.routes.runs.requests import time_in
 from ritornello_api.runs.journals import Pacer, read
-from ritornello_api.words.problems import Refusal
+from ritornello_api.schemas.problems import Refusal
 from ritornello_runs.records import record_of
 from tests.api.http.client import Client, token_holders
 

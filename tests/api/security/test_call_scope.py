@@ -8,8 +8,8 @@ import pytest
 from aiohttp import ClientSession
 
 from ritornello_api.routes.table import ROUTES
+from ritornello_api.schemas.identifiers import theme_number
 from ritornello_api.security import Scope
-from ritornello_api.words.identifiers import theme_number
 from tests.api.http.client import client
 from tests.api.security.files import entry
 from tests.api.servers import Running, server

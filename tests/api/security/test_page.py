@@ -6,10 +6,10 @@ from pathlib import Path
 
 import pytest
 
+from ritornello_api.schemas.identifiers import theme_number
 from ritornello_api.security import Scope, hash_token
 from ritornello_api.security.principals import Themes
 from ritornello_api.security.tokens_file import parse_file
-from ritornello_api.words.identifiers import theme_number
 
 PAGE = (Path(__file__).parents[3] / "docs" / "security.md").read_text(encoding="utf-8")
 

@@ -17,11 +17,11 @@ from prometheus_client.parser import text_string_to_metric_families
 
 from ritornello_api.routes.table import ROUTES
 from ritornello_api.security import Tokens, new_token
-from ritornello_api.telemetry.meters import LAG_PERIOD_S, HttpMeter, LoopLag, RefusalMeter
+from ritornello_api.telemetry.counters import LAG_PERIOD_S, HttpMeter, LoopLag, RefusalMeter
 from ritornello_api.telemetry.metrics import CONTENT_TYPE, METRICS, PREFIX, Kind, Metrics
 from ritornello_api.websocket.frames import JSON
 from ritornello_cluster.memory import derived_limit
-from ritornello_cluster.meters import REQUEST_BUCKETS_S
+from ritornello_cluster.metrics import REQUEST_BUCKETS_S
 from tests.api.security.files import entry, swap
 from tests.api.servers import READY_S, Running, server
 from tests.waiting import until

@@ -15,11 +15,11 @@ from opentelemetry.sdk.trace.export import SimpleSpanProcessor
 from opentelemetry.sdk.trace.export.in_memory_span_exporter import InMemorySpanExporter
 from opentelemetry.trace import SpanKind, StatusCode, format_span_id, format_trace_id
 
+from ritornello_api.schemas import requests as ask
+from ritornello_api.schemas.requests import InvalidRequest
 from ritornello_api.settings.build import OperationSettings, tracing_problem
 from ritornello_api.telemetry.tracing import Tracing
 from ritornello_api.websocket.frames import JSON
-from ritornello_api.words import requests as ask
-from ritornello_api.words.requests import InvalidRequest
 from tests.api.servers import server
 from tests.web_servers import web_server
 

@@ -18,10 +18,10 @@ from ritornello_api.settings.build import OperationSettings
 from ritornello_api.telemetry import warning_list, warnings
 from ritornello_api.telemetry.warnings import CODES, LEVELS
 from ritornello_cluster import MemberStatus, Security
-from ritornello_cluster.condition import Condition
-from ritornello_cluster.copies import StateCopy
+from ritornello_cluster.backups import StateCopy
 from ritornello_cluster.network.certificates import Validity
 from ritornello_cluster.network.settings import TlsFiles
+from ritornello_cluster.peer_status import Condition
 from ritornello_cluster.storage.disk import OsFile
 from ritornello_cluster.storage.errors import DiskError
 from ritornello_state.limits import DAY_MS, HOUR_MS, MINUTE_MS

@@ -15,7 +15,7 @@ from aiohttp import ClientSession, WSServerHandshakeError, web
 
 from ritornello_api.websocket.connection import Connection
 from ritornello_api.websocket.frames import FRAME_REQUESTS_MAX, JSON, MSGPACK
-from ritornello_api.websocket.outbox import Outbox
+from ritornello_api.websocket.send_queue import Outbox
 from ritornello_api.websocket.service import Service
 from ritornello_state import Failure, Operation, Phase, Session, encode
 from ritornello_state.operations import SetLimits, SetPolicy

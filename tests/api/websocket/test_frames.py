@@ -9,6 +9,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from ritornello_api.schemas import requests as ask
+from ritornello_api.schemas.requests import InvalidRequest
 from ritornello_api.websocket.frames import (
     CODECS,
     FRAME_REQUESTS_MAX,
@@ -20,8 +22,6 @@ from ritornello_api.websocket.frames import (
     UnreadableError,
     frame_head,
 )
-from ritornello_api.words import requests as ask
-from ritornello_api.words.requests import InvalidRequest
 
 values = st.recursive(
     st.none()

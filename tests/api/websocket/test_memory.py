@@ -10,9 +10,9 @@ from urllib.parse import urlsplit
 import pytest
 from aiohttp import web
 
-from ritornello_api.holding.consumers import Consumer
-from ritornello_api.holding.endings import Ending
-from ritornello_api.holding.waiting import Waiter
+from ritornello_api.operators.consumer_operator import Consumer
+from ritornello_api.operators.end_waiters import Ending
+from ritornello_api.operators.long_poll import Waiter
 from ritornello_api.websocket.connection import Connection
 from ritornello_api.websocket.service import Service
 from tests.api.servers import server

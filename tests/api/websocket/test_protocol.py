@@ -12,10 +12,10 @@ from typing import Any, get_args
 import msgspec
 import pytest
 
+from ritornello_api.schemas import requests as ask
+from ritornello_api.schemas.responses import CauseView, SessionView
 from ritornello_api.websocket import connection
 from ritornello_api.websocket.frames import JSON, Push
-from ritornello_api.words import requests as ask
-from ritornello_api.words.answers import CauseView, SessionView
 from ritornello_cluster import failures
 from ritornello_state import Failure
 from ritornello_state.errors import FAILURES

@@ -1,6 +1,6 @@
 """Sessions are acquired as credit arrives, and never more than there is credit for."""
 
-from ritornello_api.holding.waiting import Waiters
+from ritornello_api.operators.long_poll import Waiters
 from ritornello_api.websocket.pushing import Pusher
 from ritornello_state import operations as op
 from tests.api.fakes import FakeCluster, FakeGateway

@@ -13,9 +13,9 @@ from unittest.mock import ANY
 import pytest
 from aiohttp import ClientSession
 
+from ritornello_api.schemas import requests as ask
 from ritornello_api.security.tokens import new_token
 from ritornello_api.websocket.frames import FRAME_REQUESTS_MAX, JSON
-from ritornello_api.words import requests as ask
 from ritornello_cluster.failures import TimedOut
 from ritornello_state import Phase
 from ritornello_state.levels import LEVEL

@@ -765,7 +765,7 @@ def fake_resolver(monkeypatch: pytest.MonkeyPatch, found: dict[str, list[Address
             for one in addresses
         ]
 
-    monkeypatch.setattr("ritornello_cluster.network.names.socket.getaddrinfo", getaddrinfo)
+    monkeypatch.setattr("ritornello_cluster.network.resolver.socket.getaddrinfo", getaddrinfo)
     return asked
 
 
@@ -809,7 +809,7 @@ def hanging_resolver(monkeypatch: pytest.MonkeyPatch) -> tuple[Counter[str], Fut
         asked[host] += 1
         return answer.result()
 
-    monkeypatch.setattr("ritornello_cluster.network.names.socket.getaddrinfo", getaddrinfo)
+    monkeypatch.setattr("ritornello_cluster.network.resolver.socket.getaddrinfo", getaddrinfo)
     return asked, answer
 
 

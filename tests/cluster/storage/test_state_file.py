@@ -46,7 +46,7 @@ from ritornello_cluster.storage.state_schema import (
     WORKERS_VERSION,
 )
 from ritornello_state import Capture, Item
-from ritornello_state.layout import FIELDS
+from ritornello_state.checkpoints.layout import FIELDS
 from ritornello_state.levels import (
     DECLARATIONS_LEVEL,
     DEFAULTS_LEVEL,

@@ -33,8 +33,7 @@ from ritornello_cluster.storage.state_schema import (
     unsigned,
 )
 from ritornello_state import FIELDS, LAYOUT_VERSION, Item, StateMachine
-from ritornello_state.errors import LimitExceeded
-from ritornello_state.layout import (
+from ritornello_state.checkpoints.layout import (
     DECLARATIONS_VERSION,
     DEFAULTS_VERSION,
     FUNCTIONS_VERSION,
@@ -45,6 +44,7 @@ from ritornello_state.layout import (
     TURNS_VERSION,
     fields_of,
 )
+from ritornello_state.errors import LimitExceeded
 from ritornello_state.levels import (
     DECLARATIONS_LEVEL,
     DEFAULTS_LEVEL,
@@ -128,7 +128,7 @@ def test_the_schema_of_each_version_is_stable(
 
 
 def test_a_new_layout_needs_a_new_format() -> None:
-    # After a change of ritornello_state.layout, existing files must still be readable.
+    # After a change of ritornello_state.checkpoints.layout, existing files must still be readable.
     assert (LAYOUT_VERSION, FUNCTIONS_VERSION, DEFAULTS_VERSION, LINKS_VERSION) == (4, 5, 6, 7)
     assert (DECLARATIONS_VERSION, TURNS_VERSION, RESULTS_VERSION, INBOXES_VERSION) == (8, 9, 10, 11)
     assert (STARTS_VERSION, FORMAT_VERSION) == (12, 13)

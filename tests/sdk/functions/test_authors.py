@@ -83,7 +83,7 @@ async def test_no_client_can_send_an_answer(ritornello_server: LocalServer) -> N
 def test_a_choice_that_was_not_offered_does_not_count_on_an_older_server(
     ritornello_server: LocalServer, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("ritornello_api.words.requests.check_message", lambda *_: None)
+    monkeypatch.setattr("ritornello_api.schemas.requests.check_message", lambda *_: None)
     app = ritornello.sync.App()
 
     @app.function

@@ -89,7 +89,7 @@ async def test_only_a_function_that_must_clean_up_is_replayed(
     command: str,
     loop: str,
 ) -> None:
-    monkeypatch.setattr("ritornello_api.node.stays._STAY_S", 3_600)
+    monkeypatch.setattr("ritornello_api.node.affinity._STAY_S", 3_600)
     (tmp_path / "tickets").mkdir()
     for name, text in FILES.items():
         (tmp_path / name).write_text(text)

@@ -15,7 +15,7 @@ from ritornello.core.conversation import Conversation
 from ritornello.core.requests import Request
 from ritornello.functions.world import cluster
 from ritornello.testing import LocalServer
-from ritornello_api.node import stays
+from ritornello_api.node import affinity
 from tests.sdk.functions.test_sealed import OLD
 from tests.sdk.functions.working import ended, in_a_task, stored, stored_run, working
 from tests.waiting import until
@@ -27,7 +27,7 @@ pytestmark = pytest.mark.live
 def _long_stays(monkeypatch: pytest.MonkeyPatch) -> None:
     """No stay ends because the machine is slow."""
     monkeypatch.setattr(cluster, "_STAY_S", 3_600)
-    monkeypatch.setattr(stays, "_STAY_S", 3_600)
+    monkeypatch.setattr(affinity, "_STAY_S", 3_600)
     monkeypatch.setattr(cluster, "_LONG_CHUNKS", 2)
 
 

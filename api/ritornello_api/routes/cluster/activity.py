@@ -9,8 +9,8 @@ from aiohttp import web
 from msgspec import UNSET, Struct, UnsetType
 
 from ritornello_api.http.calls import Call
+from ritornello_api.schemas.problems import bad_request
 from ritornello_api.telemetry.activity import STEP_MS, Step, Tally
-from ritornello_api.words.problems import bad_request
 from ritornello_state.limits import NAME_CHARS_MAX
 
 Counts = list[int | None]

@@ -7,9 +7,9 @@ from aiohttp import web
 from msgspec import Struct
 
 from ritornello_api.http.calls import Call, flag_in
+from ritornello_api.schemas.problems import bad_request, refusal
 from ritornello_api.settings.kinds import InvalidValueError, read_peer, show
 from ritornello_api.settings.table import NODE_ID
-from ritornello_api.words.problems import bad_request, refusal
 from ritornello_cluster import MembersError, MemberStatus
 from ritornello_cluster.network.errors import SecurityError
 

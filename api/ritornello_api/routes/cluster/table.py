@@ -20,8 +20,8 @@ from ritornello_api.routes.cluster import (
     snapshots,
     status,
 )
+from ritornello_api.schemas import requests
 from ritornello_api.security import Scope
-from ritornello_api.words import requests
 
 
 def _health(path: str, name: str, handler: Handler) -> Route:

@@ -23,8 +23,8 @@ from ritornello_api.routes.functions.workers import (
     function_theme,
     workers_of,
 )
-from ritornello_api.words.identifiers import session_text
-from ritornello_api.words.problems import Refusal, refusal
+from ritornello_api.schemas.identifiers import session_text
+from ritornello_api.schemas.problems import Refusal, refusal
 from ritornello_runs.tasks import is_queue
 from ritornello_state import encode
 from ritornello_state.operations import ForgetFunction

@@ -12,11 +12,11 @@ from ritornello_api.functions.declarations import Declaration, Schedule, declare
 from ritornello_api.functions.schedules import RemovedBy, bring_back, end_unserved, plan_of
 from ritornello_api.http.calls import Call, number_in
 from ritornello_api.node.readonly import Worker
-from ritornello_api.words.identifiers import WORKER_ID, theme_number
-from ritornello_api.words.problems import Refusal, bad_request, refusal
-from ritornello_api.words.requests import Theme
+from ritornello_api.schemas.identifiers import WORKER_ID, theme_number
+from ritornello_api.schemas.problems import Refusal, bad_request, refusal
+from ritornello_api.schemas.requests import Theme
 from ritornello_state import encode
-from ritornello_state.declaring import hash_of
+from ritornello_state.apply.worker_operations import hash_of
 from ritornello_state.levels import TURNS_LEVEL
 from ritornello_state.limits import WORKER_CHARS_MAX, WORKER_RENEWS_MS
 from ritornello_state.operations import Declare, Leave, Renew

@@ -19,15 +19,15 @@ from aiohttp import web
 from ritornello_api.functions.declarations import is_declared_sealed
 from ritornello_api.http.calls import Call, flag_in
 from ritornello_api.http.cursors import cursor_in, cursor_text
-from ritornello_api.routes.runs import changing, history, lists, shortening
+from ritornello_api.routes.runs import cancel_and_repair, history, lists, retention
 from ritornello_api.routes.runs.erasing import IS_NEWER, Erasure, partial_match
 from ritornello_api.routes.runs.leftovers import left_by
 from ritornello_api.routes.runs.requests import ActionFields, fields_of
 from ritornello_api.runs.journals import Pacer
+from ritornello_api.schemas import requests
+from ritornello_api.schemas.identifiers import key_text
+from ritornello_api.schemas.problems import Refusal, bad_request, refusal
 from ritornello_api.telemetry.audit import DONE
-from ritornello_api.words import requests
-from ritornello_api.words.identifiers import key_text
-from ritornello_api.words.problems import Refusal, bad_request, refusal
 from ritornello_cluster.history import rows
 from ritornello_runs import records, repairs
 from ritornello_runs.answers import (
@@ -87,7 +87,7 @@ async def act(call: Call) -> web.Response:
         await _erase(call, fields, options, answer, began_ms, now_ms)
         return call.answer(answer)
     if fields.action == "shorten_keep":
-        await shortening.shorten(call, fields, options, answer, began_ms)
+        await retention.shorten(call, fields, options, answer, began_ms)
         return call.answer(answer)
 
     (before,) = cursor_in(options, 0)
@@ -230,12 +230,12 @@ async def _plan_repair(
         id = requests.session_of(run.session.id)
         latest = run
         operations = first_operations
-        while not await changing.submit(call, operations, None, is_logged=False):
-            changing.check_time(end_s)
+        while not await cancel_and_repair.submit(call, operations, None, is_logged=False):
+            cancel_and_repair.check_time(end_s)
             latest = await _read_again(call, filters, id)
             operations, _ = plan(latest)
         if fields.action == "cancel":
-            await changing.wake_cancelled(call, id, latest, is_logged=False)
+            await cancel_and_repair.wake_cancelled(call, id, latest, is_logged=False)
 
     if _END_AT_ONCE in effects:
         effects |= await left_by(call, run, filters)
@@ -295,7 +295,7 @@ def _plan_cancellation(
     session = run.session
     function_count = {run.timeline.call.function: 1}
     try:
-        undoes = changing.undoes_steps(call, run, fields)
+        undoes = cancel_and_repair.undoes_steps(call, run, fields)
     except Refusal as error:
         # The text of `undo_unknown` names a JSON body, which suits only HTTP clients.
         is_unknown = error.problem.code == "undo_unknown"

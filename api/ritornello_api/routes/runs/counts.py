@@ -12,12 +12,12 @@ from aiohttp import web
 from ritornello_api.http.calls import Call, flag_in
 from ritornello_api.node.readonly import Session
 from ritornello_api.routes.runs import lists
-from ritornello_api.routes.runs.reading import PAGE_MAX
+from ritornello_api.routes.runs.show import PAGE_MAX
 from ritornello_api.runs import causes
 from ritornello_api.runs.journals import Pacer
+from ritornello_api.schemas.identifiers import session_text
+from ritornello_api.schemas.problems import bad_request
 from ritornello_api.sessions import listing
-from ritornello_api.words.identifiers import session_text
-from ritornello_api.words.problems import bad_request
 from ritornello_runs.answers import Gap, RunCount, RunCounts, Unsearched, summed
 from ritornello_runs.causes import cause_in
 from ritornello_runs.tasks import task_of

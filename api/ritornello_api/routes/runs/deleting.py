@@ -8,11 +8,11 @@ from msgspec.structs import replace
 
 from ritornello_api.http.calls import Call
 from ritornello_api.routes.runs import history
-from ritornello_api.routes.runs.answers import RunDeletedAnswer
-from ritornello_api.routes.runs.finding import find, not_found, target_of
-from ritornello_api.words import requests
-from ritornello_api.words.identifiers import session_text, theme_number
-from ritornello_api.words.problems import Refusal, refusal
+from ritornello_api.routes.runs.lookup import find, not_found, target_of
+from ritornello_api.routes.runs.responses import RunDeletedAnswer
+from ritornello_api.schemas import requests
+from ritornello_api.schemas.identifiers import session_text, theme_number
+from ritornello_api.schemas.problems import Refusal, refusal
 from ritornello_cluster.history.rows import Query
 from ritornello_runs.records import KEPT_STEPS, read_as
 from ritornello_runs.status import OpenRun

@@ -8,7 +8,7 @@ from msgspec import UNSET, UnsetType
 from msgspec.structs import replace
 
 from ritornello_api.http.calls import Call
-from ritornello_api.words.problems import Refusal, refusal
+from ritornello_api.schemas.problems import Refusal, refusal
 from ritornello_cluster.history import keeper, rows
 from ritornello_cluster.history.file import HistoryFile
 from ritornello_cluster.history.keeper import Found, HistoryUnavailableError

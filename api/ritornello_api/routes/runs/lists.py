@@ -14,20 +14,20 @@ from ritornello_api.node.gateway import Gateway
 from ritornello_api.node.readonly import Session
 from ritornello_api.node.views import phases_of, view_of
 from ritornello_api.routes.runs import history, listed_calls
-from ritornello_api.routes.runs.answers import RunsAnswer
-from ritornello_api.routes.runs.finding import session_of, theme_of
-from ritornello_api.routes.runs.reading import PAGE, PAGE_MAX
+from ritornello_api.routes.runs.lookup import session_of, theme_of
 from ritornello_api.routes.runs.requests import span_in
+from ritornello_api.routes.runs.responses import RunsAnswer
+from ritornello_api.routes.runs.show import PAGE, PAGE_MAX
 from ritornello_api.runs.causes import cause_of_session, is_run
 from ritornello_api.runs.ended import returned, summary_of
 from ritornello_api.runs.journals import Pacer, open_run
+from ritornello_api.schemas.identifiers import key_text, may_be_named, session_number, session_text
+from ritornello_api.schemas.problems import bad_request
+from ritornello_api.schemas.requests import key_of
+from ritornello_api.schemas.requests import session_of as id_of
+from ritornello_api.schemas.responses import SessionView
+from ritornello_api.schemas.times import duration_ms
 from ritornello_api.sessions import listing
-from ritornello_api.words.answers import SessionView
-from ritornello_api.words.identifiers import key_text, may_be_named, session_number, session_text
-from ritornello_api.words.problems import bad_request
-from ritornello_api.words.requests import key_of
-from ritornello_api.words.requests import session_of as id_of
-from ritornello_api.words.times import duration_ms
 from ritornello_cluster.history import rows
 from ritornello_runs.answers import EndedPhase, OpenPhase, Run, Unsearched, summed
 from ritornello_runs.calls import SEARCHED_BYTES_MAX, Argument, Finding

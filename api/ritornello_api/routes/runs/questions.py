@@ -9,9 +9,9 @@ from msgspec import UNSET, Meta, Struct, UnsetType
 
 from ritornello_api.http.calls import Call, number_in
 from ritornello_api.runs.questions import Question
+from ritornello_api.schemas.identifiers import key_text, session_number, session_text
+from ritornello_api.schemas.problems import Refusal, bad_request, refusal
 from ritornello_api.telemetry.audit import DONE
-from ritornello_api.words.identifiers import key_text, session_number, session_text
-from ritornello_api.words.problems import Refusal, bad_request, refusal
 from ritornello_runs.questions import Answered
 from ritornello_state import Outcome
 

@@ -10,9 +10,9 @@ from msgspec import Meta, Raw, Struct
 
 from ritornello_api.http import bodies
 from ritornello_api.http.calls import Call
-from ritornello_api.words import requests
-from ritornello_api.words.problems import bad_request, refusal
-from ritornello_api.words.times import duration_ms, may_mean_months, utc_date
+from ritornello_api.schemas import requests
+from ritornello_api.schemas.problems import bad_request, refusal
+from ritornello_api.schemas.times import duration_ms, may_mean_months, utc_date
 from ritornello_runs.answers import RunAction
 from ritornello_runs.values import DEPTH_MAX, is_too_deep
 from ritornello_state.limits import DAY_MS, PRIORITY_DEFAULT, TIME_MAX_MS

@@ -20,20 +20,20 @@ from ritornello_api.http.route import (
 )
 from ritornello_api.routes.runs import (
     actions,
-    answers,
-    calling,
-    changing,
+    cancel_and_repair,
     counts,
     deleting,
     erasing,
     lists,
     questions,
-    reading,
     requests,
+    responses,
+    show,
+    start_and_send,
     statistics,
 )
+from ritornello_api.schemas.requests import Duration, PageSize
 from ritornello_api.security import Scope
-from ritornello_api.words.requests import Duration, PageSize
 from ritornello_runs.answers import Run, RunChanges, RunCounts, RunPhase
 
 _READING = (404, 409, *READ_PROBLEMS)
@@ -81,7 +81,7 @@ def _post(
     *replies: Reply,
     scope: Scope = Scope.OPERATE,
 ) -> Route:
-    traced = ("traceparent", "tracestate") if handler is calling.start else ()
+    traced = ("traceparent", "tracestate") if handler is start_and_send.start else ()
     headers = ("Idempotency-Key", *traced)
     return _writing(
         f"POST {path}", name, handler, scope, fields=fields, headers=headers, replies=replies
@@ -89,7 +89,7 @@ def _post(
 
 
 def _delete(path: str, name: str, handler: Handler, done: str) -> Route:
-    reply = Reply(200, answers.RunDeletedAnswer, done)
+    reply = Reply(200, responses.RunDeletedAnswer, done)
     return _writing(f"DELETE {path}", name, handler, Scope.ADMIN, replies=(reply,))
 
 
@@ -99,7 +99,7 @@ def _of_a_run(path: str) -> tuple[Route, ...]:
         _get(
             path,
             "runs_show",
-            reading.show,
+            show.show,
             _RUN,
             Option("wait", Duration, "How long to wait for the end: `20` seconds, `1m`."),
             _END,
@@ -107,8 +107,8 @@ def _of_a_run(path: str) -> tuple[Route, ...]:
         _get(
             f"{path}/steps",
             "runs_steps",
-            reading.steps,
-            Reply(200, answers.StepsAnswer, "A page."),
+            show.steps,
+            Reply(200, responses.StepsAnswer, "A page."),
             LIMIT,
             Option("cursor", str, "The number of the entry before the page."),
             _END,
@@ -116,25 +116,29 @@ def _of_a_run(path: str) -> tuple[Route, ...]:
         _post(
             f"{path}/messages/{{message}}",
             "runs_send",
-            calling.send,
+            start_and_send.send,
             bytes,
-            Reply(200, answers.RunSentAnswer, "The cluster has stored the message."),
+            Reply(200, responses.RunSentAnswer, "The cluster has stored the message."),
             scope=Scope.CALL,
         ),
         _post(
             f"{path}/cancel",
             "runs_cancel",
-            changing.cancel,
+            cancel_and_repair.cancel,
             requests.CancelFields,
-            Reply(200, answers.RunCancelledAnswer, "The run has ended, or will undo its steps."),
+            Reply(200, responses.RunCancelledAnswer, "The run has ended, or will undo its steps."),
         ),
-        _post(f"{path}/rewind", "runs_rewind", changing.rewind, requests.RewindFields, _RUN),
-        _post(f"{path}/forget", "runs_forget", changing.forget, requests.ForgetFields, _RUN),
-        _post(f"{path}/unpark", "runs_unpark", changing.unpark, requests.NoFields, _RUN),
+        _post(
+            f"{path}/rewind", "runs_rewind", cancel_and_repair.rewind, requests.RewindFields, _RUN
+        ),
+        _post(
+            f"{path}/forget", "runs_forget", cancel_and_repair.forget, requests.ForgetFields, _RUN
+        ),
+        _post(f"{path}/unpark", "runs_unpark", cancel_and_repair.unpark, requests.NoFields, _RUN),
         _post(
             f"{path}/bring_forward",
             "runs_bring_forward",
-            changing.bring_forward,
+            cancel_and_repair.bring_forward,
             requests.NoFields,
             _RUN,
         ),
@@ -152,17 +156,17 @@ RUN_ROUTES = (
     _post(
         "/v1/functions/{function}/runs",
         "runs_start",
-        calling.start,
+        start_and_send.start,
         requests.StartFields,
-        Reply(201, answers.StartedRun, "The new run.", ("Location",)),
-        Reply(200, answers.StartedRun, "The run that has the key.", ("Location",)),
+        Reply(201, responses.StartedRun, "The new run.", ("Location",)),
+        Reply(200, responses.StartedRun, "The run that has the key.", ("Location",)),
         scope=Scope.CALL,
     ),
     _get(
         "/v1/runs",
         "runs_show_all",
         lists.show_all,
-        Reply(200, answers.RunsAnswer, "A page."),
+        Reply(200, responses.RunsAnswer, "A page."),
         *_FILTERS,
         _ARGUMENT,
         LIMIT,
@@ -200,7 +204,7 @@ RUN_ROUTES = (
     _post(
         "/v1/functions/{function}/run_now",
         "runs_run_now",
-        changing.run_now,
+        cancel_and_repair.run_now,
         requests.NoFields,
         _RUN,
     ),
@@ -208,7 +212,7 @@ RUN_ROUTES = (
         "/v1/functions/{function}/stats",
         "runs_stats",
         statistics.stats,
-        Reply(200, answers.StatsAnswer, "The counts."),
+        Reply(200, responses.StatsAnswer, "The counts."),
         Option("since", str, f"By default, a week before `until`: {_TIME}"),
         Option("until", str, "By default, now."),
         Option("buckets", PageSize, "About how many spans of time to count. Default: 48."),

@@ -7,7 +7,7 @@ sessions. Then one heartbeat at any node renews the leases of all these sessions
 from aiohttp import web
 
 from ritornello_api.http.calls import Call, consumer_name
-from ritornello_api.words.answers import HeldAnswer
+from ritornello_api.schemas.responses import HeldAnswer
 from ritornello_state import encode
 from ritornello_state.operations import Heartbeat
 

@@ -22,11 +22,11 @@ from msgspec import UNSET, Struct, UnsetType
 
 from ritornello_api.http.calls import APPLIED_INDEX, Call
 from ritornello_api.http.streams import RETRY_MS, STREAM_HEADERS, problem_frame
+from ritornello_api.schemas.identifiers import key_text, session_text
+from ritornello_api.schemas.problems import DRAINING, Refusal, bad_request, refusal
 from ritornello_api.security import Unauthenticated
 from ritornello_api.sessions.recent_events import GoneError, Place, RecentEvents
 from ritornello_api.telemetry.audit import Actor
-from ritornello_api.words.identifiers import key_text, session_text
-from ritornello_api.words.problems import DRAINING, Refusal, bad_request, refusal
 from ritornello_state import EventKind
 from ritornello_state.events import RawEvent
 

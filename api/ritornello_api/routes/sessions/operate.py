@@ -5,9 +5,9 @@ import asyncio
 from aiohttp import WSCloseCode, web
 
 from ritornello_api.http.calls import Call
+from ritornello_api.schemas.problems import DRAINING, Refusal, bad_request, refusal
 from ritornello_api.websocket.connection import Connection
 from ritornello_api.websocket.frames import CODECS
-from ritornello_api.words.problems import DRAINING, Refusal, bad_request, refusal
 
 _CLOSE_S = 5.0
 _VERSIONS = ("13", "8", "7")  # versions 8 and 7 were drafts of the protocol

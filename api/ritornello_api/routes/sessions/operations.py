@@ -5,15 +5,15 @@ from functools import partial
 from aiohttp import web
 from msgspec import Struct
 
-from ritornello_api.holding.consumers import handed_out
-from ritornello_api.holding.waiting import Waiter
 from ritornello_api.http import bodies
 from ritornello_api.http.calls import NOT_FOUND, Call, checked, number_in
 from ritornello_api.http.route import Handler
 from ritornello_api.node.gateway import AcquiredCallback
-from ritornello_api.words import requests
-from ritornello_api.words.answers import SessionsAnswer, SessionView
-from ritornello_api.words.problems import DRAINING, Refusal, bad_request, refusal
+from ritornello_api.operators.consumer_operator import handed_out
+from ritornello_api.operators.long_poll import Waiter
+from ritornello_api.schemas import requests
+from ritornello_api.schemas.problems import DRAINING, Refusal, bad_request, refusal
+from ritornello_api.schemas.responses import SessionsAnswer, SessionView
 from ritornello_state import Created, Done, Failure, Result
 from ritornello_state.limits import NAME_CHARS_MAX
 from ritornello_state.operations import Target

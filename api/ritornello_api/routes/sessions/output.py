@@ -20,9 +20,9 @@ from aiohttp import web
 
 from ritornello_api.http.calls import Call
 from ritornello_api.http.streams import STREAM_HEADERS, problem_frame
-from ritornello_api.output.following import Followed, place_in
+from ritornello_api.output.live_output import Followed, place_in
 from ritornello_api.output.recent import Place
-from ritornello_api.words.problems import Refusal
+from ritornello_api.schemas.problems import Refusal
 from ritornello_state.operations import Target
 
 _END_ID = re.compile(r"(.*)\.(done|parked|removed)")

@@ -30,9 +30,8 @@ from ritornello_api.routes.sessions import (
     output,
     themes,
 )
-from ritornello_api.security import Scope
-from ritornello_api.words import requests
-from ritornello_api.words.answers import (
+from ritornello_api.schemas import requests
+from ritornello_api.schemas.responses import (
     CreatedAnswer,
     HeldAnswer,
     LinkedAnswer,
@@ -44,6 +43,7 @@ from ritornello_api.words.answers import (
     StoredAnswer,
     TxnAnswer,
 )
+from ritornello_api.security import Scope
 
 # Error statuses of routes that change a single session, and of routes that also store data.
 _SESSION = (404, 409, 412, *WRITE_PROBLEMS)

@@ -11,8 +11,8 @@ from ritornello_api.http.calls import Call, flag_in, number_in
 from ritornello_api.http.cursors import cursor_in, cursor_text
 from ritornello_api.http.settings import changes_in, settings_in, settings_type
 from ritornello_api.node.gateway import ThemeOrder, ThemeView
+from ritornello_api.schemas.problems import bad_request
 from ritornello_api.telemetry.audit import DONE
-from ritornello_api.words.problems import bad_request
 from ritornello_state import encode
 from ritornello_state.limits import THEME_MAX
 from ritornello_state.operations import (

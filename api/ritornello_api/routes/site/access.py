@@ -14,9 +14,9 @@ from ritornello_api.http.credentials import (
     principal_of,
     token_of,
 )
+from ritornello_api.schemas.identifiers import session_number, session_text
+from ritornello_api.schemas.problems import bad_request
 from ritornello_api.security import Unauthenticated, Use
-from ritornello_api.words.identifiers import session_number, session_text
-from ritornello_api.words.problems import bad_request
 from ritornello_state.limits import HOUR_MS, MINUTE_MS, SECOND_MS
 
 TICKET_MS = MINUTE_MS

@@ -11,9 +11,9 @@ from pathlib import Path
 
 from aiohttp import web
 
-from ritornello_api.http.answering import Answer
 from ritornello_api.http.calls import Call
-from ritornello_api.words.problems import refusal
+from ritornello_api.http.responses import Answer
+from ritornello_api.schemas.problems import refusal
 
 _FOLDER = Path(__file__).parents[2] / "console"
 _PAGE = "index.html"

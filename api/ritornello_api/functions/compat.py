@@ -1,0 +1,24 @@
+"""What only earlier workers need: up to 0.6.0, a worker removes a schedule that it lacks.
+
+Newer workers restore that schedule, but not a cancelled one. So the node tells the two apart.
+"""
+
+from ritornello_api.node.gateway import Gateway
+from ritornello_api.schemas.requests import Remove
+from ritornello_state.operations import Abandon
+
+
+def abandon_of(
+    gateway: Gateway, request: Remove, held: dict[int, int], cancelled: dict[int, int]
+) -> Abandon | None:
+    """The operation, if a connection removes a schedule that it holds without cancelling it."""
+    target = request.target
+    session_id = target if isinstance(target, int) else gateway.session_id(target)
+    if session_id not in held or not gateway.is_schedule(session_id):
+        return None
+    epoch = held[session_id]
+    if request.epoch is None:  # a client that cancels a run first tries without an epoch
+        cancelled[session_id] = epoch
+    if request.epoch != epoch or cancelled.pop(session_id, 0) == epoch or request.idempotency_key:
+        return None
+    return Abandon(session_id, epoch, request.if_revision)

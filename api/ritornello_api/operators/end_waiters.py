@@ -1,0 +1,159 @@
+"""Requests that wait until a session is done, parked or removed, or has published a value.
+
+The waiting requests are kept in a dictionary by session id, so that each event of a batch needs
+only one lookup, no matter how many requests are waiting.
+"""
+
+import asyncio
+from collections.abc import Callable
+from dataclasses import dataclass
+from functools import partial
+
+from msgspec import UNSET
+
+from ritornello_api.node.gateway import Gateway
+from ritornello_api.schemas.identifiers import session_number
+from ritornello_api.schemas.problems import ResultNotKept
+from ritornello_api.schemas.requests import Part
+from ritornello_api.schemas.responses import SessionView
+from ritornello_cluster.failures import Overloaded, Stopping
+from ritornello_state import Applied, EventKind, Failure
+from ritornello_state.operations import Target
+
+ENDINGS_MAX = 262_144  # maximum number of waiting requests at one node
+CONSUMER_ENDINGS_MAX = ENDINGS_MAX // 8  # maximum for one consumer
+RETRY_AFTER_MS = 1000
+_ENDS = frozenset((EventKind.DONE, EventKind.PARKED, EventKind.REMOVED))
+_ENDED = frozenset(("done", "parked"))
+
+ResultCallback = Callable[["Ending", SessionView | Failure | None], object]
+
+
+@dataclass(eq=False, slots=True)
+class Ending:
+    """A request that waits for a session to end."""
+
+    callback: ResultCallback
+    part: Part | None = None
+    is_over: bool = False
+    session_id: int = 0  # 0 until the session was found
+    timer: asyncio.TimerHandle | None = None
+
+
+class Endings:
+    """All requests at this node that wait for a session to end."""
+
+    def __init__(self, gateway: Gateway, loop: asyncio.AbstractEventLoop) -> None:
+        self._gateway = gateway
+        self._loop = loop
+        self._waiting: dict[int, dict[Ending, None]] = {}  # by session; empty ones are removed
+        self._count = 0
+        self._is_stopped = False
+        gateway.work_watchers.append(self)
+
+    def __len__(self) -> int:
+        return self._count
+
+    def read(
+        self,
+        target: Target,
+        wait_ms: int,
+        callback: ResultCallback,
+        *,
+        is_stale: bool = False,
+        timeout_ms: int | None = None,
+        part: Part | None = None,
+    ) -> Ending:
+        """Read a session like `Gateway.session`, once it has ended or `wait_ms` have passed.
+
+        If `part` names a value, the wait also ends when the session has it.
+
+        `callback` is called once, perhaps before this method returns, but never after `leave`.
+        """
+        ending = Ending(callback, part)
+        on_read = partial(self._on_read, ending, wait_ms)
+        self._gateway.session(target, on_read, is_stale=is_stale, timeout_ms=timeout_ms, part=part)
+        return ending
+
+    def _on_read(self, ending: Ending, wait_ms: int, result: SessionView | Failure | None) -> None:
+        if ending.is_over:
+            return
+        if not isinstance(result, SessionView) or _is_awaited(result) or not wait_ms:
+            self._answer(ending, result)
+        elif self._is_stopped:
+            # Answer with an error, so that the client waits at another node. After a normal answer,
+            # it would repeat the request at this node.
+            self._answer(ending, Stopping(was_sent=False, reason="wait at another node"))
+        elif self._count >= ENDINGS_MAX:
+            self._answer(ending, Overloaded(RETRY_AFTER_MS))
+        else:
+            ending.session_id = session_number(result.id) or 0
+            ending.timer = self._loop.call_later(wait_ms / 1000, self._answer_now, ending)
+            self._waiting.setdefault(ending.session_id, {})[ending] = None
+            self._count += 1
+
+    def _answer_now(self, ending: Ending) -> None:
+        """Answer with the current data of the session."""
+        answer = partial(self._answer, ending)
+        self._gateway.session(ending.session_id, answer, is_stale=True, part=ending.part)
+
+    def _answer(self, ending: Ending, result: SessionView | Failure | None) -> None:
+        self.leave(ending)
+        ending.callback(ending, result)
+
+    def leave(self, ending: Ending) -> None:
+        """Stop waiting; `callback` is not called."""
+        ending.is_over = True
+        if ending.timer is not None:
+            ending.timer.cancel()
+            ending.timer = None
+            endings = self._waiting[ending.session_id]
+            del endings[ending]
+            if not endings:
+                del self._waiting[ending.session_id]
+            self._count -= 1
+
+    def stop(self) -> None:
+        """Answer all waiting requests with the current data of their sessions."""
+        self._is_stopped = True
+        self._answer_all()
+
+    def _answer_all(self) -> None:
+        for session_id in list(self._waiting):
+            self._answer_for_session(session_id)
+
+    def _answer_for_session(self, session_id: int) -> None:
+        for ending in list(self._waiting.get(session_id, ())):
+            self._answer_now(ending)
+
+    def _answer_published(self, session_id: int) -> None:
+        for ending in list(self._waiting.get(session_id, ())):
+            name = None if ending.part is None else ending.part.value
+            if name is not None and self._gateway.state.value(session_id, name) is not None:
+                self._answer_now(ending)
+
+    # Events of the node
+
+    def on_applied(self, applied: Applied) -> None:
+        waiting = self._waiting
+        if waiting:
+            for kind, session_id, _, _, _ in applied.raw_events:
+                if session_id not in waiting:
+                    continue
+                # A session that finishes without `keep` is gone at once, together with its result.
+                # The events look the same if this batch has removed or replaced a kept result.
+                if kind is EventKind.DONE and not self._gateway.session_id(session_id):
+                    for ending in list(waiting[session_id]):
+                        self._answer(ending, ResultNotKept())
+                elif kind in _ENDS:
+                    self._answer_for_session(session_id)
+                elif kind is EventKind.PUBLISHED:
+                    self._answer_published(session_id)
+
+    def on_installed(self) -> None:
+        """Answer all requests: their sessions may have ended in events before the snapshot."""
+        self._answer_all()
+
+
+def _is_awaited(view: SessionView) -> bool:
+    return view.phase in _ENDED or view.value is not UNSET

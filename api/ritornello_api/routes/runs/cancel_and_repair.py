@@ -1,0 +1,302 @@
+"""Cancels and repairs runs.
+
+Each change is planned from the run as it is. So a repeated request would plan other operations, and
+the cluster could not recognise it. Instead, its idempotency key includes the request, and a request
+whose key the cluster remembers is not planned again. After a change, an empty transaction uses up
+the caller's plain key, so that other requests with it are refused.
+"""
+
+import time
+from collections.abc import Callable
+from contextlib import suppress
+from functools import partial
+
+import msgspec
+from aiohttp import web
+from msgspec import UNSET, Struct
+
+from ritornello_api.functions.declarations import declared
+from ritornello_api.http.calls import Call
+from ritornello_api.routes.runs.leftovers import left_by
+from ritornello_api.routes.runs.lookup import (
+    find,
+    find_open,
+    not_found,
+    session_of,
+    target_of,
+    theme_of,
+)
+from ritornello_api.routes.runs.requests import (
+    CancelFields,
+    ForgetFields,
+    NoFields,
+    RewindFields,
+    fields_of,
+    idempotency_key,
+    is_repeated,
+)
+from ritornello_api.routes.runs.responses import RunCancelledAnswer
+from ritornello_api.schemas import requests
+from ritornello_api.schemas.identifiers import session_text
+from ritornello_api.schemas.problems import Refusal, bad_request, of_failure, refusal
+from ritornello_runs import repairs
+from ritornello_runs.leftovers import texts_of
+from ritornello_runs.repairs import Operation
+from ritornello_runs.status import OpenRun
+from ritornello_state.errors import IdempotencyMismatch
+from ritornello_state.operations import Target
+from ritornello_state.records import CANCEL, SCHEDULE_KEY
+
+Plan = Callable[[OpenRun], list[Operation]]
+
+
+async def cancel(call: Call) -> web.Response:
+    """Cancel a run.
+
+    If its function can undo its steps, the run is asked to, and ends when it has. Otherwise it ends
+    at once.
+    """
+    target = target_of(call)
+    fields = await fields_of(call, CancelFields)
+    if fields.undo and fields.force:
+        raise bad_request("say `undo` or `force`, not both")
+
+    # A cancellation with undo has a different idempotency key than one without. So the stored key
+    # tells a repeated request which answer the first request got.
+    keys = {
+        with_undo: idempotency_key(call, "cancel", target, fields, with_undo)
+        for with_undo in (True, False)
+    }
+    await call.catch_up()
+    undoes = next((with_undo for with_undo, key in keys.items() if is_repeated(call, key)), None)
+
+    session_id = target if isinstance(target, int) else 0
+    before = None
+    if undoes is None:
+        _refuse_used_key(call)
+        run = await find_open(call, target)
+        undoes = undoes_steps(call, run, fields)
+        session_id = requests.session_of(run.session.id)
+        before = await _change(
+            call, session_id, keys[undoes], partial(_plan_cancellation, undoes=undoes)
+        )
+
+    answer = RunCancelledAnswer(id=session_text(session_id) if session_id else UNSET, undoes=undoes)
+    if undoes:
+        await wake_cancelled(call, session_id or target, before)
+    elif before is not None:
+        texts = texts_of(await left_by(call, before), before.session.id)
+        answer.left = [*texts.values()] or UNSET
+    return call.answer(answer)
+
+
+def undoes_steps(call: Call, run: OpenRun, fields: CancelFields) -> bool:
+    """Whether a cancellation asks the run to undo its steps. Raises `Refusal`."""
+    if fields.force:
+        return False
+    declarations = declared(call.front.gateway, run.session.theme)
+    if declarations is not None:
+        can_undo = any(
+            declaration.undo for declaration in (declarations.deciding, *declarations.live)
+        )
+        if fields.undo and not can_undo:
+            raise bad_request("the function has no undo=True, so its run would not stop")
+        return can_undo
+
+    if not fields.undo:
+        raise refusal(
+            "undo_unknown",
+            "no worker has declared the function, so the server does not know whether it can undo "
+            'its steps: send {"undo": true} if it has undo=True, or else {"force": true}',
+        )
+    return True
+
+
+def _plan_cancellation(run: OpenRun, *, undoes: bool) -> list[Operation]:
+    return repairs.cancellation(run.session, undoes=undoes)
+
+
+async def wake_cancelled(
+    call: Call, target: Target, before: OpenRun | None, *, is_logged: bool = True
+) -> None:
+    """Wake a run that was stored or parked between the read of `before` and its cancellation."""
+    if before is not None and repairs.is_at_rest(before.session):
+        return  # the cancellation itself has woken the run
+    session = await session_of(call, target)
+    if session is None or not repairs.is_at_rest(session):
+        return
+    if not any(message.name == CANCEL for message in session.messages or ()):
+        return  # this is a later run with the same key
+
+    try:
+        await submit(call, [repairs.waking(session)], None, is_logged=is_logged)
+    except Refusal as error:  # the message is stored, so the outcome is not `not_applied`
+        detail = f"the run is cancelled, but may not be awake: {error.problem.detail}"
+        raise refusal("timed_out", detail, outcome="unknown") from error
+
+
+async def rewind(call: Call) -> web.Response:
+    """Rewind a run to an earlier step.
+
+    The run forgets all later entries of its timeline, and continues at once. If a worker has the
+    run, the worker is told to stop.
+    """
+    fields = await fields_of(call, RewindFields)
+    to = fields.step if fields.to is None else fields.to
+    if to is None or (fields.to is not None and fields.step is not None):
+        raise bad_request("say either `to`, the number of entries to keep, or the name of a `step`")
+    return await _repair(
+        call, "rewind", target_of(call), fields, lambda run: repairs.rewind(run, to)
+    )
+
+
+async def forget(call: Call) -> web.Response:
+    """Drop a wrong message.
+
+    If the run has received the message, it is rewound, and waits for a new one.
+    """
+    fields = await fields_of(call, ForgetFields)
+    if (number := fields.message) is None:
+        raise bad_request("say the number of the `message`")
+
+    def plan(run: OpenRun) -> list[Operation]:
+        return repairs.forget(run, number, unparks=fields.unpark)
+
+    return await _repair(call, "forget", target_of(call), fields, plan)
+
+
+async def unpark(call: Call) -> web.Response:
+    """Let a parked run continue."""
+    fields = await fields_of(call, NoFields)
+    return await _repair(call, "unpark", target_of(call), fields, repairs.unpark)
+
+
+async def bring_forward(call: Call) -> web.Response:
+    """Let a run continue now, if it is planned, failing or asleep.
+
+    This ends the `app.sleep` that would end first.
+    """
+    fields = await fields_of(call, NoFields)
+
+    def plan(run: OpenRun) -> list[Operation]:
+        return repairs.bring_forward(run, call.front.gateway.time_ms)
+
+    return await _repair(call, "bring_forward", target_of(call), fields, plan)
+
+
+async def run_now(call: Call) -> web.Response:
+    """Start the planned run of a schedule now.
+
+    It is refused once that run has begun.
+    """
+    target = theme_of(call, call.parameters["function"]), SCHEDULE_KEY
+    fields = await fields_of(call, NoFields)
+
+    def plan(run: OpenRun) -> list[Operation]:
+        return repairs.run_now(run, call.front.gateway.time_ms)
+
+    try:
+        return await _repair(call, "run_now", target, fields, plan)
+    except Refusal as error:
+        if error.problem.code not in {"run_not_found", "run_ended"}:
+            raise
+        raise not_found(
+            "the function has no schedule, or it was cancelled: a worker that has one plans it "
+            "when it starts"
+        ) from error
+
+
+async def _repair(
+    call: Call, name: str, target: Target, fields: Struct, plan: Plan
+) -> web.Response:
+    """Change a run, and answer with it."""
+    expected_revision = getattr(fields, "if_revision", None)
+
+    def checked_plan(run: OpenRun) -> list[Operation]:
+        if expected_revision not in {None, run.session.revision}:
+            raise refusal("run_changed", "the run has changed since you read it")
+        try:
+            return plan(run)
+        except repairs.RefusedError as error:
+            raise refusal(error.code, str(error)) from error
+
+    key = idempotency_key(call, name, target, fields)
+    if key is not None:
+        await call.catch_up()
+        if not is_repeated(call, key):
+            _refuse_used_key(call)
+
+    run = await _change(call, target, key, checked_plan)
+    if run is None:
+        return call.answer((await find(call, target)).view(with_details=True))
+    with suppress(Refusal):  # the change is done, also if the run is gone by now
+        changed_run = await find(call, requests.session_of(run.session.id))
+        return call.answer(changed_run.view(with_details=True))
+    return call.answer(run.view(with_details=True))
+
+
+async def _change(call: Call, target: Target, key: str | None, plan: Plan) -> OpenRun | None:
+    """Plan and make a change. If the run changes meanwhile, plan again.
+
+    Returns the run before the change; None if the request is a repeated one.
+    """
+    end_s = time.monotonic() + call.timeout_ms / 1000
+    while True:
+        try:
+            run = await find_open(call, target)
+            operations = plan(run)
+        except Refusal:
+            if is_repeated(call, key):
+                return None
+            raise
+
+        if is_repeated(call, key):
+            return None
+        if not operations:
+            return run
+        if await submit(call, operations, key):
+            await _use_up_key(call)
+            return run
+
+        # Retry by id, because another run may get the key meanwhile.
+        target = requests.session_of(run.session.id)
+        check_time(end_s)
+
+
+def check_time(end_s: float) -> None:
+    """Raise `Refusal` if there is no time left to plan a change again."""
+    if time.monotonic() > end_s:
+        raise refusal("run_changed", "the run changes too quickly", retryable=True)
+
+
+def _refuse_used_key(call: Call) -> None:
+    if is_repeated(call, idempotency_key(call)):
+        raise Refusal(of_failure(IdempotencyMismatch()))
+
+
+async def _use_up_key(call: Call) -> None:
+    if (key := idempotency_key(call)) is not None:
+        with suppress(Refusal):  # the change is done, so the request must succeed
+            await call.submit(requests.Txn(operations=[], idempotency_key=key).encoded(None))
+
+
+async def submit(
+    call: Call, planned: list[Operation], key: str | None, *, is_logged: bool = True
+) -> bool:
+    """Do a transaction. False if the run has changed since it was read."""
+    if call.front.gateway.level < requests.SetValues.becomes.since:
+        planned = repairs.without_values(planned)
+    operations = msgspec.convert(planned, list[requests.TxnRequest])
+    txn = requests.Txn(operations=operations, idempotency_key=key)
+
+    try:
+        await call.submit(txn.encoded(None), weight=txn.weight, asked=txn, is_logged=is_logged)
+    except Refusal as error:
+        cause = error.problem.extra.get("cause") or error.problem.fields()
+        if cause["code"] in repairs.CHANGED or cause["code"] == "idempotency_mismatch":
+            return False
+        if cause.get("limit") in repairs.FULL:
+            detail = "the run is full: rewind it to 0, or cancel it with `force`"
+            raise refusal("limit_exceeded", detail) from error
+        raise
+    return True

@@ -1,0 +1,230 @@
+"""Starts runs, and sends them messages. The scope `call` allows only these changes."""
+
+from codecs import BOM_UTF8
+from contextlib import suppress
+
+import msgspec
+from aiohttp import web
+from msgspec import UNSET
+from msgspec.structs import asdict
+
+from ritornello_api.functions.declarations import is_declared_sealed, undeclared, without_schema
+from ritornello_api.http.calls import Call
+from ritornello_api.routes.runs.lookup import (
+    find_ended,
+    find_open,
+    has_ended,
+    not_found,
+    run_of,
+    session_of,
+    target_of,
+    theme_of,
+)
+from ritornello_api.routes.runs.requests import (
+    StartFields,
+    context_of,
+    fields_of,
+    idempotency_key,
+    is_repeated,
+)
+from ritornello_api.routes.runs.responses import RunSentAnswer, StartedRun
+from ritornello_api.runs.arguments import problem_with
+from ritornello_api.schemas import requests
+from ritornello_api.schemas.identifiers import session_text
+from ritornello_api.schemas.problems import Refusal, bad_request, refusal
+from ritornello_api.schemas.times import M_IS_MINUTES, is_date, may_mean_months
+from ritornello_runs import records
+from ritornello_runs.answers import Run
+from ritornello_runs.leftovers import ignored_start
+from ritornello_runs.records import KEPT_STEPS
+from ritornello_runs.values import BARE_WORD, DEPTH_MAX, is_too_deep
+from ritornello_state import Created, Phase, Sent
+from ritornello_state.operations import Target
+
+_RESERVED = "ritornello."
+
+
+async def start(call: Call) -> web.Response:
+    """Start a run.
+
+    The names, the number and the types of the arguments must fit a declaration of the function.
+    """
+    function = call.parameters["function"]
+    theme = theme_of(call, function)
+    if function.isdigit() or function.startswith(KEPT_STEPS):
+        raise bad_request(f"a function's name cannot be a number, or begin with {KEPT_STEPS}")
+
+    fields = await fields_of(call, StartFields)
+    wait_ms = call.front.wait_ms(fields.wait)
+    new = _new(call, function, theme, fields)
+    encoded = new.encoded(None)
+
+    await call.catch_up()
+    gateway = call.front.gateway
+    # A start whose key is taken, or that is repeated, creates no run. So it needs no check.
+    is_taken = fields.key is not None and await _is_taken(
+        call, (theme, requests.key_of(fields.key))
+    )
+    if not is_taken and not is_repeated(call, new.idempotency_key):
+        _check(call, function, theme, fields)
+
+    call.front.names.number(function, call.principal)
+    created: Created = await call.submit(encoded, asked=new, is_logged=False)
+    is_ignored = gateway.has_met_cancelled(created)
+    run = await _read_started(call, created.session_id, wait_ms)
+    if run is None:
+        run = Run(
+            id=session_text(created.session_id),
+            function=function,
+            key=fields.key or UNSET,
+            phase="unknown",
+            summary="it has ended, and its result is not kept",
+            created_ms=gateway.now_ms,
+            updated_ms=gateway.now_ms,
+            ended_ms=gateway.now_ms,
+            failures=0,
+        )
+
+    answer = StartedRun(**asdict(run), created=created.created, declared=gateway.is_declared(theme))
+    notes = []
+    if is_ignored:
+        answer.cancelled = True
+        notes.append(ignored_start(function, run.id))
+    if not answer.declared:
+        notes.append(f"{undeclared(gateway, call.principal, function)}; the run waits for one")
+    if isinstance(fields.after, str) and may_mean_months(fields.after):
+        notes.append(f"in `after`, {M_IS_MINUTES}")
+    if notes:
+        answer.note = "; ".join(notes)
+    location = {"Location": f"{call.prefix}/v1/runs/{run.id}"}
+    return call.answer(answer, 201 if created.created else 200, location)
+
+
+def _new(call: Call, function: str, theme: int, fields: StartFields) -> requests.New:
+    run_call = records.Call(function, fields.args, fields.kwargs, context=context_of(call))
+    new = requests.New(
+        theme=theme,
+        key=fields.key,
+        data=msgspec.json.format(msgspec.json.encode(run_call), indent=-1),
+        priority=fields.priority,
+        repeat_after=fields.after,
+        on_conflict="reject" if fields.key is None else "return_existing",
+        group=fields.group,
+        idempotency_key=idempotency_key(call),
+    )
+    if new.idempotency_key and isinstance(fields.after, str) and is_date(fields.after):
+        raise bad_request(
+            "with an idempotency key, `after` cannot be a date: write seconds, or a duration such "
+            "as 5m"
+        )
+    call.trace((new,))
+    return new
+
+
+async def _is_taken(call: Call, target: Target) -> bool:
+    """Whether a run already has this key. Raises `Refusal` if another kind of session has it."""
+    session = await session_of(call, target)
+    if session is not None and await run_of(session) is None:
+        raise refusal("key_conflict", "a session that is not a run has this key")
+    return session is not None
+
+
+def _check(call: Call, function: str, theme: int, fields: StartFields) -> None:
+    """Refuse a start that the Python client would refuse. Raises `Refusal`."""
+    if fields.group is None and call.front.gateway.theme(theme).policy.in_order:
+        raise bad_request(f"the runs of {function} are done in order, so each needs a `group`")
+
+    state_function = call.front.gateway.function(theme)
+    if state_function is None:
+        return
+    bodies = [declaration.body for declaration in state_function.live or [state_function.deciding]]
+    if is_declared_sealed(call.front.gateway, theme):
+        raise bad_request(
+            f"{function} is sealed, and the server has no secret: start its runs from Python, or "
+            "with `ritornello runs start`"
+        )
+    if fields.key == records.SCHEDULE and any(without_schema(body).schedule for body in bodies):
+        raise bad_request(f"the key {fields.key} is for the schedule of {function}: use run_now")
+
+    # The arguments need to fit only one of the declarations.
+    problems = (problem_with(body, fields.args, fields.kwargs) for body in bodies)
+    first_problem = next(problems) if fields.check else ""
+    if first_problem and all(problems):
+        raise refusal("arguments_mismatch", f"{function}{first_problem}")
+
+
+async def _read_started(call: Call, session_id: int, wait_ms: int) -> Run | None:
+    """Read a run that was started. This must not fail, or the caller would start another run."""
+    with suppress(Refusal):  # the node stops, or has too many waiting requests
+        await session_of(call, session_id, wait_ms)
+    with suppress(Refusal):
+        session = await session_of(call, session_id)
+        run = await (find_ended(call, session_id) if session is None else run_of(session))
+        return None if run is None else run.view(with_details=True)
+    return None
+
+
+async def send(call: Call) -> web.Response:
+    """Send a message to a run.
+
+    The body is the message. The function gets JSON as a value, and other data as text or bytes. An
+    empty body is `true`. As `text/plain`, a number, `true`, `false` and `null` are text,
+    unless the function asks for a type that text does not fit.
+    """
+    call.options()
+    target = target_of(call)
+    name = call.parameters["message"]
+    if not name or name.startswith(_RESERVED):
+        raise bad_request(f"the name of a message cannot be empty, or begin with {_RESERVED}")
+    request = requests.Send(
+        name=name, data=await _message_of(call), idempotency_key=idempotency_key(call)
+    )
+
+    await call.catch_up()
+    gateway = call.front.gateway
+    session = gateway.outline(target)
+    if session is not None and not call.principal.may_theme(session.theme):
+        raise not_found()
+
+    # A repeated request gets its first answer, even if the run has ended since then.
+    if session is None or session.phase is Phase.DONE:
+        is_unused = isinstance(target, int) and gateway.is_unused_id(target)
+        may_send = is_repeated(call, request.idempotency_key) and not is_unused
+    else:
+        may_send = records.call_of(gateway.first_chunk(session.session_id)) is not None
+    if not may_send:
+        await find_open(call, target)  # raises the error that says why not
+
+    try:
+        sent: Sent = await call.submit(
+            request.encoded_on(target, None), asked=request, target=target
+        )
+    except Refusal as error:
+        if error.problem.code in {"session_not_found", "wrong_phase"}:
+            raise has_ended("it cannot get messages") from error
+        raise
+    return call.answer(RunSentAnswer(id=session_text(sent.session_id), number=sent.number))
+
+
+async def _message_of(call: Call) -> bytes:
+    """Read a message. Raises `Refusal`.
+
+    Workers do not get the content type, so they decode all data that is valid JSON.
+    """
+    data = await call.data()
+    media = call.content_type
+    if is_too_deep(data):
+        raise bad_request(f"the message has more than {DEPTH_MAX} levels of lists and objects")
+
+    is_json = media.endswith(("/json", "+json"))
+    if data and (is_json or media == "text/plain"):
+        try:
+            value = msgspec.json.decode(data.removeprefix(BOM_UTF8))
+        except ValueError as error:
+            if is_json:
+                raise bad_request(f"the message is not {media}: {error}") from error
+        else:
+            # Browsers and many webhooks send JSON as text/plain, so only bare words stay text.
+            if not is_json and not isinstance(value, dict | list | str):
+                return msgspec.json.encode(data.decode("utf-8-sig")) + BARE_WORD
+    return data

@@ -1,0 +1,768 @@
+"""Requests of clients, over HTTP and WebSockets, and how they become operations.
+
+A request over a WebSocket, an operation of a transaction and the body of an HTTP request are the
+same structures, in JSON or msgpack, and the OpenAPI document is generated from them. Data is bytes:
+in JSON as Base64 (RFC 4648, 4), or as plain text in `text` instead of `data`. Times are seconds, or
+texts such as `5m`. A session is named by its `id`, or by `theme` and `key`.
+
+Requests do not contain the name of the consumer; the caller of `encoded` adds it.
+"""
+
+from dataclasses import dataclass
+from typing import TYPE_CHECKING, Annotated, Any, ClassVar, Literal, NamedTuple
+
+from msgspec import Meta, Struct
+
+from ritornello_api.schemas import tracecontext
+from ritornello_api.schemas.identifiers import (
+    SESSION_TEXT_MAX,
+    SESSION_TEXT_PATTERN,
+    THEME_PATTERN,
+    session_number,
+)
+from ritornello_api.schemas.problems import bad_request
+from ritornello_api.schemas.reserved import check_message
+from ritornello_api.schemas.times import DURATION_PATTERN, TIME_PATTERN, is_date, until_ms
+from ritornello_state import Cause, OnConflict, Operation, encode_fields
+from ritornello_state import operations as op
+from ritornello_state.limits import (
+    DAY_MS,
+    LINK_TARGETS_MAX,
+    NAME_CHARS_MAX,
+    PRIORITY_DEFAULT,
+    PRIORITY_MAX,
+    THEME_MAX,
+)
+from ritornello_state.operations import Target
+
+Fields = tuple[Any, ...]
+
+IDEMPOTENCY_S = DAY_MS / 1000  # how long an idempotency key is remembered by default
+_SECONDS_MAX = 1e11
+_REMEMBER_MAX_MS = 7 * DAY_MS
+_TIME_CHARS_MAX = 100
+
+if TYPE_CHECKING:
+    Theme = int  # `sessions.theme_names` replaces names with numbers before other code runs
+else:
+    Theme = Annotated[
+        Annotated[int, Meta(ge=0, le=THEME_MAX)]
+        | Annotated[str, Meta(extra_json_schema={"pattern": THEME_PATTERN})],
+        Meta(title="Theme", description="The name or the number of a theme."),
+    ]
+# The pattern is only for the OpenAPI document, since checking it takes longer than all other work.
+SessionId = Annotated[
+    str,
+    Meta(
+        min_length=1,
+        max_length=SESSION_TEXT_MAX,
+        extra_json_schema={"pattern": SESSION_TEXT_PATTERN},
+    ),
+]
+Key = Annotated[str, Meta(min_length=1, max_length=4096)]
+Epoch = Annotated[int, Meta(ge=1, le=2**63 - 1)]
+Revision = Annotated[int, Meta(ge=1, le=2**63 - 1)]
+Priority = Annotated[int, Meta(ge=0, le=PRIORITY_MAX)]
+TimeText = Annotated[
+    str, Meta(max_length=_TIME_CHARS_MAX, extra_json_schema={"pattern": TIME_PATTERN})
+]
+Seconds = Annotated[
+    Annotated[float, Meta(ge=0, le=_SECONDS_MAX)] | TimeText,
+    Meta(title="Seconds", description="Seconds, or text such as `5m` or `2030-01-31T09:00Z`."),
+]
+RememberSeconds = Annotated[float, Meta(gt=0, le=_REMEMBER_MAX_MS / 1000)] | TimeText
+Count = Annotated[int, Meta(ge=1, le=16_384)]
+Reason = Annotated[str, Meta(max_length=4096)]
+WholeNumber = Annotated[int, Meta(ge=0, le=2**53)]
+Handled = Annotated[
+    WholeNumber,
+    Meta(description="The number of the last message that you have handled, plus 1; 0 for none."),
+]
+MessageName = Annotated[str, Meta(min_length=1, max_length=4096)]
+Group = Annotated[str, Meta(min_length=1, max_length=NAME_CHARS_MAX)]
+ValueName = Annotated[str, Meta(min_length=1, max_length=NAME_CHARS_MAX)]
+# `tracecontext` checks the patterns, because Python's `$` allows a newline at the end.
+TraceParent = Annotated[str, Meta(extra_json_schema={"pattern": tracecontext.PARENT_PATTERN})]
+TraceState = Annotated[
+    str,
+    Meta(
+        max_length=tracecontext.STATE_CHARS_MAX,
+        extra_json_schema={"pattern": tracecontext.STATE_PATTERN},
+    ),
+]
+ConnectionName = Annotated[str, Meta(min_length=1, max_length=256)]
+IdempotencyKey = Annotated[str, Meta(min_length=1, max_length=4096)]
+
+_CAUSES = {"requested": Cause.REQUESTED, "failed": Cause.FAILED, "shutdown": Cause.SHUTDOWN}
+_CONFLICTS = {choice.name.lower(): choice for choice in OnConflict}
+
+CauseName = Literal["requested", "failed", "shutdown"]
+ConflictName = Literal["reject", "return_existing", "bring_forward"]
+PageSize = Annotated[int, Meta(ge=1, le=1000)]
+ConsumerName = Annotated[str, Meta(pattern="^[A-Za-z0-9._-]{1,64}$")]
+IdempotencyHeader = Annotated[str, Meta(min_length=1, max_length=256)]
+Consistency = Literal["linearizable", "stale"]
+Duration = float | Annotated[str, Meta(pattern=DURATION_PATTERN)]
+
+
+class Request(
+    Struct,
+    tag_field="op",
+    forbid_unknown_fields=True,
+    omit_defaults=True,
+    kw_only=True,
+    gc=False,
+):
+    """Base of all requests. Unknown fields are refused, not ignored."""
+
+    seq: Annotated[int, Meta(ge=0, le=2**53)] = 0
+    idempotency_key: IdempotencyKey | None = None
+    remember_for: RememberSeconds = IDEMPOTENCY_S  # how long to remember the idempotency key
+
+    becomes: ClassVar[type[Operation]]
+
+    @property
+    def theme(self) -> object:
+        """The number or the name of the theme; None for requests without a theme."""
+        return None
+
+    @property
+    def targets(self) -> tuple[Target, ...]:
+        """The sessions that the request names. Raises `Refusal`."""
+        return ()
+
+    @property
+    def weight(self) -> int:
+        """How many operations the request counts as in a batch."""
+        return 1
+
+    def fields(self, consumer: bytes | None) -> Fields:
+        """The fields of the operation. Raises `Refusal`."""
+        raise NotImplementedError
+
+    def encoded(self, consumer: bytes | None) -> bytes:
+        """The operation's bytes, wrapped in `Idempotent` if there is an idempotency key."""
+        return self._encode(self.fields(consumer))
+
+    def _encode(self, fields: Fields) -> bytes:
+        if self.idempotency_key is None:
+            return encode_fields(self.becomes, fields)
+        remember_ms = max(seconds_to_ms(self.remember_for), 1)
+        if remember_ms > _REMEMBER_MAX_MS:
+            raise bad_request("`remember_for` can be at most 7 days")
+        self.refuse_dates()
+        key = key_of(self.idempotency_key)
+        until_used = int(getattr(self, "until_used", False))
+        inner = (self.becomes.code, *fields)
+        return encode_fields(op.Idempotent, (key, remember_ms, inner, until_used))
+
+    def refuse_dates(self) -> None:
+        """Raise `Refusal` if a time is a date, which an idempotency key does not allow."""
+        for name in ("repeat_after", "keep"):
+            time = getattr(self, name, None)
+            if isinstance(time, str) and is_date(time):
+                raise bad_request(
+                    f"`{name}` cannot be a date in a request with an idempotency key, because a "
+                    "repeated request would differ: write seconds, or a duration such as 5m"
+                )
+
+
+class Targeted(Request, kw_only=True):
+    """Base of requests for one session."""
+
+    id: SessionId | None = None
+    theme: Theme | None = None
+    key: Key | None = None
+
+    def fields_on(self, target: Target, consumer: bytes | None) -> Fields:
+        """Like `fields`, for the session `target`."""
+        raise NotImplementedError
+
+    def fields(self, consumer: bytes | None) -> Fields:
+        return self.fields_on(self.target, consumer)
+
+    def encoded_on(self, target: Target, consumer: bytes | None) -> bytes:
+        """Like `encoded`, for the session `target`."""
+        return self._encode(self.fields_on(target, consumer))
+
+    @property
+    def target(self) -> Target:
+        """The session. Raises `Refusal`."""
+        if self.id is not None:
+            if self.theme is not None or self.key is not None:
+                raise bad_request("name the session by `id`, or by `theme` and `key`, not by both")
+            return session_of(self.id)
+        if self.theme is None or self.key is None:
+            raise bad_request("name the session by `id`, or by `theme` and `key`")
+        return self.theme, key_of(self.key)
+
+    @property
+    def targets(self) -> tuple[Target, ...]:
+        return (self.target,)
+
+
+class HolderRequest(Targeted, kw_only=True):
+    """Base of the requests that the holder of a session sends.
+
+    Each subclass has a field `epoch`, with which the client can prove that it holds the session.
+    """
+
+    # Number of errors that the client has received for its requests about this session, over this
+    # connection and in this epoch.
+    heard: Annotated[int, Meta(ge=0, le=2**53)] | None = None
+
+
+class New(Request, tag="new", kw_only=True):
+    """Create a session: active, or stored if `repeat_after` is given."""
+
+    becomes: ClassVar[type[Operation]] = op.New
+    theme: Theme
+    key: Key | None = None
+    data: bytes = b""
+    text: str | None = None
+    priority: Priority = PRIORITY_DEFAULT
+    repeat_after: Seconds | None = None
+    on_conflict: ConflictName = "reject"
+    group: Group | None = None  # the theme can limit the active sessions of each group
+    until_used: bool = False  # set only in the first copy of a request; see `Idempotent`
+    traceparent: TraceParent | None = None  # W3C Trace Context, which the session keeps
+    tracestate: TraceState | None = None
+
+    def fields(self, consumer: bytes | None) -> Fields:
+        if self.until_used and self.idempotency_key is None:
+            raise bad_request("`until_used` needs an `idempotency_key`")
+        group = () if self.group is None else (self.group,)
+        return (
+            self.theme,
+            None if self.key is None else key_of(self.key),
+            _chunk(self.data, self.text),
+            self.priority,
+            _ms(self.repeat_after),
+            _CONFLICTS[self.on_conflict],
+            consumer,
+            _trace(self.traceparent, self.tracestate or ""),
+            *group,
+        )
+
+
+class _Writing(HolderRequest, kw_only=True):
+    """Base of requests that write a chunk."""
+
+    epoch: Epoch | None = None
+    data: bytes = b""
+    text: str | None = None
+    if_revision: Revision | None = None
+
+    def fields_on(self, target: Target, _consumer: bytes | None) -> Fields:
+        chunk = _chunk(self.data, self.text)
+        return target, self.epoch, chunk, self.if_revision
+
+
+class Append(_Writing, tag="append", kw_only=True):
+    """Add a chunk."""
+
+    becomes: ClassVar[type[Operation]] = op.Append
+
+
+class Replace(_Writing, tag="replace", kw_only=True):
+    """Replace all chunks with one."""
+
+    becomes: ClassVar[type[Operation]] = op.Replace
+    taken: Annotated[list[WholeNumber], Meta(max_length=65_536)] | None = None  # messages to forget
+
+    def fields_on(self, target: Target, _consumer: bytes | None) -> Fields:
+        fields = super().fields_on(target, _consumer)
+        return (*fields, tuple(self.taken)) if self.taken else fields
+
+
+class Remove(HolderRequest, tag="remove", kw_only=True):
+    """Remove a session."""
+
+    epoch: Epoch | None = None
+    if_revision: Revision | None = None
+    handled: Handled | None = None
+
+    @property
+    def becomes(self) -> type[Operation]:  # type: ignore[override]
+        return op.Remove if self.handled is None else op.Handled
+
+    def fields_on(self, target: Target, _consumer: bytes | None) -> Fields:
+        fields = target, self.epoch, self.if_revision
+        return fields if self.handled is None else _inside_handled(self, op.Remove, fields)
+
+
+class Store(HolderRequest, tag="store", kw_only=True):
+    """Store a session for the time `repeat_after`, or with `handled` or `seen`, until a message."""
+
+    epoch: Epoch | None = None
+    repeat_after: Seconds | None = None
+    cause: CauseName = "requested"
+    reason: Reason = ""
+    if_revision: Revision | None = None
+    seen: WholeNumber | None = None  # how many of the session's messages the holder knows
+    pause_group: bool = False  # hand out no session of its group until this one is due
+    handled: Handled | None = None
+
+    @property
+    def becomes(self) -> type[Operation]:  # type: ignore[override]
+        if self.handled is not None:
+            return op.Handled
+        return op.Store if self.seen is None else op.Await
+
+    def fields_on(self, target: Target, _consumer: bytes | None) -> Fields:
+        if self.handled is None:
+            return self._own_fields(target)
+        if self.cause != "requested" or self.pause_group:
+            raise bad_request(
+                "`handled` cannot be combined with `cause` or `pause_group`: leave it out, and the "
+                "messages come again"
+            )
+        return _inside_handled(self, op.Store, self._own_fields(target))
+
+    def _own_fields(self, target: Target) -> Fields:
+        if self.pause_group and (
+            self.epoch is None
+            or self.repeat_after is None
+            or self.seen is not None
+            or self.cause != "requested"
+        ):
+            raise bad_request(
+                "`pause_group` needs `epoch` and `repeat_after`, and cannot be combined with "
+                "`cause` or `seen`"
+            )
+        if self.seen is not None:
+            if self.cause != "requested" or self.reason or self.if_revision is not None:
+                raise bad_request(
+                    "`seen` cannot be combined with `cause`, `reason` or `if_revision`"
+                )
+            return target, self.epoch, self.seen, _ms(self.repeat_after)
+        return (
+            target,
+            self.epoch,
+            _ms(self.repeat_after),
+            Cause.PAUSES_GROUP if self.pause_group else _CAUSES[self.cause],
+            self.reason,
+            self.if_revision,
+        )
+
+
+class Finish(HolderRequest, tag="finish", kw_only=True):
+    """End a session with a result, which is kept for the time `keep`."""
+
+    epoch: Epoch
+    data: bytes = b""
+    text: str | None = None
+    keep: Seconds = 0.0
+    seen: WholeNumber | None = None  # number of seen messages; Finish is refused if there are more
+    handled: Handled | None = None
+
+    @property
+    def becomes(self) -> type[Operation]:  # type: ignore[override]
+        return op.Finish if self.handled is None else op.Handled
+
+    def fields_on(self, target: Target, _consumer: bytes | None) -> Fields:
+        fields = target, self.epoch, _chunk(self.data, self.text), _ms(self.keep), self.seen
+        return fields if self.handled is None else _inside_handled(self, op.Finish, fields)
+
+
+def _inside_handled(
+    verdict: Remove | Store | Finish, kind: type[Operation], fields: Fields
+) -> Fields:
+    """The fields of the `Handled` that wraps the operation of a verdict. Raises `Refusal`."""
+    if verdict.epoch is None:
+        raise bad_request("`handled` needs the `epoch` that you got with the session")
+    if not isinstance(verdict, Remove) and verdict.seen is not None:
+        raise bad_request("send `handled` or `seen`, not both")
+    return verdict.handled, (kind.code, *fields)
+
+
+class Send(Targeted, tag="send", kw_only=True):
+    """Send a message to a session; with `start`, create the session if it is missing."""
+
+    becomes: ClassVar[type[Operation]] = op.Send
+    name: MessageName
+    data: bytes = b""
+    text: str | None = None
+    start: bytes | None = None  # first chunk of the new session
+
+    def fields_on(self, target: Target, _consumer: bytes | None) -> Fields:
+        if self.start is not None and isinstance(target, int):
+            raise bad_request("`start` needs `theme` and `key`: an `id` cannot name a new session")
+        data = _chunk(self.data, self.text)
+        check_message(self.name, data)
+        return target, self.name, data, self.start
+
+
+class Keyed(Struct, forbid_unknown_fields=True, kw_only=True, gc=False):
+    """The session that has this key."""
+
+    theme: Theme
+    key: Key
+
+
+class Link(Targeted, tag="link", kw_only=True):
+    """Keep the results of other sessions for this one, and read how far they are."""
+
+    becomes: ClassVar[type[Operation]] = op.Link
+    to: Annotated[
+        list[Annotated[SessionId | Keyed, Meta(title="LinkTarget")]],
+        Meta(max_length=LINK_TARGETS_MAX),
+    ]
+    notice: bool = False  # send this session a message when one of them ends
+    value: ValueName | None = None  # read this value, not the result
+
+    @property
+    def children(self) -> tuple[Target, ...]:
+        """The sessions in `to`. Raises `Refusal`."""
+        return tuple(
+            session_of(child) if isinstance(child, str) else (child.theme, key_of(child.key))
+            for child in self.to
+        )
+
+    @property
+    def targets(self) -> tuple[Target, ...]:
+        return (self.target, *self.children)
+
+    @property
+    def weight(self) -> int:
+        return max(len(self.to), 1)
+
+    def fields_on(self, target: Target, _consumer: bytes | None) -> Fields:
+        return target, self.children, int(self.notice), self.value or ""
+
+
+class Publish(HolderRequest, tag="publish", kw_only=True):
+    """Set a named value of a session that you hold."""
+
+    becomes: ClassVar[type[Operation]] = op.Publish
+    epoch: Epoch
+    name: ValueName
+    data: bytes = b""
+    text: str | None = None
+
+    def fields_on(self, target: Target, _consumer: bytes | None) -> Fields:
+        return target, self.epoch, self.name, _chunk(self.data, self.text)
+
+
+class SetValues(HolderRequest, tag="set_values", kw_only=True):
+    """Set named values of a session. Null deletes a value."""
+
+    becomes: ClassVar[type[Operation]] = op.SetValues
+    epoch: Epoch | None = None
+    values: dict[ValueName, bytes | None]
+
+    def fields_on(self, target: Target, _consumer: bytes | None) -> Fields:
+        return target, self.epoch, tuple(self.values.items())
+
+
+class ResetFailures(HolderRequest, tag="reset_failures", kw_only=True):
+    """Count the failures of a session that you hold from 0 again."""
+
+    becomes: ClassVar[type[Operation]] = op.ResetFailures
+    epoch: Epoch
+
+    def fields_on(self, target: Target, _consumer: bytes | None) -> Fields:
+        return target, self.epoch
+
+
+class Touch(HolderRequest, tag="touch", kw_only=True):
+    """Renew the lease of a session and report progress. The sender becomes its holder."""
+
+    becomes: ClassVar[type[Operation]] = op.Touch
+    epoch: Epoch
+
+    def fields_on(self, target: Target, consumer: bytes | None) -> Fields:
+        return target, self.epoch, consumer
+
+
+class Park(HolderRequest, tag="park", kw_only=True):
+    """Park an active session."""
+
+    becomes: ClassVar[type[Operation]] = op.Park
+    epoch: Epoch
+    reason: Reason = ""
+    if_revision: Revision | None = None
+
+    def fields_on(self, target: Target, _consumer: bytes | None) -> Fields:
+        return target, self.epoch, self.reason, self.if_revision
+
+
+class Unpark(Targeted, tag="unpark", kw_only=True):
+    """Make a parked session due now."""
+
+    becomes: ClassVar[type[Operation]] = op.Unpark
+    if_revision: Revision | None = None
+
+    def fields_on(self, target: Target, _consumer: bytes | None) -> Fields:
+        return target, self.if_revision
+
+
+class Take(Targeted, tag="take", kw_only=True):
+    """Acquire one stored session, due or not."""
+
+    becomes: ClassVar[type[Operation]] = op.AcquireSession
+    if_revision: Revision | None = None
+
+    def fields_on(self, target: Target, consumer: bytes | None) -> Fields:
+        return target, consumer, self.if_revision
+
+
+class Acquire(Request, tag="acquire", kw_only=True):
+    """Acquire up to `count` due sessions, and wait up to `wait` for the first one."""
+
+    becomes: ClassVar[type[Operation]] = op.Acquire
+    themes: Annotated[list[Theme], Meta(min_length=1, max_length=4096)]
+    count: Count = 1
+    wait: Seconds = 0.0
+
+    def fields(self, consumer: bytes | None) -> Fields:
+        return tuple(self.themes), self.count, consumer
+
+
+TxnRequest = (
+    New
+    | Append
+    | Replace
+    | Remove
+    | Store
+    | Finish
+    | Send
+    | Touch
+    | Park
+    | Unpark
+    | Take
+    | Link
+    | Publish
+    | SetValues
+    | ResetFailures
+)
+
+
+def operations_of(kinds: Any) -> Any:  # noqa: ANN401 - types
+    """The type of a transaction's list of operations."""
+    operation: Any = Annotated[kinds, Meta(title="TxnOperation")]
+    return Annotated[list[operation], Meta(min_length=1, max_length=4096)]
+
+
+if TYPE_CHECKING:
+    Operations = list[TxnRequest]
+else:
+    Operations = operations_of(TxnRequest)
+
+
+class Txn(Request, tag="txn", kw_only=True):
+    """Do all operations, or none."""
+
+    becomes: ClassVar[type[Operation]] = op.Txn
+    operations: Operations
+
+    @property
+    def targets(self) -> tuple[Target, ...]:
+        return tuple([target for operation in self.operations for target in operation.targets])
+
+    @property
+    def weight(self) -> int:
+        return sum([operation.weight for operation in self.operations])
+
+    def refuse_dates(self) -> None:
+        for operation in self.operations:
+            operation.refuse_dates()
+
+    def fields(self, consumer: bytes | None) -> Fields:
+        for position, operation in enumerate(self.operations):
+            if operation.idempotency_key is not None or operation.seq:
+                raise bad_request(
+                    f"operation {position} has its own seq or idempotency key; "
+                    "put them into the transaction"
+                )
+        return (
+            [
+                (operation.becomes.code, *operation.fields(consumer))
+                for operation in self.operations
+            ],
+        )
+
+
+class Part(NamedTuple):
+    """What to read of a session instead of its chunks and all its messages."""
+
+    messages_from: int | None
+    value: str | None
+
+
+def part_of(messages_from: int | None, value: str | None) -> Part | None:
+    """The part that a read asks for; None for the whole session. Raises `Refusal`."""
+    if messages_from is not None and value is not None:
+        raise bad_request("ask for `messages_from` or for `value`, not for both")
+    return None if messages_from is None and value is None else Part(messages_from, value)
+
+
+class Get(Targeted, tag="get", kw_only=True):
+    """Read a session, at once or when it is done, parked or removed."""
+
+    consistency: Consistency = "linearizable"
+    wait: Seconds = 0.0
+    messages_from: WholeNumber | None = None  # read only the messages from this number on
+    value: ValueName | None = None  # read only this value; `wait` also ends when it exists
+
+
+class Held(Struct, forbid_unknown_fields=True, kw_only=True, gc=False):
+    """A session that the client held over an earlier connection."""
+
+    id: SessionId
+    epoch: Epoch
+
+
+class Resume(Request, tag="resume", kw_only=True):
+    """Continue with sessions of an earlier connection."""
+
+    sessions: Annotated[list[Held], Meta(min_length=1, max_length=4096)]
+    # Names of the client's own connections over which it sent the same request, but got no answer.
+    # If this list is present, even if empty, the sessions get new epochs.
+    was: Annotated[list[ConnectionName], Meta(max_length=64)] | None = None
+    messages: bool = False  # whether the server may push messages of the client's sessions
+
+
+class Credit(Request, tag="credit", kw_only=True):
+    """Let the server push up to `count` more sessions.
+
+    From now on, only sessions of these themes are pushed.
+    """
+
+    themes: Annotated[list[Theme], Meta(max_length=4096)]
+    count: Annotated[int, Meta(ge=0, le=16_384)] = 1
+    messages: bool = False  # whether the server may push messages of the client's sessions
+
+
+class Name(Request, tag="name", kw_only=True):
+    """Tell the cluster the names of themes, so that it can show them."""
+
+    themes: Annotated[list[Theme], Meta(max_length=4096)]
+
+
+class Heartbeat(Request, tag="heartbeat", kw_only=True):
+    """Renew the leases of all sessions of this connection."""
+
+
+class Decline(Targeted, tag="decline", kw_only=True):
+    """Say that your code does not fit a run, and ask how many live workers may fit."""
+
+    worker: Annotated[str, Meta(min_length=1, max_length=64)]  # the id that the worker declared
+    # If the worker only lacks a patch or a step of the run, this is its name.
+    unknown: Annotated[str, Meta(max_length=200)] = ""
+
+
+class Stay(Targeted, tag="stay", kw_only=True):
+    """Say that you keep a session in memory after your next verdict."""
+
+    epoch: Epoch
+    seen: WholeNumber
+
+
+class Emit(Targeted, tag="emit", kw_only=True):
+    """Send live output of a session that you hold to its readers."""
+
+    epoch: Epoch
+    number: WholeNumber  # the number of the first chunk; each epoch begins with 0
+    output: Annotated[list[Any], Meta(max_length=1024)]
+    more: bool = False  # whether another `emit` follows in this epoch
+
+
+class Follow(Targeted, tag="follow", kw_only=True):
+    """Read the live output of a session."""
+
+    after: Annotated[str, Meta(max_length=40)] | None = None  # `place` of the last answer
+    wait: Seconds = 0.0
+
+
+_OfRuns = Decline | Stay | Emit | Follow
+WebSocketRequest = TxnRequest | Acquire | Txn | Get | Resume | Credit | Name | Heartbeat | _OfRuns
+
+
+@dataclass(frozen=True, slots=True)
+class InvalidRequest:
+    """An invalid request in a WebSocket frame."""
+
+    seq: int
+    problem: str
+    theme: None = None
+
+
+def op_name(kind: type) -> str:
+    """The name of a kind of request; `other` for invalid requests."""
+    return str(getattr(getattr(kind, "__struct_config__", None), "tag", "other"))
+
+
+def themes_of(request: Request) -> list[int]:
+    """The themes in which a request creates or acquires sessions without naming them."""
+    match request:
+        case New():
+            return [request.theme]
+        case Acquire() | Credit():
+            return request.themes
+        case Txn():
+            return [
+                operation.theme for operation in request.operations if isinstance(operation, New)
+            ]
+        case _:
+            return []
+
+
+def epoch_of(request: Request) -> int | None:
+    """The epoch in a request; None if the request has no epoch."""
+    epoch: int | None = getattr(request, "epoch", None)
+    return epoch
+
+
+def session_of(text: str) -> int:
+    """Parse the id of a session. Raises `Refusal`."""
+    number = session_number(text)
+    if number is None:
+        raise bad_request(f"{text!a} is not the id of a session")
+    return number
+
+
+def key_of(text: str) -> bytes:
+    """A key as the cluster stores it. Raises `Refusal` if the key is invalid."""
+    if not text:
+        raise bad_request("a key needs at least one character")
+    try:
+        return text.encode()
+    except ValueError as error:
+        raise bad_request("a key has half of a surrogate pair") from error
+
+
+def seconds_to_ms(time: float | str) -> int:
+    """Convert a time to whole milliseconds from now. Raises `Refusal` if the time is invalid."""
+    time_ms = until_ms(time) if isinstance(time, str) else time * 1000
+    if time_ms is None or not 0 <= time_ms <= _SECONDS_MAX * 1000:  # refuses `nan`, too
+        raise bad_request(
+            f"{time!a} is not a time: write seconds, such as 2.5, or 5m, 1h30m, 3d, or a date such "
+            "as 2030-01-31T09:00Z"
+        )
+    return round(time_ms)
+
+
+def _ms(seconds: float | str | None) -> int | None:
+    return None if seconds is None else seconds_to_ms(seconds)
+
+
+def _trace(traceparent: str | None, tracestate: str) -> bytes:
+    if traceparent is None and not tracestate:
+        return b""
+    if traceparent is not None and not tracecontext.is_parent(traceparent):
+        raise bad_request("`traceparent` is not valid: see W3C Trace Context")
+    if not tracecontext.is_state(tracestate):
+        raise bad_request("`tracestate` can only have printable ASCII characters")
+    return b"" if traceparent is None else tracecontext.pack(traceparent, tracestate)
+
+
+def _chunk(data: bytes, text: str | None) -> bytes:
+    if text is None:
+        return data
+    if data:
+        raise bad_request("give the data as `data` or as `text`, not as both")
+    try:
+        return text.encode()
+    except UnicodeEncodeError as error:
+        raise bad_request("`text` has half of a surrogate pair") from error

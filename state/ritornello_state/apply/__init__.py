@@ -1,0 +1,1 @@
+"""Applies the operations to the tables. `state_machine` dispatches them."""

@@ -1,0 +1,1 @@
+"""The data structures that records and indexes are made of."""

@@ -1,0 +1,1 @@
+"""The indexes that `tables` keeps for its records."""

@@ -1,0 +1,1 @@
+"""Builds a state machine from a checkpoint, and detects corruption."""

@@ -1,0 +1,18 @@
+import msgpack
+import pytest
+
+from ritornello_cluster.peer_status import UNKNOWN, Condition, pack, unpack
+
+FINE = Condition("0.1.0", 1, True, "", 0, 5, 10, 20)  # noqa: FBT003 - a field of a tuple
+
+
+def test_unknown_and_invalid_fields_of_other_releases_are_ignored() -> None:
+    assert unpack(pack(FINE)) == FINE
+    assert unpack(pack(FINE._replace(connected=("a", "b")))).connected == ("a", "b")
+    later = {**FINE._asdict(), "lag": "none", "disk_bytes": -1, "connected": 7, "load": 0.5}
+    assert unpack(msgpack.packb(later)) == FINE._replace(lag=None, disk_bytes=None)
+
+
+@pytest.mark.parametrize("data", [b"", b"\xc1", msgpack.packb(7), msgpack.packb({1: 2})])
+def test_invalid_data_means_an_unknown_condition(data: bytes) -> None:
+    assert unpack(data) == UNKNOWN
