@@ -4,6 +4,7 @@ from collections.abc import Callable, Iterable
 
 from ritornello import fields as build
 from ritornello import limits
+from ritornello.bridge import Front
 from ritornello.core.core import Core
 from ritornello.core.frames import Message, Result
 from ritornello.core.requests import Held, Request, new_key
@@ -15,7 +16,6 @@ from ritornello.errors import (
     request_error,
 )
 from ritornello.fields import Data, Fields, OnConflict, Seconds, Target, Theme
-from ritornello.front import Front
 from ritornello.held import HeldSession
 from ritornello.lazy import LazyBase
 from ritornello.limits import Options

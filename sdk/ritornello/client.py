@@ -15,6 +15,7 @@ import msgspec
 
 from ritornello import fields as build
 from ritornello import rest
+from ritornello.bridge import Front, LoopFront, ThreadFront
 from ritornello.calls import (
     Calls,
     Operations,
@@ -39,7 +40,6 @@ from ritornello.errors import (
     WrongPhase,
 )
 from ritornello.fields import Data, Fields, OnConflict, Seconds, Target, Theme
-from ritornello.front import Front, LoopFront, ThreadFront
 from ritornello.held import HeldSession
 from ritornello.limits import Options
 from ritornello.models import (
@@ -121,7 +121,7 @@ class ClientBase(Generic[S]):
     def beside(cls, owner: "ClientBase[Any]", *, blocks: bool = False) -> Self:
         """A client of this style that uses the connections of another one. Not for users.
 
-        With `blocks`, the coroutines of the asyncio class block their thread: see `front.run`. So
+        With `blocks`, the coroutines of the asyncio class block their thread: see `bridge.run`. So
         the same code serves callers without an event loop. Such a client cannot hold sessions.
         """
         client = cls(owner._urls)  # noqa: SLF001

@@ -14,13 +14,13 @@ from math import inf
 from typing import Any, ClassVar, Generic, TypeVar
 
 from ritornello import fields as build
-from ritornello import limits, suspects
+from ritornello import limits, poison_isolation
 from ritornello.core.core import Intake
 from ritornello.core.requests import Held
 from ritornello.errors import RitornelloError
 from ritornello.fields import Theme
-from ritornello.hanging import HungThreads, hung_threads
 from ritornello.held import HeldSession, NotAVerdict, is_left_too_often
+from ritornello.hung_threads import HungThreads, hung_threads
 from ritornello.origins import Origin
 from ritornello.runs.lines import one_line
 from ritornello.tracebacks import drop_frames, hide_ours
@@ -296,25 +296,28 @@ class WorkerBase(Generic[Handle, Around]):
     def _admit_at_once(self, session: HeldSession) -> bool:
         """Begin an attempt. Returns False if `_admit_after_death` must decide."""
         session.has_hook = bool(self._hooks)
-        # Functions apply `suspects` themselves, because their journals count their attempts.
+        # Functions apply `poison_isolation` themselves, because their journals count their
+        # attempts.
         if session.theme not in self.run_themes:
             session.has_handler = True
-            if suspects.has_lost_worker(session.view):
+            if poison_isolation.has_lost_worker(session.view):
                 return False
         self._set_time_limits(session)
         return True
 
     async def _admit_after_death(self, session: HeldSession) -> bool:
         """Begin an attempt, or hand the session back. No middleware or hook sees a hand-back."""
-        if await suspects.admit_to_handler(session, only_last_attempts=not self.is_of_app):
+        if await poison_isolation.admit_to_handler(session, only_last_attempts=not self.is_of_app):
             if session.is_lost:
                 raise session.core_held.over()
             self._set_time_limits(session)
             return True
 
-        if session.history[-1].reason != suspects.HAND_BACK_REASON:
+        if session.history[-1].reason != poison_isolation.HAND_BACK_REASON:
             _log.warning(_KEPT_APART, self._name_of(session))
-        await session.give(Store(suspects.HAND_BACK_S, suspects.HAND_BACK_REASON, "shutdown"))
+        await session.give(
+            Store(poison_isolation.HAND_BACK_S, poison_isolation.HAND_BACK_REASON, "shutdown")
+        )
         return False
 
     def _set_time_limits(self, session: HeldSession) -> None:

@@ -10,12 +10,12 @@ from typing import Any, ClassVar
 
 from ritornello import fields as build
 from ritornello import limits
+from ritornello.bridge import Front
 from ritornello.core.clock import awake_s
 from ritornello.core.frames import Message, Result
 from ritornello.core.requests import FOREVER, Held, Request, Stage, Stay
 from ritornello.errors import LeaseLost, RitornelloError, UnseenMessages
 from ritornello.fields import Fields, Seconds
-from ritornello.front import Front
 from ritornello.inbox import OVERTAKEN, Inbox
 from ritornello.models import Cause, SessionMessage, SessionView, Trace, json_of
 from ritornello.names import theme_name

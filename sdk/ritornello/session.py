@@ -5,10 +5,10 @@ from collections.abc import Callable, Coroutine, Generator
 from typing import Any, ClassVar, Generic, Self, TypeVar
 
 from ritornello import fields as build
+from ritornello.bridge import Front, LoopFront
 from ritornello.core.requests import Held
 from ritornello.errors import LeaseLost
 from ritornello.fields import Data, Seconds, StoreCause
-from ritornello.front import Front, LoopFront
 from ritornello.held import HeldSession
 from ritornello.lazy import LazyBase
 from ritornello.models import SessionView, Stored

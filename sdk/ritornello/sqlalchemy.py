@@ -34,8 +34,8 @@ from ritornello.functions.base import AppBase
 from ritornello.functions.calling.starter import Startable
 from ritornello.functions.execution.current import CurrentRun
 from ritornello.functions.hooks import Hooks, NotDone
-from ritornello.outbox.courier import Courier
 from ritornello.outbox.databases import LIMIT_LOCKS
+from ritornello.outbox.relay_scheduler import Courier
 from ritornello.outbox.rows import NAME, TABLE, Row, check_place, row_of
 from ritornello.verdicts import Park
 

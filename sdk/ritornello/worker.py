@@ -23,15 +23,15 @@ from functools import partial
 from typing import Protocol, TypeVar, runtime_checkable
 from weakref import ref
 
+from ritornello.bridge import running_loop
 from ritornello.client import Client
 from ritornello.core.clock import now_s
-from ritornello.core.conversation import OnSession
+from ritornello.core.consumer import OnSession
 from ritornello.core.core import Intake
 from ritornello.core.mailbox import Mailbox
 from ritornello.core.requests import FOREVER, Held
 from ritornello.errors import LeaseLost, RitornelloError
 from ritornello.fields import Theme
-from ritornello.front import running_loop
 from ritornello.handlers import WorkerBase, WorkerOptions
 from ritornello.models import SessionView
 from ritornello.session import Session

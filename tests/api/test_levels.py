@@ -10,7 +10,7 @@ import ritornello
 import ritornello.sync
 from ritornello.core import levels
 from ritornello.core.frames import Message
-from ritornello.functions.world.cluster import ClusterWorld
+from ritornello.functions.backend.cluster import ClusterWorld
 from ritornello.testing import LocalServer
 from ritornello_state import levels as server_levels
 from ritornello_state.levels import DEFAULTS_LEVEL, LEVEL

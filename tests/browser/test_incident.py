@@ -190,7 +190,7 @@ async def test_a_bulk_action_says_which_runs_it_has_left_out(shop: Shop, page: "
 async def test_a_run_that_waits_for_a_full_worker_leads_to_the_step_that_hangs(
     page: "Page", monkeypatch: pytest.MonkeyPatch, running: Running, app: ritornello.App
 ) -> None:
-    monkeypatch.setattr("ritornello.functions.world.slow.SLOW_S", 0)
+    monkeypatch.setattr("ritornello.functions.backend.slow_steps.SLOW_S", 0)
     hangs, is_back = asyncio.Event(), asyncio.Event()
 
     async def charge() -> None:

@@ -66,7 +66,7 @@ async def test_a_wrong_message_can_be_replaced(
 async def test_rewinding_a_hanging_run_starts_no_other_run_twice(
     page: "Page", monkeypatch: pytest.MonkeyPatch, running: Running, app: ritornello.App
 ) -> None:
-    monkeypatch.setattr("ritornello.functions.world.slow.SLOW_S", 0)
+    monkeypatch.setattr("ritornello.functions.backend.slow_steps.SLOW_S", 0)
     done: list[str] = []
     children: list[str] = []
 

@@ -18,6 +18,15 @@ MOVED = {
     "api/words/test_refusals.py": "api/schemas/test_refusals.py",
     "api/words/test_requests.py": "api/schemas/test_requests.py",
     "api/words/test_times.py": "api/schemas/test_times.py",
+    "sdk/celery/test_starting.py": "sdk/celery/test_duplicate_check.py",
+    "sdk/cli/test_finding.py": "sdk/cli/test_app_loader.py",
+    "sdk/cli/test_first_process.py": "sdk/cli/test_pid1.py",
+    "sdk/cli/test_surroundings.py": "sdk/cli/test_process_state.py",
+    "sdk/core/test_conversation.py": "sdk/core/test_consumer.py",
+    "sdk/functions/test_large.py": "sdk/functions/test_large_values.py",
+    "sdk/functions/test_order.py": "sdk/functions/test_event_scheduler.py",
+    "sdk/functions/test_places.py": "sdk/functions/test_source_lines.py",
+    "sdk/functions/test_staying.py": "sdk/functions/test_affinity.py",
 }
 
 

@@ -15,7 +15,7 @@ from types import FrameType
 import pytest
 
 from ritornello import NoVerdictWarning
-from ritornello.sync import Client, front
+from ritornello.sync import Client, blocking_methods
 from tests.api.servers import Running
 from tests.waiting import until_sync
 
@@ -42,7 +42,9 @@ def signal_at(point: int, handler: Callable[[], object]) -> Iterator[list[str]]:
         if frame.f_globals["__name__"] in SKIPPED:
             return
         # When `run` begins, it already has a coroutine, and cannot yet catch an interrupt.
-        is_point = event == "c_return" or (event == "call" and frame.f_code != front.run.__code__)
+        is_point = event == "c_return" or (
+            event == "call" and frame.f_code != blocking_methods.run.__code__
+        )
         if is_point and next(points) == point:
             reached.append(f"{frame.f_code.co_qualname}, line {frame.f_lineno}")
             handler()

@@ -117,7 +117,7 @@ def test_a_session_that_is_parked_at_its_time_limit_is_an_error_too(ritornello_s
 def test_threads_that_hang_are_replaced_until_there_are_too_many(
     ritornello_server, caplog, monkeypatch
 ):
-    monkeypatch.setattr("ritornello.hanging._HUNG_MAX", 3)
+    monkeypatch.setattr("ritornello.hung_threads._HUNG_MAX", 3)
     released, begun = threading.Event(), []
     options = ritornello.Options(close_s=0.3)
     with ritornello.sync.Client(ritornello_server.url, options=options) as client:

@@ -8,7 +8,7 @@ from urllib.parse import urlsplit
 import pytest
 
 from ritornello import Client, Options
-from ritornello.core import link, rest
+from ritornello.core import connection, rest
 from ritornello.errors import NotConnected
 from tests.api.servers import Running, cluster_of_three
 from tests.sdk.proxy import proxy
@@ -22,7 +22,7 @@ HOUR_S = 3_600
 @pytest.fixture
 async def nodes(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[list[Running]]:
     """Three nodes, the leader first. No time limit helps a client, or makes it miss the leader."""
-    monkeypatch.setattr(link, "_QUIET_S", HOUR_S)
+    monkeypatch.setattr(connection, "_QUIET_S", HOUR_S)
     monkeypatch.setattr(rest, "_STRAGGLER_S", HOUR_S)
     async with cluster_of_three(tmp_path) as found:
         yield sorted(found, key=lambda one: not one.front.gateway.status().is_leader)
@@ -40,14 +40,14 @@ async def test_the_leader_is_the_default_unless_it_refuses(nodes, monkeypatch) -
     async with asyncio.timeout(60):
         while await node_of(urls, Options(prefer="any")) == leader.node_id:
             pass
-    connect = link.Link._connect  # noqa: SLF001 - the leader must still answer over HTTP
+    connect = connection.Link._connect  # noqa: SLF001 - the leader must still answer over HTTP
 
-    async def refuse(self: link.Link, url: str) -> link.Socket:
+    async def refuse(self: connection.Link, url: str) -> connection.Socket:
         if url == leader.url:
             raise NotConnected("too many connections")
         return await connect(self, url)
 
-    monkeypatch.setattr(link.Link, "_connect", refuse)
+    monkeypatch.setattr(connection.Link, "_connect", refuse)
     assert await node_of(urls) != leader.node_id
 
 

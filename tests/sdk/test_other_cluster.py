@@ -7,7 +7,7 @@ from random import Random
 import pytest
 
 from ritornello import Client, Options, limits
-from ritornello.core.home import Home
+from ritornello.core.cluster_pinning import Home
 from ritornello.errors import DeadlineExceeded, LeaseLost, SessionNotFound
 from ritornello.testing.ports import free_ports
 from tests.api.servers import server

@@ -13,9 +13,9 @@ from typing import TYPE_CHECKING, Any
 import ritornello
 from ritornello.errors import UnseenMessages
 from ritornello.functions.attempts.attempt import Attempt
+from ritornello.functions.backend.interface import World
 from ritornello.functions.execution.blocking import ThreadActivation
 from ritornello.functions.execution.own_thread import blocking
-from ritornello.functions.world.interface import World
 from ritornello.models import SessionMessage, SessionView
 from ritornello.runs.records import Record, encoded
 from ritornello.verdicts import Finish, Store, Verdict

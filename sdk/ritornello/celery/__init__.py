@@ -7,9 +7,9 @@
 `ritornellos://` uses TLS. Install the extra `ritornello[celery]`.
 """
 
-from ritornello.celery import internals, starting
+from ritornello.celery import duplicate_check, internals
 
 internals.add_scheme("ritornello", "ritornello.celery.transport:Transport")
 internals.add_scheme("ritornellos", "ritornello.celery.transport:SecureTransport")
 internals.allow_mingle()
-internals.check_before_tasks(starting.check_for)
+internals.check_before_tasks(duplicate_check.check_for)

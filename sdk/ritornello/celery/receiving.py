@@ -9,7 +9,8 @@ from itertools import takewhile
 from kombu.exceptions import OperationalError
 
 from ritornello import fields as build
-from ritornello import rest, suspects
+from ritornello import poison_isolation, rest
+from ritornello.bridge import run
 from ritornello.calls import Calls
 from ritornello.celery.broker import Broker
 from ritornello.celery.errors import ConnectionLost
@@ -18,7 +19,6 @@ from ritornello.core.core import Core
 from ritornello.core.frames import Message
 from ritornello.core.requests import FOREVER, Held, Request
 from ritornello.errors import ClientClosed, LeaseLost, RitornelloError
-from ritornello.front import run
 from ritornello.models import SessionView, ThemeView
 from ritornello.runs.lines import one_line
 
@@ -42,7 +42,8 @@ class Delivery:
     core: Core
     held: Held
     view: SessionView
-    is_handed_over: bool = False  # whether the task's process removes the session: see `starting`
+    # Whether the task's process removes the session: see `duplicate_check`
+    is_handed_over: bool = False
     is_in_group: bool = False  # whether the task belongs to a Celery group
 
     @property
@@ -143,10 +144,10 @@ class Receiver:
         held.watch(partial(self._on_loss, held))
         delivery = Delivery(self._core, held, view)
 
-        if suspects.has_lost_worker(view):
-            is_suspect = suspects.attempt_of(view) >= suspects.SUSPECT_ATTEMPT
-            if not suspects.enter(held, view, is_suspect=is_suspect):
-                delivery.give_back(suspects.HAND_BACK_S, suspects.HAND_BACK_REASON)
+        if poison_isolation.has_lost_worker(view):
+            is_suspect = poison_isolation.attempt_of(view) >= poison_isolation.SUSPECT_ATTEMPT
+            if not poison_isolation.enter(held, view, is_suspect=is_suspect):
+                delivery.give_back(poison_isolation.HAND_BACK_S, poison_isolation.HAND_BACK_REASON)
                 return
         self._inbox.put(partial(self._deliver, self._queues[view.theme], delivery))
 

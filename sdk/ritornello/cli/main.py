@@ -11,7 +11,7 @@ from click.core import ParameterSource
 
 from ritornello import errors
 from ritornello.cli import INTERRUPTED, UNAVAILABLE, contexts, output
-from ritornello.cli.calling import GlobalOptions, Seconds
+from ritornello.cli.global_options import GlobalOptions, Seconds
 from ritornello.core.nodes import folder_url
 
 STATUSES: tuple[tuple[type[BaseException], int], ...] = (

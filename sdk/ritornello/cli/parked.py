@@ -9,7 +9,7 @@ from dataclasses import dataclass
 import click
 
 from ritornello.cli import output
-from ritornello.cli.calling import THEME, confirm, together, utf8
+from ritornello.cli.global_options import THEME, confirm, together, utf8
 from ritornello.errors import RequestError
 from ritornello.models import Phase, SessionView
 from ritornello.names import theme_name

@@ -17,11 +17,11 @@ import aiohttp
 
 from ritornello.core import forks, redirects
 from ritornello.core.clock import now_s
-from ritornello.core.conversation import Conversation, OnSession
+from ritornello.core.cluster_pinning import Home
+from ritornello.core.connection import Link
+from ritornello.core.consumer import Conversation, OnSession
 from ritornello.core.folder import FolderConnector
 from ritornello.core.frames import Message
-from ritornello.core.home import Home
-from ritornello.core.link import Link
 from ritornello.core.mailbox import Mailbox
 from ritornello.core.nodes import Nodes, folder_of
 from ritornello.core.outage import Outage

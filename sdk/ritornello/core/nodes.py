@@ -8,7 +8,7 @@ from collections.abc import Iterable
 from pathlib import Path
 from urllib.parse import SplitResult, unquote, urlsplit
 
-from ritornello.core.home import Home
+from ritornello.core.cluster_pinning import Home
 
 _SCHEMES = {"http": "http", "https": "https", "ws": "http", "wss": "https"}
 

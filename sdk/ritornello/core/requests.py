@@ -22,7 +22,7 @@ from ritornello.errors import (
 from ritornello.models import SessionView
 
 if TYPE_CHECKING:
-    from ritornello.core.conversation import Conversation
+    from ritornello.core.consumer import Conversation
 
 # Requests that can be repeated safely, even if an unanswered copy was done.
 _HARMLESS = frozenset({"get", "link", "follow", "acquire", "resume", "touch", "reset_failures"})

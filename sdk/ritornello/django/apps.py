@@ -8,7 +8,7 @@ from django.core import checks
 from django.db.backends.signals import connection_created
 from django.utils.module_loading import autodiscover_modules
 
-from ritornello.django import sharing
+from ritornello.django import shared_connection
 from ritornello.django.checks import check
 from ritornello.django.conf import MODULE, add_own_hooks, imports, project_app
 from ritornello.django.connections import (
@@ -32,7 +32,7 @@ class RitornelloConfig(AppConfig):
     def ready(self) -> None:
         _add_hooks()
         checks.register(check, "ritornello")
-        connection_created.connect(sharing.notice)
+        connection_created.connect(shared_connection.notice)
         autodiscover_modules(MODULE)
         for module in imports():
             import_module(module)

@@ -24,13 +24,13 @@ from django.db import (
 from django.db.backends.base.base import BaseDatabaseWrapper
 from django.db.utils import DatabaseErrorWrapper
 
-from ritornello.django import sharing
-from ritornello.front import running_loop
+from ritornello.bridge import running_loop
+from ritornello.django import shared_connection
 from ritornello.functions.execution.current import CurrentRun
 from ritornello.functions.hooks import Hooks, NotDone
 from ritornello.functions.log import log
-from ritornello.hanging import hung_threads
 from ritornello.held import HeldSession
+from ritornello.hung_threads import hung_threads
 from ritornello.verdicts import Park
 
 P = ParamSpec("P")
@@ -107,7 +107,7 @@ def has_default_database() -> bool:
 
 def ask_default_database() -> None:
     """Raise an error unless the default database answers. This closes the thread's connection."""
-    if sharing.is_testing():  # the test runner may forbid queries
+    if shared_connection.is_testing():  # the test runner may forbid queries
         return
     connection = connections[DEFAULT_DB_ALIAS]
     try:
@@ -136,7 +136,7 @@ def is_outage(error: BaseException) -> bool:
 def _request() -> Iterator["_OrmThread | None"]:
     """Treat connections as in a request. In an event loop, gives the thread for ORM calls."""
     if running_loop() is None:
-        with sharing.as_guest():
+        with shared_connection.as_guest():
             _begin()
             try:
                 yield None
@@ -225,7 +225,7 @@ class _OrmThread(ThreadPoolExecutor):
     """The thread for `sync_to_async` in one attempt or step. It starts with the first call."""
 
     def __init__(self) -> None:
-        super().__init__(1, "ritornello-orm", sharing.as_guest_for_good)
+        super().__init__(1, "ritornello-orm", shared_connection.as_guest_for_good)
         # The alias of a database in which the last call has left a transaction open.
         self.in_transaction: str | None = None
         self._calls: list[Future[Any]] = []  # the last call, and earlier ones in progress
@@ -277,7 +277,7 @@ def _is_in_transaction(connection: BaseDatabaseWrapper) -> bool:
     if raw is None or not connection.settings_dict["AUTOCOMMIT"]:
         return False
 
-    if isinstance(connection, sharing.Guest):
+    if isinstance(connection, shared_connection.Guest):
         return connection.has_turn
     if connection.vendor == "sqlite":
         return bool(raw.in_transaction)

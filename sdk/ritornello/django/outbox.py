@@ -12,12 +12,12 @@ from django.db import DEFAULT_DB_ALIAS, IntegrityError, connections, transaction
 
 from ritornello.django.conf import project_app, setting
 from ritornello.django.connections import has_default_database
-from ritornello.django.nesting import drop_rolled_back, follow
-from ritornello.django.sharing import is_testing
+from ritornello.django.nested_transactions import drop_rolled_back, follow
+from ritornello.django.shared_connection import is_testing
 from ritornello.functions.calling.starter import Startable
-from ritornello.outbox.courier import Courier
 from ritornello.outbox.databases import LIMIT_LOCKS
 from ritornello.outbox.marks import refusal_in
+from ritornello.outbox.relay_scheduler import Courier
 from ritornello.outbox.rows import NAME, TABLE, Row, ascii_json, check_place, row_of, start_in
 
 P = ParamSpec("P")

@@ -7,7 +7,7 @@ import os
 
 from ritornello.client import DEFAULT_URL
 from ritornello.core.nodes import node_urls
-from ritornello.django.sharing import is_testing
+from ritornello.django.shared_connection import is_testing
 from ritornello.functions.log import kit_urls
 from ritornello.sync import App
 

@@ -1,6 +1,7 @@
 """Durable functions, which finish even if workers or nodes crash."""
 
 from ritornello.functions.app import App, FunctionWorker
+from ritornello.functions.backend.large_values import Cleaned
 from ritornello.functions.calling.function import Function
 from ritornello.functions.calling.lists import RunFilter, RunSummary
 from ritornello.functions.calling.run import Run
@@ -11,7 +12,6 @@ from ritornello.functions.hooks import Hooks
 from ritornello.functions.messages import Message
 from ritornello.functions.steps import Step
 from ritornello.functions.views import GivenUp, RunView, StepView
-from ritornello.functions.world.large import Cleaned
 from ritornello.runs.answers import RunChanges, RunCount, RunCounts
 
 __all__ = [

@@ -13,9 +13,12 @@ from ritornello.client import Client
 from ritornello.errors import RunParked, SessionNotFound
 from ritornello.fields import Seconds
 from ritornello.functions.app_client import AppClient
-from ritornello.functions.attempts import asking
+from ritornello.functions.attempts import open_questions
 from ritornello.functions.attempts.attempt import Attempt
-from ritornello.functions.attempts.handling import handle_for
+from ritornello.functions.attempts.handler_attempt import handle_for
+from ritornello.functions.backend.large_values import Cleaned
+from ritornello.functions.backend.routes import Routes
+from ritornello.functions.backend.testing import world_of
 from ritornello.functions.base import AppBase
 from ritornello.functions.calling.actions import change_runs, query_for
 from ritornello.functions.calling.function import Function
@@ -42,13 +45,10 @@ from ritornello.functions.parts import AppParts
 from ritornello.functions.steps import Step
 from ritornello.functions.values.arguments import Arguments
 from ritornello.functions.values.encoding import write_plain
-from ritornello.functions.working import background
-from ritornello.functions.working.ctrl_c import reporting_ctrl_c
-from ritornello.functions.working.shell import WorkerShell
-from ritornello.functions.working.sigterm import sigterm
-from ritornello.functions.world.large import Cleaned
-from ritornello.functions.world.rehearsal import world_of
-from ritornello.functions.world.routes import Routes
+from ritornello.functions.worker import background
+from ritornello.functions.worker.base import WorkerShell
+from ritornello.functions.worker.ctrl_c import reporting_ctrl_c
+from ritornello.functions.worker.sigterm import sigterm
 from ritornello.handlers import WorkerOptions
 from ritornello.runs import questions
 from ritornello.runs.answers import RunAction, RunChanges, RunCounts
@@ -366,7 +366,7 @@ async def _ask(
     until_ms = until_ms_of(task, timeout)
 
     async def post() -> dict[str, Any]:
-        return await asking.post(activation, step_key(), text, choices, until_ms)
+        return await open_questions.post(activation, step_key(), text, choices, until_ms)
 
     while True:
         question = await as_step(
@@ -391,7 +391,7 @@ async def _wait_for_choice(
         answer = await App.receive(app, questions.answer_name(number), left_s)
         if answer is not None:
             return questions.choice_in(answer)
-        close = partial(asking.close, activation, number)
+        close = partial(open_questions.close, activation, number)
         return await as_step(activation.definition.access, questions.CLOSE, close, (number,))
     except (asyncio.CancelledError, Cancelled):
         if activation.is_open and activation.order.failure is None:

@@ -6,13 +6,13 @@ no connections, and finds those of its app at each call.
 
 from typing import Self, TypeVar
 
+from ritornello.bridge import Front
 from ritornello.calls import Calls
 from ritornello.client import Client, ClientBase
 from ritornello.core.core import Core
 from ritornello.core.requests import Request
 from ritornello.core.rest import Ask
 from ritornello.fields import Fields, Seconds
-from ritornello.front import Front
 from ritornello.functions.calling.stray_starts import warn_of_stray_write
 from ritornello.functions.execution.effects import on_client_write
 from ritornello.functions.parts import AppParts

@@ -11,6 +11,9 @@ from typing import TYPE_CHECKING, Any, ClassVar, NoReturn, TypeVar, Unpack, cast
 from ritornello.core.core import Token
 from ritornello.core.nodes import folder_url
 from ritornello.fields import Seconds, Theme, themes_of
+from ritornello.functions.backend.access import Access
+from ritornello.functions.backend.output import chunk_of
+from ritornello.functions.backend.stores import store_at
 from ritornello.functions.calling.function import KINDS as FUNCTION_KINDS
 from ritornello.functions.calling.function import FunctionBase
 from ritornello.functions.definition import Definition
@@ -24,9 +27,6 @@ from ritornello.functions.options import FunctionOptions, refuse_unknown, timeou
 from ritornello.functions.parts import AppParts
 from ritornello.functions.steps import IN_THREADS, is_on
 from ritornello.functions.values.secrets import Secrets
-from ritornello.functions.world.access import Access
-from ritornello.functions.world.output import chunk_of
-from ritornello.functions.world.stores import store_at
 from ritornello.limits import Options
 from ritornello.models import PolicyChanges
 

@@ -12,7 +12,11 @@ from msgspec import Raw
 
 from ritornello.errors import InvalidMessage, StepFailed
 from ritornello.fields import Seconds
-from ritornello.functions.core.allowance import Allowance
+from ritornello.functions.backend.access import Access
+from ritornello.functions.backend.interface import World
+from ritornello.functions.backend.kept_steps import theme_of_steps
+from ritornello.functions.backend.large_values import LargeValues
+from ritornello.functions.core.retry_budget import Allowance
 from ritornello.functions.hooks import Hooks
 from ritornello.functions.log import warn_once
 from ritornello.functions.options import defaults_of, timeout_of
@@ -22,10 +26,6 @@ from ritornello.functions.values.final import Final, checked
 from ritornello.functions.values.losses import loss_in
 from ritornello.functions.values.sealing import Seal
 from ritornello.functions.views import GivenUp
-from ritornello.functions.world.access import Access
-from ritornello.functions.world.interface import World
-from ritornello.functions.world.kept_steps import theme_of_steps
-from ritornello.functions.world.large import LargeValues
 from ritornello.names import theme_number
 from ritornello.origins import Origin
 from ritornello.runs.records import Call

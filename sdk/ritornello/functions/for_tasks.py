@@ -14,13 +14,17 @@ from typing import Any
 
 import msgspec
 
+from ritornello.bridge import run
 from ritornello.calls import session_of
-from ritornello.front import run
 from ritornello.functions.attempts.attempt import attempting
+from ritornello.functions.backend.access import Access
+from ritornello.functions.backend.cluster import ClusterWorld
+from ritornello.functions.backend.interface import World
+from ritornello.functions.backend.unsealing import Opener
 from ritornello.functions.calling.run import as_step
-from ritornello.functions.core.allowance import Allowance
 from ritornello.functions.core.ending import last_end
 from ritornello.functions.core.interruptions import Later, found_in
+from ritornello.functions.core.retry_budget import Allowance
 from ritornello.functions.definition import Definition
 from ritornello.functions.execution.activation import current, within
 from ritornello.functions.execution.current import step_key
@@ -34,10 +38,6 @@ from ritornello.functions.options import PAUSE_MAX_MS, PAUSE_MS, defaults_of
 from ritornello.functions.schedules.times import Schedule
 from ritornello.functions.values.final import checked, first_error, is_final, mark_final, summary_of
 from ritornello.functions.views import status_of
-from ritornello.functions.world.access import Access
-from ritornello.functions.world.cluster import ClusterWorld
-from ritornello.functions.world.interface import World
-from ritornello.functions.world.opening import Opener
 from ritornello.held import TOLD_TO_STOP
 from ritornello.models import SessionView
 from ritornello.runs.failures import all_failures

@@ -3,11 +3,11 @@
 from typing import NoReturn, Protocol, TypeVar
 from weakref import WeakSet
 
+from ritornello.functions.backend.access import Backend
 from ritornello.functions.definition import Definition
 from ritornello.functions.handler_definition import HandlerDefinition
 from ritornello.functions.hooks import Hooks
 from ritornello.functions.needs import Need
-from ritornello.functions.world.access import Backend
 
 AnyDefinition = Definition | HandlerDefinition
 D = TypeVar("D", Definition, HandlerDefinition)

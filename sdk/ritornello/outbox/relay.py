@@ -26,6 +26,7 @@ from socket import gethostname
 import msgspec
 
 from ritornello import fields as build
+from ritornello.bridge import run
 from ritornello.core.clock import now_s
 from ritornello.core.requests import Request
 from ritornello.errors import (
@@ -39,10 +40,9 @@ from ritornello.errors import (
     TxnAborted,
 )
 from ritornello.fields import Fields
-from ritornello.front import run
+from ritornello.functions.backend.large_values import LARGE_BYTES
 from ritornello.functions.base import AppBase
 from ritornello.functions.values.sealing import Seal, opened_call
-from ritornello.functions.world.large import LARGE_BYTES
 from ritornello.limits import pages_of
 from ritornello.models import SessionView
 from ritornello.names import OUTBOX_THEME

@@ -10,10 +10,10 @@ from uuid import uuid4
 
 import msgspec
 
+from ritornello.functions.backend.large_values import ADVICE
 from ritornello.functions.base import AppBase
 from ritornello.functions.calling.starter import Startable
 from ritornello.functions.execution.activation import current, current_step
-from ritornello.functions.world.large import ADVICE
 from ritornello.models import Trace
 
 TABLE = "ritornello_outbox"

@@ -8,14 +8,15 @@ from contextlib import contextmanager
 from typing import TYPE_CHECKING, Any, ParamSpec, TypeVar, Unpack, overload
 
 from ritornello import functions as waiting
+from ritornello.bridge import LOOK_S, run, running_loop
 from ritornello.core import forks
 from ritornello.errors import RunParked, SessionNotFound
 from ritornello.fields import Seconds
-from ritornello.front import LOOK_S, run, running_loop
 from ritornello.functions.app import add_async_work
 from ritornello.functions.app_client import AppClientBase
 from ritornello.functions.attempts.attempt import Attempt
-from ritornello.functions.attempts.handling import handle_for
+from ritornello.functions.attempts.handler_attempt import handle_for
+from ritornello.functions.backend.testing import world_of
 from ritornello.functions.base import AppBase
 from ritornello.functions.calling.results import Ends, results_of
 from ritornello.functions.definition import Definition
@@ -24,15 +25,14 @@ from ritornello.functions.execution.blocking import ThreadActivation
 from ritornello.functions.execution.unrecorded import expecting_runs
 from ritornello.functions.options import FunctionOptions
 from ritornello.functions.values.encoding import set_type_of_answer
-from ritornello.functions.working import background
-from ritornello.functions.working.ctrl_c import reporting_ctrl_c
-from ritornello.functions.working.shell import WorkerShell
-from ritornello.functions.working.sigterm import sigterm
-from ritornello.functions.world.rehearsal import world_of
+from ritornello.functions.worker import background
+from ritornello.functions.worker.base import WorkerShell
+from ritornello.functions.worker.ctrl_c import reporting_ctrl_c
+from ritornello.functions.worker.sigterm import sigterm
 from ritornello.handlers import WorkerBase, WorkerOptions
 from ritornello.models import Created
+from ritornello.sync.blocking_methods import blocking, iterating
 from ritornello.sync.client import Client
-from ritornello.sync.front import blocking, iterating
 from ritornello.sync.functions import Function, Run
 from ritornello.sync.mixed import MixedWorker
 from ritornello.sync.session import Session

@@ -6,12 +6,12 @@ from typing import Self, overload
 
 from ritornello import client as waiting
 from ritornello import fields as build
+from ritornello.bridge import run
 from ritornello.calls import Operations
 from ritornello.client import ClientBase
 from ritornello.fields import Data, OnConflict, Seconds, Target, Theme
-from ritornello.front import run
 from ritornello.models import Created, Trace
-from ritornello.sync.front import blocking, iterating
+from ritornello.sync.blocking_methods import blocking, iterating
 from ritornello.sync.session import Session
 
 

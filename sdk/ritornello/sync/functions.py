@@ -9,7 +9,7 @@ from ritornello.functions.calling.function import KINDS, FunctionBase
 from ritornello.functions.calling.run import RunBase
 from ritornello.functions.calling.starter import StartBase, StarterBase
 from ritornello.functions.execution.activation import current, within
-from ritornello.sync import front
+from ritornello.sync import blocking_methods
 from ritornello.sync.styles import operation
 
 A = ParamSpec("A")
@@ -57,7 +57,7 @@ class Run(RunBase, Generic[R]):
     result = blocking(waiting.Run[R].result)
     value = operation(waiting.Run.value)
     send = operation(waiting.Run.send)
-    follow = front.iterating(waiting.Run.follow)
+    follow = blocking_methods.iterating(waiting.Run.follow)
     cancel = operation(waiting.Run.cancel)
     status = operation(waiting.Run.status)
     steps = operation(waiting.Run.steps)
@@ -121,7 +121,7 @@ class Function(FunctionBase, StartBase[P, Run[R]], Generic[P, R]):
 
     start_many = blocking(waiting.Function[P, R].start_many)
     get = blocking(waiting.Function[P, R].get)
-    runs = front.iterating(waiting.Function.runs)
+    runs = blocking_methods.iterating(waiting.Function.runs)
     run_now = operation(waiting.Function.run_now)
     cancel_all = operation(waiting.Function.cancel_all)
     send = operation(waiting.Function.send)

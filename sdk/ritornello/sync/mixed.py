@@ -12,7 +12,7 @@ from time import monotonic
 
 import ritornello.worker
 from ritornello.client import Client as LoopClient
-from ritornello.core.conversation import OnSession
+from ritornello.core.consumer import OnSession
 from ritornello.core.core import Intake
 from ritornello.core.requests import Held
 from ritornello.core.thread import run_in_thread

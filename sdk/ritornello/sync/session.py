@@ -3,9 +3,9 @@
 from typing import Self
 
 from ritornello import session as waiting
-from ritornello.front import run
+from ritornello.bridge import run
 from ritornello.held import HeldSession
-from ritornello.sync.front import blocking
+from ritornello.sync.blocking_methods import blocking
 
 
 class Session(HeldSession):

@@ -4,7 +4,7 @@ import inspect
 from collections.abc import Callable
 from typing import ParamSpec, TypeVar
 
-from ritornello.front import run
+from ritornello.bridge import run
 from ritornello.functions.execution.activation import current, refuse
 from ritornello.functions.execution.own_thread import check_thread
 from ritornello.functions.execution.unrecorded import warn_of_plain_call

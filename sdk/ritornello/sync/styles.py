@@ -4,7 +4,7 @@ from collections.abc import Callable, Coroutine
 from functools import wraps
 from typing import Any, Concatenate, ParamSpec, TypeVar
 
-from ritornello.front import run
+from ritornello.bridge import run
 from ritornello.functions.calling.run import CallerBase
 from ritornello.functions.execution.activation import Task, current, refuse
 from ritornello.verdicts import Park
@@ -32,7 +32,7 @@ def check_style(task: Task | None, owner: str | None, method: str) -> None:
 def operation(
     method: Callable[Concatenate[Any, P], Coroutine[Any, Any, T]],
 ) -> Callable[Concatenate[Any, P], T]:
-    """Like `front.blocking`, for a method that is recorded if a function calls it."""
+    """Like `blocking_methods.blocking`, for a method that is recorded if a function calls it."""
 
     @wraps(method)
     def call(self: object, /, *args: P.args, **kwargs: P.kwargs) -> T:

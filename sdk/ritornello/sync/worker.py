@@ -26,10 +26,10 @@ from itertools import count
 from math import inf
 from typing import Protocol, TypeVar, runtime_checkable
 
+from ritornello.bridge import LOOK_S, run
 from ritornello.core.requests import Held
 from ritornello.errors import RitornelloError
 from ritornello.fields import Theme
-from ritornello.front import LOOK_S, run
 from ritornello.handlers import TooManyFailures, WorkerBase, WorkerOptions
 from ritornello.held import TOLD_TO_STOP
 from ritornello.models import SessionView

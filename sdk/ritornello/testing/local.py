@@ -16,8 +16,8 @@ from ritornello.sync.client import Client as SyncClient
 from ritornello.testing import timers
 from ritornello.testing.faults import Faults
 from ritornello.testing.found import load
-from ritornello.testing.looking import sessions_in
 from ritornello.testing.proxy import Proxy
+from ritornello.testing.run_inspection import sessions_in
 from ritornello.testing.running import ClockDriver, RunningApp, RunningSyncApp, ahead_ms
 
 T = TypeVar("T")

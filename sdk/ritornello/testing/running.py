@@ -10,24 +10,24 @@ from typing import TYPE_CHECKING, Any, Generic, NoReturn, Self, TypeVar
 from weakref import WeakSet
 
 import ritornello.sync
+from ritornello.bridge import Front, ThreadFront, run, running_loop
 from ritornello.calls import Calls
 from ritornello.client import Client, ClientBase
 from ritornello.core.clock import now_s
 from ritornello.core.requests import Request
 from ritornello.errors import DeadlineExceeded, SessionNotFound
 from ritornello.fields import Seconds, Target
-from ritornello.front import Front, ThreadFront, run, running_loop
 from ritornello.functions.app import App
 from ritornello.functions.base import AppBase
 from ritornello.functions.definition import Definition
 from ritornello.functions.parts import AnyDefinition
-from ritornello.functions.working.shell import WorkerShell
+from ritornello.functions.worker.base import WorkerShell
 from ritornello.handlers import WorkerOptions
 from ritornello.held import HeldSession
 from ritornello.limits import Options
 from ritornello.models import SessionView
 from ritornello.runs.records import SCHEDULE, Record
-from ritornello.testing.looking import name_of, sessions_in
+from ritornello.testing.run_inspection import name_of, sessions_in
 from ritornello.testing.schedules import Rounds, names_of
 from ritornello.times import seconds_of
 

@@ -17,7 +17,7 @@ from msgspec import Meta, Raw
 
 import ritornello
 from ritornello.errors import RunParked
-from ritornello.functions.working.cluster_declaration import declaration_of
+from ritornello.functions.worker.cluster_declaration import declaration_of
 from ritornello.runs.records import Call
 from ritornello.testing import LocalServer
 from ritornello_api.functions.declarations import Declaration, encoded

@@ -18,7 +18,7 @@ from sqlalchemy import MetaData, create_engine
 
 import ritornello
 from ritornello import App
-from ritornello.core import naming
+from ritornello.core import theme_names
 from ritornello.names import theme_number
 from ritornello.sqlalchemy import Outbox
 from tests.api.http.client import Client, client
@@ -115,7 +115,7 @@ async def deployed(place: Place) -> AsyncIterator[tuple[Client, Shop]]:
     shop = Shop(place.url)
     with pytest.MonkeyPatch.context() as patch:
         if not place.is_new:
-            patch.setattr(naming, "OPS", naming.OPS - {"txn"})
+            patch.setattr(theme_names, "OPS", theme_names.OPS - {"txn"})
         try:
             async with client(place.running) as http:
                 yield http, shop

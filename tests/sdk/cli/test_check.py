@@ -11,7 +11,7 @@ import msgspec
 import pytest
 
 import ritornello.sync
-from ritornello.functions import checking
+from ritornello.functions import replay_check
 from ritornello.sync import Client
 from ritornello_api.security.tokens import new_token
 from tests.api.security.files import entry
@@ -212,7 +212,7 @@ def test_arguments_of_the_wrong_type_fail_the_check(shop: Shop) -> None:
 def test_code_between_steps_that_fails_or_hangs_does_not_fail_the_check(
     shop: Shop, monkeypatch: pytest.MonkeyPatch, today: str, why: str
 ) -> None:
-    monkeypatch.setattr(checking, "_LIMIT_S", 0.2)
+    monkeypatch.setattr(replay_check, "_LIMIT_S", 0.2)
     shop.start(1)
     shop.start(2)
     shop.change_to(f"if number == 1:\n    {today}\nawait app.step(pack, number)")
@@ -349,7 +349,7 @@ def test_an_unknown_function_is_refused(shop: Shop, shell: Shell) -> None:
 def test_after_three_slow_runs_no_other_slow_run_is_tried(
     shop: Shop, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(checking, "_LIMIT_S", 0.1)
+    monkeypatch.setattr(replay_check, "_LIMIT_S", 0.1)
     for number in range(9):
         shop.start(number)
     shop.change_to("while True: pass")

@@ -10,9 +10,9 @@ from pathlib import Path
 import pytest
 
 from ritornello.errors import SecretMissing, request_error
+from ritornello.functions.backend import large_values
+from ritornello.functions.backend.routes import Routes
 from ritornello.functions.values.secrets import Secrets
-from ritornello.functions.world import large
-from ritornello.functions.world.routes import Routes
 from ritornello.outbox.rows import row_of
 from ritornello.sync import App
 from ritornello_api.commands.needed_secrets import secrets_in_state
@@ -179,18 +179,18 @@ def test_a_run_that_ends_during_the_check_is_found_in_its_kept_steps(
     with deployed(ritornello_server, OLD, NEW) as shop:
         shop.order.send("a", "note")
         shop.order.send("a", "do", "read")
-    read_all = large.read_all
+    read_all = large_values.read_all
 
     def end():
         with deployed(ritornello_server, NEW, OLD) as shop:
             shop.order.send("a", "do", "end")
 
     async def read_late(asked):
-        monkeypatch.setattr(large, "read_all", read_all)
+        monkeypatch.setattr(large_values, "read_all", read_all)
         end()
         return await read_all(asked)
 
-    monkeypatch.setattr(large, "read_all", read_late)
+    monkeypatch.setattr(large_values, "read_all", read_late)
     assert check(ritornello_server, "--secrets").out == (
         f"order: 1 read\nsteps.order: 1 read, 1 needs a missing secret\n  {run.id}  {LACK}\n"
     )

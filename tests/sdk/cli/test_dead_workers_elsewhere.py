@@ -7,7 +7,7 @@ import pytest
 import ritornello.sync
 from ritornello.cli.worker.processes import Place
 from ritornello.core.core import process
-from ritornello.functions.working.dead_workers import Loss, take_over
+from ritornello.functions.worker.dead_workers import Loss, take_over
 from ritornello.testing import LocalServer
 
 pytestmark = pytest.mark.live

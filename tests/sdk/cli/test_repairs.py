@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 import ritornello.sync
-from ritornello.cli.commands.runs import many
+from ritornello.cli.commands.runs import bulk
 from ritornello.sync import App, Function
 from ritornello_api.routes.table import ROUTES
 from tests.api.servers import Running, in_a_thread, server
@@ -207,7 +207,7 @@ def test_an_action_says_that_a_run_has_left_its_filter_since_the_question(
     shell: Shell, pay: Function[[str], int], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     first, _ = parked(pay, "order-1"), parked(pay, "order-2")
-    monkeypatch.setattr(many, "confirm", lambda *_, **__: first.cancel())
+    monkeypatch.setattr(bulk, "confirm", lambda *_, **__: first.cancel())
     done = shell.good("runs", "cancel", "--parked", pay.__name__)
     assert done.out.startswith("1 of 2 parked runs")
     assert "because the run has ended, or no longer passes the filter: 1" in done.errors

@@ -7,7 +7,7 @@ import msgspec
 import pytest
 
 from ritornello.core import frames
-from ritornello.core.conversation import Conversation
+from ritornello.core.consumer import Conversation
 from ritornello.core.requests import Held, Request, Stage
 from ritornello.errors import LeaseLost, Outcome, RitornelloError
 from ritornello.limits import CLAIM_S, HEARTBEAT_IDLE_S, Options

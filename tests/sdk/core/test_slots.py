@@ -7,7 +7,7 @@ from itertools import count
 import msgspec
 import pytest
 
-from ritornello.core.conversation import Conversation
+from ritornello.core.consumer import Conversation
 from ritornello.core.frames import Message
 from ritornello.core.requests import Held, Request, Stage
 from ritornello.core.slots import WAIT_MAX_S

@@ -199,7 +199,7 @@ def test_a_task_says_if_it_cannot_follow_a_transaction(tasks, worker, tmp_path, 
 
 
 def test_large_arguments_and_results(shop, tasks, ritornello_server, tmp_path):
-    from ritornello.functions.world.stores import store_at
+    from ritornello.functions.backend.stores import store_at
 
     text = "x" * 1_100_000
     shop.app.parts.store = store_at(tmp_path)  # the shared app has no store
@@ -392,7 +392,7 @@ def test_a_hand_back_after_a_sleep_is_no_attempt(tasks, worker, monkeypatch):
 def test_only_modules_with_the_task_are_imported(tasks, tmp_path, monkeypatch):  # noqa: ARG001
     from django.tasks.exceptions import InvalidTask
 
-    from ritornello.django.tasks.finding import find_task
+    from ritornello.django.tasks.lookup import find_task
 
     package = tmp_path / "not_installed" / "deep"
     package.mkdir(parents=True)
@@ -688,7 +688,7 @@ def test_a_task_of_the_backport(mails, worker, ritornello_server):
 
 
 def test_a_check_of_open_runs_causes_no_effects(shop, tasks, worker, ritornello_server):
-    from ritornello.functions.checking import Checker
+    from ritornello.functions.replay_check import Checker
 
     plain = tasks.record.using(run_after=soon(ritornello_server, hours=1)).enqueue("tea")
     asleep = after(worker, tasks.with_steps.enqueue())

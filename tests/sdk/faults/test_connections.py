@@ -13,7 +13,7 @@ from aiohttp import web
 import ritornello.sync
 from ritornello import Client, Options
 from ritornello.core import frames
-from ritornello.core.link import Link
+from ritornello.core.connection import Link
 from ritornello.errors import ClientClosed, DeadlineExceeded
 from ritornello.testing import LocalServer
 from tests.sdk.faults.deaf import DeafProxy, deaf_proxy

@@ -8,7 +8,7 @@ import pytest
 
 import ritornello.sync
 from ritornello import Client, Opening, Options, Session, WorkerOptions, limits
-from ritornello.core.conversation import Conversation
+from ritornello.core.consumer import Conversation
 from ritornello.core.requests import Held, Request
 from ritornello.errors import (
     DeadlineExceeded,

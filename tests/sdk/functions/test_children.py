@@ -10,8 +10,8 @@ import ritornello
 import ritornello.sync
 from ritornello import Cancelled
 from ritornello.errors import DeadlineExceeded, RunParked, SessionNotFound
-from ritornello.functions.checking import Checker
 from ritornello.functions.event_loop.tasks import TaskActivation
+from ritornello.functions.replay_check import Checker
 from ritornello.testing import LocalServer
 from tests.sdk.functions.working import RunToEnd, stored, working
 

@@ -10,7 +10,7 @@ import pytest
 
 import ritornello
 from ritornello.errors import SessionNotFound
-from ritornello.functions.checking import Checker
+from ritornello.functions.replay_check import Checker
 from ritornello.testing import LocalServer
 from ritornello_api.functions.hand_backs import HandBacks
 from ritornello_api.routes.functions import workers

@@ -6,12 +6,12 @@ from types import SimpleNamespace
 import pytest
 
 from ritornello import Later
+from ritornello.functions.core.divergence import Admit, Stuck, after_uncalled, after_uncancelled
 from ritornello.functions.core.ending import hand_back_of, longest_pause_ms, waited_for_code_s
-from ritornello.functions.core.fitting import Admit, Stuck, after_uncalled, after_uncancelled
 from ritornello.functions.core.journal import Journal
-from ritornello.functions.core.leaving import Leave, Lull, stay_or_leave
 from ritornello.functions.core.reports import Misfit, Report
 from ritornello.functions.core.states import Waits
+from ritornello.functions.core.suspension import Leave, Lull, stay_or_leave
 from ritornello.functions.core.waits import Branch, For, Idle, Outside, Pace, Wait
 from ritornello.runs.records import Record
 

@@ -14,9 +14,9 @@ import pytest
 from msgspec.structs import replace
 
 from ritornello.functions import steps
-from ritornello.functions.core import leaving
+from ritornello.functions.core import suspension
+from ritornello.functions.core.event_scheduler import Order
 from ritornello.functions.core.journal import Entry, Journal
-from ritornello.functions.core.order import Order
 from ritornello.functions.core.unwritten import Item, Unwritten
 from ritornello.functions.core.waits import Branch, For, Wait
 from ritornello.functions.event_loop import internals
@@ -166,7 +166,7 @@ RULES: dict[str, tuple[Any, Check, int]] = {
         endings.check,
         115,
     ),
-    "9: leaving": (patch.object(leaving, "_is_soon", lambda *_: True), oracle.check, 5),
+    "9: leaving": (patch.object(suspension, "_is_soon", lambda *_: True), oracle.check, 5),
     "10: stops": (patch.object(Activation, "_check_leaving", lambda _: None), changed.check, 0),
     "as_completed": (patch.object(internals, "maker_of", lambda it: ("", it)), oracle.check, 7),
     "absolute times": (patch.object(Timers, "_origin_of", lambda *_: None), oracle.check, 21),

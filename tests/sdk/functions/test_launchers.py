@@ -17,7 +17,7 @@ MESSAGES = 3
 # Each function returns how often it has begun, and the event loop of its worker.
 FUNCTIONS = f"""
 import asyncio, collections, contextlib
-from ritornello.functions.world import cluster
+from ritornello.functions.backend import cluster
 
 cluster._STAY_S = 3_600  # no stay ends because the machine is slow
 cluster._LONG_CHUNKS = 0  # the run returns to the same process

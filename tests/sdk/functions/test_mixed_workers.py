@@ -11,7 +11,7 @@ import pytest
 
 import ritornello
 from ritornello.core.rest import Ask
-from ritornello.functions.world.cluster import ClusterWorld
+from ritornello.functions.backend.cluster import ClusterWorld
 from ritornello.testing import LocalServer
 from tests import waiting
 from tests.api.servers import Running

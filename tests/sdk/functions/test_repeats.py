@@ -16,9 +16,9 @@ import pytest
 import ritornello
 import ritornello.sync
 from ritornello.errors import RunParked
+from ritornello.functions.backend.cluster import ClusterWorld
+from ritornello.functions.backend.stores import Folder
 from ritornello.functions.core.waits import Pace
-from ritornello.functions.world.cluster import ClusterWorld
-from ritornello.functions.world.stores import Folder
 from ritornello.testing import LocalServer
 from tests.sdk.functions.working import RunToEnd, ended, parked, until, working
 

@@ -18,7 +18,7 @@ import ritornello
 import ritornello.sync
 from ritornello import Cleaned
 from ritornello.errors import LargeValueMissing
-from ritornello.functions.world import stores
+from ritornello.functions.backend import stores
 from tests.sdk.functions.s3_server import use
 from tests.sdk.functions.working import working
 

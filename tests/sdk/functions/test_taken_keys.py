@@ -7,9 +7,9 @@ import pytest
 import ritornello
 import ritornello.sync
 from ritornello import Cancelled, Store
+from ritornello.functions.backend.interface import Interrupted
+from ritornello.functions.backend.testing import RehearsedWorld
 from ritornello.functions.calling import creation
-from ritornello.functions.world.interface import Interrupted
-from ritornello.functions.world.rehearsal import RehearsedWorld
 from tests.sdk.cli.commands import Shell
 from tests.sdk.functions.working import stored, working
 

@@ -244,7 +244,7 @@ async def test_a_warning_precedes_a_step_that_a_kill_may_have_cut_off(
 
 
 async def test_failures_before_later_do_not_fill_the_journal(app, ritornello_server, monkeypatch):
-    monkeypatch.setattr("ritornello.functions.core.order._REPORTS_MAX", 3)
+    monkeypatch.setattr("ritornello.functions.core.event_scheduler._REPORTS_MAX", 3)
     bank = Bank(*[ConnectionError(), ritornello.Later("1h")] * 9)
 
     @app.function

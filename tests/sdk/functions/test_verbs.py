@@ -86,7 +86,7 @@ async def test_a_search_by_argument_says_what_has_expired(
 async def test_deleting_leaves_nothing_of_a_run(
     app: ritornello.App, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("ritornello.functions.world.kept_steps._PAGE_BYTES", 1)
+    monkeypatch.setattr("ritornello.functions.backend.kept_steps._PAGE_BYTES", 1)
 
     @app.function(keep_steps=True)
     async def count() -> list[str]:

@@ -114,7 +114,7 @@ print("too far")
 
 def test_a_blocked_event_loop_does_not_keep_the_script_alive(start):
     script = start("""
-ritornello.functions.working.sigterm.LIMIT_S = 0.1
+ritornello.functions.worker.sigterm.LIMIT_S = 0.1
 async def main():
     async with app.aio.working():
         signal.raise_signal(signal.SIGTERM)

@@ -15,7 +15,7 @@ from rich.progress import BarColumn, Progress, TextColumn, TimeRemainingColumn
 
 from ritornello import Client
 from ritornello.cli import output
-from ritornello.cli.calling import THEME, GlobalOptions, Seconds
+from ritornello.cli.global_options import THEME, GlobalOptions, Seconds
 from ritornello.cli.loops import new_loop
 from ritornello.limits import Preference
 from ritornello.signals import STOPPING, on_signals

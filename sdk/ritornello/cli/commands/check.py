@@ -11,17 +11,17 @@ import click
 import msgspec
 
 from ritornello import Client, sync
+from ritornello.bridge import run
 from ritornello.cli import output
-from ritornello.cli.calling import GlobalOptions
-from ritornello.cli.finding import BrokenModuleError, find
+from ritornello.cli.app_loader import BrokenModuleError, find
+from ritornello.cli.global_options import GlobalOptions
 from ritornello.cli.secrets_check import Problem, SecretsCheck
 from ritornello.cli.unreachable import warn_if_unreachable
 from ritornello.cli.worker.stopping import tell
-from ritornello.front import run
+from ritornello.functions.backend.other_runs import read_all
 from ritornello.functions.base import AppBase
-from ritornello.functions.checking import Checker, Obstacle
 from ritornello.functions.definition import Definition
-from ritornello.functions.world.others import read_all
+from ritornello.functions.replay_check import Checker, Obstacle
 from ritornello.limits import pages_of
 from ritornello.models import Phase, SessionView, ThemeView
 from ritornello.names import theme_number

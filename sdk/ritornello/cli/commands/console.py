@@ -7,7 +7,7 @@ import webbrowser
 import click
 
 from ritornello.cli import output
-from ritornello.cli.calling import with_client
+from ritornello.cli.global_options import with_client
 from ritornello.core.nodes import folder_of
 from ritornello.sync import Client
 

@@ -5,7 +5,7 @@ from pathlib import Path
 import click
 
 from ritornello.cli import contexts, output
-from ritornello.cli.calling import GlobalOptions, utf8
+from ritornello.cli.global_options import GlobalOptions, utf8
 from ritornello.core.nodes import node_urls
 
 

@@ -4,12 +4,12 @@ from typing import Any
 
 import click
 
+from ritornello.bridge import run
 from ritornello.cli import output
-from ritornello.cli.calling import function_name
+from ritornello.cli.global_options import function_name
 from ritornello.cli.routes import tell, with_routes
-from ritornello.front import run
-from ritornello.functions.world.routes import Routes, parsed
-from ritornello.sync.front import iterated
+from ritornello.functions.backend.routes import Routes, parsed
+from ritornello.sync.blocking_methods import iterated
 
 _COUNTS = ("ready", "active", "stored", "parked")
 _COLUMNS = ("function", "workers", *_COUNTS, "schedule", "next", "status")

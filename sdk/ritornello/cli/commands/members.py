@@ -7,7 +7,7 @@ from collections.abc import Collection
 import click
 
 from ritornello.cli import output
-from ritornello.cli.calling import GlobalOptions, confirm, with_client
+from ritornello.cli.global_options import GlobalOptions, confirm, with_client
 from ritornello.core.rest import Ask
 from ritornello.errors import RitornelloError
 from ritornello.models import MemberList, MemberView

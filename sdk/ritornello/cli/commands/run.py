@@ -10,14 +10,13 @@ from typing import Any
 import click
 
 from ritornello import WorkerOptions
-from ritornello.cli.calling import GlobalOptions
-from ritornello.cli.finding import BrokenModuleError, NoAppError, find
-from ritornello.cli.worker.choice import choose, warn_of_untaken
-from ritornello.cli.worker.collector import fit_collector
-from ritornello.cli.worker.first_process import work_in_a_child
+from ritornello.cli.app_loader import BrokenModuleError, NoAppError, find
+from ritornello.cli.global_options import GlobalOptions
+from ritornello.cli.worker.gc_tuning import fit_collector
 from ritornello.cli.worker.health import Team, Watch
 from ritornello.cli.worker.isolation import Isolation
 from ritornello.cli.worker.logs import show_log
+from ritornello.cli.worker.pid1 import work_in_a_child
 from ritornello.cli.worker.probes import Address, health_bind, serve
 from ritornello.cli.worker.processes import Place, Workers, take_place
 from ritornello.cli.worker.reloading import Reloader
@@ -25,10 +24,11 @@ from ritornello.cli.worker.restarting import Restart
 from ritornello.cli.worker.serving import Runs
 from ritornello.cli.worker.stopping import announce, grace, tell, when_told_to_end
 from ritornello.cli.worker.wording import wording
+from ritornello.cli.worker.work_selection import choose, warn_of_untaken
 from ritornello.functions.base import AppBase
 from ritornello.functions.execution.effects import watch_sends
-from ritornello.functions.working.dead_workers import take_over
-from ritornello.functions.working.witness import Witness, tell_cluster
+from ritornello.functions.worker.dead_workers import take_over
+from ritornello.functions.worker.watchdog import Witness, tell_cluster
 from ritornello.limits import COUNT_MAX
 from ritornello.signals import on_signal
 from ritornello.system.cgroups import cores

@@ -13,9 +13,18 @@ from typing import Any, TypeVar
 import click
 
 from ritornello import fields as build
+from ritornello.bridge import run
 from ritornello.calls import stored_of
 from ritornello.cli import output
-from ritornello.cli.calling import THEME, Seconds, confirm, say_done, say_one, utf8, with_client
+from ritornello.cli.global_options import (
+    THEME,
+    Seconds,
+    confirm,
+    say_done,
+    say_one,
+    utf8,
+    with_client,
+)
 from ritornello.cli.parked import (
     Parked,
     SessionFilter,
@@ -36,7 +45,6 @@ from ritornello.errors import (
     WrongPhase,
 )
 from ritornello.fields import Fields, Target, is_theme, theme_of
-from ritornello.front import run
 from ritornello.models import Phase, SessionView, Stored
 from ritornello.runs.records import call_of
 from ritornello.runs.status import why_held_back

@@ -5,12 +5,12 @@ from collections.abc import Iterable
 
 import click
 
+from ritornello.bridge import run
 from ritornello.cli import UNAVAILABLE, output
-from ritornello.cli.calling import with_client
+from ritornello.cli.global_options import with_client
 from ritornello.client import Client as AsyncClient
 from ritornello.errors import RequestError, RitornelloError
-from ritornello.front import run
-from ritornello.functions.world.routes import Routes
+from ritornello.functions.backend.routes import Routes
 from ritornello.models import ClusterView, ClusterWarning, MemberView
 from ritornello.sync import Client
 

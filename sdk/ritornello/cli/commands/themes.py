@@ -6,7 +6,7 @@ from typing import Any, get_type_hints
 import click
 
 from ritornello.cli import output
-from ritornello.cli.calling import THEME, say_one, with_client
+from ritornello.cli.global_options import THEME, say_one, with_client
 from ritornello.models import PolicyChanges, ThemeView
 from ritornello.names import theme_name
 from ritornello.sync import Client

@@ -10,8 +10,8 @@ from rich.text import Text
 
 from ritornello import RitornelloError
 from ritornello.cli import output
-from ritornello.cli.calling import Seconds, with_client
 from ritornello.cli.commands.themes import THEME_COLUMNS, theme_row
+from ritornello.cli.global_options import Seconds, with_client
 from ritornello.models import ClusterView, ThemeView
 from ritornello.sync import Client
 

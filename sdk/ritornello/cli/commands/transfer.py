@@ -3,7 +3,7 @@
 import click
 
 from ritornello.cli import output
-from ritornello.cli.calling import with_client
+from ritornello.cli.global_options import with_client
 from ritornello.sync import Client
 
 

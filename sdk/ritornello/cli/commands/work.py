@@ -27,14 +27,14 @@ from ritornello import (
     WorkerOptions,
 )
 from ritornello.cli import INTERRUPTED, UNREAD, output
-from ritornello.cli.calling import THEME, GlobalOptions, Seconds
-from ritornello.cli.worker.first_process import work_in_a_child
+from ritornello.cli.global_options import THEME, GlobalOptions, Seconds
 from ritornello.cli.worker.health import Watch
+from ritornello.cli.worker.pid1 import work_in_a_child
 from ritornello.cli.worker.probes import Address, health_bind, serve
 from ritornello.cli.worker.process_groups import OWN_GROUP, end_group
 from ritornello.cli.worker.stopping import grace, soon, tell, when_told_to_end
 from ritornello.errors import RequestError
-from ritornello.functions.world.declared import declared_functions
+from ritornello.functions.backend.declared import declared_functions
 from ritornello.models import SessionMessage
 from ritornello.runs.records import call_of
 

@@ -18,9 +18,9 @@ from ritornello.cli.worker.process_table import groups_of, kill_session, signal_
 from ritornello.cli.worker.stopping import tell
 from ritornello.core.clock import SUSPEND_S, WAS_SUSPENDED, now_s, suspended_s
 from ritornello.errors import RitornelloError, SessionNotFound
-from ritornello.functions.core.allowance import kind_of
-from ritornello.functions.working.dead_workers import Loss, store_loss
-from ritornello.functions.working.witness import backend_of
+from ritornello.functions.core.retry_budget import kind_of
+from ritornello.functions.worker.dead_workers import Loss, store_loss
+from ritornello.functions.worker.watchdog import backend_of
 from ritornello.held import TOLD_TO_STOP
 
 _LINE_BYTES = 16 << 20  # a line may have all certificate authorities of the system

@@ -14,8 +14,8 @@ from functools import partial
 from queue import SimpleQueue
 
 from ritornello import sync
+from ritornello.bridge import LOOK_S
 from ritornello.cli.worker.stopping import soon
-from ritornello.front import LOOK_S
 from ritornello.handlers import AnyWorker
 from ritornello.verdicts import Store, Verdict
 

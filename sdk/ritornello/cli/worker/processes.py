@@ -39,8 +39,8 @@ from ritornello.cli.worker.stopping import announce, soon, tell, when_told_to_en
 from ritornello.cli.worker.wording import wording
 from ritornello.core.clock import now_s
 from ritornello.core.core import process as this_process
-from ritornello.functions.working.dead_workers import Loss
-from ritornello.functions.working.witness import limit_send_wait
+from ritornello.functions.worker.dead_workers import Loss
+from ritornello.functions.worker.watchdog import limit_send_wait
 from ritornello.limits import Options, pause_s
 from ritornello.runs.lines import one_line
 

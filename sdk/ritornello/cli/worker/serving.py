@@ -29,9 +29,9 @@ from ritornello.cli.worker.health import Watch
 from ritornello.cli.worker.isolation import SPARE_S, Isolation
 from ritornello.cli.worker.main_thread import NOT_NOW, MainThread
 from ritornello.cli.worker.memory import Memory
-from ritornello.cli.worker.overtime import Overtime
+from ritornello.cli.worker.process_state import Surroundings
+from ritornello.cli.worker.shutdown_deadline import Overtime
 from ritornello.cli.worker.stopping import soon, tell
-from ritornello.cli.worker.surroundings import Surroundings
 from ritornello.cli.worker.wording import wording
 from ritornello.functions.base import AppBase
 from ritornello.handlers import AnyWorker

@@ -12,7 +12,7 @@ from queue import Empty, SimpleQueue
 
 import click
 
-from ritornello.cli.calling import Seconds
+from ritornello.cli.global_options import Seconds
 from ritornello.cli.worker.wording import wording
 from ritornello.signals import ONCE_S, STOPPING, on_signal
 

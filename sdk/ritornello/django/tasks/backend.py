@@ -19,10 +19,10 @@ from django.apps import apps
 from django.core import checks
 from django.core.exceptions import ImproperlyConfigured
 
+from ritornello.bridge import run
 from ritornello.django.conf import project_app
 from ritornello.django.outbox import Outbox, alias_for_task
 from ritornello.django.tasks.failure_log import shorten_failures
-from ritornello.django.tasks.finding import find_task, is_imported_at_start, modules_with_schedules
 from ritornello.django.tasks.library import (
     BaseTaskBackend,
     InvalidTask,
@@ -32,6 +32,7 @@ from ritornello.django.tasks.library import (
     TaskResultStatus,
     signals,
 )
+from ritornello.django.tasks.lookup import find_task, is_imported_at_start, modules_with_schedules
 from ritornello.django.tasks.options import (
     OF_TASK,
     Retries,
@@ -51,7 +52,6 @@ from ritornello.django.tasks.running import (
     run_task,
 )
 from ritornello.errors import SessionNotFound
-from ritornello.front import run
 from ritornello.functions.for_tasks import (
     ActiveRun,
     Definition,

@@ -6,8 +6,8 @@ import msgspec
 from msgspec.structs import replace
 
 from ritornello.django.outbox import waiting
-from ritornello.django.tasks.finding import find_task
 from ritornello.django.tasks.library import TaskResult, TaskResultStatus
+from ritornello.django.tasks.lookup import find_task
 from ritornello.django.tasks.records import (
     PROGRESS,
     Enqueued,

@@ -17,7 +17,7 @@ import msgspec
 from asgiref.sync import sync_to_async
 from msgspec.structs import replace
 
-from ritornello.django.tasks.finding import find_task
+from ritornello.bridge import run
 from ritornello.django.tasks.library import (
     Task,
     TaskContext,
@@ -26,6 +26,7 @@ from ritornello.django.tasks.library import (
     signals,
     task_backends,
 )
+from ritornello.django.tasks.lookup import find_task
 from ritornello.django.tasks.options import Retries, own_options
 from ritornello.django.tasks.reading import progress_in
 from ritornello.django.tasks.records import (
@@ -38,7 +39,6 @@ from ritornello.django.tasks.records import (
     result_of,
 )
 from ritornello.errors import RitornelloError
-from ritornello.front import run
 from ritornello.functions.for_tasks import (
     ActiveRun,
     HeldRun,

@@ -16,12 +16,13 @@ from ritornello.errors import (
     SecretMissing,
 )
 from ritornello.fields import reason_of
-from ritornello.functions.attempts import asking, facts, finishing, leftovers, unreceived
+from ritornello.functions.attempts import facts, finishing, leftovers, open_questions, unreceived
+from ritornello.functions.attempts.affinity import stay
 from ritornello.functions.attempts.giving_up import give_up
 from ritornello.functions.attempts.rounds import Rounds
-from ritornello.functions.attempts.staying import stay
+from ritornello.functions.backend.interface import World
 from ritornello.functions.core.admission import Arrival, may_stay, refusal_of, turned_away
-from ritornello.functions.core.allowance import DEATH, TIMEOUT, kind_of
+from ritornello.functions.core.divergence import HAND_BACK
 from ritornello.functions.core.ending import (
     HAND_BACK_S,
     STORED,
@@ -36,22 +37,21 @@ from ritornello.functions.core.ending import (
     store_until,
     waited_for_code_s,
 )
-from ritornello.functions.core.fitting import HAND_BACK
+from ritornello.functions.core.event_scheduler import ROOM
 from ritornello.functions.core.interruptions import is_cancel_in
 from ritornello.functions.core.journal import Journal
-from ritornello.functions.core.order import ROOM
 from ritornello.functions.core.reports import Misfit, Report, unreadable
+from ritornello.functions.core.retry_budget import DEATH, TIMEOUT, kind_of
 from ritornello.functions.definition import Definition, time_text
 from ritornello.functions.execution.activation import Activation, exit_error
 from ritornello.functions.execution.current import CurrentRun
 from ritornello.functions.execution.guard.watching import warn
 from ritornello.functions.execution.leaks import needs_sealed_worker
-from ritornello.functions.execution.places import place_of_error
+from ritornello.functions.execution.source_lines import place_of_error
 from ritornello.functions.hooks import Around
 from ritornello.functions.log import log
 from ritornello.functions.needs import hand_back_for, raise_if_still_unmet
 from ritornello.functions.values.final import first_error, is_final, summary_of
-from ritornello.functions.world.interface import World
 from ritornello.runs.causes import with_own_place
 from ritornello.runs.failures import failures_in_a_row
 from ritornello.runs.lines import one_line
@@ -344,7 +344,7 @@ class Attempt:
         """Close what the function has left open, and complete its report."""
         # After an error, questions stay open: the next attempt waits for the same answer.
         if activation.inbox and report.error is None:
-            await asking.close_all(activation, but=activation.questions)
+            await open_questions.close_all(activation, but=activation.questions)
         await self._world.close_output()
         # The report of a function that has caught `Cancelled`, and has returned, is empty.
         is_told = not activation.is_blank and activation.order.is_told

@@ -5,6 +5,7 @@ from contextlib import suppress
 from ritornello.errors import (
     RitornelloError,
 )
+from ritornello.functions.backend.interface import World
 from ritornello.functions.core.ending import longest_pause_ms
 from ritornello.functions.core.interruptions import is_cancel_in
 from ritornello.functions.core.journal import Diverged
@@ -12,7 +13,6 @@ from ritornello.functions.core.reports import Misfit, Report
 from ritornello.functions.definition import Definition, time_text
 from ritornello.functions.execution.activation import Activation
 from ritornello.functions.execution.clean_ups import is_from_finally
-from ritornello.functions.world.interface import World
 from ritornello.models import Policy, SessionMessage
 from ritornello.runs.records import (
     CANCEL,

@@ -11,12 +11,12 @@ from ritornello.errors import (
     UnseenMessages,
     needs_newer_server,
 )
-from ritornello.functions.attempts import asking, unreceived
+from ritornello.functions.attempts import open_questions, unreceived
 from ritornello.functions.attempts.giving_up import give_up
+from ritornello.functions.backend.kept_steps import keep_steps
+from ritornello.functions.backend.large_values import ADVICE, LARGE_BYTES
 from ritornello.functions.execution.activation import Activation
 from ritornello.functions.log import log
-from ritornello.functions.world.kept_steps import keep_steps
-from ritornello.functions.world.large import ADVICE, LARGE_BYTES
 from ritornello.runs import questions
 from ritornello.runs.records import (
     ENDED,
@@ -95,7 +95,7 @@ async def begin_anew(
     activation: Activation, call: bytes, failure: Exception | str = ""
 ) -> Collection[int]:
     """Replace the journal with a new call. Drops and returns the received messages."""
-    await asking.close_all(activation)
+    await open_questions.close_all(activation)
     messages = (*activation.world.view.messages, *activation.messages)
     taken = activation.journal.taken | {
         message.number

@@ -4,13 +4,13 @@ import msgspec
 
 from ritornello.errors import BadRequest, Forbidden, LimitExceeded, SecretMissing, TxnAborted
 from ritornello.fields import reason_of
+from ritornello.functions.backend.cluster import ClusterWorld
+from ritornello.functions.backend.interface import World
 from ritornello.functions.definition import Definition
 from ritornello.functions.execution.activation import Activation
 from ritornello.functions.log import log
 from ritornello.functions.values.final import summary_of
 from ritornello.functions.views import GivenUp
-from ritornello.functions.world.cluster import ClusterWorld
-from ritornello.functions.world.interface import World
 from ritornello.runs.records import error_in
 from ritornello.verdicts import Park, Remove
 

@@ -3,13 +3,13 @@
 from inspect import unwrap
 from pathlib import PurePath
 
-from ritornello.functions.core.order import FREE_NOTES_MAX, ROOM
+from ritornello.functions.backend.other_runs import children_left
+from ritornello.functions.core.event_scheduler import FREE_NOTES_MAX, ROOM
 from ritornello.functions.core.reports import Report
 from ritornello.functions.execution.activation import Activation
 from ritornello.functions.execution.frames import Line
 from ritornello.functions.execution.guard.watching import warn
 from ritornello.functions.log import never_failing
-from ritornello.functions.world.others import children_left
 from ritornello.runs.leftovers import SKIPPED, texts_of
 from ritornello.runs.lines import one_line
 from ritornello.runs.records import CANCEL

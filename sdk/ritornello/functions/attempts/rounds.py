@@ -7,13 +7,13 @@ from msgspec.structs import replace
 
 from ritornello.fields import reason_of
 from ritornello.functions.attempts.facts import has_cancel
+from ritornello.functions.backend.interface import World
 from ritornello.functions.core.ending import Ending, Timetable
 from ritornello.functions.core.journal import Journal
 from ritornello.functions.definition import Definition
 from ritornello.functions.execution.activation import Activation
 from ritornello.functions.schedules.times import Schedule
 from ritornello.functions.values.encoding import encode
-from ritornello.functions.world.interface import World
 from ritornello.runs.lines import one_line
 from ritornello.runs.records import HANDED_BACK, NO_VALUE, Call, Round
 

@@ -8,7 +8,7 @@ from typing import Any
 
 import msgspec
 
-from ritornello.functions.world.routes import Routes
+from ritornello.functions.backend.routes import Routes
 from ritornello.runs.answers import FOR_ENDED, RunChanges
 
 _PAGE = 200

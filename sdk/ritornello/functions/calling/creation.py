@@ -18,6 +18,7 @@ from ritornello.errors import (
     TxnAborted,
 )
 from ritornello.fields import Seconds
+from ritornello.functions.backend.access import Access
 from ritornello.functions.calling.repeats import has_other_arguments, warn_of_other_arguments
 from ritornello.functions.calling.run import RunBase, step_for
 from ritornello.functions.calling.stray_starts import warn_if_stray
@@ -32,7 +33,6 @@ from ritornello.functions.execution.operations import do
 from ritornello.functions.execution.own_thread import refuse_elsewhere
 from ritornello.functions.hooks import carried_by
 from ritornello.functions.log import log
-from ritornello.functions.world.access import Access
 from ritornello.limits import pages_of
 from ritornello.models import Created
 from ritornello.runs.leftovers import ignored_start

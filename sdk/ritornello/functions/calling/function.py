@@ -4,6 +4,9 @@ from collections.abc import AsyncIterator, Callable, Coroutine, Iterable, Mappin
 from typing import TYPE_CHECKING, Any, Generic, ParamSpec, TypeVar, Unpack, cast
 
 from ritornello.fields import Seconds
+from ritornello.functions.backend.access import Access
+from ritornello.functions.backend.other_runs import cancel_these, with_journals
+from ritornello.functions.backend.routes import Routes
 from ritornello.functions.calling.creation import First, Start, check_group, check_key, delay_of
 from ritornello.functions.calling.leftovers import left_by, warn_canceller
 from ritornello.functions.calling.lists import RunFilter, RunSummary, list_runs
@@ -21,9 +24,6 @@ from ritornello.functions.definition import Definition
 from ritornello.functions.execution.activation import current
 from ritornello.functions.execution.leaks import refuse_plain_caller
 from ritornello.functions.execution.operations import calling_line
-from ritornello.functions.world.access import Access
-from ritornello.functions.world.others import cancel_these, with_journals
-from ritornello.functions.world.routes import Routes
 from ritornello.models import SessionView
 from ritornello.runs.answers import RunChanges
 from ritornello.runs.leftovers import texts_of

@@ -3,10 +3,10 @@
 from collections.abc import Iterable, Mapping
 
 from ritornello.client import Client
+from ritornello.functions.backend.access import Backend
+from ritornello.functions.backend.other_runs import children_left
 from ritornello.functions.execution.frames import Line
 from ritornello.functions.log import never_failing, warn_once
-from ritornello.functions.world.access import Backend
-from ritornello.functions.world.others import children_left
 from ritornello.models import SessionView
 from ritornello.runs import leftovers
 from ritornello.runs.answers import Effects, RunChanges

@@ -7,8 +7,8 @@ from uuid import UUID
 
 from msgspec import Struct, to_builtins
 
+from ritornello.functions.backend.routes import Routes, parsed
 from ritornello.functions.execution.activation import current, refuse
-from ritornello.functions.world.routes import Routes, parsed
 from ritornello.runs.answers import EndedPhase, OpenPhase, RunPhase
 from ritornello.times import warn_if_months
 

@@ -8,14 +8,14 @@ from contextlib import suppress
 from inspect import BoundArguments
 
 from ritornello.core.rest import Ask
+from ritornello.functions.backend.access import Access
+from ritornello.functions.backend.routes import Answer, path_of
+from ritornello.functions.backend.unsealing import Opener
 from ritornello.functions.definition import LOOKS_MAX, Definition
 from ritornello.functions.execution.activation import current
 from ritornello.functions.execution.guard.watching import warn
 from ritornello.functions.execution.operations import calling_line
 from ritornello.functions.log import warn_once
-from ritornello.functions.world.access import Access
-from ritornello.functions.world.opening import Opener
-from ritornello.functions.world.routes import Answer, path_of
 from ritornello.runs.records import Call, call_of
 
 # The timeout for reading the existing run. The start has already succeeded, so the caller must not

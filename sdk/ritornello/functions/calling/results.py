@@ -15,6 +15,8 @@ import msgspec
 from ritornello.core.frames import Message
 from ritornello.errors import DeadlineExceeded, RitornelloError, RunParked, SessionNotFound
 from ritornello.fields import Seconds
+from ritornello.functions.backend.access import Backend, OtherRun, state_of
+from ritornello.functions.backend.testing import Rehearsal
 from ritornello.functions.calling.run import WAIT_S, RunBase, advance_until, until_ms_of
 from ritornello.functions.core.journal import Diverged, is_same_cluster
 from ritornello.functions.execution.activation import Task, current
@@ -23,8 +25,6 @@ from ritornello.functions.execution.operations import OF_RUNS, await_runs
 from ritornello.functions.execution.unrecorded_children import PAGE
 from ritornello.functions.values.arguments import Arguments
 from ritornello.functions.values.final import error_of
-from ritornello.functions.world.access import Backend, OtherRun, state_of
-from ritornello.functions.world.rehearsal import Rehearsal
 from ritornello.runs.records import Raised
 from ritornello.times import seconds_of
 

@@ -28,6 +28,13 @@ from ritornello.errors import (
     WrongPhase,
 )
 from ritornello.fields import Seconds
+from ritornello.functions.backend.access import Access
+from ritornello.functions.backend.declared import undoes_steps
+from ritornello.functions.backend.kept_steps import forget_steps, theme_of_steps
+from ritornello.functions.backend.other_runs import cancel_one, linked_of
+from ritornello.functions.backend.routes import Routes, path_of, status_in
+from ritornello.functions.backend.testing import Rehearsal
+from ritornello.functions.backend.unsealing import Opener
 from ritornello.functions.calling.headroom import send_with_headroom
 from ritornello.functions.calling.leftovers import RESULT_DELETED, left_by, warn_canceller
 from ritornello.functions.calling.repairs import Plan, repair
@@ -58,13 +65,6 @@ from ritornello.functions.values.encoding import decode
 from ritornello.functions.values.messages import write_message
 from ritornello.functions.values.sealing import Seal
 from ritornello.functions.views import RunView, StepView, parked_error, status_of
-from ritornello.functions.world.access import Access
-from ritornello.functions.world.declared import undoes_steps
-from ritornello.functions.world.kept_steps import forget_steps, theme_of_steps
-from ritornello.functions.world.opening import Opener
-from ritornello.functions.world.others import cancel_one, linked_of
-from ritornello.functions.world.rehearsal import Rehearsal
-from ritornello.functions.world.routes import Routes, path_of, status_in
 from ritornello.models import SessionView
 from ritornello.runs.leftovers import texts_of
 from ritornello.runs.lines import one_line

@@ -22,10 +22,10 @@ import msgspec
 
 from ritornello.errors import SecretMissing, SessionNotFound
 from ritornello.fields import Target
+from ritornello.functions.backend.access import Access
+from ritornello.functions.backend.large_values import LARGE_BYTES
 from ritornello.functions.definition import Definition
 from ritornello.functions.values.sealing import Seal, sealed_call
-from ritornello.functions.world.access import Access
-from ritornello.functions.world.large import LARGE_BYTES
 from ritornello.runs.records import Call
 from ritornello.runs.values import is_sealed, reference_in
 

@@ -5,6 +5,7 @@ from typing import Any, Generic, NamedTuple, ParamSpec, Protocol, TypeVar, cast,
 
 from ritornello import fields as build
 from ritornello.fields import Seconds
+from ritornello.functions.backend.access import Access
 from ritornello.functions.calling.creation import First, Start, check_group, check_key, delay_of
 from ritornello.functions.calling.repeats import warn_of_start
 from ritornello.functions.calling.run import CallerBase, Run, RunBase, must_await
@@ -12,7 +13,6 @@ from ritornello.functions.definition import Definition
 from ritornello.functions.execution.leaks import warn_if_plain_receiver
 from ritornello.functions.hooks import carried_by
 from ritornello.functions.log import never_failing
-from ritornello.functions.world.access import Access
 from ritornello.runs.records import Call
 
 P = ParamSpec("P")

@@ -1,8 +1,8 @@
 """Warns if a test starts a run or writes in a cluster that is not its own."""
 
+from ritornello.functions.backend.access import Backend
 from ritornello.functions.execution.operations import calling_line
 from ritornello.functions.log import test_urls, warn_once
-from ritornello.functions.world.access import Backend
 
 
 def warn_if_stray(backend: Backend, function: str) -> None:

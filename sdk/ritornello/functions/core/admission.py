@@ -1,7 +1,7 @@
 """May an attempt begin? The first row that fits counts.
 
     The run                                                    The worker
-    must not share this process: see `ritornello.suspects`     hands it back
+    must not share this process: see `ritornello.poison_isolation`     hands it back
     is a round of a schedule that
         is cancelled, and has nothing to undo                  removes it
         is not due yet                                         stores it until its time
@@ -12,7 +12,7 @@
         has missed its time, with `missed="skip"`              ends the round
         has missed the next time too                           goes on below, with a new round
 
-    has used up its attempts: see `allowance`                  gives it up
+    has used up its attempts: see `retry_budget`                  gives it up
     is cancelled, and this code cannot undo                    reports a misfit
     is anything else                                           calls the function
 
@@ -22,7 +22,6 @@ In the upper rows there is no attempt, so hooks see nothing. The lower rows are 
 
 from msgspec import Struct
 
-from ritornello.functions.core.allowance import Allowance
 from ritornello.functions.core.ending import (
     Ending,
     Next,
@@ -34,6 +33,7 @@ from ritornello.functions.core.ending import (
 )
 from ritornello.functions.core.journal import Journal
 from ritornello.functions.core.reports import Misfit, Report
+from ritornello.functions.core.retry_budget import Allowance
 from ritornello.models import SessionView
 from ritornello.runs.failures import LOSS, PAUSES
 from ritornello.runs.records import KEPT_APART, in_a_row

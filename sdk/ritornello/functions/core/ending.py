@@ -40,7 +40,7 @@ from typing import NamedTuple, Protocol
 from msgspec import Struct
 
 from ritornello.errors import SecretMissing
-from ritornello.functions.core.fitting import HAND_BACK
+from ritornello.functions.core.divergence import HAND_BACK
 from ritornello.functions.core.interruptions import Later, Unreachable, found_in
 from ritornello.functions.core.reports import Misfit, Report
 from ritornello.functions.values.final import is_final, summary_of

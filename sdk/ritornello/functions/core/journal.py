@@ -125,7 +125,7 @@ class Journal:
         self.patches: dict[str, bool] = {}
         self.taken = set(self.call.received)  # numbers of received messages
         self.deadlines: dict[Alarm, int] = {}
-        # Recorded patches and functions of named steps that the code has not used: see `fitting`
+        # Recorded patches and functions of named steps that the code has not used: see `divergence`
         self.unknown: dict[tuple[str, str | None], None] = {}
 
         self._numbers: dict[object, set[int]] | None = None  # the numbers in use, by `call_key`

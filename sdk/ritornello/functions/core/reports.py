@@ -5,9 +5,9 @@ from enum import auto
 from msgspec import Struct, ValidationError
 
 from ritornello.errors import SecretMissing
+from ritornello.functions.core.event_scheduler import Order
 from ritornello.functions.core.interruptions import Cancelled
 from ritornello.functions.core.journal import Diverged, Journal
-from ritornello.functions.core.order import Order
 from ritornello.runs.choices import Choices
 from ritornello.verdicts import Park, Store
 

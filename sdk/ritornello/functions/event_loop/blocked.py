@@ -1,6 +1,6 @@
 """Finds out what the tasks of a function wait for, besides events of their run.
 
-asyncio has no public way to tell. A wrong guess costs a delay: see `core.leaving`.
+asyncio has no public way to tell. A wrong guess costs a delay: see `core.suspension`.
 """
 
 import asyncio

@@ -10,7 +10,7 @@ from collections.abc import Callable, Coroutine
 from contextvars import Context
 from typing import TYPE_CHECKING, Any, cast
 
-from ritornello.front import running_loop
+from ritornello.bridge import running_loop
 from ritornello.functions.event_loop import internals
 from ritornello.functions.event_loop.handler_threads import handler_threads
 from ritornello.functions.execution.activation import Task, current

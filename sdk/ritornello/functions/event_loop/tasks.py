@@ -18,8 +18,9 @@ from typing import Any, NoReturn, cast
 from weakref import WeakSet
 from zlib import crc32
 
+from ritornello.bridge import running_loop
 from ritornello.errors import RitornelloError
-from ritornello.front import running_loop
+from ritornello.functions.backend.interface import World
 from ritornello.functions.core.interruptions import Cancelled, follows_cancel
 from ritornello.functions.core.journal import Journal
 from ritornello.functions.core.waits import For, Outside, State, Stop, Wait
@@ -50,7 +51,6 @@ from ritornello.functions.execution.clean_ups import pass_on_finally
 from ritornello.functions.execution.frames import frames_of, stack_of_task, stack_of_thread
 from ritornello.functions.execution.unrecorded import warn_of_left_task
 from ritornello.functions.log import log
-from ritornello.functions.world.interface import World
 from ritornello.runs.records import IO, Record
 from ritornello.verdicts import Park
 

@@ -1,1 +1,1 @@
-"""Executes a function and its operations, and does what `core.order` decides."""
+"""Executes a function and its operations, and does what `core.event_scheduler` decides."""

@@ -25,12 +25,13 @@ from msgspec.structs import replace
 
 from ritornello.core.clock import SUSPEND_S, WAS_SUSPENDED, awake_s, awake_timeout
 from ritornello.errors import NotConnected, RitornelloError
-from ritornello.functions.core.allowance import TIMEOUT
-from ritornello.functions.core.fitting import HAND_BACK
+from ritornello.functions.backend.interface import CANCEL_S, Hang, Interrupted, World
+from ritornello.functions.core.divergence import HAND_BACK
+from ritornello.functions.core.event_scheduler import Order, Phase
 from ritornello.functions.core.interruptions import Later, follows_cancel
 from ritornello.functions.core.journal import Diverged, Journal
-from ritornello.functions.core.order import Order, Phase
 from ritornello.functions.core.reports import RETURNED, Misfit, Report, report_of
+from ritornello.functions.core.retry_budget import TIMEOUT
 from ritornello.functions.core.waits import (
     Asleep,
     Begin,
@@ -58,8 +59,8 @@ from ritornello.functions.execution.frames import (
     stack_of_thread,
 )
 from ritornello.functions.execution.guard.watching import Finding, warn, warn_always
-from ritornello.functions.execution.places import hang_in
 from ritornello.functions.execution.results import Results
+from ritornello.functions.execution.source_lines import hang_in
 from ritornello.functions.execution.tries import ONCE, PutOff, Tries
 from ritornello.functions.hooks import Around
 from ritornello.functions.log import log, never_failing
@@ -72,7 +73,6 @@ from ritornello.functions.values.mutations import (
     reachable_by,
     surroundings_in,
 )
-from ritornello.functions.world.interface import CANCEL_S, Hang, Interrupted, World
 from ritornello.held import TOLD_TO_STOP
 from ritornello.models import SessionMessage, SessionView
 from ritornello.runs import questions

@@ -10,9 +10,9 @@ from msgspec.structs import replace
 
 from ritornello.core.frames import Linked
 from ritornello.errors import RunParked, SessionNotFound
+from ritornello.functions.backend.access import Access, OtherRun
 from ritornello.functions.execution.children import Awaited, Children
 from ritornello.functions.values.final import RECORD_BYTES, raised_of
-from ritornello.functions.world.access import Access, OtherRun
 from ritornello.runs.records import Record
 
 Value = Callable[[], Awaitable[Any]]

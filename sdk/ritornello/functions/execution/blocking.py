@@ -6,8 +6,8 @@ from contextlib import suppress
 from inspect import iscoroutine
 from typing import Any, NoReturn
 
+from ritornello.bridge import running_loop
 from ritornello.errors import RitornelloError
-from ritornello.front import running_loop
 from ritornello.functions.core.waits import Stop, Wait
 from ritornello.functions.execution.activation import Activation, Left, Task, exit_error, within
 from ritornello.functions.execution.own_thread import blocking

@@ -12,14 +12,14 @@ from msgspec.structs import replace
 
 from ritornello.core.frames import Linked
 from ritornello.errors import DeadlineExceeded, RunParked, SessionNotFound
+from ritornello.functions.backend.access import Access, OtherRun, state_of
+from ritornello.functions.backend.interface import World
+from ritornello.functions.core.event_scheduler import Order
 from ritornello.functions.core.journal import is_same_cluster
-from ritornello.functions.core.order import Order
 from ritornello.functions.core.waits import Poll, State, Wait
 from ritornello.functions.definition import Definition
 from ritornello.functions.execution.unrecorded_children import PAGE, UnrecordedChildren, link_all
 from ritornello.functions.values.final import raised_of
-from ritornello.functions.world.access import Access, OtherRun, state_of
-from ritornello.functions.world.interface import World
 from ritornello.models import SessionMessage
 from ritornello.runs.records import ENDED, Alarm, Record
 from ritornello.runs.values import is_sealed, reference_in

@@ -17,7 +17,7 @@ from subprocess import Popen
 from types import FrameType
 from typing import Any
 
-from ritornello.front import running_loop
+from ritornello.bridge import running_loop
 from ritornello.functions.execution.activation import Activation, current
 from ritornello.functions.execution.frames import (
     Line,

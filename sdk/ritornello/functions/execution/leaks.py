@@ -4,12 +4,12 @@ Children do not inherit the seal, because their workers may have no secret. So t
 decides. If it lacks the seal of the run, it probably lacks that of the children too.
 """
 
-from ritornello.functions.core.fitting import HAND_BACK
+from ritornello.functions.backend.declared import is_seal_taken_back
+from ritornello.functions.backend.interface import Interrupted
+from ritornello.functions.core.divergence import HAND_BACK
 from ritornello.functions.definition import Definition
 from ritornello.functions.execution.activation import Activation, current, current_step
 from ritornello.functions.log import log
-from ritornello.functions.world.declared import is_seal_taken_back
-from ritornello.functions.world.interface import Interrupted
 
 _HANDED_BACK = "sealed runs of {0} wait for a worker whose code has sealed=True for {0}"
 _GIVES = (

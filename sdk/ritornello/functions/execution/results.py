@@ -11,6 +11,8 @@ from typing import Any, Protocol
 from msgspec.structs import replace
 
 from ritornello.errors import LimitExceeded
+from ritornello.functions.backend.interface import Refusal, World
+from ritornello.functions.backend.large_values import ADVICE, LARGE_BYTES
 from ritornello.functions.core.waits import Wait
 from ritornello.functions.definition import Definition
 from ritornello.functions.execution.tries import PutOff
@@ -18,8 +20,6 @@ from ritornello.functions.log import log
 from ritornello.functions.values.encoding import NotKept
 from ritornello.functions.values.final import summary_of
 from ritornello.functions.values.secrets import Kind
-from ritornello.functions.world.interface import Refusal, World
-from ritornello.functions.world.large import ADVICE, LARGE_BYTES
 from ritornello.runs.lines import one_line
 from ritornello.runs.records import NO_VALUE, Record
 from ritornello.verdicts import Park

@@ -6,6 +6,7 @@ from contextlib import contextmanager
 from types import FrameType
 from typing import NoReturn
 
+from ritornello.functions.backend.access import Backend
 from ritornello.functions.execution.activation import Activation, Work, current_step
 from ritornello.functions.execution.frames import (
     callers,
@@ -17,7 +18,6 @@ from ritornello.functions.execution.frames import (
 from ritornello.functions.execution.guard.watching import warn
 from ritornello.functions.execution.own_thread import refuse_elsewhere
 from ritornello.functions.log import handled_session, never_failing, warn_once
-from ritornello.functions.world.access import Backend
 
 _IN_STEP = (
     "{call} is not recorded inside {step} of {function}, so a failure or a crash repeats that "

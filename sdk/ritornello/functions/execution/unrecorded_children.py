@@ -15,12 +15,12 @@ from functools import cached_property
 from ritornello.core.frames import Linked
 from ritornello.errors import RitornelloError
 from ritornello.fields import Fields
+from ritornello.functions.backend.access import Access
+from ritornello.functions.backend.interface import World
+from ritornello.functions.backend.other_runs import children_to_cancel, list_children
+from ritornello.functions.backend.routes import Routes
 from ritornello.functions.definition import Definition
 from ritornello.functions.log import log
-from ritornello.functions.world.access import Access
-from ritornello.functions.world.interface import World
-from ritornello.functions.world.others import children_to_cancel, list_children
-from ritornello.functions.world.routes import Routes
 from ritornello.runs.records import decoded
 from ritornello.runs.steps import all_started_by
 

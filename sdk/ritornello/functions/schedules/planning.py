@@ -9,11 +9,11 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from ritornello import fields as build
+from ritornello.bridge import LoopFront
 from ritornello.calls import Calls
 from ritornello.core.core import Core
 from ritornello.core.frames import Message
 from ritornello.errors import SessionNotFound, TxnAborted
-from ritornello.front import LoopFront
 from ritornello.functions.core.journal import Journal
 from ritornello.functions.log import log
 from ritornello.functions.schedules.times import Schedule

@@ -17,12 +17,12 @@ from random import Random
 from typing import Any
 
 import ritornello
+from ritornello.bridge import run
 from ritornello.errors import SessionNotFound
-from ritornello.front import run
 from ritornello.functions.attempts.attempt import Attempt
+from ritornello.functions.backend.testing import world_of
 from ritornello.functions.execution.blocking import ThreadActivation
-from ritornello.functions.working.presence import Presence
-from ritornello.functions.world.rehearsal import world_of
+from ritornello.functions.worker.presence import Presence
 from ritornello.testing import LocalServer
 from tests.sdk.functions.generator.clock import Wrong
 

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any, TypeVar
 from ritornello.core.frames import Linked, Message
 from ritornello.core.requests import Request
 from ritornello.functions.attempts.attempt import Attempt
-from ritornello.functions.world.interface import World
+from ritornello.functions.backend.interface import World
 from ritornello.models import SessionMessage, SessionView
 from ritornello.runs.records import CANCEL, Record, encoded
 from ritornello.verdicts import Store, Verdict

@@ -15,7 +15,7 @@ from random import Random
 from typing import Any
 
 import ritornello
-from ritornello.functions.checking import Checker
+from ritornello.functions.replay_check import Checker
 from ritornello.testing import LocalServer
 from tests.sdk.functions.generator.clock import Wrong
 

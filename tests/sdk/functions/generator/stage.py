@@ -17,8 +17,8 @@ import msgspec
 
 import ritornello
 import ritornello.sync
-from ritornello.front import run
-from ritornello.functions.attempts import attempt, staying
+from ritornello.bridge import run
+from ritornello.functions.attempts import affinity, attempt
 from ritornello.functions.definition import Definition
 from ritornello.functions.event_loop.loop import WatchedLoop
 from ritornello.functions.event_loop.tasks import TaskActivation
@@ -170,7 +170,7 @@ class Stage:
         """Let time pass. Raises `Wrong`."""
         self.clock.call_later(_END_MS, self.wrong.append, "the run hangs")
         no_traces = patch.object(attempt, "format_exception", lambda _: ())  # they take long
-        unguarded = patch.object(staying, "is_guarded", lambda _: False)  # or none would stay
+        unguarded = patch.object(affinity, "is_guarded", lambda _: False)  # or none would stay
         with patch.object(_log, "disabled", new=True), no_traces, unguarded:
             if self.is_blocking:
                 while not self.wrong and not is_over():

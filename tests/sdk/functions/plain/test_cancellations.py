@@ -115,7 +115,7 @@ async def test_a_cancellation_reaches_each_wait(app, ritornello_server, way, cau
 async def test_a_cancellation_reaches_a_run_that_stays_on_its_worker(
     app, ritornello_server, monkeypatch, way
 ):
-    monkeypatch.setattr("ritornello.functions.core.order._IO_MS", 0)
+    monkeypatch.setattr("ritornello.functions.core.event_scheduler._IO_MS", 0)
     has_begun, done = asyncio.Event(), []
 
     @app.function(undo=True)

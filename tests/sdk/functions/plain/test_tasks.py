@@ -8,7 +8,7 @@ import json
 import pytest
 
 from ritornello.errors import RunParked
-from ritornello.functions.world.rehearsal import RehearsedWorld
+from ritornello.functions.backend.testing import RehearsedWorld
 
 pytestmark = pytest.mark.live
 

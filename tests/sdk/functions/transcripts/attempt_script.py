@@ -13,12 +13,12 @@ import msgspec
 
 import ritornello.sync
 from ritornello import Cancelled, Client, Later, Park, Remove, Store
+from ritornello.bridge import run
 from ritornello.errors import request_error
-from ritornello.front import run
 from ritornello.functions.attempts.attempt import Attempt
+from ritornello.functions.backend.interface import World
 from ritornello.functions.execution.blocking import ThreadActivation
 from ritornello.functions.log import log
-from ritornello.functions.world.interface import World
 from ritornello.models import Cause, SessionMessage
 from ritornello.runs.records import CANCEL, HANDED_BACK, SLEEPS
 from tests.sdk.functions.generator.cluster import Session

@@ -2,8 +2,8 @@
 
 import msgspec
 
+from ritornello.functions.core.event_scheduler import Order
 from ritornello.functions.core.journal import Diverged, Journal
-from ritornello.functions.core.order import Order
 from ritornello.functions.core.waits import (
     Asleep,
     Begin,

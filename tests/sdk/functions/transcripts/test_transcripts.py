@@ -3,7 +3,7 @@ from pathlib import Path
 
 import pytest
 
-from ritornello.functions.core import order
+from ritornello.functions.core import event_scheduler
 from tests.sdk.functions.transcripts.attempt_script import AttemptScript
 from tests.sdk.functions.transcripts.script import Script, played
 
@@ -22,5 +22,5 @@ def test_the_core_decides_as_the_transcript_says(path: Path, *, rewrite: bool) -
 
 
 def test_each_rule_has_a_transcript() -> None:
-    rules = re.findall(r"^(\d+)\. ", order.__doc__ or "", re.MULTILINE)
+    rules = re.findall(r"^(\d+)\. ", event_scheduler.__doc__ or "", re.MULTILINE)
     assert [int(one.stem[:2]) for one in TRANSCRIPTS] == [*map(int, rules)]

@@ -13,21 +13,21 @@ from msgspec import Raw
 
 from ritornello import errors
 from ritornello import fields as build
+from ritornello.bridge import run
 from ritornello.cli import output
-from ritornello.cli.calling import Seconds, function_name, say_done, utf8
 from ritornello.cli.commands.runs.values import arguments_of, message_in, value_of
+from ritornello.cli.global_options import Seconds, function_name, say_done, utf8
 from ritornello.cli.piped import note_unread_input
 from ritornello.cli.routes import about, in_one_line, tell, with_routes
-from ritornello.front import run
-from ritornello.functions.values.sealing import Seal
-from ritornello.functions.values.secrets import Secrets
-from ritornello.functions.world.routes import (
+from ritornello.functions.backend.routes import (
     Answer,
     Routes,
     parsed,
     path_of,
     segment,
 )
+from ritornello.functions.values.sealing import Seal
+from ritornello.functions.values.secrets import Secrets
 from ritornello.runs.leftovers import ignored_start
 from ritornello.runs.records import Call
 from ritornello.runs.values import is_sealed

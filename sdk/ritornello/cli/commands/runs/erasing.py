@@ -4,11 +4,11 @@ from typing import Any
 
 import click
 
-from ritornello.cli.calling import utf8
-from ritornello.cli.commands.runs.many import change_many, is_many, of_many
+from ritornello.cli.commands.runs.bulk import change_many, is_many, of_many
+from ritornello.cli.global_options import utf8
 from ritornello.cli.routes import tell, with_routes
+from ritornello.functions.backend.routes import Routes
 from ritornello.functions.calling.run import run_not_found
-from ritornello.functions.world.routes import Routes
 
 _STAYS = (
     "not included: backups, large values, plain sessions, and runs without a parent, such as "

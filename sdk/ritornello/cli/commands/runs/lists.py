@@ -6,22 +6,22 @@ from typing import Any, get_args
 import click
 from msgspec import Raw
 
+from ritornello.bridge import run
 from ritornello.cli import output
-from ritornello.cli.calling import function_name, together, utf8
+from ritornello.cli.global_options import function_name, together, utf8
 from ritornello.cli.parked import age
 from ritornello.cli.routes import in_one_line, tell, with_routes
 from ritornello.errors import RequestError
-from ritornello.front import run
-from ritornello.functions.calling.lists import queries_of
-from ritornello.functions.world.routes import (
+from ritornello.functions.backend.routes import (
     Answer,
     Routes,
     not_searched,
     parsed,
 )
+from ritornello.functions.calling.lists import queries_of
 from ritornello.runs.answers import RunCount, RunCounts, RunPhase
 from ritornello.runs.calls import NO_ACTION_BY_ARGUMENT
-from ritornello.sync.front import iterated
+from ritornello.sync.blocking_methods import iterated
 
 _COLUMNS = (
     "id",

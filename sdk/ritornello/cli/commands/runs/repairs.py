@@ -11,22 +11,22 @@ import msgspec
 from msgspec import Raw
 
 from ritornello import errors, sync
+from ritornello.bridge import run
 from ritornello.cli import output
-from ritornello.cli.calling import confirm, function_name, say_done, utf8
-from ritornello.cli.commands.runs.many import DONE, change_many, is_many, of_many, say_effects
+from ritornello.cli.commands.runs.bulk import DONE, change_many, is_many, of_many, say_effects
+from ritornello.cli.global_options import confirm, function_name, say_done, utf8
 from ritornello.cli.parked import Parked, SessionFilter
 from ritornello.cli.routes import about, tell, with_routes
 from ritornello.client import Client
 from ritornello.core.requests import own_error
 from ritornello.errors import SessionNotFound
 from ritornello.fields import theme_of
-from ritornello.front import run
-from ritornello.functions.calling.repairs import Plan, repair
-from ritornello.functions.world.routes import (
+from ritornello.functions.backend.routes import (
     Answer,
     Routes,
     path_of,
 )
+from ritornello.functions.calling.repairs import Plan, repair
 from ritornello.models import SessionView
 from ritornello.runs import repairs
 from ritornello.runs.answers import RunChanges

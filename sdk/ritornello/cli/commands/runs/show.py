@@ -6,20 +6,20 @@ import click
 import msgspec
 from msgspec import UNSET, Raw
 
+from ritornello.bridge import run
 from ritornello.cli import output
-from ritornello.cli.calling import utf8
 from ritornello.cli.commands.runs.calls import end_option, own_secrets
+from ritornello.cli.global_options import utf8
 from ritornello.cli.routes import about, in_one_line, tell, with_routes
-from ritornello.front import run
+from ritornello.functions.backend.routes import Answer, Routes, path_of, status_in
+from ritornello.functions.backend.unsealing import Opener
 from ritornello.functions.values.sealing import HIDDEN
 from ritornello.functions.views import RunView, StepView
-from ritornello.functions.world.opening import Opener
-from ritornello.functions.world.routes import Answer, Routes, path_of, status_in
 from ritornello.models import Ended, Missed, SessionView
 from ritornello.runs.records import call_of
 from ritornello.runs.tasks import is_queue
 from ritornello.runs.values import is_sealed
-from ritornello.sync.front import iterated
+from ritornello.sync.blocking_methods import iterated
 
 _SHOWN_BYTES = 200  # results are cut to this size in a table
 _ONLY_IN_HISTORY = ("end", "args", "kwargs", "args_reference", "result", "result_reference")

@@ -20,6 +20,7 @@ from typing import NamedTuple, Protocol
 from msgspec import Struct
 from msgspec.structs import replace
 
+from ritornello.functions.backend.interface import World
 from ritornello.functions.core.journal import Journal
 from ritornello.functions.core.waits import For, Wait
 from ritornello.functions.definition import LOOKS_MAX, Definition
@@ -30,7 +31,6 @@ from ritornello.functions.execution.guard.variables import Site, Variable, varia
 from ritornello.functions.log import log, never_failing, warn_once
 from ritornello.functions.values.arguments import Known
 from ritornello.functions.values.mutations import values_of
-from ritornello.functions.world.interface import World
 
 _RECORDED_MAX = 5  # warnings in one run
 _CODE_BYTES = 4

@@ -11,7 +11,7 @@ from contextvars import ContextVar
 from dataclasses import dataclass
 from typing import Any
 
-from ritornello.functions.core.order import Order
+from ritornello.functions.core.event_scheduler import Order
 from ritornello.functions.core.waits import Decision, Deliver, Driver, For, State, Wait
 from ritornello.runs.records import Alarm, Record
 from tests.sdk.functions.generator.clock import Clock

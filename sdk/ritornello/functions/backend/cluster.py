@@ -1,0 +1,324 @@
+"""The world of a run that a worker holds in a cluster."""
+
+import threading
+from collections.abc import Callable, Collection, Sequence
+from contextlib import suppress
+from typing import Any
+
+from msgspec.structs import replace
+
+from ritornello import poison_isolation
+from ritornello.core.clock import now_s, suspended_s
+from ritornello.core.frames import Linked
+from ritornello.core.levels import VERDICTS_LEVEL
+from ritornello.core.requests import Request, Stay
+from ritornello.errors import (
+    BadRequest,
+    Forbidden,
+    LeaseLost,
+    LimitExceeded,
+    RitornelloError,
+    UnseenMessages,
+)
+from ritornello.fields import Fields
+from ritornello.functions.backend.interface import Refusal, World
+from ritornello.functions.backend.output import Emitter
+from ritornello.functions.backend.slow_steps import slow_steps
+from ritornello.functions.backend.time_limit import TimeLimit, log_hang
+from ritornello.functions.core.retry_budget import Allowance
+from ritornello.functions.core.waits import Wait
+from ritornello.functions.log import log
+from ritornello.handlers import WorkerBase
+from ritornello.held import HeldSession
+from ritornello.models import SessionMessage, SessionView
+from ritornello.runs.lines import one_line
+from ritornello.runs.records import Record, encoded, format_of, is_progress
+from ritornello.runs.status import OpenRun
+from ritornello.verdicts import Finish, Park, Remove, Store, Verdict
+
+# Timeout for writing a record. It is long, because a step whose record is not written is repeated.
+# In practice, the worker retries until the record is written or the lease is lost.
+_RECORD_S = 86_400.0
+_STAY_S = 3.0  # long enough for a program to answer; for a person, a replay is quick
+# A node that is told of a stay need not send the journal again. For a shorter journal than this,
+# the saving is worth neither the extra request nor a detour over another node.
+_LONG_CHUNKS = 20
+
+_making = threading.Lock()
+
+
+class ClusterWorld(World):
+    """Does everything through the run's session."""
+
+    def __init__(self, session: HeldSession, worker: WorkerBase[Any, Any]) -> None:
+        super().__init__(session.view)
+        self.session = session
+        session.inbox.is_of_run = True
+        self.worker = worker.name  # only the first record names the worker; then this is empty
+        self.can_kill = session.limiter is not None
+        self._worker = worker
+        self._held = session.core_held
+        self.level = self._held.home.level
+
+        self._behind_ms = self.view.updated_ms - now_s() * 1000
+        self._suspended_s = suspended_s()
+
+        self._is_older = False  # whether the server lacks what level 6 has brought
+        self._can_link = True
+        self._can_reset = True
+        self._time_limit: TimeLimit | None = None
+        self._emitter: Emitter | None = None  # made for the first chunk
+
+    @property
+    def now_ms(self) -> int:
+        return round(self._behind_ms + now_s() * 1000)
+
+    @property
+    def suspended_ms(self) -> int:
+        return round((suspended_s() - self._suspended_s) * 1000)
+
+    @property
+    def is_in_doubt(self) -> bool:
+        return now_s() >= self._held.expires_s and not self._held.is_gone
+
+    def _has_passed(self, time_ms: int) -> None:
+        """Move the clock forward if the cluster's is ahead."""
+        self._behind_ms = max(self._behind_ms, time_ms - now_s() * 1000)
+
+    async def pause(self, seconds: float) -> None:
+        has_come = threading.Event()
+        self._held.on_mail = has_come.set
+        has_come.wait(min(seconds, 0.01) if self._held.has_mail else seconds)
+        self._held.on_mail = None
+
+    @property
+    def has_mail(self) -> bool:
+        return self._held.has_mail
+
+    def watch_mail(self, call: Callable[[], None] | None) -> None:
+        self._held.on_mail = call
+
+    async def read_messages(self, first: int) -> Sequence[SessionMessage]:
+        self._held.has_mail = False
+        fields: Fields = {"op": "get"} if self._is_older else {"op": "get", "messages_from": first}
+        try:
+            view = (await self.session.ask_about(fields)).session
+        except BaseException as error:
+            self._held.has_mail = True
+            if "messages_from" not in fields or not isinstance(error, BadRequest):
+                raise
+            self._is_older = True
+            return await self.read_messages(first)
+
+        messages = () if view is None else view.messages
+        if messages:
+            self._has_passed(messages[-1].at_ms)
+        return messages
+
+    async def link(
+        self, to: Sequence[str | Fields], *, notify: bool = False, value: str = ""
+    ) -> Sequence[Linked] | None:
+        if not self._can_link:
+            return None
+        fields: Fields = {"op": "link", "to": to, "notice": notify}
+        if value:
+            fields["value"] = value
+        try:
+            linked = (await self.session.ask_about(fields)).linked
+        except (BadRequest, Forbidden):
+            self._can_link = False
+            return None
+        self._has_passed(max(state.at_ms for state in linked))
+        return linked
+
+    async def append(self, records: Sequence[Record]) -> Refusal | None:
+        if self.warnings and not format_of(records[-1]):
+            records = [*records[:-1], replace(records[-1], warnings=self.warnings)]
+            self.warnings = {}
+
+        now_ms = self.now_ms
+        chunks = []
+        to_write = records if self.seal is None else map(self.seal.record, records)
+        for unwritten in to_write:
+            chunks.append(encoded(unwritten, now_ms, self.worker))
+            if self.worker and not format_of(unwritten):
+                self.worker = ""
+
+        error: RitornelloError | None = None
+        count = 0
+        if len(chunks) > 1:
+            count, error = await self.session.append_all(chunks, _RECORD_S)
+        else:
+            try:
+                await self.session.change("append", chunks[0], _RECORD_S, is_kept=True)
+            except (BadRequest, LimitExceeded) as refused:
+                error = refused
+
+        if error is None:
+            may_reset = self.failures > 1 and self._can_reset
+            if may_reset and any(is_progress(written, self.failing) for written in records):
+                await self._reset_failures()
+            return None
+        if error.retryable or not isinstance(error, BadRequest | LimitExceeded):
+            raise error
+
+        record, *rest = records[count:]
+        if not record.variables and not record.warnings:
+            return Refusal(count, error)
+        # The guard's fields may have made the record too large, so try again without them.
+        again = await self.append([replace(record, variables="", warnings={}), *rest])
+        return again and Refusal(count + again.count, again.error)
+
+    async def note_clean_up(self, step: str) -> bool:
+        timeline = OpenRun.of(replace(self.view, chunks=self.session.chunks)).timeline
+        if step == timeline.clean_up:
+            return False
+        # Readers take from the last record what the run waits for, so the note repeats that.
+        await self.append([Record(0, clean_up=step, awaits=timeline.awaits, line=timeline.line)])
+        return True
+
+    async def _reset_failures(self) -> None:
+        try:
+            await self.session.ask_about({"op": "reset_failures", "epoch": self.session.epoch})
+        except RitornelloError as error:  # the attempt must not fail because of this request
+            self._can_reset = not isinstance(error, BadRequest)  # the cluster is older
+        else:
+            self.failures = 1
+            self.allow(self.allowance)
+
+    async def replace(self, call: bytes, taken: Collection[int]) -> None:
+        await self.session.change("replace", call, taken=taken)
+
+    async def give(self, verdict: Verdict) -> None:
+        await self.session.give(self.with_readable_reason(verdict))
+
+    async def end(self, verdict: Finish | Remove, handled: int) -> int | None:
+        # The level may have risen since the worker got the run.
+        if self._held.home.level >= VERDICTS_LEVEL and self.session.is_held:
+            with suppress(UnseenMessages):  # the cluster does not know that this session is a run
+                return (await self.session.end_run(verdict, handled)).dropped_messages
+        return await super().end(verdict, handled)
+
+    async def stay(self, verdict: Store, fits: Callable[[SessionView], bool]) -> SessionView | None:
+        held = self._held
+        chunks = self.session.chunks
+        # The run must come back in the next epoch with the same journal: then nobody else has held
+        # or repaired it. A node that knows of the stay leaves an unchanged journal out.
+        same = (held.epoch + 1, ()), (held.epoch + 1, chunks)
+        stay = Stay(
+            now_s() + _STAY_S, lambda view: (view.epoch, view.chunks) in same and fits(view)
+        )
+        if len(chunks) >= _LONG_CHUNKS:  # older servers refuse this request, which does no harm
+            fields = {"op": "stay", "id": held.id, "epoch": held.epoch, "seen": verdict.seen}
+            self.session.front.core.ask(Request(fields, stay.until_s), held.home)
+
+        self.is_stored = True  # also if the wait is cancelled
+        with suppress(RitornelloError):  # the worker repeats a refused verdict
+            if view := await self.session.stay(verdict, stay):
+                self._has_passed(view.updated_ms)
+                self.view = replace(view, chunks=self.view.chunks, messages=self.view.messages)
+                self.is_stored = False
+                self._emitter = None
+                return view
+        self.is_stored = not self.session.is_held
+        return None
+
+    async def decline(self, unknown: str = "") -> int | None:
+        worker = self._held.home.worker_id
+        unknown = one_line(unknown)[:200]
+        fields = {"op": "decline", "worker": worker, "unknown": unknown}
+        with suppress(RitornelloError):
+            return (await self.session.ask_about(fields)).workers
+        return None
+
+    async def publish(self, name: str, data: bytes) -> None:
+        if self.seal is not None:
+            data = self.seal.value("value", data).encode()
+        fields = {"op": "publish", "epoch": self.session.epoch, "name": name, "data": data}
+        try:
+            await self.session.ask_about(fields)
+        except (BadRequest, LimitExceeded) as error:
+            is_too_large = isinstance(error, LimitExceeded) or error.code == "too_large"
+            if is_too_large and not error.retryable:  # another attempt would not help
+                raise Park(f"the value {name} cannot be published: {error.detail}") from error
+            raise
+
+    def emit(self, chunk: tuple[Any, int]) -> None:
+        with _making:  # steps may emit from threads of their own
+            emitter = self._emitter or Emitter(self.session)
+            self._emitter = emitter
+        emitter.emit(chunk)
+
+    async def close_output(self) -> None:
+        if self._emitter is not None:
+            await self._emitter.close()
+
+    step_begins = staticmethod(slow_steps.begin)
+    step_ends = staticmethod(slow_steps.end)
+
+    def limit(self, seconds: float) -> None:
+        self._held.explain = self._explain
+        if self._time_limit is not None:
+            self._time_limit.end()
+        self._time_limit = TimeLimit(self.session, seconds)
+
+    def limit_step(self, step: Wait, seconds: float | None, spare_s: float = 0) -> None:
+        if self.session.limiter is not None:
+            self._held.explain = self._explain
+            name = step.record.name or step.record.step
+            reason = f"the step {name} was not done within {seconds or 0:g} s"
+            self.session.limiter(step, seconds and seconds + spare_s, reason)
+
+    def _explain(self, reason: str, step: Wait | None) -> str:
+        """Log where the run hangs, and add that to the reason. Called in any thread."""
+        find_hang = self.find_hang
+        if find_hang is None:
+            return reason
+        try:
+            hang = find_hang(step)
+        except Exception:  # noqa: BLE001 - the code goes on meanwhile, and the limit must hold
+            log.exception("cannot find out where %s hangs", self.session.log_label)
+            return reason
+        log_hang(self.session, hang)
+        return self.placed(reason, hang)
+
+    def allow(self, allowance: Allowance) -> None:
+        self.allowance = allowance
+        last_ones = allowance.last_ones(self.failures)
+        if last_ones != self._held.last_ones:
+            self._held.last_ones = last_ones
+            if self.session.limiter is not None:
+                # This call changes no limit. It only informs the parent process at once.
+                self.session.limiter(self, None, "")
+
+    async def admit(self, attempts: int, *, is_task: bool = False) -> bool:
+        if (
+            not poison_isolation.has_lost_worker(self.view)
+            or self.is_test
+            or self.failures > attempts
+        ):
+            return True
+        is_suspect = self.failures >= min(poison_isolation.SUSPECT_ATTEMPT, attempts)
+        if not poison_isolation.enter(self._held, self.view, is_suspect=is_suspect):
+            return False
+        if is_suspect or is_task:  # other tasks need time to learn that they are suspects
+            await poison_isolation.pause(self.session.front)
+        return True
+
+    def leave(self) -> None:
+        self._held.explain = None
+        if self._time_limit is not None:
+            self._time_limit.end()
+
+    def note_failure(self, summary: str) -> None:
+        super().note_failure(summary)
+        self.session.is_reported = True
+        self.session.trouble = self.readable(summary)
+
+    @property
+    def loss(self) -> LeaseLost | None:
+        return self._held.loss
+
+    @property
+    def is_stopping(self) -> bool:
+        return self._worker.is_stopping

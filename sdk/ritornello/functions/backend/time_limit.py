@@ -1,0 +1,56 @@
+"""The time limit of an attempt, for handlers and functions."""
+
+import asyncio
+
+from ritornello.core.clock import now_s
+from ritornello.errors import LeaseLost
+from ritornello.functions.backend.interface import CANCEL_S, Hang
+from ritornello.functions.log import log
+from ritornello.held import HeldSession
+
+_HANGS = "the stack of %s at its timeout (most recent call last):\n%s"
+_UNSTOPPED = (
+    "%s is over its time limit, but blocks and cannot be stopped. It may still have its "
+    "effects, even beside its next attempt. To stop such %s, use `ritornello run --isolate`"
+)
+
+
+class TimeLimit:
+    """Fails an attempt after a time. With `--isolate`, its process is killed then."""
+
+    def __init__(
+        self, session: HeldSession, seconds: float, progress_s: float | None = None
+    ) -> None:
+        self._session = session
+        self._held = session.core_held
+        if session.limiter is not None:
+            session.limiter(None, seconds, f"not done within {seconds:g} s")
+        else:
+            session.bound(progress=progress_s, total=seconds)
+            # Add the watcher directly, because `watch` might call it in this thread.
+            self._held.watchers[self._on_loss] = None
+
+    def end(self) -> None:
+        """Call this when the user's code has ended."""
+        self._held.unwatch(self._on_loss)
+
+    def _on_loss(self, loss: LeaseLost) -> None:
+        """Called in the core's thread."""
+        if loss.cause != "overdue":
+            return
+        if (left_s := self._held.bound_s + CANCEL_S - now_s()) > 0:
+            asyncio.get_running_loop().call_later(left_s, self._warn_unless_ended)
+        else:  # C code has held the GIL
+            self._warn_unless_ended()
+
+    def _warn_unless_ended(self) -> None:
+        if self._on_loss in self._held.watchers:
+            session = self._session
+            log.warning(
+                _UNSTOPPED, session.log_label, "handlers" if session.has_handler else "runs"
+            )
+
+
+def log_hang(session: HeldSession, hang: Hang) -> None:
+    if hang.stack:
+        log.warning(_HANGS, session.log_label, hang.stack)
