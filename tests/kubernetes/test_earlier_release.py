@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from ritornello_state.levels import LEVEL
-from tests.earlier.releases import RELEASES
+from tests.compatibility.releases import RELEASES
 from tests.kubernetes import readme
 from tests.kubernetes.release import URL, admin_token, pods, settle, undisturbed
 from tests.kubernetes.shell import ROOT, inside, outside, until

@@ -19,7 +19,7 @@ _PURE = "-m tests.suite -m 'not live' -n2 --timeout=3600"
 _AS_IN_CI = (
     "--tier=quick --tier=rest --ignore=tests/browser --ignore=tests/clients "
     "--ignore=tests/sdk/django/test_wagtail.py --ignore=tests/test_install.py "
-    "-k 'not (doors and (typescript or console))'"
+    "-k 'not (conformance and (typescript or console))'"
 )
 _PROCESSES = "tests/sdk/cli tests/sdk/test_{folder,interrupts,isolation,processes}.py"
 
@@ -51,7 +51,7 @@ make_with 3.13 release PIECES=
 """
 # Compiling takes minutes, so this uses the wheel of the part `packages`, if that has run.
 # Neither the tests nor the processes that they start may import the server's sources.
-# The client is not compiled. It meets this server in the tests of doors, formats and examples.
+# The client is not compiled. It meets this server in tests/{conformance,formats,examples}.
 _COMPILED = f"""
 wheel='dist/release/ritornello_server-*-cp313-*.whl'
 notes=dist/release/BUILD.txt
@@ -77,10 +77,10 @@ done
 """
 # Released tests cannot be mended, and the older ones were written for Python 3.11. But the tasks of
 # Django need a later one.
-_EARLIER = f"""
+_COMPATIBILITY = f"""
 make_with 3.11 venv
-.venv-3.11/bin/python -m tests.earlier
-{_PYTHON} -m tests.earlier -k django/test_tasks.py
+.venv-3.11/bin/python -m tests.compatibility
+{_PYTHON} -m tests.compatibility -k django/test_tasks.py
 """
 _UPSTREAM = f"""
 find_program redis-server redis-server || lacks Redis
@@ -152,7 +152,7 @@ _OTHER_SETUPS = {
     "python-3.14": _between("3.14"),
     "lowest-live": _lowest(f"{_SUITE} -m live"),
     "python-3.15-live": _newest(f"{_SUITE} -m live"),
-    "earlier": _EARLIER,
+    "compatibility": _COMPATIBILITY,
     "celery-previous": _PREVIOUS_CELERY,
 }
 # These check delays and backlogs, so they fail if they get too little CPU time.

@@ -2,7 +2,7 @@
 
 import pytest
 
-pytest_plugins = ["tests.earlier.plugin"]  # selects the tests, and notes their results
+pytest_plugins = ["tests.compatibility.plugin"]  # selects the tests, and notes their results
 
 
 def pytest_itemcollected(item: pytest.Item) -> None:

@@ -1,4 +1,4 @@
-"""Runs are listed, found and deleted, also by functions. tests/doors compares all doors."""
+"""Runs are listed, found and deleted, also by functions. tests/conformance compares all doors."""
 
 import re
 from datetime import UTC, datetime, timedelta

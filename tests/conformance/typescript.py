@@ -10,9 +10,9 @@ from typing import Any
 import pytest
 
 from tests.clients.tools import compile_in, project_with_package
-from tests.doors.cases import Shown
-from tests.doors.door import RefusalError, name_of, shown
-from tests.doors.stage import Run
+from tests.conformance.cases import Shown
+from tests.conformance.door import RefusalError, name_of, shown
+from tests.conformance.stage import Run
 
 
 class TypeScript:

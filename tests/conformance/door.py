@@ -4,8 +4,8 @@ import re
 from collections.abc import Mapping
 from typing import Any, Protocol
 
-from tests.doors.cases import Shown
-from tests.doors.stage import Run
+from tests.conformance.cases import Shown
+from tests.conformance.stage import Run
 
 EXPERT_WORDS = re.compile("session|theme", re.IGNORECASE)  # users of functions never need them
 

@@ -14,7 +14,7 @@ from typing import Any, NamedTuple
 from ritornello import App, Cancelled, Later
 from ritornello_api.schemas.identifiers import theme_number
 from tests.api.servers import Running, server
-from tests.doors.cases import Then
+from tests.conformance.cases import Then
 from tests.sdk.functions.working import working
 from tests.waiting import until
 

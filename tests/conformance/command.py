@@ -2,9 +2,9 @@
 
 from typing import Any
 
-from tests.doors.cases import Shown
-from tests.doors.door import RefusalError, name_of, shown
-from tests.doors.stage import Run
+from tests.conformance.cases import Shown
+from tests.conformance.door import RefusalError, name_of, shown
+from tests.conformance.stage import Run
 from tests.sdk.cli.commands import Shell
 
 _STATUSES = {"bad_request": 2, "run_not_found": 3, "run_ended": 4, "wrong_phase": 4}

@@ -7,10 +7,10 @@ from textwrap import dedent
 
 import pytest
 
-from tests.earlier.names import Tests
-from tests.earlier.releases import RELEASES, ROOT, exceptions
-from tests.earlier.trees import run
-from tests.earlier.verdict import problems
+from tests.compatibility.names import Tests
+from tests.compatibility.releases import RELEASES, ROOT, exceptions
+from tests.compatibility.trees import run
+from tests.compatibility.verdict import problems
 
 FILE = "tests/sdk/test_shop.py"
 SHOP = """
@@ -112,7 +112,7 @@ def test_results_must_match_the_exceptions(
 def test_failures_are_noticed_and_so_is_a_product_that_is_not_todays(
     tmp_path: Path, capfd: pytest.CaptureFixture[str]
 ) -> None:
-    shutil.copy(ROOT / "tests/earlier/plugin.py", tmp_path / "earlier_plugin.py")
+    shutil.copy(ROOT / "tests/compatibility/plugin.py", tmp_path / "earlier_plugin.py")
     (tmp_path / "test_a.py").write_text("def test_a(): ...\ndef test_b(): 1 / 0\ndef test_c(): ...")
     wanted = ["test_a.py::test_a", "test_a.py::test_b"]
     assert run(tmp_path, wanted) == dict(zip(wanted, ["passed", "failed"], strict=True))

@@ -8,8 +8,8 @@ import sys
 from collections.abc import Collection
 from pathlib import Path
 
-from tests.earlier.names import RIGS, Tests
-from tests.earlier.releases import ROOT
+from tests.compatibility.names import RIGS, Tests
+from tests.compatibility.releases import ROOT
 
 _PRODUCT = ("api", "cluster", "state", "sdk")
 _FOLDERS = ("tests/api", "tests/examples", "tests/sdk")  # the others test what users never call

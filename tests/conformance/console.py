@@ -6,9 +6,9 @@ from contextlib import contextmanager
 from typing import TYPE_CHECKING
 
 from tests.browser.conftest import launch_options
-from tests.doors.cases import Shown
-from tests.doors.door import EXPERT_WORDS, RefusalError
-from tests.doors.stage import Run
+from tests.conformance.cases import Shown
+from tests.conformance.door import EXPERT_WORDS, RefusalError
+from tests.conformance.stage import Run
 
 if TYPE_CHECKING:
     from playwright.sync_api import Locator, Page

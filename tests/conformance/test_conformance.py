@@ -6,14 +6,14 @@ from contextlib import nullcontext
 import pytest
 
 from tests.api.servers import in_a_thread
-from tests.doors.cases import CASES, Case, Refused, Then
-from tests.doors.command import Command
-from tests.doors.console import console
-from tests.doors.door import EXPERT_WORDS, Door, RefusalError
-from tests.doors.plain_http import Http
-from tests.doors.python import with_asyncio, with_threads
-from tests.doors.stage import STATES, Run, Stage, settled
-from tests.doors.typescript import typescript
+from tests.conformance.cases import CASES, Case, Refused, Then
+from tests.conformance.command import Command
+from tests.conformance.console import console
+from tests.conformance.door import EXPERT_WORDS, Door, RefusalError
+from tests.conformance.plain_http import Http
+from tests.conformance.python import with_asyncio, with_threads
+from tests.conformance.stage import STATES, Run, Stage, settled
+from tests.conformance.typescript import typescript
 
 pytestmark = [pytest.mark.live, pytest.mark.quick]
 

@@ -11,12 +11,12 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 
 from tests.archives import unpack_commit
-from tests.earlier.moved import todays_path
-from tests.earlier.names import Tests
-from tests.earlier.plugin import function_of
-from tests.earlier.releases import RELEASES, ROOT, listed
-from tests.earlier.trees import NODE_MODULES, public_tests, run, use_todays_product
-from tests.earlier.verdict import problems, unlisted
+from tests.compatibility.moved import todays_path
+from tests.compatibility.names import Tests
+from tests.compatibility.plugin import function_of
+from tests.compatibility.releases import RELEASES, ROOT, listed
+from tests.compatibility.trees import NODE_MODULES, public_tests, run, use_todays_product
+from tests.compatibility.verdict import problems, unlisted
 
 PUBLIC_MIN = 800  # test functions of 0.6.0; with fewer, the rule has stopped working
 
@@ -65,7 +65,7 @@ def check(
 
 
 def main() -> None:
-    parser = argparse.ArgumentParser(prog="python -m tests.earlier", description=__doc__)
+    parser = argparse.ArgumentParser(prog="python -m tests.compatibility", description=__doc__)
     parser.add_argument("-k", dest="words", default="", help="only tests with this in their name")
     parser.add_argument("options", nargs="*", help="for pytest, after --")
     said = parser.parse_args()
@@ -76,7 +76,7 @@ def main() -> None:
         with TemporaryDirectory(prefix=f"ritornello-{release}-") as root:
             found += check(release, Path(root).resolve(), today, seen, said)
     if found:
-        sys.exit("\n".join([*found, "Mend the code, or see tests/earlier/exceptions.toml."]))
+        sys.exit("\n".join([*found, "Mend the code, or see tests/compatibility/exceptions.toml."]))
 
 
 if __name__ == "__main__":

@@ -9,9 +9,9 @@ from msgspec.structs import asdict
 
 from ritornello import App, sync
 from ritornello.errors import RunNotFound, WrongPhase
-from tests.doors.cases import Shown
-from tests.doors.door import RefusalError, name_of, shown
-from tests.doors.stage import STATES, Run
+from tests.conformance.cases import Shown
+from tests.conformance.door import RefusalError, name_of, shown
+from tests.conformance.stage import STATES, Run
 
 _ERRORS = {
     "bad_request": ValueError,

@@ -2,7 +2,7 @@
 
 from collections.abc import Collection
 
-from tests.earlier.plugin import function_of
+from tests.compatibility.plugin import function_of
 
 # Some tests are skipped, or need a mark that is not selected. But not this many.
 RUN_SHARE_MIN = 0.8

@@ -2,9 +2,9 @@
 
 from typing import Any
 
-from tests.doors.cases import Shown
-from tests.doors.door import RefusalError, name_of, shown
-from tests.doors.stage import Run, request
+from tests.conformance.cases import Shown
+from tests.conformance.door import RefusalError, name_of, shown
+from tests.conformance.stage import Run, request
 
 
 class Http:
