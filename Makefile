@@ -137,7 +137,7 @@ ON_WINDOWS := --platform win32 --cache-dir .mypy_cache/windows --no-warn-unreach
 	--follow-imports silent --exclude 'cli/(commands/demo|worker/(isolation|killing|main_thread|pid1|process_table|processes|reloading))|core/folder|testing/cluster'
 SOURCE := api/*.py api/ritornello_api cluster state sdk/ritornello* benchmarks compiled docs examples helm
 # These functions may exceed the limit of complexity. Each has its reason beside it.
-FLAT_AND_HOT := Executor\.new|_prepare
+FLAT_AND_HOT := SessionOperations\.new|_prepare
 .PHONY: lint lint-types lint-others
 lint: lint-types lint-others ## Check style, formatting, types, imports and complexity
 

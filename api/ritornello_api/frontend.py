@@ -7,10 +7,10 @@ from typing import TYPE_CHECKING, Protocol
 
 from ritornello_api.node.gateway import Gateway
 from ritornello_api.operators.consumer_operator import Consumers
-from ritornello_api.operators.end_waiters import Endings
+from ritornello_api.operators.end_waiters import EndWaiters
 from ritornello_api.operators.error_budget import ErrorBudget
 from ritornello_api.operators.long_poll import Waiters
-from ritornello_api.output.live_output import Following
+from ritornello_api.output.live_output import LiveOutput
 from ritornello_api.runs.children import KeptChildren
 from ritornello_api.runs.history_search import HistorySearch
 from ritornello_api.runs.questions import Questions
@@ -35,7 +35,7 @@ from ritornello_state.errors import SessionNotFound
 from ritornello_state.operations import Target
 
 if TYPE_CHECKING:  # The module needs the extra `login`, which may be missing.
-    from ritornello_api.login.oidc import Login
+    from ritornello_api.login.oidc import OidcLogin
 
 Known = Callable[[Refusal | None], object]
 
@@ -73,8 +73,8 @@ class FrontEnd:
 
         loop = asyncio.get_running_loop()
         self.waiters = Waiters(gateway, loop)
-        self.endings = Endings(gateway, loop)
-        self.following = Following(gateway, loop)
+        self.endings = EndWaiters(gateway, loop)
+        self.following = LiveOutput(gateway, loop)
 
         self.questions = Questions(gateway)
         self.history_search = HistorySearch(gateway)
@@ -101,7 +101,7 @@ class FrontEnd:
         self.tracing: Tracing | None = None  # None if tracing is off
         # A server for a local folder gives this token to all requests over its Unix socket.
         self.owner_token = ""
-        self.login: Login | None = None  # If login is on, `tokens` is this same object.
+        self.login: OidcLogin | None = None  # If login is on, `tokens` is this same object.
         gateway.has_clients = self._has_clients
 
     def _has_clients(self) -> bool:

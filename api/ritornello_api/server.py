@@ -206,9 +206,9 @@ class Server:
             _log.info("%s serves %s://%s", self.settings.node.node_id, scheme, Address(host, port))
 
     async def _start_login(self, tokens: Tokens) -> None:
-        from ritornello_api.login.oidc import Login  # noqa: PLC0415 - needs the extra `login`
+        from ritornello_api.login.oidc import OidcLogin  # noqa: PLC0415 - needs the extra `login`
 
-        login = await asyncio.to_thread(Login, self.settings.login, tokens)
+        login = await asyncio.to_thread(OidcLogin, self.settings.login, tokens)
         self.front.tokens = login
         self.front.login = login
         self.front.warnings.login_problem = lambda: login.provider.problem

@@ -19,7 +19,7 @@ _log = logging.getLogger("ritornello_cluster.outage")  # users configure this na
 
 
 @dataclass(eq=False)
-class Outage:
+class OutageDetector:
     """Detects when clients cannot use a node, and when they can again."""
 
     member: Member

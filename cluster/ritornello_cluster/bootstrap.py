@@ -17,15 +17,15 @@ from random import Random
 
 from ritornello_cluster.consensus.host import Host
 from ritornello_cluster.consensus.member import Member
-from ritornello_cluster.node_info import Introduction
+from ritornello_cluster.node_info import NodeInfo
 from ritornello_state.levels import STANDBY_LEVEL
-from ritornello_state.members import SPREAD_BITS, Listed, Members, encode_members
+from ritornello_state.members import SPREAD_BITS, MemberEntry, Members, encode_members
 
 _log = logging.getLogger("ritornello_cluster.beginning")  # users configure this name
 
 
 @dataclass(eq=False)
-class Beginning:
+class Bootstrap:
     """Creates the first list of members, while the log has none. For fields, see `Membership`."""
 
     member: Member
@@ -33,7 +33,7 @@ class Beginning:
     host: Host
     random: Random
     # Returns the introductions of this node and of all connected nodes.
-    introductions: Callable[[], Mapping[str, Introduction]]
+    introductions: Callable[[], Mapping[str, NodeInfo]]
     unreached: Callable[[Sequence[str]], str]
     is_new: bool
     agreement_s: float
@@ -127,7 +127,7 @@ class Beginning:
                 return f"{name} has `node.hold_level`"
         return ""
 
-    def _everyone(self) -> dict[str, Introduction | None]:
+    def _everyone(self) -> dict[str, NodeInfo | None]:
         """All nodes in `node.peers`, each with its introduction, or None if not connected."""
         introductions = self.introductions()
         return {name: introductions.get(name) for name in self.named}
@@ -177,7 +177,7 @@ class Beginning:
         }
 
         entries = tuple(
-            Listed(
+            MemberEntry(
                 name,
                 node.address,
                 node.disk,

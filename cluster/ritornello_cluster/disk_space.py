@@ -13,7 +13,7 @@ from collections.abc import Mapping, Sequence
 from typing import Any
 
 from ritornello_cluster.failures import NoRoom, NoRoomForSessions
-from ritornello_cluster.peer_status import Condition
+from ritornello_cluster.peer_status import PeerStatus
 from ritornello_cluster.storage.space import Shortage
 from ritornello_state import operations as op
 from ritornello_state.codec import decode
@@ -26,7 +26,7 @@ _CHANGES = frozenset(
 )
 
 
-def refusal_for(voters: Sequence[str], conditions: Mapping[str, Condition]) -> NoRoom | None:
+def refusal_for(voters: Sequence[str], conditions: Mapping[str, PeerStatus]) -> NoRoom | None:
     """Return the answer to operations with new data, or None if a majority has room for it.
 
     `conditions` has the voters that can be reached. Unreachable voters cannot acknowledge anything.

@@ -491,7 +491,7 @@ class DoubleQueue:
         return len(self._intake)
 
     def meters(self) -> dict[str, Any]:
-        """The queue's part of `NodeMeters`."""
+        """The queue's part of `NodeMetrics`."""
         return {
             "intake_operations": self.depth,
             "intake_bytes": self._intake_bytes,

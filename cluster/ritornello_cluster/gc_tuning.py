@@ -13,7 +13,7 @@ _THRESHOLDS = (10_000, 1, 10_000)
 _WORK_S = 0.1  # collect each time that applying batches has taken this long
 
 
-class Collector:
+class GcTuner:
     """Tunes the garbage collector of this process."""
 
     def __init__(self) -> None:

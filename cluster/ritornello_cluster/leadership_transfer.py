@@ -5,7 +5,7 @@ from dataclasses import dataclass
 
 from ritornello_cluster.consensus.host import Host
 from ritornello_cluster.consensus.member import Member
-from ritornello_cluster.consensus.messages import Handover, HandoverRefused
+from ritornello_cluster.consensus.messages import TransferLeadership, TransferLeadershipRefused
 
 Then = Callable[[bool], object]
 
@@ -14,7 +14,7 @@ _TIMEOUT_MAX_S = 60.0  # limit for the timeout that another node requests
 
 
 @dataclass(eq=False)
-class Handovers:
+class LeadershipTransfer:
     """Transfers leadership from this node, or asks the leader for a transfer."""
 
     member: Member
@@ -61,20 +61,20 @@ class Handovers:
         self._moved_s = self.host.time()
         self._hand_over(self._moved_s + timeout_s, self.member.term, then, to)
 
-    def on_request(self, peer: str, message: Handover) -> None:
+    def on_request(self, peer: str, message: TransferLeadership) -> None:
         """Transfer leadership at the request of another node."""
         member = self.member
 
         def report(is_done: bool) -> None:  # noqa: FBT001 - a result
             if not is_done:
-                member.send(peer, HandoverRefused(member.term, message.number))
+                member.send(peer, TransferLeadershipRefused(member.term, message.number))
 
         if not member.is_leader or message.term != member.term:
             report(False)  # noqa: FBT003 - a result
             return
         self.transfer(min(message.timeout_ms / 1000, _TIMEOUT_MAX_S), report, message.to)
 
-    def on_refused(self, message: HandoverRefused) -> None:
+    def on_refused(self, message: TransferLeadershipRefused) -> None:
         self._awaited.discard(message.number)
 
     def _followers(self, to: str) -> Iterator[str]:
@@ -96,7 +96,9 @@ class Handovers:
             return
 
         number = self._begin()
-        if not member.send(leader, Handover(member.term, number, to, round(timeout_s * 1000))):
+        if not member.send(
+            leader, TransferLeadership(member.term, number, to, round(timeout_s * 1000))
+        ):
             self._awaited.discard(number)
         deadline_s = self.host.time() + timeout_s
         self._await_leader((leader, member.term), number, deadline_s, then, to)

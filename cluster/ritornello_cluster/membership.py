@@ -13,14 +13,14 @@ from random import Random
 from typing import NamedTuple
 
 from ritornello_cluster import standbys
-from ritornello_cluster.bootstrap import Beginning
+from ritornello_cluster.bootstrap import Bootstrap
 from ritornello_cluster.consensus.guards import Guards
 from ritornello_cluster.consensus.host import Host
 from ritornello_cluster.consensus.member import Member
 from ritornello_cluster.consensus.messages import MemberChange, MemberChangeAnswered
-from ritornello_cluster.node_info import Introduction
+from ritornello_cluster.node_info import NodeInfo
 from ritornello_state.levels import STANDBY_LEVEL
-from ritornello_state.members import Listed, Members, encode_members
+from ritornello_state.members import MemberEntry, Members, encode_members
 
 _log = logging.getLogger(__name__)
 
@@ -70,7 +70,7 @@ class Membership:
         self._member = member
         members = member.log.members
         # This node's introduction, without the values that `introduce` takes from the log.
-        self._own = Introduction(
+        self._own = NodeInfo(
             address,
             member.disk,
             is_waiting=False,
@@ -83,8 +83,8 @@ class Membership:
         )
 
         self._guards = guards
-        self._peers: dict[str, Introduction] = {}
-        self._beginning = Beginning(
+        self._peers: dict[str, NodeInfo] = {}
+        self._beginning = Bootstrap(
             member,
             self._own.named,
             host,
@@ -116,7 +116,7 @@ class Membership:
 
     # Other nodes
 
-    def introduce(self) -> Introduction:
+    def introduce(self) -> NodeInfo:
         members = self._member.log.members
         level_without_list = 0 if self._own.is_new else 1
         return self._own._replace(
@@ -127,7 +127,7 @@ class Membership:
             places=self.places,
         )
 
-    def objection(self, peer: str, introduction: Introduction) -> str:
+    def objection(self, peer: str, introduction: NodeInfo) -> str:
         """Why a node is refused as a peer; empty if it is accepted."""
         members = self._member.log.members
         problem = self._standby_problem(peer, introduction)
@@ -149,7 +149,7 @@ class Membership:
             return f"{peer} has data from elsewhere: start it with an empty data directory"
         return ""
 
-    def _standby_problem(self, peer: str, introduction: Introduction) -> str:
+    def _standby_problem(self, peer: str, introduction: NodeInfo) -> str:
         """Why a peer is refused because it or this node is a standby; empty if it is not."""
         member = self._member
         self._early_standbys.discard(peer)
@@ -195,7 +195,7 @@ class Membership:
         members = self._member.log.members
         return members is not None and disk in members.removed
 
-    def on_connected(self, peer: str, introduction: Introduction) -> None:
+    def on_connected(self, peer: str, introduction: NodeInfo) -> None:
         self._peers[peer] = introduction
 
     def on_disconnected(self, peer: str) -> None:
@@ -391,7 +391,7 @@ class Membership:
             if not change.address:
                 peer = self._peers.get(node_id)
                 return members.without(node_id, 0 if peer is None else peer.disk)
-            entry = members.get(node_id) or Listed(node_id, "", 0, is_voter=False)
+            entry = members.get(node_id) or MemberEntry(node_id, "", 0, is_voter=False)
             return members.put(entry._replace(address=change.address))
 
         own_entry = members.get(own_id)
@@ -408,10 +408,10 @@ class Membership:
         return None
 
     def _next_entry(
-        self, members: Members, node_id: str, peer: Introduction, seen_index: int
-    ) -> Listed:
+        self, members: Members, node_id: str, peer: NodeInfo, seen_index: int
+    ) -> MemberEntry:
         """Return the entry that a connected node should have in the next list."""
-        entry = members.get(node_id) or Listed(node_id, peer.address, 0, is_voter=False)
+        entry = members.get(node_id) or MemberEntry(node_id, peer.address, 0, is_voter=False)
         if peer.is_standby and (entry.is_voter or members.level < STANDBY_LEVEL):
             # `objection` refuses such a standby, but it connected while the list was different.
             return entry
@@ -428,11 +428,11 @@ class Membership:
         return entry._replace(is_voter=entry.is_voter or has_caught_up)
 
 
-def _has_joined(entry: Listed) -> bool:
+def _has_joined(entry: MemberEntry) -> bool:
     return entry.is_voter or entry.disk != 0
 
 
-def _is_removed(members: Members, node_id: str, introduction: Introduction) -> bool:
+def _is_removed(members: Members, node_id: str, introduction: NodeInfo) -> bool:
     """Whether a node must not join, because its disk was removed from the cluster.
 
     The disk still has its votes and entries. So it may join as a learner if the node was added

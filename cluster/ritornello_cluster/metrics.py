@@ -50,7 +50,7 @@ _TURN_S = 0.002  # how long `survey` may read themes before it lets the event lo
 
 
 @dataclass(frozen=True, slots=True)
-class PeerMeters:
+class PeerMetrics:
     """A node's metrics about another member."""
 
     is_connected: bool
@@ -59,7 +59,7 @@ class PeerMeters:
 
 
 @dataclass(frozen=True, slots=True)
-class NodeMeters:
+class NodeMetrics:
     """All metrics of one node: current values, and counters since its start."""
 
     # Consensus
@@ -120,12 +120,12 @@ class NodeMeters:
 
     # The network
     transport: Mapping[str, int]
-    peers: Mapping[str, PeerMeters]
+    peers: Mapping[str, PeerMetrics]
 
     has_erased_data: bool = False  # see `scrubbing`
 
 
-class ThemeMeters(NamedTuple):
+class ThemeMetrics(NamedTuple):
     theme: int
     stored: int
     ready: int
@@ -145,7 +145,7 @@ class Survey(NamedTuple):
     parked: int
     done: int
     oldest_due_s: float  # the maximum of all themes that are not paused
-    busiest: Sequence[ThemeMeters]
+    busiest: Sequence[ThemeMetrics]
 
 
 async def survey(machine: StateMachine, now_ms: int, *, busiest: int) -> Survey:
@@ -192,9 +192,9 @@ async def survey(machine: StateMachine, now_ms: int, *, busiest: int) -> Survey:
     )
 
 
-def _meters(theme: Theme, oldest_due_ms: int) -> ThemeMeters:
+def _meters(theme: Theme, oldest_due_ms: int) -> ThemeMetrics:
     counts = theme.counts
-    return ThemeMeters(
+    return ThemeMetrics(
         theme.theme_id,
         theme.stored,
         counts[READY],

@@ -34,11 +34,11 @@ from ritornello_cluster.failures import (
     SettingsError,
     Stopping,
 )
-from ritornello_cluster.gc_tuning import Collector
+from ritornello_cluster.gc_tuning import GcTuner
 from ritornello_cluster.history.keeper import Keeper
 from ritornello_cluster.history.writer import HistoryThread, Writer
 from ritornello_cluster.membership import Change
-from ritornello_cluster.metrics import NodeMeters, Survey, survey
+from ritornello_cluster.metrics import NodeMetrics, Survey, survey
 from ritornello_cluster.network.errors import (
     BindError,
     MalformedPayloadError,
@@ -50,7 +50,7 @@ from ritornello_cluster.network.settings import Address, addresses_in
 from ritornello_cluster.network.settings import Identity as NetworkIdentity
 from ritornello_cluster.network.tls import TlsSource
 from ritornello_cluster.network.transport import Greeter, Transport, check_security
-from ritornello_cluster.node_info import Introduction
+from ritornello_cluster.node_info import NodeInfo
 from ritornello_cluster.recovery import align, check_presence
 from ritornello_cluster.replica import Replica
 from ritornello_cluster.reports import MemberStatus, Status
@@ -105,7 +105,7 @@ class Node(Greeter):
 
     def __init__(self, settings: NodeSettings, listener: Listener | None = None) -> None:
         self.settings = settings
-        # What this node's front end tells the front ends of the other members, see `Condition`.
+        # What this node's front end tells the front ends of the other members, see `PeerStatus`.
         self.notes = b""
         self._listener = listener
 
@@ -130,7 +130,7 @@ class Node(Greeter):
 
         self._is_copying = False
         self._loading: StateFile | None = None
-        self._collector: Collector | None = None
+        self._collector: GcTuner | None = None
         # The ids of the members, as of the last comparison with the settings.
         self._compared_ids: list[str] = []
         self._disk_is_new = False
@@ -201,7 +201,7 @@ class Node(Greeter):
         self._history = history
 
         if settings.tunes_collector:
-            self._collector = Collector()
+            self._collector = GcTuner()
         self._disk_is_new = recovered.disk.is_new
 
         # The node needs a transport only if its settings or its state name peers, or if other nodes
@@ -729,7 +729,7 @@ class Node(Greeter):
     def status(self) -> Status:
         return reports.status(self.replica, self.journal)
 
-    def meters(self) -> NodeMeters:
+    def meters(self) -> NodeMetrics:
         """All metrics of this node. Cheap."""
         metrics = reports.meters(self.replica, self.journal, self._transport, self.members())
         return replace(metrics, has_erased_data=bool(self._scrubber and self._scrubber.is_due))
@@ -764,10 +764,10 @@ class Node(Greeter):
 
     # Callbacks of the transport
 
-    def introduce(self) -> Introduction:
+    def introduce(self) -> NodeInfo:
         return self.replica.introduce()
 
-    def check_unknown(self, node_id: str, introduction: Introduction) -> None:
+    def check_unknown(self, node_id: str, introduction: NodeInfo) -> None:
         if self.replica.membership.has_removed(introduction.disk):
             raise Refused(Reason.REMOVED, f"{node_id!a} was removed from the cluster")
 
@@ -783,7 +783,7 @@ class Node(Greeter):
         _log.info("the clock was corrected: %s tries to join again", self.settings.node_id)
         return incarnation
 
-    def check_peer(self, peer: str, introduction: Introduction) -> None:
+    def check_peer(self, peer: str, introduction: NodeInfo) -> None:
         objection = self.replica.membership.objection(peer, introduction)
         if objection:
             members = self.replica.member.log.members

@@ -16,7 +16,7 @@ _TEXT_CHARS_MAX = 1000
 _NAMED_MAX = 100
 
 
-class Introduction(NamedTuple):
+class NodeInfo(NamedTuple):
     """A node's information about itself at one moment."""
 
     address: str  # the node's address for other nodes, from its own settings
@@ -33,21 +33,21 @@ class Introduction(NamedTuple):
     holds_level: bool = False  # the cluster must keep its level; earlier releases ignore this
     is_standby: bool = False  # the node has `node.standby`
     cluster_level: int = 0  # the level of the node's cluster; 0: unknown
-    # See `peer_status`; a node that sends this also understands `Report` messages.
+    # See `peer_status`; a node that sends this also understands `StatusReport` messages.
     condition: bytes = b""
 
 
-NOBODY = Introduction("", 0, is_waiting=False)
+NOBODY = NodeInfo("", 0, is_waiting=False)
 
 
-def pack(introduction: Introduction) -> dict[str, Any]:
+def pack(introduction: NodeInfo) -> dict[str, Any]:
     """Convert to the map to send. The wall clock has its own field in the message."""
     values = introduction._asdict()
     del values["wall_ms"]
     return values
 
 
-def unpack(values: object, wall_ms: object) -> Introduction:
+def unpack(values: object, wall_ms: object) -> NodeInfo:
     """Decode a peer's introduction. Missing and invalid values get their defaults."""
     fields = values if isinstance(values, dict) else {}
     node_ids = fields.get("named")
@@ -58,7 +58,7 @@ def unpack(values: object, wall_ms: object) -> Introduction:
         addresses = {}
     condition = fields.get("condition")
 
-    return Introduction(
+    return NodeInfo(
         address=_text(fields.get("address")),
         disk=_number(fields.get("disk"), _NUMBER_MAX),
         is_waiting=fields.get("is_waiting") is True,

@@ -19,7 +19,7 @@ _CHARS_MAX = 1000
 _NOTES_BYTES_MAX = 16 * KIB
 
 
-class Condition(NamedTuple):
+class PeerStatus(NamedTuple):
     """A node's condition at one moment. Unknown values are None."""
 
     version: str | None = None
@@ -32,19 +32,19 @@ class Condition(NamedTuple):
     disk_bytes: int | None = None
     # Which data the disk has no space for: see `disk_space.Shortage`.
     shortage: int | None = None
-    # The notes of the node's front end for other members. Sent only in `Report` messages, not when
-    # the nodes connect.
+    # The notes of the node's front end for other members. Sent only in `StatusReport` messages, not
+    # when the nodes connect.
     notes: bytes | None = None
     connected: tuple[str, ...] | None = None  # the peers that the node is connected to
-    # Whether the node has clients that may wait for changes. Sent only in `Report` messages.
+    # Whether the node has clients that may wait for changes. Sent only in `StatusReport` messages.
     has_clients: bool | None = None
 
-    def without_moment(self) -> "Condition":
+    def without_moment(self) -> "PeerStatus":
         """Return a copy without short-lived values, for a node that is not connected."""
         return self._replace(is_ready=None, problem=None, lag=None, shortage=None, connected=None)
 
 
-UNKNOWN = Condition()
+UNKNOWN = PeerStatus()
 
 
 @cache
@@ -55,12 +55,12 @@ def version() -> str:
         return "unknown"
 
 
-def pack(condition: Condition) -> bytes:
+def pack(condition: PeerStatus) -> bytes:
     packed: bytes = msgpack.packb(condition._asdict())
     return packed
 
 
-def unpack(data: bytes) -> Condition:
+def unpack(data: bytes) -> PeerStatus:
     """Decode a peer's condition. Missing and invalid values are None."""
     try:
         values = msgpack.unpackb(data)
@@ -72,7 +72,7 @@ def unpack(data: bytes) -> Condition:
     fields: dict[str, Any] = values if isinstance(values, dict) else {}
     ready = fields.get("is_ready")
     has_clients = fields.get("has_clients")
-    return Condition(
+    return PeerStatus(
         version=_text(fields.get("version")),
         started_ms=_number(fields.get("started_ms"), TIME_MAX_MS),
         is_ready=ready if isinstance(ready, bool) else None,

@@ -17,7 +17,7 @@ from random import Random
 from time import perf_counter
 from typing import Final, Protocol
 
-from ritornello_cluster.availability import Outage
+from ritornello_cluster.availability import OutageDetector
 from ritornello_cluster.checkpoints import Checkpoints, CheckpointSettings, Store
 from ritornello_cluster.clock import COMPARE_S, Clock
 from ritornello_cluster.consensus import messages
@@ -31,14 +31,14 @@ from ritornello_cluster.double_queue import Batch, Callback, DoubleQueue, QueueS
 from ritornello_cluster.error_text import reason_of
 from ritornello_cluster.failures import RemovedError
 from ritornello_cluster.histogram import Histogram
-from ritornello_cluster.history.backfill import Copying
+from ritornello_cluster.history.backfill import Backfill
 from ritornello_cluster.history.keeper import Keeper
-from ritornello_cluster.leadership_transfer import Handovers
+from ritornello_cluster.leadership_transfer import LeadershipTransfer
 from ritornello_cluster.membership import Membership
 from ritornello_cluster.memory import may_replace
 from ritornello_cluster.metrics import DURATION_BUCKETS_S, LATENCY_BUCKETS_S
-from ritornello_cluster.node_info import NOBODY, Introduction
-from ritornello_cluster.peer_status import UNKNOWN, Condition, pack, unpack
+from ritornello_cluster.node_info import NOBODY, NodeInfo
+from ritornello_cluster.peer_status import UNKNOWN, PeerStatus, pack, unpack
 from ritornello_cluster.read_index import ReadIndex
 from ritornello_cluster.reaper import Reaper
 from ritornello_cluster.snapshots import Snapshots
@@ -222,7 +222,7 @@ class Replica:
         self.queue.begin_read_index = self._begin_read_index
 
         timeout_s = 2 * settings.consensus.election_timeout_max_ms / 1000
-        self.handovers = Handovers(
+        self.handovers = LeadershipTransfer(
             self.member,
             host,
             stall_s=timeout_s,
@@ -240,7 +240,7 @@ class Replica:
         )
 
         self.snapshots = Snapshots(self, store, host, settings.checkpoint)
-        self.outage = Outage(
+        self.outage = OutageDetector(
             self.member, self.membership, self.snapshots, self.queue, host, timeout_s=timeout_s
         )
         self.checkpoints = Checkpoints(
@@ -248,9 +248,9 @@ class Replica:
         )
 
         self._history = history
-        self._copying: Copying | None = None
+        self._copying: Backfill | None = None
         if history is not None:
-            self._copying = Copying(history, host, self.member.send, incarnation)
+            self._copying = Backfill(history, host, self.member.send, incarnation)
             self.checkpoints.sync_history = history.sync
 
         # Progress through the log
@@ -290,13 +290,13 @@ class Replica:
         self.on_periodic_check: Callable[[], object] = lambda: None  # set by `Node`
         self.on_relayed: Callable[[bytes], object] = lambda _: None  # must not raise
         self._logged_index = 0  # last entry that `on_logged` has seen
-        self.describe: Callable[[], Condition] = lambda: UNKNOWN  # set by `Node`
+        self.describe: Callable[[], PeerStatus] = lambda: UNKNOWN  # set by `Node`
         # Whether this node has clients that may wait for changes.
         self.has_clients: Callable[[], bool] = lambda: False
         self._had_clients = False  # what `has_clients` has last returned
 
         # Peers
-        self.conditions: dict[str, Condition] = {}  # by peer, if the peer sends its condition
+        self.conditions: dict[str, PeerStatus] = {}  # by peer, if the peer sends its condition
         self.startup = Startup(self.member, self.conditions, host)
         self.standby_lags = Lags(self.member)
         self._has_reported_removal = False
@@ -381,19 +381,17 @@ class Replica:
         return True
 
     def transfer(self, timeout_s: float, then: Callable[[bool], object], to: str = "") -> None:
-        """Transfer leadership, see `Handovers.transfer`."""
+        """Transfer leadership, see `LeadershipTransfer.transfer`."""
         self.handovers.transfer(timeout_s, then, to)
 
     # Network
 
-    def introduce(self) -> Introduction:
+    def introduce(self) -> NodeInfo:
         """Build the introduction for a peer. It must be short, so details follow in reports."""
         condition = pack(self.describe().without_moment()._replace(notes=None))
         return self.membership.introduce()._replace(condition=condition)
 
-    def on_connected(
-        self, peer: str, incarnation: int, introduction: Introduction = NOBODY
-    ) -> None:
+    def on_connected(self, peer: str, incarnation: int, introduction: NodeInfo = NOBODY) -> None:
         self._streams.pop(peer, None)
         self.membership.on_connected(peer, introduction)
         if introduction.wall_ms:
@@ -544,21 +542,21 @@ class Replica:
                 self._read_index.on_response(peer, message)
             case messages.Declined():
                 self.queue.on_declined(message.stream, message.position)
-            case messages.Offer():
+            case messages.SnapshotOffer():
                 self.snapshots.on_offer(peer, message)
-            case messages.Chunk():
+            case messages.SnapshotChunk():
                 self.snapshots.on_chunk(peer, message)
-            case messages.ChunkWritten():
+            case messages.SnapshotChunkWritten():
                 self.snapshots.on_chunk_written(peer, message)
-            case messages.Installed():
+            case messages.SnapshotInstalled():
                 self.snapshots.on_installed(peer, message)
-            case messages.Handover():
+            case messages.TransferLeadership():
                 self.handovers.on_request(peer, message)
-            case messages.HandoverRefused():
+            case messages.TransferLeadershipRefused():
                 self.handovers.on_refused(message)
-            case messages.Reading():
+            case messages.ClockSample():
                 self.clock.add_reading(peer, message.wall_ms)
-            case messages.Report():
+            case messages.StatusReport():
                 self.conditions[peer] = unpack(message.data)
                 # An earlier release does not report this, so assume that it has clients.
                 has_clients = self.conditions[peer].has_clients is not False
@@ -990,7 +988,7 @@ class Replica:
 
         member = self.member
         if member.log.members is not None:  # without a list, a peer may run an earlier release
-            reading = messages.Reading(member.term, self.clock.wall_ms())
+            reading = messages.ClockSample(member.term, self.clock.wall_ms())
             for peer in member.others:
                 member.send(peer, reading)
         self._report_to(list(self.conditions))
@@ -1011,7 +1009,7 @@ class Replica:
     def _report_to(self, peers: list[str]) -> None:
         if peers:
             condition = self.describe()._replace(has_clients=self._had_clients)
-            report = messages.Report(self.member.term, pack(condition))
+            report = messages.StatusReport(self.member.term, pack(condition))
             for peer in peers:
                 self.member.send(peer, report)
 

@@ -5,15 +5,15 @@ from collections.abc import Container, Iterable
 from dataclasses import dataclass
 from typing import Literal
 
-from ritornello_cluster.metrics import NodeMeters, PeerMeters
+from ritornello_cluster.metrics import NodeMetrics, PeerMetrics
 from ritornello_cluster.network.transport import Transport
-from ritornello_cluster.peer_status import UNKNOWN, Condition, version
+from ritornello_cluster.peer_status import UNKNOWN, PeerStatus, version
 from ritornello_cluster.replica import Replica
 from ritornello_cluster.settings import NodeSettings
 from ritornello_cluster.storage.journal import Journal
 from ritornello_cluster.storage.space import Space
 from ritornello_cluster.storage.state_file import StateFile
-from ritornello_state.members import Listed
+from ritornello_state.members import MemberEntry
 
 
 @dataclass(frozen=True, slots=True)
@@ -46,7 +46,7 @@ class MemberStatus:
     is_leader: bool
     log_index: int | None  # last index of the member's log; None if unknown
     clock_off_ms: int | None = None  # how far the member's wall clock is ahead of the median
-    condition: Condition = UNKNOWN  # what the member has last reported
+    condition: PeerStatus = UNKNOWN  # what the member has last reported
     is_standby: bool = False
     is_in_other_cluster: bool = False  # what its address claims, without authentication
 
@@ -68,7 +68,7 @@ def members(
         addresses = {settings.node_id: settings.peers.get(settings.node_id, ""), **settings.others}
         # An empty node knows of no votes. Operators take a vote as proof that a node has the data.
         listed = [
-            Listed(name, str(addresses[name]), 0, member.has_vote(name))
+            MemberEntry(name, str(addresses[name]), 0, member.has_vote(name))
             for name in sorted(addresses)
         ]
     else:
@@ -108,14 +108,14 @@ def members(
 
 def condition(
     replica: Replica, started_ms: int, space: Space, file: StateFile, journal: Journal
-) -> Condition:
+) -> PeerStatus:
     """This node's condition, to send to its peers."""
     member = replica.member
     space.refresh()
     checkpoints = replica.checkpoints
     errors = (checkpoints.full_error, journal.full_error, journal.upkeep_error)
     shortage = space.shortage(*_needs(replica, file, journal), *errors)
-    return Condition(
+    return PeerStatus(
         version=version(),
         started_ms=started_ms,
         is_ready=replica.is_ready,
@@ -185,11 +185,11 @@ def meters(
     journal: Journal,
     transport: Transport | None,
     listed: Iterable[MemberStatus],
-) -> NodeMeters:
+) -> NodeMetrics:
     member = replica.member
     machine = replica.machine
     counters = journal.counters
-    return NodeMeters(
+    return NodeMetrics(
         is_ready=replica.is_ready,
         is_leader=replica.is_leader,
         has_leader=member.leader is not None,
@@ -231,9 +231,9 @@ def meters(
     )
 
 
-def _peer_meters(replica: Replica, transport: Transport | None) -> dict[str, PeerMeters]:
+def _peer_meters(replica: Replica, transport: Transport | None) -> dict[str, PeerMetrics]:
     return {
-        peer: PeerMeters(
+        peer: PeerMetrics(
             progress.is_connected,
             0 if transport is None else transport.buffered_bytes(peer),
             progress.match_index if replica.is_leader else None,

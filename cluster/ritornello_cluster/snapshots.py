@@ -18,7 +18,12 @@ from typing import NamedTuple
 
 from ritornello_cluster.checkpoints import Arrival, CheckpointSettings, Copy, Owner, Store
 from ritornello_cluster.consensus.host import Host
-from ritornello_cluster.consensus.messages import Chunk, ChunkWritten, Installed, Offer
+from ritornello_cluster.consensus.messages import (
+    SnapshotChunk,
+    SnapshotChunkWritten,
+    SnapshotInstalled,
+    SnapshotOffer,
+)
 from ritornello_cluster.storage.errors import DiskFullError, StorageError, TooLargeError
 from ritornello_state import StateMachine
 
@@ -56,7 +61,7 @@ class _Receiving:
     """A transfer from a leader."""
 
     leader: str
-    offer: Offer
+    offer: SnapshotOffer
     arrival: Arrival
     offset: int = 0  # how many bytes were received
     written_offset: int = 0
@@ -144,10 +149,12 @@ class Snapshots:
 
     def _send_offer(self, peer: str, sending: _Sending, copy: Copy) -> None:
         term = self._owner.member.term
-        offer = Offer(term, sending.number, copy.index, copy.term, copy.size_bytes, copy.digest)
+        offer = SnapshotOffer(
+            term, sending.number, copy.index, copy.term, copy.size_bytes, copy.digest
+        )
         self._owner.member.send(peer, offer)
 
-    def on_chunk_written(self, peer: str, message: ChunkWritten) -> None:
+    def on_chunk_written(self, peer: str, message: SnapshotChunkWritten) -> None:
         """Send the next chunks, because the follower has written those before `offset`."""
         sending = self._sending.get(peer)
         if sending is None or sending.number != message.transfer or sending.copy is None:
@@ -181,9 +188,11 @@ class Snapshots:
                 peer, f"a copy of the checkpoint for {peer} could not be read: {data}"
             )
             return
-        self._owner.member.send(peer, Chunk(self._owner.member.term, sending.number, offset, data))
+        self._owner.member.send(
+            peer, SnapshotChunk(self._owner.member.term, sending.number, offset, data)
+        )
 
-    def on_installed(self, peer: str, message: Installed) -> None:
+    def on_installed(self, peer: str, message: SnapshotInstalled) -> None:
         """End a transfer: the follower has installed the snapshot, needs none, or has failed."""
         sending = self._sending.get(peer)
         member = self._owner.member
@@ -280,20 +289,22 @@ class Snapshots:
 
     # The follower's side
 
-    def on_offer(self, leader: str, offer: Offer) -> None:
+    def on_offer(self, leader: str, offer: SnapshotOffer) -> None:
         """Accept a snapshot if it is ahead of this node."""
         member = self._owner.member
         if offer.term < member.term or leader != member.leader or self._is_installing:
             return
         if offer.snapshot_index <= member.committed_index:
-            member.send(leader, Installed(member.term, offer.transfer, member.committed_index))
+            member.send(
+                leader, SnapshotInstalled(member.term, offer.transfer, member.committed_index)
+            )
             return
 
         # The leader repeats an offer that got no answer. Tell it how far the transfer has come.
         receiving = self._receiving
         if receiving is not None and (receiving.leader, receiving.offer) == (leader, offer):
             written_offset = receiving.written_offset
-            member.send(leader, ChunkWritten(member.term, offer.transfer, written_offset))
+            member.send(leader, SnapshotChunkWritten(member.term, offer.transfer, written_offset))
             return
         if receiving is not None and receiving.is_whole:
             return  # another snapshot is being verified, and will be answered
@@ -302,9 +313,9 @@ class Snapshots:
         self.offered_bytes = offer.size_bytes
         arrival = self._store.begin_arrival(offer.size_bytes)
         self._receiving = _Receiving(leader, offer, arrival)
-        member.send(leader, ChunkWritten(member.term, offer.transfer, 0))
+        member.send(leader, SnapshotChunkWritten(member.term, offer.transfer, 0))
 
-    def on_chunk(self, leader: str, chunk: Chunk) -> None:
+    def on_chunk(self, leader: str, chunk: SnapshotChunk) -> None:
         """Write a chunk if it is the next chunk of the transfer."""
         receiving = self._receiving
         if (
@@ -339,7 +350,7 @@ class Snapshots:
         offer = receiving.offer
         # Answer after the last chunk too, so that the leader knows that this node loads the
         # snapshot.
-        member.send(receiving.leader, ChunkWritten(member.term, offer.transfer, offset))
+        member.send(receiving.leader, SnapshotChunkWritten(member.term, offer.transfer, offset))
         if offset == offer.size_bytes and not receiving.is_whole:
             receiving.is_whole = True
             receiving.arrival.verify(
@@ -398,7 +409,7 @@ class Snapshots:
             offer.size_bytes,
             offer.snapshot_index,
         )
-        answer = Installed(member.term, offer.transfer, offer.snapshot_index)
+        answer = SnapshotInstalled(member.term, offer.transfer, offer.snapshot_index)
         member.send(receiving.leader, answer)
 
     def _refuse(self, receiving: _Receiving, problem: str) -> None:
@@ -408,7 +419,7 @@ class Snapshots:
         if problem:
             _log.error("%s cannot install a snapshot: %s", member.node_id, problem)
         self._drop()
-        answer = Installed(member.term, receiving.offer.transfer, member.committed_index)
+        answer = SnapshotInstalled(member.term, receiving.offer.transfer, member.committed_index)
         member.send(receiving.leader, answer)
 
     def _drop(self) -> None:

@@ -8,14 +8,14 @@ from collections import deque
 from collections.abc import Collection
 
 from ritornello_cluster.consensus.member import Member
-from ritornello_cluster.node_info import Introduction
+from ritornello_cluster.node_info import NodeInfo
 from ritornello_state.levels import STANDBY_LEVEL
 
 _SAMPLE_S = 1.0
 _SAMPLES_MAX = 3600
 
 
-def level_problem(standby: str, other: Introduction) -> str:
+def level_problem(standby: str, other: NodeInfo) -> str:
     """Why a standby cannot work with another node; empty if it can.
 
     Both of them check this, because an earlier release would give the standby a vote.

@@ -14,7 +14,7 @@ from collections.abc import Mapping
 
 from ritornello_cluster.consensus.host import Host
 from ritornello_cluster.consensus.member import Member
-from ritornello_cluster.peer_status import Condition
+from ritornello_cluster.peer_status import PeerStatus
 
 # Twice the time for which Kubernetes caches names. A fault that lasts longer is not worth waiting
 # for, because the node can serve its clients.
@@ -24,7 +24,7 @@ WAIT_MAX_S = 60.0
 class Startup:
     """A node's wait for its connections, from its start until it is ready for the first time."""
 
-    def __init__(self, member: Member, conditions: Mapping[str, Condition], host: Host) -> None:
+    def __init__(self, member: Member, conditions: Mapping[str, PeerStatus], host: Host) -> None:
         """`conditions` always has the latest condition of each peer."""
         self._member = member
         self._conditions = conditions

@@ -8,7 +8,7 @@ from collections.abc import Callable, Coroutine
 from concurrent.futures import Future
 from typing import Any, TypeVar
 
-from ritornello.core.consumer import Conversation
+from ritornello.core.consumer import Consumer
 from ritornello.core.core import Core
 from ritornello.core.frames import Message
 from ritornello.core.mailbox import Mailbox
@@ -32,7 +32,7 @@ def running_loop() -> asyncio.AbstractEventLoop | None:
         return None
 
 
-class LoopFront:
+class LoopBridge:
     """Passes requests from event loops to a core."""
 
     def __init__(self, core: Core) -> None:
@@ -52,7 +52,7 @@ class LoopFront:
             self._mailboxes = {**open_mailboxes, loop: mailbox}
         return mailbox
 
-    async def ask(self, request: Request, home: Conversation | None = None) -> Message:
+    async def ask(self, request: Request, home: Consumer | None = None) -> Message:
         loop = asyncio.get_running_loop()
         future: asyncio.Future[Message] = loop.create_future()
         mailbox = self._mailboxes.get(loop) or self._mailbox_of(loop)
@@ -107,13 +107,13 @@ class LoopFront:
         return lost
 
 
-class ThreadFront:
+class ThreadBridge:
     """Connects threads with the core. The coroutines block the thread, and use no event loop."""
 
     def __init__(self, core: Core) -> None:
         self.core = core
 
-    async def ask(self, request: Request, home: Conversation | None = None) -> Message:
+    async def ask(self, request: Request, home: Consumer | None = None) -> Message:
         """Send a request, and return the answer. Raises `RitornelloError`."""
         answer: queue.SimpleQueue[Message | RitornelloError] = queue.SimpleQueue()
         request.done = answer.put
@@ -150,7 +150,7 @@ class ThreadFront:
             raise
 
 
-Front = LoopFront | ThreadFront
+Front = LoopBridge | ThreadBridge
 
 
 def _get(answer: queue.SimpleQueue[T]) -> T:

@@ -15,7 +15,7 @@ import msgspec
 
 from ritornello import fields as build
 from ritornello import rest
-from ritornello.bridge import Front, LoopFront, ThreadFront
+from ritornello.bridge import Front, LoopBridge, ThreadBridge
 from ritornello.calls import (
     Calls,
     Operations,
@@ -159,7 +159,7 @@ class ClientBase(Generic[S]):
             front = self._front
             if front is None or (front.core.is_in_parent and not front.core.is_closed):
                 core = self._make_core() if self._owner is None else self._owner.core
-                front = ThreadFront(core) if self._blocks else LoopFront(core)
+                front = ThreadBridge(core) if self._blocks else LoopBridge(core)
                 self._front = front
                 # The client and its sessions have references to the front. So when the front is
                 # garbage-collected, nothing uses the core any longer, and the core can be closed.

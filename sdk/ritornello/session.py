@@ -5,7 +5,7 @@ from collections.abc import Callable, Coroutine, Generator
 from typing import Any, ClassVar, Generic, Self, TypeVar
 
 from ritornello import fields as build
-from ritornello.bridge import Front, LoopFront
+from ritornello.bridge import Front, LoopBridge
 from ritornello.core.requests import Held
 from ritornello.errors import LeaseLost
 from ritornello.fields import Data, Seconds, StoreCause
@@ -41,7 +41,7 @@ class Session(HeldSession):
     def __init__(self, front: Front, held: Held, view: SessionView) -> None:
         """Not for users: a `Client` or a `Worker` makes it."""
         super().__init__(front, held, view)
-        assert isinstance(front, LoopFront)  # noqa: S101 - mypy needs the type
+        assert isinstance(front, LoopBridge)  # noqa: S101 - mypy needs the type
         self._watch = front.watch
 
         self._task: asyncio.Task[Any] | None = None

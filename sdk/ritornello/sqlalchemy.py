@@ -35,7 +35,7 @@ from ritornello.functions.calling.starter import Startable
 from ritornello.functions.execution.current import CurrentRun
 from ritornello.functions.hooks import Hooks, NotDone
 from ritornello.outbox.databases import LIMIT_LOCKS
-from ritornello.outbox.relay_scheduler import Courier
+from ritornello.outbox.relay_scheduler import RelayScheduler
 from ritornello.outbox.rows import NAME, TABLE, Row, check_place, row_of
 from ritornello.verdicts import Park
 
@@ -61,7 +61,9 @@ class Outbox:
         self._app = app
         self._engine = engine.sync_engine if isinstance(engine, AsyncEngine) else engine
         self._table = _table_in(metadata)
-        self._courier = Courier(app, partial(_Table, self._table, self._engine), _TEST_ADVICE)
+        self._courier = RelayScheduler(
+            app, partial(_Table, self._table, self._engine), _TEST_ADVICE
+        )
         # Whether each session or connection has written a row since its last transaction ended.
         self._has_rows: WeakKeyDictionary[Session | Connection, bool] = WeakKeyDictionary()
         app.add_hooks(self._courier)

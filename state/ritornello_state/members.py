@@ -24,7 +24,7 @@ _FIELDS: Final = (str, str, int, bool)
 _RANDOM_ID: Final = re.compile("[0-9a-f]{16}")
 
 
-class Listed(NamedTuple):
+class MemberEntry(NamedTuple):
     """One member."""
 
     node_id: str
@@ -39,11 +39,11 @@ class Members(NamedTuple):
 
     cluster: str  # random id, created at bootstrap
     level: int  # features and formats that all members support
-    listed: tuple[Listed, ...]
+    listed: tuple[MemberEntry, ...]
     # The `disk` of each removed member. A node with such a disk cannot rejoin by itself.
     removed: tuple[int, ...] = ()
 
-    def get(self, node_id: str) -> Listed | None:
+    def get(self, node_id: str) -> MemberEntry | None:
         for member in self.listed:
             if member.node_id == node_id:
                 return member
@@ -65,7 +65,7 @@ class Members(NamedTuple):
         )
         return self.cluster, self.level, listed, self.removed
 
-    def put(self, member: Listed) -> "Members":
+    def put(self, member: MemberEntry) -> "Members":
         """Return a copy with this member added, or replaced if its id is already listed."""
         others = [other for other in self.listed if other.node_id != member.node_id]
         removed = tuple(disk for disk in self.removed if disk != member.disk)
@@ -119,7 +119,7 @@ def members_of(values: Any) -> Members:  # noqa: ANN401 - any decoded value
             and all(type(disk) is int for disk in removed)
         ):
             members = tuple(
-                Listed(node_id, address, max(disk, ~disk), is_voter, is_standby=disk < 0)
+                MemberEntry(node_id, address, max(disk, ~disk), is_voter, is_standby=disk < 0)
                 for node_id, address, disk, is_voter in listed
             )
 

@@ -9,10 +9,10 @@ its theme and its consumer, and these know sessions only by id.
 from typing import ClassVar, Final, NamedTuple
 
 from ritornello_state.containers.blocks import Blocks
-from ritornello_state.containers.group_queues import Groups
-from ritornello_state.containers.id_index import Roll
+from ritornello_state.containers.group_queues import GroupQueues
+from ritornello_state.containers.id_index import IdIndex
 from ritornello_state.containers.ordered_ints import OrderedInts
-from ritornello_state.containers.sharded_dict import Shards
+from ritornello_state.containers.sharded_dict import ShardedDict
 from ritornello_state.errors import Failure
 from ritornello_state.limits import (
     CHUNK_OVERHEAD_BYTES,
@@ -34,7 +34,7 @@ from ritornello_state.limits import (
 from ritornello_state.operations import Cause
 from ritornello_state.policy import DEFAULT_POLICY, Defaults, Policy
 from ritornello_state.results import Result, weight
-from ritornello_state.size_accounting import Discounts
+from ritornello_state.size_accounting import SizeDiscounts
 from ritornello_state.transitions import ACTIVE, DONE, NOTHING, READY, STORED, WAITING, Phase
 
 # The kinds of records, in the order of a checkpoint: records refer only to earlier ones.
@@ -154,14 +154,14 @@ class Theme(Record):
         self.started_us = 0
 
         # By the ids of sessions with a group. For a packed session, only the group's name is kept.
-        self.grouped: Shards[int, SessionGroup] = Shards()
+        self.grouped: ShardedDict[int, SessionGroup] = ShardedDict()
         self.packed_groups = Blocks()
 
         # Derived from the sessions, and not stored:
-        self.keys: Shards[bytes, int] = Shards()  # key -> id, except for packed results
+        self.keys: ShardedDict[bytes, int] = ShardedDict()  # key -> id, except for packed results
         # priority << 128 | due_ms << 64 | id; at most the first session of each group
         self.ready = OrderedInts()
-        self.groups = Groups(self.ready, 0)
+        self.groups = GroupQueues(self.ready, 0)
         # time of parking << 64 | id. A parked schedule is left out, because it must not expire
         # unnoticed.
         self.parked = OrderedInts()
@@ -171,13 +171,13 @@ class Theme(Record):
         self.counts = [0] * len(Phase)  # number of sessions by phase
         self.size_bytes = 0
         self.done_bytes = 0  # the part of `size_bytes` that belongs to results
-        self.discounts = Discounts()  # on `done_bytes`
+        self.discounts = SizeDiscounts()  # on `done_bytes`
         # The size of all results since this node loaded the theme. Only forecasts use it.
         self.finished_bytes = 0
 
         self.history = 0  # a `History`, from the policy or the deciding declaration
         self.keep_ms = 0  # copied from the deciding declaration
-        self.roll = Roll()  # ids of the theme's sessions, and of some removed sessions
+        self.roll = IdIndex()  # ids of the theme's sessions, and of some removed sessions
 
     def group_of(self, session_id: int) -> str:
         """The name of a session's group, or empty."""

@@ -15,7 +15,7 @@ from ritornello_state.levels import DENSE_LEVEL, RESULTS_LEVEL
 _GROUP_DISCOUNT_BYTES: Final = limits.GROUP_OVERHEAD_BYTES - limits.DENSE_GROUP_BYTES
 
 
-class Discounts:
+class SizeDiscounts:
     """The sum of the discounts of some records. `by` is 1 to add a record, and -1 to remove it."""
 
     __slots__ = ("level_10_bytes", "level_12_bytes")
@@ -29,7 +29,7 @@ class Discounts:
             return self.level_12_bytes
         return self.level_10_bytes if level >= RESULTS_LEVEL else 0
 
-    def add(self, other: "Discounts", by: int) -> None:
+    def add(self, other: "SizeDiscounts", by: int) -> None:
         self.level_10_bytes += by * other.level_10_bytes
         self.level_12_bytes += by * other.level_12_bytes
 

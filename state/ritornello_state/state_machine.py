@@ -14,10 +14,10 @@ from typing import Any, Final
 
 from ritornello_state import codec
 from ritornello_state import operations as op
-from ritornello_state.apply.admin_operations import Upkeep
+from ritornello_state.apply.admin_operations import AdminOperations
 from ritornello_state.apply.inboxes import Loss, RemovedRun
-from ritornello_state.apply.session_operations import Executor
-from ritornello_state.apply.worker_operations import Declaring
+from ritornello_state.apply.session_operations import SessionOperations
+from ritornello_state.apply.worker_operations import WorkerOperations
 from ritornello_state.checkpoints import layout
 from ritornello_state.checkpoints.change_tracker import Capture
 from ritornello_state.ended import Ended
@@ -161,11 +161,11 @@ class StateMachine:
         """Start with an empty state, or take over `tables` from the caller."""
         tables = Tables(limits) if tables is None else tables
         self._tables = tables
-        executor = Executor(tables)
+        executor = SessionOperations(tables)
         self._executor = executor
-        upkeep = Upkeep(tables)
+        upkeep = AdminOperations(tables)
         self._upkeep = upkeep
-        declaring = Declaring(tables, upkeep)
+        declaring = WorkerOperations(tables, upkeep)
         self._declaring = declaring
         # `Applied.runs` of the last batch, for the code that responds to its operations
         self.last_runs: tuple[Move | Ended, ...] = ()

@@ -14,7 +14,7 @@ A session is either in `unpacked` or in `packed`. Packing also moves its group a
 other tables. All other indexes know only ids, and do not change. Use `open_session` for a session
 that may change, and `session` to read one.
 
-Call `Ledger.will_change` before methods that change a session or theme, such as `add_chunk`.
+Call `ChangeTracker.will_change` before methods that change a session or theme, such as `add_chunk`.
 """
 
 from collections.abc import Container, Iterable, Iterator, Mapping, Sequence
@@ -24,12 +24,12 @@ from itertools import chain, starmap
 from typing import Final
 
 from ritornello_state import packing, records
-from ritornello_state.checkpoints.change_tracker import Ledger, Undo, mark_stored
+from ritornello_state.checkpoints.change_tracker import ChangeTracker, Undo, mark_stored
 from ritornello_state.containers.ordered_ints import OrderedInts
-from ritornello_state.containers.sharded_dict import Shards
+from ritornello_state.containers.sharded_dict import ShardedDict
 from ritornello_state.errors import Failure, LimitExceeded, Malformed, Refused
 from ritornello_state.events import EventKind, RawEvent
-from ritornello_state.indexes.due_index import Sleeping
+from ritornello_state.indexes.due_index import DueIndex
 from ritornello_state.indexes.expiries import Expiries
 from ritornello_state.indexes.fingerprints import Fingerprints
 from ritornello_state.indexes.leases import LeaseCalendar
@@ -37,7 +37,7 @@ from ritornello_state.indexes.links import Links
 from ritornello_state.indexes.packed_sessions import PackedSessions
 from ritornello_state.indexes.starts import Starts
 from ritornello_state.indexes.superseded import SupersededResults
-from ritornello_state.indexes.tombstones import ERASURE, Deletions
+from ritornello_state.indexes.tombstones import ERASURE, Tombstones
 from ritornello_state.levels import LIMITS_LEVEL, LINKS_LEVEL, MARKERS_LEVEL, RESULTS_LEVEL
 from ritornello_state.limits import (
     CHUNK_OVERHEAD_BYTES,
@@ -81,7 +81,7 @@ from ritornello_state.records import (
     Worker,
 )
 from ritornello_state.results import Created, Result
-from ritornello_state.size_accounting import Discounts
+from ritornello_state.size_accounting import SizeDiscounts
 from ritornello_state.transitions import (
     ACTIVE,
     DONE,
@@ -111,7 +111,7 @@ class Tables:
 
     def __init__(self, limits: Limits) -> None:
         self.limits = limits
-        self.ledger = Ledger()
+        self.ledger = ChangeTracker()
 
         self.applied_index = 0
         self.term = 0
@@ -135,31 +135,34 @@ class Tables:
         self.themes: dict[int, Theme] = {}
         self.consumers: dict[bytes, Consumer] = {}
         self.windows: dict[str, Window] = {}
-        self.receipts: Shards[bytes, Receipt] = Shards()
+        self.receipts: ShardedDict[bytes, Receipt] = ShardedDict()
 
-        self.messages: Shards[int, list[Message]] = Shards()  # by session id; no list is empty
-        self.inboxes: Shards[int, Inbox] = Shards()  # by session id
-        self.starts: Shards[int, Starts] = Shards()  # by session id; none is empty
+        # By session id; no list is empty
+        self.messages: ShardedDict[int, list[Message]] = ShardedDict()
+        self.inboxes: ShardedDict[int, Inbox] = ShardedDict()  # by session id
+        self.starts: ShardedDict[int, Starts] = ShardedDict()  # by session id; none is empty
         self.superseded = SupersededResults()
         self.names: dict[int, ThemeName] = {}
-        self.values: Shards[int, dict[str, Value]] = Shards()  # by session id; no dict is empty
+        # By session id; no dict is empty
+        self.values: ShardedDict[int, dict[str, Value]] = ShardedDict()
         self.links = Links()
 
         self.functions: dict[int, Function] = {}  # by theme
         self.workers: dict[bytes, Worker] = {}
         self.pulses: dict[bytes, Pulse] = {}  # one for each worker
-        self.deletions = Deletions()
+        self.deletions = Tombstones()
 
         # Derived from the fields above, and not stored:
         self.size_bytes = 0  # before the discounts: see `used_bytes`
         self.receipts_bytes = 0  # a part of `size_bytes`
         self.histories_bytes = 0  # another part: the histories of open sessions
         self.open_count = 0  # sessions that are not done
-        self.discounts = Discounts()
+        self.discounts = SizeDiscounts()
         self.packed_keys = Fingerprints()  # packed results; `Theme.keys` has all other keys
-        self.notices: Shards[int, int] = Shards()  # the number of notices, by session id; never 0
+        # The number of notices, by session id; never 0
+        self.notices: ShardedDict[int, int] = ShardedDict()
 
-        self.sleeping = Sleeping()
+        self.sleeping = DueIndex()
         self.throttled = OrderedInts()  # throttled_until_ms << 32 | theme id
         self.expiring = OrderedInts()  # expiry of the first parked session << 32 | theme id
         self.leases = LeaseCalendar(self.unpacked.get, self.consumers.get)
@@ -205,7 +208,9 @@ class Tables:
             return self.limits.state_bytes * percent // 100
         return self.limits.state_bytes
 
-    def count_results(self, theme: Theme, done_bytes: int, discounts: Discounts, by: int) -> None:
+    def count_results(
+        self, theme: Theme, done_bytes: int, discounts: SizeDiscounts, by: int
+    ) -> None:
         """Add results to the totals (`by` = 1), or subtract them (`by` = -1)."""
         theme.done_bytes += by * done_bytes
         theme.discounts.add(discounts, by)
@@ -1367,15 +1372,15 @@ class Tables:
                 parts += theme.packed_groups.parts
                 parts += () if theme.groups.ranks is None else theme.groups.ranks.parts
             parts += [theme, *theme.grouped.parts]
-            theme.grouped = Shards()  # groups refer to their theme
+            theme.grouped = ShardedDict()  # groups refer to their theme
 
         sessions = list(self.unpacked.values())
         starts = range(0, len(sessions), _PART_SESSIONS)
         return parts + [sessions[start : start + _PART_SESSIONS] for start in starts]
 
 
-def _discounts_of(done: Session) -> Discounts:
-    discounts = Discounts()
+def _discounts_of(done: Session) -> SizeDiscounts:
+    discounts = SizeDiscounts()
     discounts.add_result(done.key, done.chunks, len(done.history))
     if done.group:
         discounts.add_group(done.chunks)

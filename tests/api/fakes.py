@@ -13,7 +13,7 @@ import itertools
 from collections.abc import Callable
 from typing import Any, NamedTuple
 
-from ritornello_api.node.affinity import Stays
+from ritornello_api.node.affinity import WorkerAffinity
 from ritornello_api.node.gateway import Gateway
 from ritornello_api.operators.error_budget import ErrorBudget
 from ritornello_cluster.double_queue import Callback
@@ -93,7 +93,7 @@ class FakeGateway(Gateway):
         self.refusal: Failure | None = None  # if set, every operation fails with it
         self.watchers = []
         self.relay_watchers = []
-        self.stays = Stays()
+        self.stays = WorkerAffinity()
         self.work_watchers = []
         self.submitted = 0
         self.submit = self._submit

@@ -10,7 +10,7 @@ import ritornello
 import ritornello.sync
 from ritornello.core import levels
 from ritornello.core.frames import Message
-from ritornello.functions.backend.cluster import ClusterWorld
+from ritornello.functions.backend.cluster import ClusterBackend
 from ritornello.testing import LocalServer
 from ritornello_state import levels as server_levels
 from ritornello_state.levels import DEFAULTS_LEVEL, LEVEL
@@ -24,13 +24,13 @@ from tests.waiting import until
 def seen(monkeypatch: pytest.MonkeyPatch) -> list[int]:
     """The level of each activation."""
     found: list[int] = []
-    make = ClusterWorld.__init__
+    make = ClusterBackend.__init__
 
-    def noting(world: ClusterWorld, *arguments: Any) -> None:
+    def noting(world: ClusterBackend, *arguments: Any) -> None:
         make(world, *arguments)
         found.append(world.level)
 
-    monkeypatch.setattr(ClusterWorld, "__init__", noting)
+    monkeypatch.setattr(ClusterBackend, "__init__", noting)
     return found
 
 

@@ -9,7 +9,7 @@ import pytest
 from aiohttp import ClientSession
 
 from ritornello_api.output import recent
-from ritornello_api.output.recent import START, Place, Recent
+from ritornello_api.output.recent import START, OutputPosition, Recent
 from tests.api.http.client import token_holders
 from tests.api.servers import Running, cluster_of_three
 from tests.api.websocket.clients import Client, connect
@@ -114,8 +114,8 @@ def test_a_reader_gets_each_chunk_once_or_is_told(monkeypatch: pytest.MonkeyPatc
     for seed in range(300):
         chance, nodes = random.Random(seed), [Recent(), Recent()]
         emitted: list[bytes] = []
-        sent: list[tuple[Place, list[bytes], bool]] = []
-        first, place, position = Place(1, 0), START, 0
+        sent: list[tuple[OutputPosition, list[bytes], bool]] = []
+        first, place, position = OutputPosition(1, 0), START, 0
         for _ in range(60):
             chunks = [b"%d" % (len(emitted) + one) for one in range(chance.randint(1, 3))]
             emitted += chunks
@@ -129,19 +129,23 @@ def test_a_reader_gets_each_chunk_once_or_is_told(monkeypatch: pytest.MonkeyPatc
                 if chance.random() < 0.2 and old[0] < first:
                     node.add(1, 7, old[0], old[1], has_more=old[2])
                 if chance.random() < 0.05:
-                    node.add(2, 7, Place(len(sent), 0), [b"another session"] * 6, has_more=False)
+                    node.add(
+                        2, 7, OutputPosition(len(sent), 0), [b"another session"] * 6, has_more=False
+                    )
                 assert node.size_bytes <= 2000
             is_over = not has_more or chance.random() < 0.05
             first = (
-                Place(first.epoch + 1, 0)
+                OutputPosition(first.epoch + 1, 0)
                 if is_over
-                else Place(first.epoch, first.number + len(chunks))
+                else OutputPosition(first.epoch, first.number + len(chunks))
             )
             page = chance.choice(nodes).outputs[1].page(place) if chance.random() < 0.4 else None
             if page is None:
                 continue
             places = [
-                Place(at.epoch, at.number + n) for at, some, _ in sent for n in range(len(some))
+                OutputPosition(at.epoch, at.number + n)
+                for at, some, _ in sent
+                for n in range(len(some))
             ]
             end = sum(one < page.place for one in places)
             assert page.chunks == emitted[end - len(page.chunks) : end], seed

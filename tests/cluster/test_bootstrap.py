@@ -3,8 +3,8 @@
 from random import Random
 from unittest.mock import Mock
 
-from ritornello_cluster.bootstrap import Beginning
-from ritornello_cluster.node_info import Introduction
+from ritornello_cluster.bootstrap import Bootstrap
+from ritornello_cluster.node_info import NodeInfo
 from ritornello_state.levels import LEVEL
 from ritornello_state.members import decode_members
 
@@ -12,14 +12,14 @@ from ritornello_state.members import decode_members
 def test_empty_nodes_beside_a_restored_one_neither_begin_nor_vote():
     log_indexes = {"a-empty": 1, "b-empty": 1, "c-restored": 500}
     introductions = {
-        name: Introduction("", disk, is_waiting=True, log_index=log_indexes[name], level=LEVEL)
+        name: NodeInfo("", disk, is_waiting=True, log_index=log_indexes[name], level=LEVEL)
         for disk, name in enumerate(log_indexes, 1)
     }
 
     voters_by_beginner = {}
     for name, index in log_indexes.items():
         member = Mock(node_id=name, log=Mock(members=None, last_index=index, base_index=index))
-        beginning = Beginning(
+        beginning = Bootstrap(
             member,
             named=tuple(log_indexes),
             host=Mock(),

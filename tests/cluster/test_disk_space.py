@@ -7,7 +7,7 @@ import pytest
 from ritornello_cluster import Node
 from ritornello_cluster.disk_space import refusal_for
 from ritornello_cluster.failures import OperationError
-from ritornello_cluster.peer_status import Condition
+from ritornello_cluster.peer_status import PeerStatus
 from ritornello_cluster.storage.space import Shortage, Space
 from ritornello_state.operations import (
     Acquire,
@@ -29,10 +29,10 @@ VOTERS = ("node-1", "node-2", "node-3")
 NOTHING, SESSIONS, ALL = Shortage
 
 
-def conditions(*shortages: int | None) -> dict[str, Condition]:
+def conditions(*shortages: int | None) -> dict[str, PeerStatus]:
     """The voters' disk space conditions. A shortage of None means that a voter is unreachable."""
     return {
-        voter: Condition(disk_free_bytes=5 * MIB, shortage=shortage)
+        voter: PeerStatus(disk_free_bytes=5 * MIB, shortage=shortage)
         for voter, shortage in zip(VOTERS, shortages, strict=False)
         if shortage is not None
     }

@@ -14,7 +14,7 @@ from hypothesis import strategies as st
 from ritornello_cluster import Node, OperationError, metrics
 from ritornello_cluster.double_queue import QueueSettings
 from ritornello_cluster.histogram import Histogram
-from ritornello_cluster.metrics import NodeMeters, ThemeMeters, survey
+from ritornello_cluster.metrics import NodeMetrics, ThemeMetrics, survey
 from ritornello_state import Acquired, Created, Phase, StateMachine, encode, encode_batch
 from ritornello_state.operations import (
     Acquire,
@@ -133,7 +133,7 @@ async def test_the_metrics_of_a_node_follow_its_work(tmp_path: Path) -> None:
         await node.read()
         after = node.meters()
 
-        def gain(read: Callable[[NodeMeters], float]) -> float:
+        def gain(read: Callable[[NodeMetrics], float]) -> float:
             return read(after) - read(before)
 
         assert after.is_ready
@@ -309,7 +309,7 @@ async def test_a_survey_counts_all_sessions() -> None:
         of_theme = [session for session in sessions if session.theme.theme_id == one.theme]
         phases = Counter(each.phase for each in of_theme)
         due = [now_ms - each.due_ms for each in of_theme if each.phase is Phase.READY]
-        assert one == ThemeMeters(
+        assert one == ThemeMetrics(
             one.theme,
             phases[Phase.STORED],
             phases[Phase.READY],
@@ -355,7 +355,7 @@ async def test_paused_themes_do_not_count_for_the_oldest_session() -> None:
     bench.theme(1, ready=1)
     bench.do(Pause(1))
     found = await survey(bench.machine, NOW_MS + 9_000, busiest=10)
-    assert found.busiest == (ThemeMeters(1, 0, 1, 0, 0, paused=True, oldest_due_s=9.0),)
+    assert found.busiest == (ThemeMetrics(1, 0, 1, 0, 0, paused=True, oldest_due_s=9.0),)
     assert found.oldest_due_s == 0.0
 
 

@@ -1,9 +1,9 @@
 import msgpack
 import pytest
 
-from ritornello_cluster.peer_status import UNKNOWN, Condition, pack, unpack
+from ritornello_cluster.peer_status import UNKNOWN, PeerStatus, pack, unpack
 
-FINE = Condition("0.1.0", 1, True, "", 0, 5, 10, 20)  # noqa: FBT003 - a field of a tuple
+FINE = PeerStatus("0.1.0", 1, True, "", 0, 5, 10, 20)  # noqa: FBT003 - a field of a tuple
 
 
 def test_unknown_and_invalid_fields_of_other_releases_are_ignored() -> None:

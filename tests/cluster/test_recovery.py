@@ -3,7 +3,7 @@
 import pytest
 
 from ritornello_cluster.consensus.log import Recovered
-from ritornello_cluster.consensus.messages import Installed, Offer
+from ritornello_cluster.consensus.messages import SnapshotInstalled, SnapshotOffer
 from ritornello_cluster.failures import MisalignedError
 from ritornello_cluster.recovery import align, check_presence
 from ritornello_cluster.storage.records import Base, Vote
@@ -44,8 +44,8 @@ def test_a_snapshot_older_than_the_checkpoint_is_not_installed() -> None:
     follower = Side(aligned)
     follower.follow(1, (1, 0), commit=1)
     follower.sent.clear()
-    follower.deliver("b", Offer(1, 7, 8, 1, 100, bytes(32)))
-    assert follower.sent == [("b", Installed(1, 7, 10))]
+    follower.deliver("b", SnapshotOffer(1, 7, 8, 1, 100, bytes(32)))
+    assert follower.sent == [("b", SnapshotInstalled(1, 7, 10))]
 
 
 def test_a_snapshot_that_the_journal_does_not_mention_yet_replaces_its_entries() -> None:

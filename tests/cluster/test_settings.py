@@ -10,7 +10,7 @@ import pytest
 from ritornello_cluster import Address, Node, NodeSettings, SettingsError
 from ritornello_cluster.checkpoints import CheckpointSettings
 from ritornello_cluster.consensus.member import ConsensusSettings
-from ritornello_cluster.consensus.messages import Append, Chunk, Forward, encode
+from ritornello_cluster.consensus.messages import AppendEntries, Forward, SnapshotChunk, encode
 from ritornello_cluster.double_queue import QueueSettings
 from ritornello_cluster.network.settings import TRANSPORT_RANGES, TransportSettings
 from ritornello_cluster.replica import ReplicaSettings
@@ -96,7 +96,10 @@ def test_a_frame_of_the_transport_holds_the_largest_message() -> None:
     replace(PLAIN, transport=TransportSettings(frame_bytes=frame_bytes))
     batch = bytes(BATCH_MAX_BYTES)
     one = ((NUMBER_MAX, batch),)
-    assert len(encode(Append(NUMBER_MAX, NUMBER_MAX, NUMBER_MAX, NUMBER_MAX, one))) <= frame_bytes
+    assert (
+        len(encode(AppendEntries(NUMBER_MAX, NUMBER_MAX, NUMBER_MAX, NUMBER_MAX, one)))
+        <= frame_bytes
+    )
     assert len(encode(Forward(NUMBER_MAX, NUMBER_MAX, NUMBER_MAX, batch))) <= frame_bytes
 
 
@@ -107,14 +110,14 @@ def test_a_frame_of_the_transport_holds_the_configured_message_sizes() -> None:
     chunk_bytes = 80 * MIB
     checkpoint = CheckpointSettings(chunk_bytes=chunk_bytes)
     frame_bytes = smallest_accepted(PLAIN, replica=ReplicaSettings(checkpoint=checkpoint))
-    chunk = Chunk(NUMBER_MAX, NUMBER_MAX, NUMBER_MAX, bytes(chunk_bytes))
+    chunk = SnapshotChunk(NUMBER_MAX, NUMBER_MAX, NUMBER_MAX, bytes(chunk_bytes))
     assert len(encode(chunk)) <= frame_bytes
 
 
 def test_many_small_entries_fit_into_a_message() -> None:
     # Even the smallest real batch is larger than these entries.
     entries = ((NUMBER_MAX, bytes(16)),) * (MIB // 16)
-    message = Append(NUMBER_MAX, NUMBER_MAX, NUMBER_MAX, NUMBER_MAX, entries)
+    message = AppendEntries(NUMBER_MAX, NUMBER_MAX, NUMBER_MAX, NUMBER_MAX, entries)
     assert len(encode(message)) <= 2 * MIB + KIB
 
 

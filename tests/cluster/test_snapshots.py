@@ -11,13 +11,13 @@ from ritornello_cluster.checkpoints import CheckpointSettings, Copy, Done
 from ritornello_cluster.consensus.log import FIRST_INDEX, Recovered
 from ritornello_cluster.consensus.member import ConsensusSettings
 from ritornello_cluster.consensus.messages import (
-    Appended,
-    Chunk,
-    ChunkWritten,
-    Conflict,
-    Installed,
+    AppendEntriesAccepted,
+    AppendEntriesRejected,
     Message,
-    Offer,
+    SnapshotChunk,
+    SnapshotChunkWritten,
+    SnapshotInstalled,
+    SnapshotOffer,
 )
 from ritornello_cluster.replica import ReplicaSettings
 from ritornello_cluster.snapshots import Snapshots
@@ -77,13 +77,13 @@ class Side(Rig):
 
     def on_message(self, peer: str, message: Message) -> None:
         match message:
-            case Offer():
+            case SnapshotOffer():
                 self.snapshots.on_offer(peer, message)
-            case Chunk():
+            case SnapshotChunk():
                 self.snapshots.on_chunk(peer, message)
-            case ChunkWritten():
+            case SnapshotChunkWritten():
                 self.snapshots.on_chunk_written(peer, message)
-            case Installed():
+            case SnapshotInstalled():
                 self.snapshots.on_installed(peer, message)
             case _:
                 raise AssertionError(message)
@@ -113,7 +113,7 @@ class Leader(Side):
     def fall_behind(self) -> None:
         """Let b report that it has no entries."""
         probed_index = self.member.replication.progress["b"].probed_index
-        self.deliver("b", Conflict(self.member.term, probed_index, 1))
+        self.deliver("b", AppendEntriesRejected(self.member.term, probed_index, 1))
 
     def reconnect(self) -> None:
         self.snapshots.on_disconnected("b")
@@ -122,22 +122,22 @@ class Leader(Side):
         self.run()
         self.fall_behind()
 
-    def next_offer(self) -> tuple[Offer, float]:
+    def next_offer(self) -> tuple[SnapshotOffer, float]:
         """Wait for an offer to b. Returns the offer, and how many seconds passed."""
         began_s = self.world.now_s
-        while not (offers := self.take(Offer, "b")):
+        while not (offers := self.take(SnapshotOffer, "b")):
             self.pass_time()
             assert self.world.now_s < began_s + 200
         (offer,) = offers
-        assert isinstance(offer, Offer)
+        assert isinstance(offer, SnapshotOffer)
         return offer, round(self.world.now_s - began_s, 1)
 
-    def refuse(self, offer: Offer, *, at: int = 0) -> None:
+    def refuse(self, offer: SnapshotOffer, *, at: int = 0) -> None:
         """Let b accept the first `at` bytes of a copy, and then refuse the copy."""
         term, transfer = self.member.term, offer.transfer
         for offset in range(0, at + 1, 50):
-            self.deliver("b", ChunkWritten(term, transfer, offset))
-        self.deliver("b", Installed(term, transfer, 0))
+            self.deliver("b", SnapshotChunkWritten(term, transfer, offset))
+        self.deliver("b", SnapshotInstalled(term, transfer, 0))
 
     def waits(self, count: int) -> list[float]:
         """Refuse `count` offers. Returns how many seconds passed before each offer."""
@@ -169,7 +169,7 @@ def test_the_delay_between_offers_is_reset(leader: Leader, how: str) -> None:
     match how:
         case "taken":
             offer, _ = leader.next_offer()
-            leader.deliver("b", Installed(leader.member.term, offer.transfer, INDEX))
+            leader.deliver("b", SnapshotInstalled(leader.member.term, offer.transfer, INDEX))
             leader.fall_behind()
         case "reconnected":
             leader.reconnect()
@@ -187,7 +187,7 @@ def test_a_follower_that_has_caught_up_by_itself_gets_no_offer(leader: Leader) -
     progress.restart()
     progress.next_index = leader.log.last_index + 1
     leader.pass_time(5)
-    assert leader.take(Offer, "b") == []
+    assert leader.take(SnapshotOffer, "b") == []
     assert leader.store.copies == 1
 
 
@@ -221,9 +221,9 @@ def test_the_leader_logs_that_a_snapshot_was_overtaken(
     offer, _ = leader.next_offer()
     member = leader.member
     if is_truncated:
-        leader.deliver("c", Appended(member.term, member.log.last_index))
+        leader.deliver("c", AppendEntriesAccepted(member.term, member.log.last_index))
         member.rebase(member.log.last_index, member.term)
-    leader.deliver("b", Installed(member.term, offer.transfer, offer.snapshot_index))
+    leader.deliver("b", SnapshotInstalled(member.term, offer.transfer, offer.snapshot_index))
     assert ("b needs another snapshot" in caplog.text) is is_truncated
 
 
@@ -265,7 +265,7 @@ def test_a_copy_that_cannot_be_read_is_retried_later(
     offer, _ = leader.next_offer()
     with monkeypatch.context() as patch:
         patch.setattr(VirtualCopy, "read", fail)
-        leader.deliver("b", ChunkWritten(leader.member.term, offer.transfer, 0))
+        leader.deliver("b", SnapshotChunkWritten(leader.member.term, offer.transfer, 0))
         leader.pass_time(0.5)
     assert caplog.text.count("could not be read: a bad sector; the next try is in 1 s") == 1
     assert leader.waits(2) == pytest.approx([0.5, 2], abs=0.3)
@@ -278,14 +278,14 @@ def test_a_follower_acknowledges_the_last_chunk_before_it_verifies_the_snapshot(
     follower = Side(Recovered())
     follower.follow(TERM, (0, 0))
     follower.sent.clear()
-    offer = Offer(TERM, 1, INDEX, TERM, len(DATA), b"the digest of something else")
+    offer = SnapshotOffer(TERM, 1, INDEX, TERM, len(DATA), b"the digest of something else")
     follower.deliver("b", offer)
     for offset in range(0, len(DATA), 100):
-        follower.deliver("b", Chunk(TERM, 1, offset, DATA[offset : offset + 100]))
+        follower.deliver("b", SnapshotChunk(TERM, 1, offset, DATA[offset : offset + 100]))
     follower.run(0.05)
     assert follower.sent == [
-        *(("b", ChunkWritten(TERM, 1, offset)) for offset in (0, 100, 200, 250)),
-        ("b", Installed(TERM, 1, FIRST_INDEX)),
+        *(("b", SnapshotChunkWritten(TERM, 1, offset)) for offset in (0, 100, 200, 250)),
+        ("b", SnapshotInstalled(TERM, 1, FIRST_INDEX)),
     ]
 
 

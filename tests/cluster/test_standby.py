@@ -8,7 +8,7 @@ import pytest
 from ritornello_cluster import Node, SettingsError
 from ritornello_cluster.storage.errors import LaterLevelError
 from ritornello_state.levels import LEVEL, STANDBY_LEVEL
-from ritornello_state.members import Listed, Members, decode_members, encode_members
+from ritornello_state.members import MemberEntry, Members, decode_members, encode_members
 from ritornello_state.operations import New
 from tests.cluster.test_membership import all_voters, of_level, one_more_node, votes
 from tests.cluster.test_node import data_of, ready_node, running, single_node, started, three_nodes
@@ -82,8 +82,8 @@ async def test_standbys_alone_begin_no_cluster(tmp_path, is_single):
 def test_a_list_with_a_standby_is_stored_as_level_11_wrote_it():
     stored = b"\x95\xa7members\xa1c\x0b\x92\x94\xa1a\xa0\x07\xc3\x94\xa1s\xa0\xf6\xc2\x90"
     listed = (
-        Listed("a", "", 7, is_voter=True),
-        Listed("s", "", 9, is_voter=False, is_standby=True),
+        MemberEntry("a", "", 7, is_voter=True),
+        MemberEntry("s", "", 9, is_voter=False, is_standby=True),
     )
     assert decode_members(stored) == Members("c", 11, listed)
     assert encode_members(decode_members(stored)) == stored

@@ -9,7 +9,7 @@ from unittest.mock import Mock
 import pytest
 
 from ritornello.cli.worker.health import Health
-from ritornello.cli.worker.processes import Place
+from ritornello.cli.worker.processes import WorkerProcess
 from ritornello.core.core import process
 from tests.api.http import raw
 from tests.api.servers import server
@@ -38,8 +38,12 @@ async def test_a_worker_does_not_wait_for_a_parent_that_does_not_read(
 ) -> None:
     send = socket.socket.send
     monkeypatch.setattr(socket.socket, "send", lambda self, data, _flags=0: send(self, data))
-    monkeypatch.setattr(process, "on_connected", process.on_connected)  # `Place` replaces it
+    monkeypatch.setattr(
+        process, "on_connected", process.on_connected
+    )  # `WorkerProcess` replaces it
     worker, parent = socket.socketpair()
     with worker, parent:
         async with asyncio.timeout(10):
-            await asyncio.to_thread(Place(1, worker).report, Health(not_ready="x" * 2_000_000))
+            await asyncio.to_thread(
+                WorkerProcess(1, worker).report, Health(not_ready="x" * 2_000_000)
+            )

@@ -40,14 +40,14 @@ async def test_the_leader_is_the_default_unless_it_refuses(nodes, monkeypatch) -
     async with asyncio.timeout(60):
         while await node_of(urls, Options(prefer="any")) == leader.node_id:
             pass
-    connect = connection.Link._connect  # noqa: SLF001 - the leader must still answer over HTTP
+    connect = connection.Connection._connect  # noqa: SLF001 - the leader must still answer over HTTP
 
-    async def refuse(self: connection.Link, url: str) -> connection.Socket:
+    async def refuse(self: connection.Connection, url: str) -> connection.Socket:
         if url == leader.url:
             raise NotConnected("too many connections")
         return await connect(self, url)
 
-    monkeypatch.setattr(connection.Link, "_connect", refuse)
+    monkeypatch.setattr(connection.Connection, "_connect", refuse)
     assert await node_of(urls) != leader.node_id
 
 

@@ -7,7 +7,7 @@ from random import Random
 import pytest
 
 from ritornello import Client, Options, limits
-from ritornello.core.cluster_pinning import Home
+from ritornello.core.cluster_pinning import PinnedCluster
 from ritornello.errors import DeadlineExceeded, LeaseLost, SessionNotFound
 from ritornello.testing.ports import free_ports
 from tests.api.servers import server
@@ -79,7 +79,7 @@ async def test_a_client_of_two_clusters_warns_and_stays(tmp_path, caplog, monkey
 
 
 def test_a_restore_at_the_same_addresses_is_not_two_clusters(caplog):
-    home = Home()
+    home = PinnedCluster()
     home.admit("a", "old")
     home.learn("b", "old")
     home.admit("a", "new")

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Any
 import ritornello
 from ritornello.errors import UnseenMessages
 from ritornello.functions.attempts.attempt import Attempt
-from ritornello.functions.backend.interface import World
+from ritornello.functions.backend.interface import RunBackend
 from ritornello.functions.execution.blocking import ThreadActivation
 from ritornello.functions.execution.own_thread import blocking
 from ritornello.models import SessionMessage, SessionView
@@ -222,7 +222,7 @@ class Execution(ThreadActivation):
             raise
 
 
-class Held(World):
+class Held(RunBackend):
     """A run that a program holds in the simulated cluster."""
 
     def __init__(self, program: Program, node: SimNode, session: Session) -> None:

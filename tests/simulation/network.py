@@ -12,7 +12,7 @@ from dataclasses import dataclass
 from itertools import permutations
 from typing import Protocol
 
-from ritornello_cluster.node_info import Introduction
+from ritornello_cluster.node_info import NodeInfo
 from tests.simulation.world import World
 
 SILENCE_S = 3.0
@@ -26,7 +26,7 @@ class End(Protocol):
     is_refusing: bool
     incarnation: int
 
-    def introduce(self) -> Introduction: ...
+    def introduce(self) -> NodeInfo: ...
     def on_connected(self, peer: str) -> None: ...
     def on_disconnected(self, peer: str) -> None: ...
     def on_ended(self, peer: str) -> None: ...
@@ -184,7 +184,7 @@ class VirtualNetwork:
     def incarnation(self, name: str) -> int:
         return self._ends[name].incarnation
 
-    def introduction(self, name: str) -> Introduction:
+    def introduction(self, name: str) -> NodeInfo:
         return self._ends[name].introduce()
 
     def is_cut(self, sender: str, receiver: str) -> bool:

@@ -12,7 +12,7 @@ from ritornello_cluster.consensus.guards import Guards
 from ritornello_cluster.consensus.log import Log, Recovered
 from ritornello_cluster.consensus.messages import MalformedMessageError
 from ritornello_cluster.history.keeper import Keeper
-from ritornello_cluster.node_info import NOBODY, Introduction
+from ritornello_cluster.node_info import NOBODY, NodeInfo
 from ritornello_cluster.recovery import align
 from ritornello_cluster.replica import Replica, ReplicaSettings
 from ritornello_cluster.storage.errors import StorageError
@@ -268,7 +268,7 @@ class SimNode:
     def is_connected(self, peer: str) -> bool:
         return (self.name, peer) in self.network.current
 
-    def introduce(self) -> Introduction:
+    def introduce(self) -> NodeInfo:
         if self.replica is None or self.host is None:
             return NOBODY
         introduction = self.replica.membership.introduce()

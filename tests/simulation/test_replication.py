@@ -6,7 +6,7 @@ from functools import partial
 
 import pytest
 
-from ritornello_cluster.consensus.messages import Report
+from ritornello_cluster.consensus.messages import StatusReport
 from ritornello_cluster.consensus.replication import (
     CALLERS_S,
     COMMIT_DELAY_S,
@@ -256,7 +256,7 @@ def test_a_follower_of_an_earlier_release_is_never_spare() -> None:
     with quiet_cluster() as quiet:
         for node in quiet.followers:
             member = node.replica.member
-            member.send(quiet.leader.name, Report(member.term, pack(UNKNOWN)))
+            member.send(quiet.leader.name, StatusReport(member.term, pack(UNKNOWN)))
         for _ in range(3):
             _, later_s = quiet.write(quiet.leader, DUE)
             assert max(later_s.values()) == pytest.approx(NETWORK_S, abs=1e-5)

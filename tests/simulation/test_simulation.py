@@ -65,7 +65,7 @@ def test_every_promise_holds(seed: int) -> None:
     session_operations.__file__.endswith(".so"), reason="compiled methods stay as they are"
 )
 def test_a_message_that_a_run_never_gets_is_detected(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(session_operations.Executor, "_has_unseen", lambda *_: False)
+    monkeypatch.setattr(session_operations.SessionOperations, "_has_unseen", lambda *_: False)
     with pytest.raises(ViolationError, match=r"message|was sent"):
         for seed in (17, 20, 24, 30):
             simulate(seed)

@@ -30,7 +30,7 @@ from ritornello_state.levels import (
     TURNS_LEVEL,
     VERDICTS_LEVEL,
 )
-from ritornello_state.members import Listed, Members, encode_members
+from ritornello_state.members import MemberEntry, Members, encode_members
 from ritornello_state.operations import (
     Acquire,
     Append,
@@ -61,7 +61,7 @@ from ritornello_state.records import ANSWERS, CHECK, META, WINDOW
 
 def level_entry(level: int) -> bytes:
     """The log entry that raises a cluster to this level."""
-    return encode_members(Members("c", level, (Listed("node-1", "", 1, is_voter=True),)))
+    return encode_members(Members("c", level, (MemberEntry("node-1", "", 1, is_voter=True),)))
 
 
 LEVEL_13 = level_entry(VERDICTS_LEVEL)

@@ -7,7 +7,7 @@ import pytest
 
 from ritornello_state.containers.blocks import Blocks
 from ritornello_state.indexes import fingerprints
-from ritornello_state.indexes.due_index import Sleeping
+from ritornello_state.indexes.due_index import DueIndex
 from ritornello_state.indexes.fingerprints import Fingerprints
 from ritornello_state.indexes.timetable import Timetable
 from ritornello_state.limits import COUNTER_MAX
@@ -115,7 +115,7 @@ def test_a_timetable_is_like_a_sorted_list(times):
 
 @pytest.mark.parametrize("results_share", [0, 0.02, 0.5, 1])
 def test_open_sessions_and_results_fall_due_in_one_order(results_share):
-    random, sleeping = Random(SEED), Sleeping()
+    random, sleeping = Random(SEED), DueIndex()
     model = [random.randrange(50) << ID_BITS | session_id for session_id in range(1, 3000)]
     for place in model:
         (sleeping.results if random.random() < results_share else sleeping.open).add(place)

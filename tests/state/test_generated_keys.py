@@ -2,7 +2,7 @@
 
 import pytest
 
-from ritornello_state.members import Listed, Members, encode_members
+from ritornello_state.members import MemberEntry, Members, encode_members
 from ritornello_state.operations import Finish, Link, New, OnConflict, Remove
 from tests.state.driver import Driver
 
@@ -13,7 +13,7 @@ KEY = b"1-0123456789abcdef0123"
 def expired(level: int, key: bytes, keep_ms: int) -> Driver:
     """An active parent, and a child whose `keep` is over."""
     driver = Driver()
-    members = Members("c", level, (Listed("node-1", "", 1, is_voter=True),))
+    members = Members("c", level, (MemberEntry("node-1", "", 1, is_voter=True),))
     driver.apply_bytes(encode_members(members))
     driver.results(New(7), New(8, key=key), Link(PARENT, (CHILD,)))
     driver.succeed(Finish(CHILD, driver.epoch(CHILD), keep_ms=keep_ms))

@@ -9,7 +9,7 @@ from hypothesis.stateful import RuleBasedStateMachine, precondition, rule
 
 from ritornello_state import StateMachine, load
 from ritornello_state.containers import id_index
-from ritornello_state.containers.id_index import Roll
+from ritornello_state.containers.id_index import IdIndex
 from ritornello_state.operations import New, Operation, Pause, Remove, Resume
 from tests.state.driver import Driver, everything
 from tests.state.model_run import Run
@@ -56,7 +56,7 @@ def block_ids(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -
 
 
 class RollMachine(RuleBasedStateMachine):
-    """Checks a `Roll` with small blocks against `known`, the list of existing ids."""
+    """Checks a `IdIndex` with small blocks against `known`, the list of existing ids."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -64,7 +64,7 @@ class RollMachine(RuleBasedStateMachine):
         self.patch.setattr(id_index, "_BLOCK_IDS", 3)
         self.patch.setattr(id_index, "_SPARE_IDS", 2)
         self.patch.setattr(id_index, "_TIDY_BLOCKS", 2)
-        self.roll = Roll()
+        self.roll = IdIndex()
         self.known: list[int] = []
         self.gone: set[int] = set()
         self.last = 0

@@ -10,7 +10,7 @@ from ritornello_state.errors import Malformed, Refused
 from ritornello_state.levels import RANDOM_IDS_LEVEL
 from ritornello_state.limits import COUNTER_MAX
 from ritornello_state.members import (
-    Listed,
+    MemberEntry,
     Members,
     decode_members,
     encode_members,
@@ -19,8 +19,8 @@ from ritornello_state.members import (
 )
 from tests.state.disk import whole
 
-A = Listed("a", "10.0.0.1:7600", 2**64 - 1, is_voter=True)
-B = Listed("b", "b.example:7600", 0, is_voter=False)
+A = MemberEntry("a", "10.0.0.1:7600", 2**64 - 1, is_voter=True)
+B = MemberEntry("b", "b.example:7600", 0, is_voter=False)
 LIST = Members("cluster", 2, (A, B), (5, 6))
 
 

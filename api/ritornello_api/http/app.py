@@ -21,13 +21,13 @@ from ritornello_api.http.body_reader import ROOM_BYTES
 from ritornello_api.http.calls import REQUEST_ID, TIMEOUT, Call, timeout_of
 from ritornello_api.http.credentials import READING, login_token, principal_of, runs_in, take_ticket
 from ritornello_api.http.listening import HttpListener
-from ritornello_api.http.memory_budget import Room
+from ritornello_api.http.memory_budget import MemoryBudget
 from ritornello_api.http.origins import Origins
 from ritornello_api.http.protocol import Protocol as Connection
 from ritornello_api.http.protocol import Server
 from ritornello_api.http.responses import Answer, HttpRequest
 from ritornello_api.http.route import Route
-from ritornello_api.http.router import Paths
+from ritornello_api.http.router import Router
 from ritornello_api.http.streams import EVENT_STREAM, reconnect_later
 from ritornello_api.schemas.problems import INTERNAL, PROBLEM_TYPE, Refusal, refusal
 from ritornello_api.security import (
@@ -78,7 +78,7 @@ class Http:
         self._timeout_max_ms = front.settings.request_timeout_ms
         self._timeout_ms = min(front.gateway.timeout_ms, self._timeout_max_ms)
 
-        self._paths: Paths[Methods] = Paths()
+        self._paths: Router[Methods] = Router()
         for route in routes:
             self._paths.add(route.path, Methods())[route.method] = route
 
@@ -86,7 +86,7 @@ class Http:
         """Make the listener, with TLS if a context is given. Call it only once."""
         settings = self._front.settings
         loop = asyncio.get_running_loop()
-        room = Room(max(ROOM_BYTES, settings.request_bytes))
+        room = MemoryBudget(max(ROOM_BYTES, settings.request_bytes))
         request = partial(_request, loop, settings, room)
         self._server = Server(self._serve, settings, self._ids.__next__, request_factory=request)
         return HttpListener(self._server, context)
@@ -322,7 +322,7 @@ def _with_one_line(message: RawRequestMessage, name: str) -> RawRequestMessage:
 def _request(
     loop: asyncio.AbstractEventLoop,
     settings: HttpSettings,
-    room: Room,
+    room: MemoryBudget,
     message: RawRequestMessage,
     payload: StreamReader,
     protocol: web.RequestHandler,

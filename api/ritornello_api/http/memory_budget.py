@@ -3,7 +3,7 @@
 import asyncio
 
 
-class Room:
+class MemoryBudget:
     """A fair semaphore for a number of bytes that requests share."""
 
     def __init__(self, size_bytes: int) -> None:

@@ -16,7 +16,7 @@ from aiohttp import HttpVersion11, web
 from aiohttp.abc import AbstractStreamWriter
 
 from ritornello_api.http.aiohttp_internals import RequestWithHook
-from ritornello_api.http.memory_budget import Room
+from ritornello_api.http.memory_budget import MemoryBudget
 from ritornello_api.security import Principal
 
 SERVER = "Ritornello"
@@ -37,7 +37,7 @@ class HttpRequest(RequestWithHook):
     principal: Principal | None = None  # set by authentication
     ticket: str | None = None  # the value of `ticket` in the query
     timeout_s: float = 30.0  # maximum time for the client to read the response
-    room: Room  # memory that the bodies of all requests share
+    room: MemoryBudget  # memory that the bodies of all requests share
     room_bytes = 0  # number of bytes in `room` that this request takes
 
     def listed(self, name: str) -> str | None:

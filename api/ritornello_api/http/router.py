@@ -30,7 +30,7 @@ class _Node(Generic[T]):
     value: T | None = None
 
 
-class Paths(Generic[T]):
+class Router(Generic[T]):
     """Maps templates such as `/v1/sessions/{id}` to values."""
 
     def __init__(self) -> None:

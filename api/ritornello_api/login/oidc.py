@@ -44,7 +44,7 @@ class Person(Principal):
     key: object = field(default=None, hash=False)  # the public key that fits the token
 
 
-class Login:
+class OidcLogin:
     """Accepts the provider's tokens, and those of the file. The constructor blocks."""
 
     def __init__(self, settings: LoginSettings, tokens: Tokens) -> None:

@@ -25,16 +25,16 @@ from ritornello_cluster.history.writer import Writer
 from ritornello_cluster.metrics import (
     DURATION_BUCKETS_S,
     LATENCY_BUCKETS_S,
-    NodeMeters,
+    NodeMetrics,
     Survey,
     survey,
 )
 from ritornello_cluster.node import Listener, set_once
-from ritornello_cluster.peer_status import Condition, version
+from ritornello_cluster.peer_status import PeerStatus, version
 from ritornello_cluster.reaper import Reaper
 from ritornello_state import Failure, Result, StateMachine, encode
 from ritornello_state.levels import LEVEL
-from ritornello_state.members import Listed, Members, encode_members
+from ritornello_state.members import MemberEntry, Members, encode_members
 from ritornello_state.operations import Heartbeat, Tick
 
 _log = logging.getLogger(__name__)
@@ -42,7 +42,7 @@ _log = logging.getLogger(__name__)
 NODE_ID = "memory"
 TERM = 1
 TIMEOUT_MS = 10_000
-_MEMBERS = Members(NODE_ID, LEVEL, (Listed(NODE_ID, "", 1, is_voter=True),))
+_MEMBERS = Members(NODE_ID, LEVEL, (MemberEntry(NODE_ID, "", 1, is_voter=True),))
 
 _CHECK_S = 0.02  # interval of the check for expired leases and due sessions
 _REAPER_PAGE = 512
@@ -128,7 +128,7 @@ class MemoryNode:
 
     def members(self) -> list[MemberStatus]:
         """The status of this node, the only member."""
-        condition = Condition(
+        condition = PeerStatus(
             version=version(),
             started_ms=self._started_ms,
             is_ready=True,
@@ -341,7 +341,7 @@ class MemoryNode:
         """The current time of the cluster."""
         return max(self.clock.now_ms, self.machine.now_ms)
 
-    def meters(self) -> NodeMeters:
+    def meters(self) -> NodeMetrics:
         """The node's counters. Values of parts that it does not have, such as a disk, are 0."""
         machine = self.machine
         index = machine.applied_index
@@ -368,6 +368,6 @@ class MemoryNode:
             "transport": {},
             "peers": {},
         }
-        return NodeMeters(
-            **{field.name: counted.get(field.name, 0) for field in fields(NodeMeters)}
+        return NodeMetrics(
+            **{field.name: counted.get(field.name, 0) for field in fields(NodeMetrics)}
         )

@@ -35,7 +35,7 @@ class Stay(Struct):
         return is_back and is_same and session.epoch == self.epoch + 1
 
 
-class Stays:
+class WorkerAffinity:
     """The stays of the last seconds, at all nodes."""
 
     def __init__(self) -> None:

@@ -17,7 +17,7 @@ from typing import Any, Literal, NamedTuple, Protocol
 
 from msgspec import UNSET, UnsetType
 
-from ritornello_api.node.affinity import Stays
+from ritornello_api.node.affinity import WorkerAffinity
 from ritornello_api.node.cancelled_runs import CancelledRuns
 from ritornello_api.node.readonly import Function, Message, Session, State, Theme
 from ritornello_api.node.views import answer_of, linked_view, view_of
@@ -141,7 +141,7 @@ class Gateway:
         self.watchers: list[Watcher] = []
         self.work_watchers: list[Watcher] = []  # not called for batches with only `_WRITES`
         self._cancelled_runs = CancelledRuns()
-        self.stays = Stays()
+        self.stays = WorkerAffinity()
         self.relay_watchers: list[Callable[[bytes], object]] = [self.stays.add]  # must not raise
         self.worker_themes = WorkerThemes(lambda: self.state, self.relay)
         self.relay_watchers.append(self.worker_themes.on_relayed)

@@ -108,7 +108,7 @@ class _DepartedCaller:
     has_left = True
 
 
-class Consumer:
+class ConsumerOperator:
     """A connection that holds sessions."""
 
     def __init__(self, name: bytes, listener: ConsumerListener, consumers: "Consumers") -> None:
@@ -377,15 +377,15 @@ class Consumers:
         self.gateway = gateway
         self.loop = loop
         self.budget = budget
-        self.holders: dict[int, Consumer] = {}  # by session
+        self.holders: dict[int, ConsumerOperator] = {}  # by session
         self.releasing = 0  # consumers that have left, but whose sessions are not all stored yet
-        self.repeating_themes: set[int] = set()  # see `Consumer.warn_of_repeats`
+        self.repeating_themes: set[int] = set()  # see `ConsumerOperator.warn_of_repeats`
         self.lost = 0  # sessions that connected consumers have lost since the start
         self.idle_period_s = idle_period_s  # ping interval for consumers without sessions
         self._count = 0
         gateway.work_watchers.append(self)
 
-    def connect(self, listener: ConsumerListener, worker_id: bytes = b"") -> Consumer:
+    def connect(self, listener: ConsumerListener, worker_id: bytes = b"") -> ConsumerOperator:
         """Create the consumer of a new connection, with a name that is never used again.
 
         The name ends with `worker_id` if that fits, so all nodes know which worker holds a session.
@@ -394,7 +394,7 @@ class Consumers:
         name = self.gateway.consumer(b"%d" % self._count)
         if worker_id and len(name) + 1 + len(worker_id) <= self.gateway.state.limits.consumer_bytes:
             name += b"/" + worker_id
-        return Consumer(name, listener, self)
+        return ConsumerOperator(name, listener, self)
 
     def store(self, session: Held, holder: bytes | None, cause: Cause, reason: str) -> None:
         """Store a session that no client will work on, if this holder still has it."""
@@ -423,7 +423,7 @@ class Consumers:
             reason = f"its verdict was refused: {result.code}"
             self.store(session, holder, Cause.FAILED, reason)
 
-    def release(self, consumer: Consumer, release: Release) -> None:
+    def release(self, consumer: ConsumerOperator, release: Release) -> None:
         """Store all sessions of a consumer that has left, page by page.
 
         The operation names the consumer, so sessions that another consumer has resumed stay active.

@@ -26,11 +26,11 @@ RETRY_AFTER_MS = 1000
 _ENDS = frozenset((EventKind.DONE, EventKind.PARKED, EventKind.REMOVED))
 _ENDED = frozenset(("done", "parked"))
 
-ResultCallback = Callable[["Ending", SessionView | Failure | None], object]
+ResultCallback = Callable[["EndWaiter", SessionView | Failure | None], object]
 
 
 @dataclass(eq=False, slots=True)
-class Ending:
+class EndWaiter:
     """A request that waits for a session to end."""
 
     callback: ResultCallback
@@ -40,13 +40,13 @@ class Ending:
     timer: asyncio.TimerHandle | None = None
 
 
-class Endings:
+class EndWaiters:
     """All requests at this node that wait for a session to end."""
 
     def __init__(self, gateway: Gateway, loop: asyncio.AbstractEventLoop) -> None:
         self._gateway = gateway
         self._loop = loop
-        self._waiting: dict[int, dict[Ending, None]] = {}  # by session; empty ones are removed
+        self._waiting: dict[int, dict[EndWaiter, None]] = {}  # by session; empty ones are removed
         self._count = 0
         self._is_stopped = False
         gateway.work_watchers.append(self)
@@ -63,19 +63,21 @@ class Endings:
         is_stale: bool = False,
         timeout_ms: int | None = None,
         part: Part | None = None,
-    ) -> Ending:
+    ) -> EndWaiter:
         """Read a session like `Gateway.session`, once it has ended or `wait_ms` have passed.
 
         If `part` names a value, the wait also ends when the session has it.
 
         `callback` is called once, perhaps before this method returns, but never after `leave`.
         """
-        ending = Ending(callback, part)
+        ending = EndWaiter(callback, part)
         on_read = partial(self._on_read, ending, wait_ms)
         self._gateway.session(target, on_read, is_stale=is_stale, timeout_ms=timeout_ms, part=part)
         return ending
 
-    def _on_read(self, ending: Ending, wait_ms: int, result: SessionView | Failure | None) -> None:
+    def _on_read(
+        self, ending: EndWaiter, wait_ms: int, result: SessionView | Failure | None
+    ) -> None:
         if ending.is_over:
             return
         if not isinstance(result, SessionView) or _is_awaited(result) or not wait_ms:
@@ -92,16 +94,16 @@ class Endings:
             self._waiting.setdefault(ending.session_id, {})[ending] = None
             self._count += 1
 
-    def _answer_now(self, ending: Ending) -> None:
+    def _answer_now(self, ending: EndWaiter) -> None:
         """Answer with the current data of the session."""
         answer = partial(self._answer, ending)
         self._gateway.session(ending.session_id, answer, is_stale=True, part=ending.part)
 
-    def _answer(self, ending: Ending, result: SessionView | Failure | None) -> None:
+    def _answer(self, ending: EndWaiter, result: SessionView | Failure | None) -> None:
         self.leave(ending)
         ending.callback(ending, result)
 
-    def leave(self, ending: Ending) -> None:
+    def leave(self, ending: EndWaiter) -> None:
         """Stop waiting; `callback` is not called."""
         ending.is_over = True
         if ending.timer is not None:

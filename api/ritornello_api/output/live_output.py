@@ -15,7 +15,7 @@ from typing import Any, NamedTuple
 import msgspec
 
 from ritornello_api.node.gateway import REMOVED, Gateway
-from ritornello_api.output.recent import PLACE_PATTERN, START, Page, Place, Recent
+from ritornello_api.output.recent import PLACE_PATTERN, START, OutputPosition, Page, Recent
 from ritornello_api.schemas.problems import DRAINING, Refusal, bad_request, of_failure
 from ritornello_api.security import Principal
 from ritornello_cluster.failures import Overloaded
@@ -38,7 +38,7 @@ _ENDED = {Phase.DONE: "done", Phase.PARKED: "parked"}
 class _Relayed(msgspec.Struct, array_like=True):
     session_id: int
     theme: int
-    first: Place
+    first: OutputPosition
     chunks: list[bytes]
     has_more: bool
 
@@ -59,14 +59,14 @@ class Reader:
     """A request that waits for output."""
 
     found: Callable[["Reader", Followed | Refusal], object]
-    place: Place
+    place: OutputPosition
     session_id: int = 0
     is_over: bool = False
     is_ending: bool = False  # the session has ended, and its last chunks may be on their way
     timer: asyncio.TimerHandle | None = None
 
 
-class Following:
+class LiveOutput:
     """The live output at one node, and its readers."""
 
     def __init__(self, gateway: Gateway, loop: asyncio.AbstractEventLoop) -> None:
@@ -85,7 +85,9 @@ class Following:
 
     # Writing
 
-    def emit(self, target: Target, first: Place, values: Sequence[Any], *, has_more: bool) -> None:
+    def emit(
+        self, target: Target, first: OutputPosition, values: Sequence[Any], *, has_more: bool
+    ) -> None:
         """Take chunks from the holder of a session. Raises `Refusal`."""
         session = self._gateway.outline(target)
         if session is None:
@@ -131,7 +133,7 @@ class Following:
         self,
         principal: Principal,
         target: Target,
-        place: Place | None,
+        place: OutputPosition | None,
         wait_ms: int,
         found: Callable[[Reader, Followed | Refusal], object],
     ) -> Reader:
@@ -284,11 +286,11 @@ class Following:
             self._look_at(session_id)
 
 
-def place_in(text: str, name: str) -> Place:
+def place_in(text: str, name: str) -> OutputPosition:
     """Parse the place in a field of a request. Raises `Refusal`."""
     if not re.fullmatch(PLACE_PATTERN, text):
         raise bad_request(f"{name} is {text[:40]!a}; send a place that you got, such as 3.17")
-    return Place(*map(int, text.split(".")))
+    return OutputPosition(*map(int, text.split(".")))
 
 
 def _is_json(value: object, depth: int) -> bool:

@@ -22,7 +22,7 @@ _OVERHEAD_BYTES = 200  # the memory that each chunk takes beyond its data
 PLACE_PATTERN = r"^[0-9]{1,19}\.[0-9]{1,19}$"
 
 
-class Place(NamedTuple):
+class OutputPosition(NamedTuple):
     """The place before the chunk with this number."""
 
     epoch: int = 0
@@ -32,13 +32,13 @@ class Place(NamedTuple):
         return f"{self.epoch}.{self.number}"
 
 
-START = Place()
+START = OutputPosition()
 
 
 class _Chunk(NamedTuple):
-    place: Place
+    place: OutputPosition
     json: bytes
-    after: Place | None  # where the previous epoch has ended; None if its end was not seen
+    after: OutputPosition | None  # where the previous epoch has ended; None if its end was not seen
 
 
 class Page(NamedTuple):
@@ -46,7 +46,7 @@ class Page(NamedTuple):
 
     chunks: list[bytes]
     missed: int | None  # None: chunks may be missing, but their number is unknown
-    place: Place
+    place: OutputPosition
 
 
 class Output:
@@ -60,17 +60,18 @@ class Output:
         self.is_open = False  # whether the holder has announced more chunks
         self.size_bytes = 0
         self._chunks: deque[_Chunk] = deque()
-        self._after: Place | None = START  # `_Chunk.after` for the chunks of the last epoch
+        # `_Chunk.after` for the chunks of the last epoch
+        self._after: OutputPosition | None = START
 
-    def add(self, first: Place, chunks: Sequence[bytes], *, has_more: bool) -> None:
+    def add(self, first: OutputPosition, chunks: Sequence[bytes], *, has_more: bool) -> None:
         """Add chunks from this place on. Repeated and late ones are ignored."""
-        end = Place(first.epoch, first.number + len(chunks))
+        end = OutputPosition(first.epoch, first.number + len(chunks))
         if end < self.end:
             return
         if first.epoch != self.end.epoch:
             self._after = None if self.is_open else self.end
         for number, json in enumerate(chunks, first.number):
-            place = Place(first.epoch, number)
+            place = OutputPosition(first.epoch, number)
             if place >= self.end:
                 self._chunks.append(_Chunk(place, json, self._after))
                 self.size_bytes += len(json) + _OVERHEAD_BYTES
@@ -83,7 +84,7 @@ class Output:
         while self.size_bytes > most_bytes:
             self.size_bytes -= len(self._chunks.popleft().json) + _OVERHEAD_BYTES
 
-    def page(self, place: Place) -> Page | None:
+    def page(self, place: OutputPosition) -> Page | None:
         """Return the page after a place, or None at the end of the output."""
         if place >= self.end:
             return None
@@ -104,7 +105,7 @@ class Output:
                 break
             chunks.append(chunk.json)
             size_bytes += len(chunk.json) + 1
-        return Page(chunks, missed, Place(first.epoch, first.number + len(chunks)))
+        return Page(chunks, missed, OutputPosition(first.epoch, first.number + len(chunks)))
 
 
 class Recent:
@@ -116,7 +117,13 @@ class Recent:
         self.size_bytes = 0
 
     def add(
-        self, session_id: int, theme: int, first: Place, chunks: Sequence[bytes], *, has_more: bool
+        self,
+        session_id: int,
+        theme: int,
+        first: OutputPosition,
+        chunks: Sequence[bytes],
+        *,
+        has_more: bool,
     ) -> None:
         output = self.outputs.pop(session_id, None) or Output(theme)
         self._filled.pop(session_id, None)

@@ -11,12 +11,12 @@ from ritornello_runs.causes import Failure, cause_in, cause_of
 from ritornello_runs.records import call_of
 from ritornello_runs.tasks import task_of
 from ritornello_state import Phase
-from ritornello_state.containers.sharded_dict import Shards
+from ritornello_state.containers.sharded_dict import ShardedDict
 from ritornello_state.limits import MINUTE_MS
 from ritornello_state.operations import CAUSE_NAMES
 
 Note = tuple[str, str, str, str, int]  # cause, old name, step, task, and `first_failure_ms`
-Notes = Shards[int, Note]  # the notes of parked runs, by id
+Notes = ShardedDict[int, Note]  # the notes of parked runs, by id
 _shared = lru_cache(256)(tuple)  # returns one object for equal notes, to save memory
 
 

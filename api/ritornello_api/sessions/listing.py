@@ -35,7 +35,7 @@ _VIEW_BYTES = 300  # rough encoded size of a session
 _ENTRY_BYTES = 100  # rough encoded size of each history entry
 
 
-class Place(NamedTuple):
+class ListPosition(NamedTuple):
     """A place in a list: after this id of this theme.
 
     If the newest sessions are first, the place is below the id `after`, in all themes. 0 is the
@@ -50,7 +50,7 @@ class Place(NamedTuple):
 class Query:
     """The filters of a list, and the place where the page begins."""
 
-    start: Place
+    start: ListPosition
     limit: int
     is_newest_first: bool = False
     phases: frozenset[Phase] | None = None
@@ -94,7 +94,7 @@ class Page(NamedTuple):
     """A page of sessions; `place` is where the next page begins, None at the end of the list."""
 
     sessions: list[SessionView]
-    place: Place | None
+    place: ListPosition | None
     applied_index: int
     """Changes after this log index may be missing."""
 
@@ -124,7 +124,7 @@ async def page_of_all(gateway: Gateway, query: Query, may_see: Callable[[int], b
     # A page checks at most PAGE_IDS ids, and each theme counts as one id or more. So one page needs
     # at most PAGE_IDS themes. The additional theme is where the next page begins.
     for theme in gateway.theme_ids(query.start.theme - 1, PAGE_IDS + 1, may_see):
-        place = query.start if theme == query.start.theme else Place(theme)
+        place = query.start if theme == query.start.theme else ListPosition(theme)
         next_place = place if collector.is_full else await collector.gather(place)
         if next_place is not None:
             return Page(collector.views, next_place, applied_index)
@@ -162,9 +162,9 @@ class _Collector:
     def is_full(self) -> bool:
         return len(self.views) >= self._query.limit or self._left_ids <= 0 or self._left_bytes <= 0
 
-    async def gather(self, place: Place) -> Place | None:
+    async def gather(self, place: ListPosition) -> ListPosition | None:
         """Add a theme's sessions. Returns the next place if the page is full, otherwise None."""
-        next_place: Place | None = place
+        next_place: ListPosition | None = place
         while next_place is not None and not self.is_full:
             if self._turn_ids <= 0:
                 self._turn_ids = TURN_IDS
@@ -172,7 +172,7 @@ class _Collector:
             next_place = self._read_turn(self._gateway.state, next_place)
         return next_place
 
-    async def gather_newest(self, theme_ids: Iterable[int]) -> Place | None:
+    async def gather_newest(self, theme_ids: Iterable[int]) -> ListPosition | None:
         """Add the newest sessions of these themes. Returns the next place, or None at the end."""
         before = self._query.start.after or ID_MASK
         themes: dict[int, int] = {}  # the theme of each id in `heap`
@@ -203,7 +203,7 @@ class _Collector:
             else:
                 themes[next_id] = theme_id
                 heapreplace(heap, -next_id)
-        return Place(0, 1 - heap[0]) if heap else None
+        return ListPosition(0, 1 - heap[0]) if heap else None
 
     def _all_below(self, theme_id: int, before: int) -> Iterator[int]:
         while ids := self._ids_below(theme_id, before, TURN_IDS):
@@ -224,7 +224,7 @@ class _Collector:
             return [session_id] if 0 < session_id < before else []
         return machine.newest_ids(theme_id, before, count)
 
-    def _read_turn(self, machine: State, place: Place) -> Place | None:
+    def _read_turn(self, machine: State, place: ListPosition) -> ListPosition | None:
         """Check the next ids of a theme, for at most one turn. Returns the next place."""
         query = self._query
         self._count(1)
@@ -243,17 +243,17 @@ class _Collector:
         for number, session in enumerate(sessions, 1):
             if self._offer(session) and self.is_full:
                 is_last = after is None and number == len(sessions)
-                return None if is_last else Place(place.theme, session.session_id)
+                return None if is_last else ListPosition(place.theme, session.session_id)
         self._count(min(len(theme.roll), TURN_IDS))
-        return None if after is None else Place(place.theme, after)
+        return None if after is None else ListPosition(place.theme, after)
 
-    def _read_held(self, machine: State, place: Place) -> Place | None:
+    def _read_held(self, machine: State, place: ListPosition) -> ListPosition | None:
         """Check only those sessions of a theme that are held by the consumer of the query."""
         held = sorted(id for id, _ in machine.held_by(self._query.consumer) if id > place.after)
         self._count(min(len(held), TURN_IDS))
         for session in filter(None, map(machine.session, held)):
             if session.theme.theme_id == place.theme and self._offer(session) and self.is_full:
-                return Place(place.theme, session.session_id)
+                return ListPosition(place.theme, session.session_id)
         return None
 
     def _count(self, ids: int) -> None:

@@ -35,7 +35,7 @@ _PLACE = re.compile(r"([0-9]{1,18})(?:\.([0-9]{1,9}))?")
 _WHOLE = 2**31  # the end of a batch: a position above that of any event
 
 
-class Place(NamedTuple):
+class EventPosition(NamedTuple):
     """The place of a stream that has read this event and all earlier events."""
 
     log_index: int
@@ -79,7 +79,7 @@ class RecentEvents:
         self._gateway = gateway
         self._events_max = min(max(events_max, EVENTS_MIN), KEPT_BYTES // EVENT_BYTES)
         self._batches: deque[_Batch] = deque()
-        self.start = Place(gateway.applied_index)  # all events after this place are kept
+        self.start = EventPosition(gateway.applied_index)  # all events after this place are kept
         self._log_index = self.start.log_index
         self._changed: asyncio.Future[None] | None = None
         self.time_share = TimeShare()
@@ -89,11 +89,11 @@ class RecentEvents:
         gateway.watchers.append(self)
 
     @property
-    def end(self) -> Place:
+    def end(self) -> EventPosition:
         """The place after the newest event."""
-        return Place(self._log_index)
+        return EventPosition(self._log_index)
 
-    def after(self, place: Place, count: int) -> list[Passage]:
+    def after(self, place: EventPosition, count: int) -> list[Passage]:
         """Up to `count` events after a place. Raises `GoneError`."""
         if place < self.start:
             self.resyncs += 1
@@ -156,7 +156,7 @@ class RecentEvents:
         while self.event_count > self._events_max and len(batches) > 1:
             log_index, events = batches.popleft()
             self.event_count -= len(events)
-            self.start = Place(log_index, len(events) - 1)
+            self.start = EventPosition(log_index, len(events) - 1)
         if self._changed is not None:
             self._wake_streams()
 
@@ -164,7 +164,7 @@ class RecentEvents:
         self._batches.clear()
         self.event_count = 0
         self._log_index = self._gateway.applied_index
-        self.start = Place(self._log_index)
+        self.start = EventPosition(self._log_index)
         self._wake_streams()
 
 

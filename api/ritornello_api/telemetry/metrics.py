@@ -56,7 +56,7 @@ from ritornello_api.telemetry.health import Health
 from ritornello_api.telemetry.warning_list import WarningList
 from ritornello_cluster.histogram import Histogram, HistogramValues
 from ritornello_cluster.history.keeper import HistoryStatus
-from ritornello_cluster.metrics import NodeMeters, Survey
+from ritornello_cluster.metrics import NodeMetrics, Survey
 
 CONTENT_TYPE = CONTENT_TYPE_PLAIN_0_0_4
 PREFIX = "ritornello_"
@@ -93,7 +93,7 @@ class Reading(NamedTuple):
 
     metrics: "Metrics"
     front: Measured
-    node: NodeMeters
+    node: NodeMetrics
     survey: Survey
     history: HistoryStatus
     functions: dict[str, FunctionMeter]

@@ -49,7 +49,7 @@ _log = logging.getLogger(__name__)
 
 
 class _Notes(Struct):
-    """The data that a node sends to the other members in its `Condition`."""
+    """The data that a node sends to the other members in its `PeerStatus`."""
 
     warnings: list[ClusterWarning]
     backup_ms: int  # time of the last backup from this node; 0 if none since its start

@@ -33,7 +33,7 @@ from ritornello_api.websocket.frames import (
     Hello,
     UnreadableError,
 )
-from ritornello_api.websocket.send_queue import Outbox
+from ritornello_api.websocket.send_queue import SendQueue
 from ritornello_api.websocket.service import Service
 from ritornello_state import Cause
 
@@ -78,7 +78,7 @@ class Connection:
         self._code = int(WSCloseCode.ABNORMAL_CLOSURE)  # closing code
         self._closing: asyncio.Task[None] | None = None
 
-        self._out = Outbox(
+        self._out = SendQueue(
             request,
             socket,
             codec,

@@ -56,7 +56,7 @@ _CHECKS = 4  # number of checks for progress before the timeout
 _UNSENT = 0x894B
 
 
-class Outbox:
+class SendQueue:
     """The outgoing half of a connection."""
 
     def __init__(

@@ -27,11 +27,16 @@ from ritornello_api.functions.compat import abandon_of
 from ritornello_api.node.affinity import Stay
 from ritornello_api.node.gateway import AcquiredCallback
 from ritornello_api.node.views import answer_of
-from ritornello_api.operators.consumer_operator import Consumer, Held, handed_out, is_unknown
-from ritornello_api.operators.end_waiters import CONSUMER_ENDINGS_MAX, RETRY_AFTER_MS, Ending
+from ritornello_api.operators.consumer_operator import (
+    ConsumerOperator,
+    Held,
+    handed_out,
+    is_unknown,
+)
+from ritornello_api.operators.end_waiters import CONSUMER_ENDINGS_MAX, RETRY_AFTER_MS, EndWaiter
 from ritornello_api.operators.long_poll import Waiter
 from ritornello_api.output.live_output import Followed, Reader, place_in
-from ritornello_api.output.recent import Page, Place
+from ritornello_api.output.recent import OutputPosition, Page
 from ritornello_api.schemas import requests
 from ritornello_api.schemas.identifiers import session_text
 from ritornello_api.schemas.problems import (
@@ -70,7 +75,7 @@ from ritornello_api.websocket.frames import (
     SessionPush,
 )
 from ritornello_api.websocket.pushing import Pusher
-from ritornello_api.websocket.send_queue import Outbox
+from ritornello_api.websocket.send_queue import SendQueue
 from ritornello_cluster.double_queue import Callback
 from ritornello_cluster.failures import Overloaded
 from ritornello_state import Acquired, Created, Done, Dropped, Failure, Linked, Result, encode
@@ -91,8 +96,8 @@ class Service:
     def __init__(
         self,
         front: FrontEnd,
-        consumer: Consumer,
-        outbox: Outbox,
+        consumer: ConsumerOperator,
+        outbox: SendQueue,
         principal: Principal,
         actor: Actor,
         on_checked: Callable[[], None],
@@ -118,7 +123,7 @@ class Service:
         self._refusals = front.metrics.refusals
 
         self._waiting: set[Waiter] = set()  # requests that wait for sessions
-        self._endings: set[Ending] = set()  # reads that wait for the end of a session
+        self._endings: set[EndWaiter] = set()  # reads that wait for the end of a session
         self._readers: set[Reader] = set()  # requests that wait for live output
         self.deferred: deque[Callable[[], None]] = deque()  # reads that wait for buffer space
         self._pusher: Pusher | None = None  # created when the consumer first gives credit
@@ -764,7 +769,7 @@ class Service:
         self._on_checked()
         wait_ms = self._front.wait_ms(request.wait)
 
-        def on_ended(ending: Ending, result: SessionView | Failure | None) -> None:
+        def on_ended(ending: EndWaiter, result: SessionView | Failure | None) -> None:
             self._endings.discard(ending)
             self.in_flight += 1  # until the answer is sent
             self._on_read(request.seq, ending.session_id or target, part, result)
@@ -805,7 +810,7 @@ class Service:
 
     def _emit(self, request: requests.Emit) -> None:
         _refuse_idempotency_key(request)
-        first = Place(request.epoch, request.number)
+        first = OutputPosition(request.epoch, request.number)
         self._front.following.emit(request.target, first, request.output, has_more=request.more)
         self._out.answer(DoneAnswer(seq=request.seq))
 

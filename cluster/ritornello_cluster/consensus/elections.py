@@ -12,7 +12,7 @@ from ritornello_cluster.consensus.engine import Engine, Role
 from ritornello_cluster.consensus.guards import Guards
 from ritornello_cluster.consensus.host import Host, Timer
 from ritornello_cluster.consensus.log import Log
-from ritornello_cluster.consensus.messages import Message, PreVote, PreVoteRequest, Term
+from ritornello_cluster.consensus.messages import Message, PreVoteGranted, RequestPreVote, Term
 
 _SLOW_DISK_FACTOR = 5  # limit of the extra time for slow disks, in election timeouts
 _STAGGER = 0.1  # time between the requests of two voters, in minimum election timeouts
@@ -137,7 +137,7 @@ class Elections:
         self._engine.elect()
         self._after_election()
 
-    def answer_pre_vote(self, peer: str, message: PreVoteRequest) -> None:
+    def answer_pre_vote(self, peer: str, message: RequestPreVote) -> None:
         """Agree to a pre-vote if there is no leader and the candidate's log is up to date."""
         engine = self._engine
         log = self._log
@@ -156,9 +156,9 @@ class Elections:
         hears_leader = not is_silent and self.heard_s > self._ended_s
         is_free = engine.role is not Role.LEADER and not hears_leader and self._may_vote()
         if is_free and not is_behind:
-            self._send(peer, PreVote(log.term, message.number))
+            self._send(peer, PreVoteGranted(log.term, message.number))
 
-    def count_pre_vote(self, peer: str, message: PreVote) -> None:
+    def count_pre_vote(self, peer: str, message: PreVoteGranted) -> None:
         """Count a pre-vote. If a majority has agreed, start an election."""
         if (
             message.number != self._number
@@ -219,7 +219,7 @@ class Elections:
         self._number += 1
         self._agreeing = {self._node_id}
         log = self._log
-        message = PreVoteRequest(log.term, log.last_index, log.last_term, self._number)
+        message = RequestPreVote(log.term, log.last_index, log.last_term, self._number)
         for peer in voters:
             if peer != self._node_id:
                 self._send(peer, message)

@@ -22,17 +22,17 @@ from ritornello_cluster.consensus.guards import ALL_GUARDS, Guards
 from ritornello_cluster.consensus.host import Host, Network, Timer, Write
 from ritornello_cluster.consensus.log import Log
 from ritornello_cluster.consensus.messages import (
-    Append,
-    Appended,
-    Conflict,
+    AppendEntries,
+    AppendEntriesAccepted,
+    AppendEntriesRejected,
     MalformedMessageError,
     Message,
-    PreVote,
-    PreVoteRequest,
+    PreVoteGranted,
+    RequestPreVote,
+    RequestVote,
     Term,
     TimeoutNow,
-    Vote,
-    VoteRequest,
+    VoteGranted,
     decode,
     encode,
 )
@@ -220,13 +220,13 @@ class Member:
         self._incarnations: dict[str, int] = {}
 
         self._handlers: dict[type[Message], Callable[..., None]] = {
-            Append: self._follow,
-            Appended: self._on_appended,
-            Conflict: self._on_conflict,
-            VoteRequest: self._on_vote_request,
-            Vote: self._on_vote,
-            PreVoteRequest: self._on_pre_vote_request,
-            PreVote: self._on_pre_vote,
+            AppendEntries: self._follow,
+            AppendEntriesAccepted: self._on_appended,
+            AppendEntriesRejected: self._on_conflict,
+            RequestVote: self._on_vote_request,
+            VoteGranted: self._on_vote,
+            RequestPreVote: self._on_pre_vote_request,
+            PreVoteGranted: self._on_pre_vote,
             TimeoutNow: self._on_timeout_now,
             Term: self._on_term,
         }
@@ -371,7 +371,7 @@ class Member:
 
         # The library would unpickle some types of entries, so these must never reach it.
         message = decode(payload)
-        if isinstance(message, Append):
+        if isinstance(message, AppendEntries):
             for _, command in message.entries:
                 if not check_command(command):
                     raise MalformedMessageError("an entry has a type that no leader proposes")
@@ -598,13 +598,13 @@ class Member:
         if index > self._acked_index or is_due:
             self._acked_index = index
             self._acked_s = self._host.time()
-            self.send(leader, Appended(term, index))
+            self.send(leader, AppendEntriesAccepted(term, index))
 
     def _send_vote_request(self, peer: str, term: int, last_index: int, last_term: int) -> None:
-        self._outbox.append((self.log.mark, term, peer, VoteRequest(term, last_index, last_term)))
+        self._outbox.append((self.log.mark, term, peer, RequestVote(term, last_index, last_term)))
 
     def _send_vote(self, peer: str, term: int) -> None:
-        self._outbox.append((self.log.mark, term, peer, Vote(term)))
+        self._outbox.append((self.log.mark, term, peer, VoteGranted(term)))
         self.elections.on_voted()
 
     def _forget_leader(self) -> None:
@@ -627,7 +627,7 @@ class Member:
             self.send(peer, Term(self.log.term))
         return True
 
-    def _follow(self, leader: str, message: Append) -> None:
+    def _follow(self, leader: str, message: AppendEntries) -> None:
         """Append the leader's entries if the two logs match before them, or report a conflict."""
         engine = self.engine
         log = self.log
@@ -722,7 +722,7 @@ class Member:
 
         # Append nothing, but let the engine follow this leader.
         self.engine.append(leader, term, (log.last_index, log.last_term), (), 0)
-        self.send(leader, Conflict(term, previous_index, self._floor + 1))
+        self.send(leader, AppendEntriesRejected(term, previous_index, self._floor + 1))
 
     @property
     def _floor(self) -> int:
@@ -735,7 +735,7 @@ class Member:
 
     # Messages to a leader
 
-    def _on_appended(self, follower: str, message: Appended) -> None:
+    def _on_appended(self, follower: str, message: AppendEntriesAccepted) -> None:
         if message.term > self.log.term:
             self.engine.observe_term(message.term)
             return
@@ -762,7 +762,7 @@ class Member:
         if match_index > self.log.commit_index:
             self._needs_tick = True
 
-    def _on_conflict(self, follower: str, message: Conflict) -> None:
+    def _on_conflict(self, follower: str, message: AppendEntriesRejected) -> None:
         if message.term > self.log.term:
             self.engine.observe_term(message.term)
         elif message.term == self.log.term and self.engine.role is Role.LEADER:
@@ -771,7 +771,7 @@ class Member:
 
     # Messages to any role
 
-    def _on_vote_request(self, candidate: str, message: VoteRequest) -> None:
+    def _on_vote_request(self, candidate: str, message: RequestVote) -> None:
         if self._is_old(candidate, message.term):
             return
         if not self.may_vote_for(candidate):
@@ -781,15 +781,15 @@ class Member:
             candidate, message.term, message.last_index, message.last_term
         )
 
-    def _on_pre_vote_request(self, candidate: str, message: PreVoteRequest) -> None:
+    def _on_pre_vote_request(self, candidate: str, message: RequestPreVote) -> None:
         if self.may_vote_for(candidate):
             self.elections.answer_pre_vote(candidate, message)
 
-    def _on_pre_vote(self, peer: str, message: PreVote) -> None:
+    def _on_pre_vote(self, peer: str, message: PreVoteGranted) -> None:
         if self.has_vote(peer):
             self.elections.count_pre_vote(peer, message)
 
-    def _on_vote(self, voter: str, message: Vote) -> None:
+    def _on_vote(self, voter: str, message: VoteGranted) -> None:
         if not self.has_vote(voter):
             return
         if message.term == self.log.term and self.elections.is_first_vote(voter, message.term):

@@ -20,7 +20,7 @@ class MalformedMessageError(Exception):
     """A peer has sent bytes that are not a valid message."""
 
 
-class Append(NamedTuple):
+class AppendEntries(NamedTuple):
     """The leader's entries after `previous_index`, or none as a heartbeat (Raft, 5.3)."""
 
     term: int
@@ -30,14 +30,14 @@ class Append(NamedTuple):
     entries: tuple[tuple[int, bytes], ...]  # term, command
 
 
-class Appended(NamedTuple):
+class AppendEntriesAccepted(NamedTuple):
     """The follower's disk holds the leader's log up to `match_index`."""
 
     term: int
     match_index: int
 
 
-class Conflict(NamedTuple):
+class AppendEntriesRejected(NamedTuple):
     """The follower lacks the entry at `previous_index`, but has all entries below `next_index`."""
 
     term: int
@@ -45,7 +45,7 @@ class Conflict(NamedTuple):
     next_index: int
 
 
-class VoteRequest(NamedTuple):
+class RequestVote(NamedTuple):
     """A candidate requests a vote (Raft, 5.2)."""
 
     term: int
@@ -53,13 +53,13 @@ class VoteRequest(NamedTuple):
     last_term: int
 
 
-class Vote(NamedTuple):
+class VoteGranted(NamedTuple):
     """A vote in `term`."""
 
     term: int
 
 
-class PreVoteRequest(NamedTuple):
+class RequestPreVote(NamedTuple):
     """Asks whether the receiver would vote for the sender in the next term.
 
     See section 9.6 of Ongaro's thesis. `term` is the current term.
@@ -71,7 +71,7 @@ class PreVoteRequest(NamedTuple):
     number: int  # identifies the sender's round of pre-votes
 
 
-class PreVote(NamedTuple):
+class PreVoteGranted(NamedTuple):
     """Yes to a pre-vote request."""
 
     term: int
@@ -111,7 +111,7 @@ class Declined(NamedTuple):
     position: int
 
 
-class Offer(NamedTuple):
+class SnapshotOffer(NamedTuple):
     """The leader offers a snapshot, because its log no longer has the follower's next entry.
 
     The snapshot is the state after the entry at `snapshot_index`, and that entry's term is
@@ -126,7 +126,7 @@ class Offer(NamedTuple):
     digest: bytes  # the hash of the whole snapshot
 
 
-class Chunk(NamedTuple):
+class SnapshotChunk(NamedTuple):
     """A piece of a snapshot."""
 
     term: int
@@ -135,7 +135,7 @@ class Chunk(NamedTuple):
     data: bytes
 
 
-class ChunkWritten(NamedTuple):
+class SnapshotChunkWritten(NamedTuple):
     """The follower has written the snapshot up to `offset`, and requests the next chunks."""
 
     term: int
@@ -143,7 +143,7 @@ class ChunkWritten(NamedTuple):
     offset: int
 
 
-class Installed(NamedTuple):
+class SnapshotInstalled(NamedTuple):
     """The follower ends the transfer, and has all committed entries up to `held_index`."""
 
     term: int
@@ -151,7 +151,7 @@ class Installed(NamedTuple):
     held_index: int
 
 
-class Handover(NamedTuple):
+class TransferLeadership(NamedTuple):
     """Asks the leader to transfer its leadership."""
 
     term: int
@@ -160,14 +160,14 @@ class Handover(NamedTuple):
     timeout_ms: int
 
 
-class HandoverRefused(NamedTuple):
-    """The answer to a `Handover` that failed: no member took over, or the node does not lead."""
+class TransferLeadershipRefused(NamedTuple):
+    """A `TransferLeadership` has failed: no member took over, or the node does not lead."""
 
     term: int
     number: int
 
 
-class Reading(NamedTuple):
+class ClockSample(NamedTuple):
     """The sender's wall clock, see `Clock`."""
 
     term: int
@@ -192,7 +192,7 @@ class MemberChangeAnswered(NamedTuple):
     reason: str  # why the change was refused; empty: accepted
 
 
-class Report(NamedTuple):
+class StatusReport(NamedTuple):
     """The sender's condition, see `peer_status`."""
 
     term: int
@@ -248,29 +248,29 @@ class ReadIndexResponse(NamedTuple):
 # The first element of a message is its code, which is its position in this union. A code never gets
 # another meaning, so add new messages at the end, and remove none.
 Message = (
-    Append  # 1
-    | Appended  # 2
-    | Conflict  # 3
-    | VoteRequest  # 4
-    | Vote  # 5
-    | PreVoteRequest  # 6
-    | PreVote  # 7
+    AppendEntries  # 1
+    | AppendEntriesAccepted  # 2
+    | AppendEntriesRejected  # 3
+    | RequestVote  # 4
+    | VoteGranted  # 5
+    | RequestPreVote  # 6
+    | PreVoteGranted  # 7
     | TimeoutNow  # 8
     | Term  # 9
     | Forward  # 10
     | Declined  # 11
-    | Offer  # 12
-    | Chunk  # 13
-    | ChunkWritten  # 14
-    | Installed  # 15
-    | Handover  # 16
-    | HandoverRefused  # 17
+    | SnapshotOffer  # 12
+    | SnapshotChunk  # 13
+    | SnapshotChunkWritten  # 14
+    | SnapshotInstalled  # 15
+    | TransferLeadership  # 16
+    | TransferLeadershipRefused  # 17
     # Earlier releases do not know the codes below. These messages are sent only once there is a
     # list of members, because all nodes know them then.
-    | Reading  # 18
+    | ClockSample  # 18
     | MemberChange  # 19
     | MemberChangeAnswered  # 20
-    | Report  # 21: only to peers that sent their condition when they connected
+    | StatusReport  # 21: only to peers that sent their condition when they connected
     | Relay  # 22: only to peers that support level 5
     | HistoryWanted  # 23: these two only to peers that support level 7
     | HistoryPiece  # 24
@@ -279,6 +279,24 @@ Message = (
 )
 _BY_CODE: Final[dict[int, type[Message]]] = dict(enumerate(get_args(Message), 1))
 _CODES: Final[dict[type[Message], int]] = {kind: code for code, kind in _BY_CODE.items()}
+# Logs name a malformed message in the same way in all releases.
+_NAMES_IN_ERRORS: Final[dict[type[Message], str]] = {
+    AppendEntries: "Append",
+    AppendEntriesAccepted: "Appended",
+    AppendEntriesRejected: "Conflict",
+    RequestVote: "VoteRequest",
+    VoteGranted: "Vote",
+    RequestPreVote: "PreVoteRequest",
+    PreVoteGranted: "PreVote",
+    SnapshotOffer: "Offer",
+    SnapshotChunk: "Chunk",
+    SnapshotChunkWritten: "ChunkWritten",
+    SnapshotInstalled: "Installed",
+    TransferLeadership: "Handover",
+    TransferLeadershipRefused: "HandoverRefused",
+    ClockSample: "Reading",
+    StatusReport: "Report",
+}
 
 
 def _shape(kind: type[Message]) -> tuple[type, ...]:
@@ -300,6 +318,10 @@ _pack: Final[Callable[[Any], bytes]] = msgpack.Packer(use_bin_type=True, autores
 def encode(message: Message) -> bytes:
     """Encode a message. Not thread-safe."""
     return _pack((_CODES[type(message)], *message))
+
+
+def _name(kind: type[Message]) -> str:
+    return _NAMES_IN_ERRORS.get(kind, kind.__name__)
 
 
 def _refuse(*_: object) -> None:
@@ -327,20 +349,20 @@ def decode(data: bytes | memoryview) -> Message:
 
     # A NamedTuple does not check its fields, so check their number, types and ranges here.
     if tuple(map(type, values)) != _SHAPES[code]:
-        raise MalformedMessageError(f"a field of {kind.__name__} has the wrong type")
+        raise MalformedMessageError(f"a field of {_name(kind)} has the wrong type")
     for value in fields:
         if type(value) is int and not 0 <= value <= MESSAGE_NUMBER_MAX:
-            raise MalformedMessageError(f"a number of {kind.__name__} is out of range")
+            raise MalformedMessageError(f"a number of {_name(kind)} is out of range")
 
     message: Message = kind(*fields)
     if message.term > TERM_MAX:
         raise MalformedMessageError(f"term {message.term} is above the maximum of {TERM_MAX}")
-    if isinstance(message, Append):
+    if isinstance(message, AppendEntries):
         _check_entries(message)
     return message
 
 
-def _check_entries(message: Append) -> None:
+def _check_entries(message: AppendEntries) -> None:
     term_before = message.previous_term
     entries: Any = message.entries  # compiled code would raise TypeError for the wrong type
     for entry in entries:

@@ -24,7 +24,7 @@ from typing import Final
 
 from ritornello_cluster.consensus.host import Host, Network
 from ritornello_cluster.consensus.log import Log, LogEntry
-from ritornello_cluster.consensus.messages import Append, encode
+from ritornello_cluster.consensus.messages import AppendEntries, encode
 
 # A new commit index waits this long for the next entry, so that both go in one message. A caller
 # that sends one write after the other needs less time than this between two writes.
@@ -358,7 +358,9 @@ class Replication:
             if previous_term is None:
                 raise ValueError(f"the entry at {previous_index} is not in the log")
             content = tuple([(entry[2], entry[0]) for entry in entries])
-            message = Append(self._term, previous_index, previous_term, commit_index, content)
+            message = AppendEntries(
+                self._term, previous_index, previous_term, commit_index, content
+            )
             self._last_encoded = (key, encode(message))
         return self._last_encoded[1]
 

@@ -39,7 +39,7 @@ class _Request:
 
 
 @dataclass(eq=False)
-class Copying:
+class Backfill:
     """Both sides of copying. `first_number` must differ from that of earlier processes."""
 
     keeper: Keeper

@@ -30,7 +30,7 @@ from ritornello_cluster.network.errors import (
 from ritornello_cluster.network.frames import HEADER_BYTES, PING, FrameReader, frame, header
 from ritornello_cluster.network.handshake import Handshake, Hello, Role, encode_refusal
 from ritornello_cluster.network.settings import Address, Counters, Identity, TransportSettings
-from ritornello_cluster.node_info import NOBODY, Introduction
+from ritornello_cluster.node_info import NOBODY, NodeInfo
 
 # If the parts of a burst are smaller than this on average, joining them is cheaper than a `writev`
 # with many parts. Larger parts are passed to the loop as they are, which may avoid a copy.
@@ -66,7 +66,7 @@ _REFUSALS: Mapping[str, str] = {
 }
 
 
-class Ending(StrEnum):
+class CloseReason(StrEnum):
     """Why a connection ended. All values except the last three are names of counters."""
 
     LOST = "lost"
@@ -93,7 +93,7 @@ class Hub(Protocol):
     counters: Counters
     loop: asyncio.AbstractEventLoop
 
-    def introduce(self) -> Introduction:
+    def introduce(self) -> NodeInfo:
         """Return this node's introduction."""
 
     def vet(self, connection: "Connection", hello: Hello) -> None:
@@ -108,7 +108,7 @@ class Hub(Protocol):
     def received(self, connection: "Connection", payload: memoryview) -> None:
         """Handle a payload. Must not raise."""
 
-    def closed(self, connection: "Connection", ending: Ending, detail: str) -> None:
+    def closed(self, connection: "Connection", ending: CloseReason, detail: str) -> None:
         """Handle the end of a connection. Called once, perhaps during a `send`."""
 
 
@@ -190,11 +190,11 @@ class Connection(asyncio.BufferedProtocol):
         except OversizedError as error:
             explanation = "" if self.is_open else _other_protocol(error.size_bytes)
             if explanation:
-                self.drop(Ending.MALFORMED, explanation)
+                self.drop(CloseReason.MALFORMED, explanation)
             else:
-                self.drop(Ending.OVERSIZED, str(error))
+                self.drop(CloseReason.OVERSIZED, str(error))
         except FrameError as error:
-            self.drop(Ending.MALFORMED, str(error))
+            self.drop(CloseReason.MALFORMED, str(error))
 
     def connection_lost(self, exc: Exception | None) -> None:
         if not self.has_closed_socket.done():
@@ -202,7 +202,7 @@ class Connection(asyncio.BufferedProtocol):
         detail = "closed by the peer" if exc is None else reason_of(exc)
         if self.role is Role.DIALER and self._handshake.peer is None and not self._is_tls:
             detail = "it closed the connection without an answer: it may expect TLS"
-        self.drop(Ending.LOST, detail)
+        self.drop(CloseReason.LOST, detail)
 
     def pause_writing(self) -> None:
         self._is_paused = True
@@ -225,7 +225,7 @@ class Connection(asyncio.BufferedProtocol):
         waiting_bytes = self._burst_bytes + self._bursts_bytes
         if waiting_bytes and waiting_bytes + size > self._settings.send_buffer_bytes:
             # Close the connection: dropping only this payload would leave a gap in the stream.
-            self.drop(Ending.OVERFLOW, f"the send buffer is full: {waiting_bytes} bytes")
+            self.drop(CloseReason.OVERFLOW, f"the send buffer is full: {waiting_bytes} bytes")
             return False
 
         self._counters.frames_out += 1
@@ -289,10 +289,11 @@ class Connection(asyncio.BufferedProtocol):
             self._silent_ticks += 1
             if self._silent_ticks >= silence_ticks:
                 self.drop(
-                    Ending.SILENT, f"nothing received for {self._settings.silence_timeout_ms} ms"
+                    CloseReason.SILENT,
+                    f"nothing received for {self._settings.silence_timeout_ms} ms",
                 )
 
-    def drop(self, ending: Ending, detail: str = "") -> None:
+    def drop(self, ending: CloseReason, detail: str = "") -> None:
         """Close at once. Drop unsent payloads, and ignore bytes that still arrive."""
         if not self.is_closed:
             self._close(detail)
@@ -309,7 +310,7 @@ class Connection(asyncio.BufferedProtocol):
             self._close()
             if self.transport is not None:
                 self.transport.close()
-            self._hub.closed(self, Ending.STOPPED, "")
+            self._hub.closed(self, CloseReason.STOPPED, "")
 
     def _close(self, why: str = "") -> None:
         if not self.is_closed:
@@ -345,7 +346,7 @@ class Connection(asyncio.BufferedProtocol):
         except RefusedByPeer as error:
             self.peer_reason = error.reason
             self.seen_incarnation = error.seen_incarnation
-            self.drop(Ending.REFUSED_BY_PEER, self._advice(error))
+            self.drop(CloseReason.REFUSED_BY_PEER, self._advice(error))
             return
         except Refused as error:
             self._refuse(error)
@@ -385,7 +386,7 @@ class Connection(asyncio.BufferedProtocol):
         self._close(error.detail)
         if self.transport is not None:
             self.transport.close()
-        self._hub.closed(self, Ending.REFUSED, error.detail)
+        self._hub.closed(self, CloseReason.REFUSED, error.detail)
 
     # Writing
 

@@ -28,7 +28,7 @@ import msgpack
 
 from ritornello_cluster.network.errors import Reason, Refused, RefusedByPeer
 from ritornello_cluster.network.settings import CLUSTER_CHARS_MAX, INCARNATION_MAX, Identity
-from ritornello_cluster.node_info import NOBODY, Introduction, pack, unpack
+from ritornello_cluster.node_info import NOBODY, NodeInfo, pack, unpack
 from ritornello_state.limits import PROPOSER_CHARS_MAX
 
 MAJOR = 1
@@ -76,7 +76,7 @@ class Hello:
     node_id: str
     incarnation: int
     nonce: bytes
-    introduction: Introduction = NOBODY
+    introduction: NodeInfo = NOBODY
 
 
 def encode_hello(hello: Hello) -> bytes:
@@ -124,7 +124,7 @@ class Handshake:
         *,
         vet: Callable[[Hello], None],
         admit: Callable[[Hello], None],
-        introduction: Introduction = NOBODY,
+        introduction: NodeInfo = NOBODY,
     ) -> None:
         """Both callbacks may raise `Refused`.
 

@@ -41,7 +41,7 @@ from functools import partial
 from typing import Any, Protocol
 
 from ritornello_cluster.error_text import reason_of
-from ritornello_cluster.network.connection import Connection, Ending
+from ritornello_cluster.network.connection import CloseReason, Connection
 from ritornello_cluster.network.errors import (
     MalformedPayloadError,
     Reason,
@@ -63,7 +63,7 @@ from ritornello_cluster.network.settings import (
     check_node_id,
 )
 from ritornello_cluster.network.tls import TlsSource, is_for, names_of, tls_problem
-from ritornello_cluster.node_info import NOBODY, Introduction
+from ritornello_cluster.node_info import NOBODY, NodeInfo
 
 _log = logging.getLogger(__name__)
 
@@ -71,7 +71,7 @@ _ACCEPT_PAUSE_S = 0.1  # after `accept` has failed, for example without free fil
 # How long to wait before each check whether a lost peer's port is closed. A process that is killed
 # may close its connections before its port.
 _PORT_CHECKS_S = (0.0, 0.01, 0.03, 0.1)
-_QUIET = frozenset({Ending.LOST, Ending.REPLACED})
+_QUIET = frozenset({CloseReason.LOST, CloseReason.REPLACED})
 
 
 class TransportListener(Protocol):
@@ -99,14 +99,14 @@ class TransportListener(Protocol):
 class Greeter:
     """Makes this node's introduction, and checks those of peers. By default, accepts all peers."""
 
-    def introduce(self) -> Introduction:
+    def introduce(self) -> NodeInfo:
         """Return this node's current introduction."""
         return NOBODY
 
-    def check_peer(self, peer: str, introduction: Introduction) -> None:
+    def check_peer(self, peer: str, introduction: NodeInfo) -> None:
         """Raise `Refused` to refuse a connection with this peer."""
 
-    def check_unknown(self, node_id: str, introduction: Introduction) -> None:
+    def check_unknown(self, node_id: str, introduction: NodeInfo) -> None:
         """Called before a node that is not a peer is refused as `UNKNOWN_NODE`.
 
         Raise `Refused` here to give a more precise reason.
@@ -277,7 +277,7 @@ class Transport:
         connection = self._connection_of(peer)
         return 0 if connection is None else connection.buffered_bytes
 
-    def introduction(self, peer: str) -> Introduction:
+    def introduction(self, peer: str) -> NodeInfo:
         """The introduction that a peer sent when it connected."""
         connection = self._connection_of(peer)
         return NOBODY if connection is None else connection.introduction
@@ -309,7 +309,7 @@ class Transport:
 
     # Called by connections, see `Hub`
 
-    def introduce(self) -> Introduction:
+    def introduce(self) -> NodeInfo:
         return self._greeter.introduce()
 
     def vet(self, connection: Connection, hello: Hello) -> None:
@@ -362,7 +362,7 @@ class Transport:
         self.counters.connections += 1
 
         if link.connection is not None:
-            link.connection.drop(Ending.REPLACED, "by a newer connection")
+            link.connection.drop(CloseReason.REPLACED, "by a newer connection")
         self._report_disconnected(link)
         link.connection = connection
         link.announced = connection
@@ -376,7 +376,7 @@ class Transport:
             self._listener.on_connected(link.peer, connection.incarnation)
         except Exception as error:  # noqa: BLE001 - it is logged, and closes the connection
             self._report_listener_error(link.peer, error)
-            connection.drop(Ending.LISTENER)
+            connection.drop(CloseReason.LISTENER)
 
     def received(self, connection: Connection, payload: memoryview) -> None:
         try:
@@ -384,12 +384,12 @@ class Transport:
             # If the listener uses the payload later, it gets a ValueError, instead of other bytes.
             payload.release()
         except MalformedPayloadError as error:
-            connection.drop(Ending.MALFORMED, str(error))
+            connection.drop(CloseReason.MALFORMED, str(error))
         except Exception as error:  # noqa: BLE001 - it is logged, and closes the connection
             self._report_listener_error(connection.peer, error)
-            connection.drop(Ending.LISTENER)
+            connection.drop(CloseReason.LISTENER)
 
-    def closed(self, connection: Connection, ending: Ending, detail: str) -> None:
+    def closed(self, connection: Connection, ending: CloseReason, detail: str) -> None:
         # A duplicate is not a failure: both nodes dialed, and the other connection was chosen.
         if connection.is_duplicate:
             self.counters.duplicates += 1
@@ -401,9 +401,9 @@ class Transport:
         elif link.connection is connection:
             link.connection = None
             self.loop.call_soon(self._report_disconnected, link)
-            if ending is Ending.LOST and link.is_wanted and not self._is_stopping:
+            if ending is CloseReason.LOST and link.is_wanted and not self._is_stopping:
                 self._spawn(self._check_port(link))
-        if ending is Ending.STOPPED:
+        if ending is CloseReason.STOPPED:
             return
 
         # The peer has seen a higher incarnation of this node, which may have lost its disk.
@@ -422,7 +422,7 @@ class Transport:
         counter_name = (
             ending.value if connection.refused is None else f"refused_{connection.refused}"
         )
-        if ending is not Ending.LISTENER:
+        if ending is not CloseReason.LISTENER:
             setattr(self.counters, counter_name, getattr(self.counters, counter_name) + 1)
         self._throttled.log(
             logging.INFO if ending in _QUIET else logging.WARNING,
@@ -530,7 +530,7 @@ class Transport:
         crowd = [pair for pair in waiting if hosts[pair[1].address.host] == most]
         task, stranger = random.choice(crowd)  # noqa: S311 - clients cannot observe the generator
         del self._strangers[task]
-        stranger.drop(Ending.CROWDED, "too many connections during the handshake")
+        stranger.drop(CloseReason.CROWDED, "too many connections during the handshake")
         task.cancel()
 
     def _forget_stranger(
@@ -559,12 +559,12 @@ class Transport:
                 is_attached = True
                 await asyncio.shield(connection.has_opened)
         except TimeoutError:
-            connection.drop(Ending.TIMED_OUT, "the handshake took too long")
+            connection.drop(CloseReason.TIMED_OUT, "the handshake took too long")
         except OSError as error:
-            connection.drop(Ending.TLS if self.tls else Ending.LOST, tls_problem(error))
+            connection.drop(CloseReason.TLS if self.tls else CloseReason.LOST, tls_problem(error))
         except BaseException:
             if not connection.is_open:  # after the handshake, the peer's `_Link` has the connection
-                connection.drop(Ending.STOPPED)
+                connection.drop(CloseReason.STOPPED)
             raise
         finally:
             if not is_attached and not connection.has_closed_socket.done():

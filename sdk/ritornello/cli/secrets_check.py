@@ -20,7 +20,7 @@ from ritornello.functions.base import AppBase
 from ritornello.functions.values.final import summary_of
 from ritornello.models import SessionView
 from ritornello.names import theme_number
-from ritornello.outbox.relay_scheduler import Courier
+from ritornello.outbox.relay_scheduler import RelayScheduler
 from ritornello.outbox.rows import TABLE
 from ritornello.runs.records import KEPT_STEPS, SCHEDULE
 from ritornello.runs.values import secrets_in
@@ -61,7 +61,7 @@ class SecretsCheck:
         """Search these functions. Without any, search all themes that the token can read."""
         # Search the outbox first. Otherwise, a row that becomes a run meanwhile could be missed.
         for hook in self._app.hooks:
-            if isinstance(hook, Courier):
+            if isinstance(hook, RelayScheduler):
                 yield self._search_outbox(hook, functions)
 
         themes: dict[int, str] = {}
@@ -81,7 +81,7 @@ class SecretsCheck:
             if searched.read or searched.problems or name in self._definitions:
                 yield searched
 
-    def _search_outbox(self, courier: Courier, functions: Sequence[str]) -> Searched:
+    def _search_outbox(self, courier: RelayScheduler, functions: Sequence[str]) -> Searched:
         searched = Searched(name=TABLE)
         try:
             rows = courier.rows()

@@ -13,7 +13,7 @@ from ritornello.runs.lines import one_line
 _log = logging.getLogger("ritornello")
 
 
-class Home:
+class PinnedCluster:
     """The cluster that all connections of one client use. Older servers have an empty id."""
 
     def __init__(self) -> None:

@@ -15,7 +15,7 @@ from aiohttp import ClientWebSocketResponse, WSCloseCode, WSMsgType
 from ritornello import limits
 from ritornello.core import clock, frames
 from ritornello.core.aiohttp_internals import handshake_headers, transport_of
-from ritornello.core.consumer import Conversation
+from ritornello.core.consumer import Consumer
 from ritornello.core.nodes import Nodes, http_url
 from ritornello.core.outage import cause_of
 from ritornello.core.rest import CLUSTER_HEADER, Rest
@@ -113,7 +113,7 @@ class Socket:
                 self.break_off()
 
 
-class Link:
+class Connection:
     """Keeps a conversation connected."""
 
     def __init__(self, rest: Rest) -> None:
@@ -126,7 +126,7 @@ class Link:
 
         self._loop = asyncio.get_running_loop()
         self._changed = asyncio.Event()  # set when there may be requests to send
-        self.conversation = Conversation(
+        self.conversation = Consumer(
             rest.options,
             now=clock.now_s,
             suspended=clock.suspended_s,

@@ -25,7 +25,7 @@ from ritornello.core.clock import SUSPEND_S
 from ritornello.core.credit import Credit
 from ritornello.core.frames import Message, Result
 from ritornello.core.leases import Leases
-from ritornello.core.request_order import Turns, count_failure, is_asked_again
+from ritornello.core.request_order import RequestOrder, count_failure, is_asked_again
 from ritornello.core.requests import FOREVER, Held, Request, Stage, Stay, ignore, own_error
 from ritornello.core.slots import Arrival, Slots
 from ritornello.errors import (
@@ -62,7 +62,7 @@ OnSession = Callable[[Held, SessionView], None]
 
 # This class uses slots: without them, attribute access is slower above 30 attributes.
 @dataclass(slots=True, eq=False, repr=False)
-class Conversation:
+class Consumer:
     """The requests and sessions of one consumer."""
 
     options: Options
@@ -119,20 +119,20 @@ class Conversation:
     _last_suspend_s: float = 0.0  # the length of the last suspend
 
     _is_closed: bool = False
-    _turns: Turns = field(init=False)
+    _turns: RequestOrder = field(init=False)
     leases: Leases = field(init=False)
     slots: Slots = field(init=False)
     credit: Credit = field(init=False)
-    _naming: theme_names.Naming = field(init=False)
+    _naming: theme_names.ThemeNames = field(init=False)
 
     def __post_init__(self) -> None:
         self._noted_s = self.now()
         self._suspended_s = self.suspended()
-        self._turns = Turns(self)
+        self._turns = RequestOrder(self)
         self.leases = Leases(self.held, self._send_first, self.now)
         self.slots = Slots(self._start_work)
         self.credit = Credit(self.slots, self._send_first, self.try_later)
-        self._naming = theme_names.Naming(self._send_first)
+        self._naming = theme_names.ThemeNames(self._send_first)
 
     # For callers
 
@@ -403,8 +403,9 @@ class Conversation:
         self.credit.end()
         self._naming.end()
 
-        # Repeat each unanswered request, or fail it if a repeat could do it twice. `Turns` repeats
-        # the requests of held sessions. The client's own requests end with their connection.
+        # Repeat each unanswered request, or fail it if a repeat could do it twice. `RequestOrder`
+        # repeats the requests of held sessions. The client's own requests end with their
+        # connection.
         to_repeat: list[Request] = []
         for request in sent:
             request.is_sent = False
@@ -733,7 +734,7 @@ class Conversation:
         if not self.options.retries and not request.is_unconditional:
             return False
 
-        # A verdict is safe to repeat: `Turns` finds out whether an earlier copy was done.
+        # A verdict is safe to repeat: `RequestOrder` finds out whether an earlier copy was done.
         if request.is_verdict:
             return error.retryable or error.outcome is Outcome.UNKNOWN
 

@@ -17,9 +17,9 @@ import aiohttp
 
 from ritornello.core import forks, redirects
 from ritornello.core.clock import now_s
-from ritornello.core.cluster_pinning import Home
-from ritornello.core.connection import Link
-from ritornello.core.consumer import Conversation, OnSession
+from ritornello.core.cluster_pinning import PinnedCluster
+from ritornello.core.connection import Connection
+from ritornello.core.consumer import Consumer, OnSession
 from ritornello.core.folder import FolderConnector
 from ritornello.core.frames import Message
 from ritornello.core.mailbox import Mailbox
@@ -110,7 +110,7 @@ process = Process()
 class Intake:
     """A worker's own connection, over which the server pushes sessions."""
 
-    def __init__(self, core: "Core", link: Link) -> None:
+    def __init__(self, core: "Core", link: Connection) -> None:
         self._core = core
         self._link = link
 
@@ -202,7 +202,7 @@ class Core:
 
     _http: aiohttp.ClientSession
     _rest: Rest
-    _main: Link
+    _main: Connection
 
     def __init__(
         self,
@@ -222,7 +222,7 @@ class Core:
         self._forks = process.forks
         self._closing: Future[None] | None = None
         self.is_closed = False
-        self._links: list[Link] = []
+        self._links: list[Connection] = []
 
         self._thread.start()
         process.add(self)
@@ -247,7 +247,7 @@ class Core:
         )
 
         chance = random.Random()  # noqa: S311 - jitter needs no secure randomness
-        nodes = Nodes(self.urls, chance, Home())
+        nodes = Nodes(self.urls, chance, PinnedCluster())
         outage = Outage(_FOLDER_S if folder_of(self.urls[0]) else 0)
         self._rest = Rest(self._http, nodes, self.options, self._token, chance, outage)
         self._main = self._new_link()
@@ -299,15 +299,15 @@ class Core:
         """Whether the core belongs to the parent of this process: threads do not survive a fork."""
         return self._forks != process.forks
 
-    def _new_link(self) -> Link:
-        link = Link(self._rest)
+    def _new_link(self) -> Connection:
+        link = Connection(self._rest)
         link.conversation.on_connected = partial(
             process.connected, next(process.links), ",".join(self.urls)
         )
         self._links.append(link)
         return link
 
-    async def close_link(self, link: Link, within_s: float) -> None:
+    async def close_link(self, link: Connection, within_s: float) -> None:
         """Give idle sessions back, and close their connection. Runs in the core's thread."""
         self._thread.mailbox.run_calls()  # a verdict may still be in the mailbox
         link.conversation.give_back_idle()
@@ -412,7 +412,7 @@ class Core:
     def ask(
         self,
         request: Request,
-        home: Conversation | None = None,
+        home: Consumer | None = None,
         here: asyncio.AbstractEventLoop | None = None,
     ) -> None:
         """Send a request, over the connection that holds its session or over the main one.
@@ -428,7 +428,7 @@ class Core:
         else:  # urgent: the work is repeated if the program dies before the request is sent
             self.post(home.ask, request, here, is_urgent=True)
 
-    def _ask_together(self, verdict: Request, home: Conversation) -> None:
+    def _ask_together(self, verdict: Request, home: Consumer) -> None:
         """Let a thread's verdict share a frame with those of sessions that are about to start.
 
         The last thread wakes the core before its handler starts, so no verdict waits for a handler.
@@ -442,7 +442,7 @@ class Core:
             self.wake()
 
     def submit(
-        self, request: Request, home: Conversation | None = None
+        self, request: Request, home: Consumer | None = None
     ) -> "Future[Message | RitornelloError]":
         """Like `ask`. Returns a future for the answer or the error, which cannot be cancelled."""
         answer: Future[Message | RitornelloError] = Future()
@@ -455,7 +455,7 @@ class Core:
         self._main.start()
         self._main.conversation.ask(request)
 
-    def cancel(self, request: Request, home: Conversation | None = None) -> None:
+    def cancel(self, request: Request, home: Consumer | None = None) -> None:
         """Stop waiting for a request. An unsent request is dropped."""
         self.post_if_open((home or self._main.conversation).cancel, request)
 

@@ -8,7 +8,7 @@ from collections.abc import Iterable
 from pathlib import Path
 from urllib.parse import SplitResult, unquote, urlsplit
 
-from ritornello.core.cluster_pinning import Home
+from ritornello.core.cluster_pinning import PinnedCluster
 
 _SCHEMES = {"http": "http", "https": "https", "ws": "http", "wss": "https"}
 
@@ -87,7 +87,7 @@ def _is_sound(url: SplitResult) -> bool:
 class Nodes:
     """The nodes, in the order in which to try them."""
 
-    def __init__(self, urls: tuple[str, ...], chance: random.Random, home: Home) -> None:
+    def __init__(self, urls: tuple[str, ...], chance: random.Random, home: PinnedCluster) -> None:
         self.urls = urls
         self.home = home
         self.order = list(urls)

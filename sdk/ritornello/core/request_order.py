@@ -32,16 +32,16 @@ from ritornello.errors import (
 )
 
 if TYPE_CHECKING:
-    from ritornello.core.consumer import Conversation
+    from ritornello.core.consumer import Consumer
 
 VERDICTS = frozenset({"remove", "finish", "store", "park"})
 _OVER = (LeaseLost, SessionNotFound, WrongPhase)
 
 
-class Turns:
+class RequestOrder:
     """Orders the requests of held sessions by the rules above."""
 
-    def __init__(self, host: "Conversation") -> None:
+    def __init__(self, host: "Consumer") -> None:
         self._host = host
 
     # From callers

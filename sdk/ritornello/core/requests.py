@@ -22,7 +22,7 @@ from ritornello.errors import (
 from ritornello.models import SessionView
 
 if TYPE_CHECKING:
-    from ritornello.core.consumer import Conversation
+    from ritornello.core.consumer import Consumer
 
 # Requests that can be repeated safely, even if an unanswered copy was done.
 _HARMLESS = frozenset({"get", "link", "follow", "acquire", "resume", "touch", "reset_failures"})
@@ -70,7 +70,7 @@ class Request:
     # Set by the core:
     seq: int = -1
     sent_s: float = 0.0
-    is_asked: bool = False  # `Conversation.ask` was called with this request
+    is_asked: bool = False  # `Consumer.ask` was called with this request
     is_queued: bool = False  # waiting to be sent
     is_sent: bool = False  # the request is in flight over the current connection
     is_over: bool = False  # the caller has the answer, or no longer waits
@@ -139,7 +139,7 @@ class Held:
     changes were done.
     """
 
-    home: "Conversation"  # call its methods in the core's thread
+    home: "Consumer"  # call its methods in the core's thread
     id: str
     epoch: int
     revision: int  # last known revision

@@ -13,7 +13,7 @@ from ritornello.names import NAMED, theme_name
 OPS = frozenset({"new", "send", "acquire", "credit", "txn"})
 
 
-class Naming:
+class ThemeNames:
     """The names that were sent over one connection."""
 
     def __init__(self, send_first: Callable[[Request], None]) -> None:

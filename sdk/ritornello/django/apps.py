@@ -17,7 +17,7 @@ from ritornello.django.connections import (
     has_default_database,
     is_outage,
 )
-from ritornello.django.outbox import aliases, courier_of
+from ritornello.django.outbox import aliases, relay_scheduler_of
 from ritornello.django.real_cluster import watch_tests
 from ritornello.django.task_queues import keep_queues_defined
 from ritornello.functions.needs import Need
@@ -49,5 +49,5 @@ def _add_hooks() -> None:
         app.parts.needs.append(need)
         app.add_hooks(need)
     for alias in aliases():
-        app.add_hooks(courier_of(alias))
+        app.add_hooks(relay_scheduler_of(alias))
     add_own_hooks(app)

@@ -17,7 +17,7 @@ from ritornello.django.shared_connection import is_testing
 from ritornello.functions.calling.starter import Startable
 from ritornello.outbox.databases import LIMIT_LOCKS
 from ritornello.outbox.marks import refusal_in
-from ritornello.outbox.relay_scheduler import Courier
+from ritornello.outbox.relay_scheduler import RelayScheduler
 from ritornello.outbox.rows import NAME, TABLE, Row, ascii_json, check_place, row_of, start_in
 
 P = ParamSpec("P")
@@ -71,7 +71,7 @@ class Outbox:
 
     def relay(self) -> None:
         """Start the runs of committed rows soon, or in a test at once. Not for users."""
-        courier = courier_of(self._alias)
+        courier = relay_scheduler_of(self._alias)
         if courier.is_test:
             drop_rolled_back(connections[self._alias])  # a `TestCase` never commits
             courier.relay_now(_Table(self._alias))
@@ -89,7 +89,7 @@ def _write(
             f'add {alias!r} to the list RITORNELLO["OUTBOXES"], and migrate that database'
         )
     row = row_of(project_app(), function, args, kwargs)
-    courier = courier_of(alias)
+    courier = relay_scheduler_of(alias)
     connection = connections[alias]
     if not courier.is_test and not is_testing():  # tests relay through their own connection
         database = connection.settings_dict["NAME"]
@@ -118,9 +118,9 @@ def aliases() -> Sequence[str]:
 
 
 @cache
-def courier_of(alias: str) -> Courier:
+def relay_scheduler_of(alias: str) -> RelayScheduler:
     """The hook that relays the rows of a database."""
-    return Courier(project_app(), partial(_Table, alias), _TEST_ADVICE)
+    return RelayScheduler(project_app(), partial(_Table, alias), _TEST_ADVICE)
 
 
 def waiting(function: str, key: str) -> tuple[bytes, str | None] | None:

@@ -18,7 +18,7 @@ from ritornello.functions.attempts.attempt import Attempt
 from ritornello.functions.attempts.handler_attempt import handle_for
 from ritornello.functions.backend.large_values import Cleaned
 from ritornello.functions.backend.routes import Routes
-from ritornello.functions.backend.testing import world_of
+from ritornello.functions.backend.testing import run_backend_of
 from ritornello.functions.base import AppBase
 from ritornello.functions.calling.actions import change_runs, query_for
 from ritornello.functions.calling.function import Function
@@ -433,7 +433,7 @@ def add_async_work(worker: Worker, parts: AppParts) -> None:
 
 def _handler_for(definition: Definition, worker: Worker) -> Handle:
     async def handle(session: Session) -> Verdict | None:
-        world = world_of(session, worker, definition.access.backend.rehearsal)
+        world = run_backend_of(session, worker, definition.access.backend.rehearsal)
         return await Attempt(definition, world, TaskActivation).work()
 
     return handle

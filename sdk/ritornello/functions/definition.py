@@ -13,10 +13,10 @@ from msgspec import Raw
 from ritornello.errors import InvalidMessage, StepFailed
 from ritornello.fields import Seconds
 from ritornello.functions.backend.access import Access
-from ritornello.functions.backend.interface import World
+from ritornello.functions.backend.interface import RunBackend
 from ritornello.functions.backend.kept_steps import theme_of_steps
 from ritornello.functions.backend.large_values import LargeValues
-from ritornello.functions.core.retry_budget import Allowance
+from ritornello.functions.core.retry_budget import RetryBudget
 from ritornello.functions.hooks import Hooks
 from ritornello.functions.log import warn_once
 from ritornello.functions.options import defaults_of, timeout_of
@@ -49,7 +49,7 @@ class TaskRules(Protocol):
 
     def pause_s(self, failures: int) -> float | None: ...
 
-    async def timed_out(self, definition: "Definition", world: World, reason: str) -> None: ...
+    async def timed_out(self, definition: "Definition", world: RunBackend, reason: str) -> None: ...
 
 
 class Definition:
@@ -110,7 +110,7 @@ class Definition:
         self.is_async = inspect.iscoroutinefunction(call)
 
         self.attempts = attempts
-        self.allowance = Allowance(attempts, attempts, attempts)
+        self.allowance = RetryBudget(attempts, attempts, attempts)
         # A queue of tasks sets this. It maps a run's arguments to the definition of the run's task.
         self.for_run: Callable[..., Awaitable[Definition]] | None = None
         self.task: TaskRules | None = None  # set by `for_task`
@@ -232,7 +232,7 @@ class Definition:
         variant.task = task
         variant.package = task.package
         variant.attempts = task.attempts or self.attempts
-        variant.allowance = Allowance(task.attempts or 1, variant.attempts, same_death=deaths_max)
+        variant.allowance = RetryBudget(task.attempts or 1, variant.attempts, same_death=deaths_max)
         variant.final = self.final + task.final
         variant.timeout_s = task.timeout_s
         return variant
@@ -241,7 +241,7 @@ class Definition:
         """The pause after this many failures in a row. None if the theme's policy decides."""
         return None if self.task is None else self.task.pause_s(failures)
 
-    async def timed_out(self, world: World, reason: str) -> None:
+    async def timed_out(self, world: RunBackend, reason: str) -> None:
         """Called before a run is given up after a timeout."""
         if self.task is not None:
             await self.task.timed_out(self, world, reason)

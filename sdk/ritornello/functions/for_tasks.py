@@ -18,13 +18,13 @@ from ritornello.bridge import run
 from ritornello.calls import session_of
 from ritornello.functions.attempts.attempt import attempting
 from ritornello.functions.backend.access import Access
-from ritornello.functions.backend.cluster import ClusterWorld
-from ritornello.functions.backend.interface import World
-from ritornello.functions.backend.unsealing import Opener
+from ritornello.functions.backend.cluster import ClusterBackend
+from ritornello.functions.backend.interface import RunBackend
+from ritornello.functions.backend.unsealing import Unsealer
 from ritornello.functions.calling.run import as_step
 from ritornello.functions.core.ending import last_end
 from ritornello.functions.core.interruptions import Later, found_in
-from ritornello.functions.core.retry_budget import Allowance
+from ritornello.functions.core.retry_budget import RetryBudget
 from ritornello.functions.definition import Definition
 from ritornello.functions.execution.activation import current, within
 from ritornello.functions.execution.current import step_key
@@ -91,8 +91,8 @@ class QueuedTask(ABC):
     async def on_last_timeout(self, held: "HeldRun", reason: str) -> None:
         """Called before the run is given up after a timeout."""
 
-    async def timed_out(self, definition: Definition, world: World, reason: str) -> None:
-        """Called by the definition. It hides the `World` from the subclass."""
+    async def timed_out(self, definition: Definition, world: RunBackend, reason: str) -> None:
+        """Called by the definition. It hides the `RunBackend` from the subclass."""
         await self.on_last_timeout(HeldRun(definition, world), reason)
 
 
@@ -105,7 +105,7 @@ def make_queue(queue: Definition, load: Callable[..., Awaitable[QueuedTask]]) ->
 
     queue.for_run = for_run
     # This limit holds before the task's module is imported, because the import may kill workers.
-    queue.allowance = Allowance(same_death=_DEATHS_MAX)
+    queue.allowance = RetryBudget(same_death=_DEATHS_MAX)
 
 
 def allow_redefinition(definition: Definition) -> None:
@@ -165,11 +165,11 @@ def function_and_key() -> tuple[str, str]:
 class HeldRun:
     """The run of a task, while a worker holds it."""
 
-    def __init__(self, definition: Definition, world: World) -> None:
+    def __init__(self, definition: Definition, world: RunBackend) -> None:
         self._definition = definition
         self._world = world
         self.is_async = definition.is_async
-        self.is_real = isinstance(world, ClusterWorld)  # False if `ritornello check` replays it
+        self.is_real = isinstance(world, ClusterBackend)  # False if `ritornello check` replays it
 
     @property
     def view(self) -> SessionView:
@@ -299,7 +299,7 @@ class QueueReader:
 
     def trace_and_reason(self, parked: SessionView) -> tuple[str, str]:
         """The traceback of a parked run's last error, and why the run is parked."""
-        view = Opener(self._access.backend.secrets, self._queue.name).session(parked)
+        view = Unsealer(self._access.backend.secrets, self._queue.name).session(parked)
         return status_of(view).trace, view.history[-1].reason
 
     def arguments(self, first_chunk: bytes) -> tuple[Any, ...]:

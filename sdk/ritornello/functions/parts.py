@@ -3,7 +3,7 @@
 from typing import NoReturn, Protocol, TypeVar
 from weakref import WeakSet
 
-from ritornello.functions.backend.access import Backend
+from ritornello.functions.backend.access import AppBackend
 from ritornello.functions.definition import Definition
 from ritornello.functions.handler_definition import HandlerDefinition
 from ritornello.functions.hooks import Hooks
@@ -20,7 +20,7 @@ class _Worker(Protocol):
     def redefine(self, definition: AnyDefinition, before: AnyDefinition) -> None: ...
 
 
-class AppParts(Backend):
+class AppParts(AppBackend):
     """The handlers, functions, hooks and workers of an app, with its cluster and its store."""
 
     def __post_init__(self) -> None:

@@ -19,7 +19,7 @@ from typing import Any, NoReturn
 from ritornello.bridge import run
 from ritornello.errors import SealBroken, SecretMissing
 from ritornello.functions.attempts.attempt import Activate, NoTask, function_of
-from ritornello.functions.backend.interface import Interrupted, World
+from ritornello.functions.backend.interface import Interrupted, RunBackend
 from ritornello.functions.core.journal import Diverged
 from ritornello.functions.core.reports import Report
 from ritornello.functions.core.waits import Asleep, Pace, Wait
@@ -177,7 +177,7 @@ def _alarm() -> Iterator[None]:
         signal.signal(signal.SIGALRM, before)
 
 
-class _Replay(World):
+class _Replay(RunBackend):
     """A world that ends the activation before anything is read or changed."""
 
     pace = Pace(lone_timer_ms=1_000, child_ms=0, lock_ms=0, outside_ms=0)

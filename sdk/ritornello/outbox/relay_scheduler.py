@@ -30,7 +30,7 @@ _QUIET_FAILURES = 1
 _WAITS = ". A run that starts on commit may still wait in the outbox"
 
 
-class Courier(Hooks):
+class RelayScheduler(Hooks):
     """Runs the relay of one table in a thread, so that no commit waits for the cluster."""
 
     def __init__(self, app: AppBase, table: Callable[[], Table], test_advice: str) -> None:
@@ -209,6 +209,6 @@ def _at_exit() -> None:
         courier.stop()
 
 
-_couriers: WeakSet[Courier] = WeakSet()
+_couriers: WeakSet[RelayScheduler] = WeakSet()
 process.after_end.append(_at_exit)
 forks.resets.append(_after_fork)

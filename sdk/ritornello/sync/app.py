@@ -16,7 +16,7 @@ from ritornello.functions.app import add_async_work
 from ritornello.functions.app_client import AppClientBase
 from ritornello.functions.attempts.attempt import Attempt
 from ritornello.functions.attempts.handler_attempt import handle_for
-from ritornello.functions.backend.testing import world_of
+from ritornello.functions.backend.testing import run_backend_of
 from ritornello.functions.base import AppBase
 from ritornello.functions.calling.results import Ends, results_of
 from ritornello.functions.definition import Definition
@@ -228,7 +228,7 @@ class FunctionWorker(WorkerShell[App]):
 
 def _handle(definition: Definition, worker: WorkerBase[Any, Any]) -> Handle:
     def handle(session: Session) -> Verdict | None:
-        world = world_of(session, worker, definition.access.backend.rehearsal)
+        world = run_backend_of(session, worker, definition.access.backend.rehearsal)
         return run(Attempt(definition, world, ThreadActivation).work())
 
     return handle

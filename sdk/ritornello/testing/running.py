@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any, Generic, NoReturn, Self, TypeVar
 from weakref import WeakSet
 
 import ritornello.sync
-from ritornello.bridge import Front, ThreadFront, run, running_loop
+from ritornello.bridge import Front, ThreadBridge, run, running_loop
 from ritornello.calls import Calls
 from ritornello.client import Client, ClientBase
 from ritornello.core.clock import now_s
@@ -263,7 +263,7 @@ class RunningBase(Generic[A]):
     def _front(self) -> Front:
         """How the caller waits. An `async def` test may call `def` code in a thread."""
         has_loop = running_loop() is not None
-        return self._client.front if has_loop else ThreadFront(self._client.core)
+        return self._client.front if has_loop else ThreadBridge(self._client.core)
 
     async def _wait(self, work: Callable[[], Awaitable[T]]) -> T:
         return await self._front.wait(self._server.submit(work))

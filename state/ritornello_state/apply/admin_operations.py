@@ -32,7 +32,7 @@ _REPEATS = ("repeat_ms", "backoff", "repeat_cap_ms")  # settings that determine 
 _POLICY_CHANGED = EventKind.POLICY_CHANGED
 
 
-class Upkeep:
+class AdminOperations:
     """Applies operations to `tables`, and collects the events."""
 
     def __init__(self, tables: Tables) -> None:

@@ -170,7 +170,7 @@ def _check_name(name: str) -> None:
         _raise_exceeded("name_chars", len(name), NAME_CHARS_MAX)
 
 
-class Executor:
+class SessionOperations:
     """Applies operations to the sessions of `tables`, and collects the events."""
 
     def __init__(self, tables: Tables) -> None:

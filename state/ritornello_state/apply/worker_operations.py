@@ -14,7 +14,7 @@ from hashlib import blake2b
 from typing import Any
 
 from ritornello_state import limits
-from ritornello_state.apply.admin_operations import Upkeep
+from ritornello_state.apply.admin_operations import AdminOperations
 from ritornello_state.apply.capacity import Capacity
 from ritornello_state.errors import LimitExceeded, Malformed, NameConflict, Refused
 from ritornello_state.levels import TURNS_LEVEL
@@ -46,10 +46,10 @@ def _has_types(entries: tuple[Any, ...], types: tuple[type, ...]) -> bool:
     return all(type(entry) is tuple and tuple(map(type, entry)) == types for entry in entries)
 
 
-class Declaring:
+class WorkerOperations:
     """Applies operations to the workers, functions and deletions of `tables`."""
 
-    def __init__(self, tables: Tables, upkeep: Upkeep) -> None:
+    def __init__(self, tables: Tables, upkeep: AdminOperations) -> None:
         self._tables = tables
         self._ledger = tables.ledger
         self._upkeep = upkeep

@@ -1,9 +1,9 @@
 """Tracks the changes of all records, for checkpoints, snapshots, the digest and transactions.
 
-* A *checkpoint* needs the records that changed since the previous checkpoint. `Ledger.capture`
-  returns these records in pieces, while the machine applies more batches. A record that changes
-  before it was read is copied first (copy on write), so a capture is the state at one moment. A
-  session that was created and removed between two captures is in neither capture.
+* A *checkpoint* needs the records that changed since the previous checkpoint.
+  `ChangeTracker.capture` returns these records in pieces, while the machine applies more batches. A
+  record that changes before it was read is copied first (copy on write), so a capture is the state
+  at one moment. A session that was created and removed between two captures is in neither capture.
 * A *snapshot* for a lagging follower needs all records, also in pieces.
 * The *digest* needs the records that changed since it was last computed.
 * *Packing* needs the records that have not changed since a checkpoint stored them.
@@ -38,7 +38,7 @@ class Undo(NamedTuple):
 
 
 class Capture:
-    """The whole state, or its changes, at the moment of `Ledger.capture`. Read once, in pieces.
+    """The whole state, or its changes, as of `ChangeTracker.capture`. Read once, in pieces.
 
     The order of the items is: META; deletions; records by kind; CHECK, with the digest of the state
     at that moment. Only one capture can be open. A capture ends with `commit` or `abandon`. A
@@ -47,7 +47,7 @@ class Capture:
 
     def __init__(
         self,
-        ledger: "Ledger",
+        ledger: "ChangeTracker",
         header: Item,
         deleted: dict[Record, None],
         pending: list[dict[Record, None]] | None,
@@ -164,7 +164,7 @@ class Capture:
         return layout.item(record, fields, first_chunk)
 
 
-class Ledger:
+class ChangeTracker:
     """Tracks which records changed."""
 
     def __init__(self) -> None:

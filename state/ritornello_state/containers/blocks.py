@@ -11,7 +11,7 @@ from collections.abc import Iterator
 from itertools import chain, starmap
 from typing import Final
 
-from ritornello_state.containers.sharded_dict import Shards
+from ritornello_state.containers.sharded_dict import ShardedDict
 
 _SLOT_BITS: Final = 4
 _SLOTS: Final = 1 << _SLOT_BITS
@@ -26,7 +26,8 @@ class Blocks:
     __slots__ = ("_blocks", "size")
 
     def __init__(self) -> None:
-        self._blocks: Shards[int, bytes] = Shards()  # by `id >> _SLOT_BITS`; none is `_EMPTY`
+        # By `id >> _SLOT_BITS`; none is `_EMPTY`
+        self._blocks: ShardedDict[int, bytes] = ShardedDict()
         self.size = 0
 
     def __contains__(self, value_id: int) -> bool:

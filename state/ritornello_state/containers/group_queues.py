@@ -25,7 +25,7 @@ from collections.abc import Iterable
 from typing import TYPE_CHECKING, Final
 
 from ritornello_state.containers.ordered_ints import OrderedInts
-from ritornello_state.containers.sharded_dict import Shards
+from ritornello_state.containers.sharded_dict import ShardedDict
 
 if TYPE_CHECKING:
     from ritornello_state.records import Turn
@@ -44,10 +44,10 @@ class _Group:
         self.pauses = 0  # number of sessions that pause the group
         self.queue = OrderedInts()  # ready sessions, encoded as in `Theme.ready`
         self.queued: int | None = None  # the item of `queue` that is also in the theme's queue
-        self.rank: int | None = None  # the same session in `Groups.ranks`
+        self.rank: int | None = None  # the same session in `GroupQueues.ranks`
 
 
-class Groups:
+class GroupQueues:
     """The groups of a theme that are paused, or have ready or active sessions."""
 
     __slots__ = ("_active", "_bound", "_ready", "by_name", "line", "places", "ranks", "turns")
@@ -56,16 +56,16 @@ class Groups:
         """`ready` is the theme's queue. `bound` is the limit for each group; 0: no limit."""
         self._ready = ready
         self._bound = bound
-        self.by_name: Shards[str, _Group] = Shards()
+        self.by_name: ShardedDict[str, _Group] = ShardedDict()
         self._active: dict[str, _Group] = {}  # groups with active sessions
 
         self.line: OrderedInts | None = None  # the group's name as a number << 64 | id
         # The ready sessions' places by id; empty without a line.
-        self.places: Shards[int, int] = Shards()
+        self.places: ShardedDict[int, int] = ShardedDict()
         # Only with `take_turns`: priority << 192 | time << 128 | last turn's number << 64 | id
         self.ranks: OrderedInts | None = None
         # The last turn of each group. It is dropped at the end of the batch that forgets the group.
-        self.turns: Shards[str, Turn] = Shards()
+        self.turns: ShardedDict[str, Turn] = ShardedDict()
 
     def add(self, name: str, place: int) -> None:
         """Move a ready session from the theme's queue to its group's queue."""
@@ -118,7 +118,7 @@ class Groups:
     def end_line(self) -> None:
         """Stop keeping the order."""
         self.line = None
-        self.places = Shards()
+        self.places = ShardedDict()
         self._update_queues()
 
     def take_turns(self, *, is_on: bool) -> None:
@@ -204,7 +204,7 @@ class Groups:
 
 
 def _rank(place: int, turn: "Turn | None") -> int:
-    """The item of `Groups.ranks` for an item of the theme's queue."""
+    """The item of `GroupQueues.ranks` for an item of the theme's queue."""
     priority = place >> 2 * _ID_BITS
     due_ms = place >> _ID_BITS & _ID_MASK
     # Turns between two Ticks have the same time, so their numbers order them.

@@ -19,7 +19,7 @@ _TIDY_BLOCKS = 8
 _last: Final = itemgetter(-1)
 
 
-class Roll:
+class IdIndex:
     """A sorted list of ids, in blocks."""
 
     __slots__ = ("_blocks", "_closed", "_next", "_tail")

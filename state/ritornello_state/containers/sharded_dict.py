@@ -1,7 +1,8 @@
 """A dict that can have millions of entries without stopping the node.
 
 When a dict is full, Python copies all its entries in one step. The copy takes 0.4 s for 11
-million entries. So a large `Shards` consists of many dicts, which become full at different times.
+million entries. So a large `ShardedDict` consists of many dicts, which become full at different
+times.
 
 The order of the entries differs between processes, so no result may depend on it.
 """
@@ -18,7 +19,7 @@ _PARTS: Final = 251  # a prime, so that the ids of one part differ in their low 
 _RUN_BITS: Final = 12
 
 
-class Shards(Generic[K, V]):
+class ShardedDict(Generic[K, V]):
     """Values by key. No value is None."""
 
     __slots__ = ("parts", "size")

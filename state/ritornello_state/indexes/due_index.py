@@ -4,7 +4,7 @@ from ritornello_state.containers.ordered_ints import OrderedInts
 from ritornello_state.indexes.timetable import Timetable
 
 
-class Sleeping:
+class DueIndex:
     """Places (`due_ms << 64 | id`) in two indexes, which are read as one.
 
     Results expire in about the order of their ids, so most are appended to their timetable. Open

@@ -16,7 +16,7 @@ import re
 from typing import Final
 
 from ritornello_state.containers.ordered_ints import OrderedInts
-from ritornello_state.containers.sharded_dict import Shards
+from ritornello_state.containers.sharded_dict import ShardedDict
 from ritornello_state.records import ID_BITS, ID_MASK, Parent, SessionLink
 
 # The occasions on which a parent gets a notice. `ON_VALUE` includes `ON_END`. Checkpoints store
@@ -34,8 +34,8 @@ class Links:
 
     def __init__(self) -> None:
         # The links by child id, then by parent id. No inner dict is empty.
-        self.by_child: Shards[int, dict[int, SessionLink]] = Shards()
-        self.parents: Shards[int, Parent] = Shards()
+        self.by_child: ShardedDict[int, dict[int, SessionLink]] = ShardedDict()
+        self.parents: ShardedDict[int, Parent] = ShardedDict()
         self.ordered = OrderedInts()  # parent_id << 128 | generation << 64 | child's id
         # parent_id << 64 | generation, for each generation whose links no longer count. The set can
         # have outdated entries too, so it may differ between nodes.

@@ -8,7 +8,7 @@ from collections.abc import Iterator
 from itertools import chain
 
 from ritornello_state.containers.blocks import Blocks
-from ritornello_state.containers.sharded_dict import Shards
+from ritornello_state.containers.sharded_dict import ShardedDict
 from ritornello_state.packing import phase_of
 from ritornello_state.transitions import DONE
 
@@ -19,7 +19,7 @@ class PackedSessions:
     __slots__ = ("_open", "results")
 
     def __init__(self) -> None:
-        self._open: Shards[int, bytes] = Shards()
+        self._open: ShardedDict[int, bytes] = ShardedDict()
         self.results = Blocks()
 
     def __contains__(self, session_id: int) -> bool:

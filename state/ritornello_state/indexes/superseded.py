@@ -8,7 +8,7 @@ ones that no longer fit. A result with a link is not evictable, because a parent
 from hashlib import blake2b
 
 from ritornello_state.containers.ordered_ints import OrderedInts
-from ritornello_state.containers.sharded_dict import Shards
+from ritornello_state.containers.sharded_dict import ShardedDict
 from ritornello_state.records import ID_BITS, ID_MASK, Superseded
 
 
@@ -16,7 +16,7 @@ class SupersededResults:
     """The records by id and by former key, and the order of eviction."""
 
     def __init__(self) -> None:
-        self.by_id: Shards[int, Superseded] = Shards()
+        self.by_id: ShardedDict[int, Superseded] = ShardedDict()
         self.by_key = OrderedInts()  # hash of theme and key << 64 | id
         self.evictable = OrderedInts()  # ids
         self.evictable_bytes = 0

@@ -12,7 +12,7 @@ from typing import Final, NamedTuple
 
 from ritornello_state import codec
 from ritornello_state.containers.blocks import Blocks
-from ritornello_state.containers.sharded_dict import Shards
+from ritornello_state.containers.sharded_dict import ShardedDict
 from ritornello_state.indexes.timetable import Timetable
 from ritornello_state.records import ID_BITS, ID_MASK, Deletion
 
@@ -27,11 +27,11 @@ class Deleted(NamedTuple):
     only_details: bool
 
 
-class Deletions:
+class Tombstones:
     """The deletions, by session and by time of expiry."""
 
     def __init__(self) -> None:
-        self.unpacked: Shards[int, Deletion] = Shards()  # by key
+        self.unpacked: ShardedDict[int, Deletion] = ShardedDict()  # by key
         # A deletion must need less memory than the result that it replaces. So it is packed too.
         self.packed = Blocks()
         self.expiries = Timetable()  # expires_ms << 64 | key

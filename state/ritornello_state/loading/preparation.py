@@ -23,7 +23,7 @@ from ritornello_state.operations import Cause
 from ritornello_state.packing import PACKED_MAX_BYTES, pack_item
 from ritornello_state.policy import POLICY_RANGES
 from ritornello_state.records import ID_BITS, PRIORITY_SHIFT, SCHEDULE_KEY, SESSION
-from ritornello_state.size_accounting import Discounts
+from ritornello_state.size_accounting import SizeDiscounts
 from ritornello_state.transitions import ACTIVE, DONE, PARKED, READY, STORED, WAITING, Phase
 
 DUE_MAX_MS: Final = 2 * TIME_MAX_MS
@@ -52,7 +52,7 @@ class Packed(NamedTuple):
     ready: list[int]  # entries for `Theme.ready`
     parked: list[int]  # entries for `Theme.parked`
     counts: list[int]  # by phase
-    discounts: Discounts
+    discounts: SizeDiscounts
 
 
 class Prepared(NamedTuple):
@@ -177,7 +177,7 @@ def _prepare(item: tuple[Any, ...], bounds: Bounds, prepared: Prepared) -> int:
 
     packed = prepared.packed.get(theme_id)
     if packed is None:
-        packed = Packed([], [], [], [], [], [], [0] * len(Phase), Discounts())
+        packed = Packed([], [], [], [], [], [], [0] * len(Phase), SizeDiscounts())
         prepared.packed[theme_id] = packed
     ids, keys, sizes, are_done, ready, parked, counts, discounts = packed
     if phase is DONE:

@@ -16,7 +16,7 @@ from ritornello_state.loading.corruption import damaged
 from ritornello_state.loading.key_index import SAME_KEY
 from ritornello_state.loading.preparation import Packed, Prepared
 from ritornello_state.packing import PACKED_MAX_BYTES, session_of
-from ritornello_state.size_accounting import Discounts
+from ritornello_state.size_accounting import SizeDiscounts
 from ritornello_state.tables import Tables
 from ritornello_state.transitions import DONE
 
@@ -60,7 +60,7 @@ def add_group(tables: Tables, fields: tuple[Any, ...]) -> records.SessionGroup:
     group = tables.add_group(session, name)
     grow(tables, session, group.size_bytes)
     if session.phase is DONE:
-        discounts = Discounts()
+        discounts = SizeDiscounts()
         discounts.add_group(session.chunks)
         tables.count_results(session.theme, 0, discounts, 1)
     else:

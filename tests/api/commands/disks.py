@@ -19,7 +19,7 @@ from ritornello_cluster.storage.journal_files import JournalFiles, JournalSettin
 from ritornello_cluster.storage.records import Commit, Entry, Identity
 from ritornello_state import StateMachine, encode, encode_batch
 from ritornello_state.levels import STANDBY_LEVEL
-from ritornello_state.members import Listed, Members, encode_members
+from ritornello_state.members import MemberEntry, Members, encode_members
 from ritornello_state.operations import (
     Acquire,
     Append,
@@ -122,9 +122,11 @@ def write_listed(directory: Path, *, is_standby: bool = False) -> None:
     Entry n + 2 creates session n. The checkpoint has three of the five sessions, each with a short
     and a long chunk.
     """
-    members = Members("c1", 2, tuple(Listed(f"node-{n}", "", n, is_voter=True) for n in (1, 2, 3)))
+    members = Members(
+        "c1", 2, tuple(MemberEntry(f"node-{n}", "", n, is_voter=True) for n in (1, 2, 3))
+    )
     if is_standby:
-        standby = Listed("node-1", "", 1, is_voter=False, is_standby=True)
+        standby = MemberEntry("node-1", "", 1, is_voter=False, is_standby=True)
         members = members.put(standby)._replace(level=STANDBY_LEVEL)
     batches = []
     for number in range(5):

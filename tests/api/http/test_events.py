@@ -141,8 +141,8 @@ async def test_each_change_of_a_session_is_an_event(client: ClientSession, calle
         index, position = map(int, frame.id.split("."))
         assert frame.data["log_index"] == index
         assert position >= 0
-    places = [recent_events.Place.of(frame.id or "") for frame in frames]
-    assert places == sorted(set(places), key=lambda place: place or recent_events.Place(0))
+    places = [recent_events.EventPosition.of(frame.id or "") for frame in frames]
+    assert places == sorted(set(places), key=lambda place: place or recent_events.EventPosition(0))
     revisions = [frame.data["revision"] for frame in frames]
     assert revisions == sorted(revisions)
 

@@ -238,7 +238,7 @@ async def test_the_node_does_other_work_during_a_search(
 
     counting = asyncio.ensure_future(count())
     page = await listing.page(
-        running.front.gateway, listing.Query(listing.Place(7), limit=100, key_prefix=b"none")
+        running.front.gateway, listing.Query(listing.ListPosition(7), limit=100, key_prefix=b"none")
     )
     counting.cancel()
     assert page.sessions == []

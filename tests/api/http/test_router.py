@@ -6,13 +6,13 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from ritornello_api.http.router import Paths
+from ritornello_api.http.router import Router
 from ritornello_api.routes.table import ROUTES
 from ritornello_api.schemas.problems import Refusal
 
 
-def routes() -> Paths[str]:
-    paths: Paths[str] = Paths()
+def routes() -> Router[str]:
+    paths: Router[str] = Router()
     for route in ROUTES:
         paths.add(route.path, route.path)
     return paths

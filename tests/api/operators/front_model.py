@@ -16,7 +16,7 @@ from random import Random
 from typing import Any
 
 from ritornello_api.frontend import FrontEnd
-from ritornello_api.node.affinity import Stays
+from ritornello_api.node.affinity import WorkerAffinity
 from ritornello_api.node.gateway import Gateway
 from ritornello_api.operators.consumer_operator import Consumers, Liveness
 from ritornello_api.operators.long_poll import Waiters
@@ -65,7 +65,7 @@ class Node(Gateway):
         self.watchers = []
         self.work_watchers = []
         self.relay_watchers: list[object] = []
-        self.stays = Stays()
+        self.stays = WorkerAffinity()
         self.copy = StateMachine()
         self.queue = DoubleQueue(name, 1, loop, self, QUEUE)
         self.queue.may_order = True

@@ -8,7 +8,7 @@ from ritornello_api.operators.consumer_operator import (
     BEATS_PER_LEASE,
     SILENT_PERIODS,
     SPARE_S,
-    Consumer,
+    ConsumerOperator,
     Consumers,
     Held,
     Liveness,
@@ -55,11 +55,11 @@ class Node:
             self.gateway, cluster.loop, budget=unlimited_budget(), idle_period_s=IDLE_S
         )
 
-    def connect(self) -> tuple[Consumer, Connection]:
+    def connect(self) -> tuple[ConsumerOperator, Connection]:
         connection = Connection()
         return self.consumers.connect(connection), connection
 
-    def new(self, consumer: Consumer) -> int:
+    def new(self, consumer: ConsumerOperator) -> int:
         """Create a session that the consumer holds."""
         found: list[int] = []
 

@@ -5,7 +5,7 @@ from typing import Any
 import pytest
 
 from ritornello_api.operators import end_waiters
-from ritornello_api.operators.end_waiters import Ending, Endings
+from ritornello_api.operators.end_waiters import EndWaiter, EndWaiters
 from ritornello_cluster.failures import Overloaded, Stopping
 from ritornello_state import operations as op
 from tests.api.fakes import FakeCluster
@@ -15,10 +15,10 @@ from tests.state.driver import LEVEL_12
 class Setting:
     def __init__(self) -> None:
         self.cluster = FakeCluster()
-        self.endings = Endings(self.cluster.node("a"), self.cluster.loop)
+        self.endings = EndWaiters(self.cluster.node("a"), self.cluster.loop)
         self.cluster.do(op.New(7), op.New(7))  # sessions 1 and 2, in epoch 1
 
-    def wait(self, session_id: int) -> tuple[Ending, list[Any]]:
+    def wait(self, session_id: int) -> tuple[EndWaiter, list[Any]]:
         answers: list[Any] = []
         return self.endings.read(session_id, 5000, lambda _, one: answers.append(one)), answers
 

@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from ritornello_api.operators import consumer_operator
-from ritornello_api.operators.consumer_operator import Consumer, Consumers
+from ritornello_api.operators.consumer_operator import ConsumerOperator, Consumers
 from ritornello_cluster.double_queue import DoubleQueue
 from ritornello_state.operations import Claim
 from tests.api.operators.front_model import Node, play
@@ -44,14 +44,19 @@ def test_every_job_is_done_in_many_runs(block: int) -> None:
 # Mistakes that the model must detect
 
 
-_submit, _submit_of_consumer, _claim = DoubleQueue.submit, Consumer.submit, Claim.__init__
+_submit, _submit_of_consumer, _claim = DoubleQueue.submit, ConsumerOperator.submit, Claim.__init__
 
 
 def _without_behind(queue: DoubleQueue, *arguments: Any, behind: object = (), **given: Any) -> Any:  # noqa: ARG001 - left out
     return _submit(queue, *arguments, **given)
 
 
-def _without_heard(consumer: Consumer, *arguments: Any, heard: object = None, **given: Any) -> None:  # noqa: ARG001
+def _without_heard(
+    consumer: ConsumerOperator,
+    *arguments: Any,
+    heard: object = None,  # noqa: ARG001
+    **given: Any,
+) -> None:
     _submit_of_consumer(consumer, *arguments, **given)
 
 
@@ -65,19 +70,26 @@ def _do_nothing(*_: object) -> None:
 
 MISTAKES: dict[str, tuple[type, str, Callable[..., Any] | bool]] = {
     "requests behind a failure are applied": (DoubleQueue, "submit", _without_behind),
-    "requests sent before a failure was known are applied": (Consumer, "submit", _without_heard),
+    "requests sent before a failure was known are applied": (
+        ConsumerOperator,
+        "submit",
+        _without_heard,
+    ),
     "a resumed session keeps its epoch": (Node, "knows_claims", False),
     "a lost answer to a resume loses the session": (Claim, "__init__", _without_was),
     "consumers are not told of losses": (Consumers, "_check_holder", _do_nothing),
     "a consumer that leaves keeps its sessions": (Consumers, "release", _do_nothing),
-    "a consumer's own verdict is reported as a loss": (Consumer, "end", _do_nothing),
+    "a consumer's own verdict is reported as a loss": (ConsumerOperator, "end", _do_nothing),
 }
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("mistake", MISTAKES)
 def test_the_model_detects_each_mistake(mistake: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    if MISTAKES[mistake][0] in {Consumer, Consumers} and consumer_operator.__file__.endswith(".so"):
+    if MISTAKES[mistake][0] in {
+        ConsumerOperator,
+        Consumers,
+    } and consumer_operator.__file__.endswith(".so"):
         pytest.skip("compiled methods stay as they are")
     monkeypatch.setattr(*MISTAKES[mistake])
     with pytest.raises(AssertionError):

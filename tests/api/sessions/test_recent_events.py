@@ -14,8 +14,8 @@ from ritornello_api.sessions import recent_events as module
 from ritornello_api.sessions.recent_events import (
     EVENT_BYTES,
     KEPT_BYTES,
+    EventPosition,
     GoneError,
-    Place,
     RecentEvents,
     TimeShare,
 )
@@ -29,7 +29,7 @@ class Node:
     def __init__(self, applied_index: int = 0) -> None:
         self.watchers: list[Watcher] = []
         self.applied_index = applied_index
-        self.all: list[tuple[Place, RawEvent]] = []
+        self.all: list[tuple[EventPosition, RawEvent]] = []
         self._count = 0
 
     def apply(self, event_count: int) -> None:
@@ -39,7 +39,7 @@ class Node:
             self._count += 1
             event = (EventKind.APPENDED, self._count, 7, None, 1)
             events.append(event)
-            self.all.append((Place(self.applied_index, position), event))
+            self.all.append((EventPosition(self.applied_index, position), event))
         self.tell(tuple(events))
 
     def tell(self, events: tuple[RawEvent, ...]) -> None:
@@ -58,11 +58,11 @@ def _no_minimum(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 def events_after(
-    recent: RecentEvents, place: Place, count: int = 1000
-) -> list[tuple[Place, RawEvent]]:
+    recent: RecentEvents, place: EventPosition, count: int = 1000
+) -> list[tuple[EventPosition, RawEvent]]:
     """The events after a place, each with its own place."""
     return [
-        (Place(log_index, position), event)
+        (EventPosition(log_index, position), event)
         for log_index, first, events in recent.after(place, count)
         for position, event in enumerate(events, first)
     ]
@@ -73,19 +73,19 @@ def events_after(
 
 @given(st.integers(0, 10**18 - 1), st.none() | st.integers(0, 10**9 - 1))
 def test_a_written_place_is_read_back_unchanged(log_index: int, position: int | None) -> None:
-    place = Place(log_index) if position is None else Place(log_index, position)
-    assert Place.of(str(place)) == place
+    place = EventPosition(log_index) if position is None else EventPosition(log_index, position)
+    assert EventPosition.of(str(place)) == place
 
 
 @pytest.mark.parametrize(
     "text", ["", ".", "1.", ".1", "-1", "1.2.3", "1 ", "0x1", "\u0661", "9" * 19, "1." + "9" * 10]
 )
 def test_invalid_text_is_no_place(text: str) -> None:
-    assert Place.of(text) is None
+    assert EventPosition.of(text) is None
 
 
 def test_the_place_of_a_batch_is_after_all_its_events() -> None:
-    assert Place(3, 10**9 - 1) < Place(3) < Place(4, 0)
+    assert EventPosition(3, 10**9 - 1) < EventPosition(3) < EventPosition(4, 0)
 
 
 # Reading
@@ -105,15 +105,15 @@ def test_a_reader_gets_all_later_events_or_an_error(
     for size in sizes:
         node.apply(size)
     assert recent.event_count <= max(events_max, max(sizes, default=0))
-    assert recent.end == Place(node.applied_index)
+    assert recent.end == EventPosition(node.applied_index)
     kept = [place for place, _ in node.all][-recent.event_count :] if recent.event_count else []
-    for place in [Place(start), *(place for place, _ in node.all), recent.end]:
+    for place in [EventPosition(start), *(place for place, _ in node.all), recent.end]:
         after = [(one, event) for one, event in node.all if one > place]
         if set(kept) >= {one for one, _ in after}:
             count = data.draw(st.integers(1, 20))
             assert events_after(recent, place) == after
             assert events_after(recent, place, count) == after[:count]
-            whole = Place(place.log_index)
+            whole = EventPosition(place.log_index)
             assert events_after(recent, whole) == [one for one in node.all if one[0] > whole]
         else:
             with pytest.raises(GoneError):
@@ -122,10 +122,10 @@ def test_a_reader_gets_all_later_events_or_an_error(
 
 def test_events_from_before_the_start_are_gone() -> None:
     recent = RecentEvents(Node(50), events_max=10)
-    for place in (Place(0), Place(49), Place(50, 3)):
+    for place in (EventPosition(0), EventPosition(49), EventPosition(50, 3)):
         with pytest.raises(GoneError):
             recent.after(place, 1)
-    assert recent.after(Place(50), 1) == []
+    assert recent.after(EventPosition(50), 1) == []
     assert recent.resyncs == 3
 
 
@@ -133,12 +133,12 @@ def test_a_reader_ahead_of_this_node_gets_no_event_twice() -> None:
     node = Node()
     recent = RecentEvents(node, events_max=100)
     node.apply(2)
-    ahead = Place(3, 0)
+    ahead = EventPosition(3, 0)
     assert recent.after(ahead, 10) == []
     node.apply(2)
     assert recent.after(ahead, 10) == []
     node.apply(2)
-    assert [place for place, _ in events_after(recent, ahead)] == [Place(3, 1)]
+    assert [place for place, _ in events_after(recent, ahead)] == [EventPosition(3, 1)]
 
 
 def test_after_a_snapshot_was_installed_earlier_events_are_gone() -> None:
@@ -146,11 +146,11 @@ def test_after_a_snapshot_was_installed_earlier_events_are_gone() -> None:
     recent = RecentEvents(node, events_max=100)
     node.apply(3)
     node.install(10)
-    assert (recent.end, recent.event_count) == (Place(10), 0)
+    assert (recent.end, recent.event_count) == (EventPosition(10), 0)
     with pytest.raises(GoneError):
-        recent.after(Place(1), 10)
+        recent.after(EventPosition(1), 10)
     node.apply(1)
-    assert [place for place, _ in events_after(recent, Place(10))] == [Place(11, 0)]
+    assert [place for place, _ in events_after(recent, EventPosition(10))] == [EventPosition(11, 0)]
 
 
 def test_the_newest_batch_is_kept_whole_however_large() -> None:
@@ -158,7 +158,7 @@ def test_the_newest_batch_is_kept_whole_however_large() -> None:
     recent = RecentEvents(node, events_max=2)
     node.apply(1)
     node.apply(50)
-    assert len(recent.after(Place(1, 0), 100)[0].events) == 50
+    assert len(recent.after(EventPosition(1, 0), 100)[0].events) == 50
     node.apply(1)
     assert recent.event_count == 1
 
@@ -206,7 +206,7 @@ def test_a_minimum_is_kept_whatever_the_settings_say(monkeypatch: pytest.MonkeyP
     recent = RecentEvents(node, events_max=0)
     for _ in range(20):
         node.apply(1)
-    assert len(events_after(recent, Place(0))) == 20
+    assert len(events_after(recent, EventPosition(0))) == 20
 
 
 # Waiting

@@ -21,7 +21,7 @@ from ritornello_cluster import MemberStatus, Security
 from ritornello_cluster.backups import StateCopy
 from ritornello_cluster.network.certificates import Validity
 from ritornello_cluster.network.settings import TlsFiles
-from ritornello_cluster.peer_status import Condition
+from ritornello_cluster.peer_status import PeerStatus
 from ritornello_cluster.storage.disk import OsFile
 from ritornello_cluster.storage.errors import DiskError
 from ritornello_state.limits import DAY_MS, HOUR_MS, MINUTE_MS
@@ -248,7 +248,7 @@ def test_the_time_to_renew_a_certificate_depends_on_its_validity(
 
 
 def test_a_member_is_checked_by_its_condition() -> None:
-    well = Condition(version="1", problem="", disk_free_bytes=50, disk_bytes=100, shortage=0)
+    well = PeerStatus(version="1", problem="", disk_free_bytes=50, disk_bytes=100, shortage=0)
     for change, off_ms, expected in (
         ({}, 900, []),
         ({"disk_free_bytes": 9}, 0, [("disk_full", "warn")]),

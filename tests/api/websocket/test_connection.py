@@ -15,7 +15,7 @@ from aiohttp import ClientSession, WSServerHandshakeError, web
 
 from ritornello_api.websocket.connection import Connection
 from ritornello_api.websocket.frames import FRAME_REQUESTS_MAX, JSON, MSGPACK
-from ritornello_api.websocket.send_queue import Outbox
+from ritornello_api.websocket.send_queue import SendQueue
 from ritornello_api.websocket.service import Service
 from ritornello_state import Failure, Operation, Phase, Session, encode
 from ritornello_state.operations import SetLimits, SetPolicy
@@ -48,7 +48,7 @@ def last_cause(node: Running, session_id: str) -> tuple[str, str]:
     return node.front.gateway.cause(found.session_id), found.last_reason
 
 
-def outbox(node: Running) -> Outbox:
+def outbox(node: Running) -> SendQueue:
     """The outbox of the node's only connection."""
     (connection,) = node.front.connections
     assert isinstance(connection, Connection)

@@ -10,8 +10,8 @@ from urllib.parse import urlsplit
 import pytest
 from aiohttp import web
 
-from ritornello_api.operators.consumer_operator import Consumer
-from ritornello_api.operators.end_waiters import Ending
+from ritornello_api.operators.consumer_operator import ConsumerOperator
+from ritornello_api.operators.end_waiters import EndWaiter
 from ritornello_api.operators.long_poll import Waiter
 from ritornello_api.websocket.connection import Connection
 from ritornello_api.websocket.service import Service
@@ -24,7 +24,7 @@ pytestmark = pytest.mark.live
 
 def parts() -> list[object]:
     """Not with weak references, because compiled classes have none."""
-    kinds = (Connection, Consumer, Ending, Service, Waiter)
+    kinds = (Connection, ConsumerOperator, EndWaiter, Service, Waiter)
     return [one for one in gc.get_objects() if type(one) in kinds]
 
 
@@ -48,7 +48,7 @@ async def test_a_closed_connection_is_freed_without_the_garbage_collector(tmp_pa
                 await ws.ask("resume", sessions=[held], was=[]),
             ]
             assert not any("error" in one for one in answers)
-            assert {type(one) for one in parts()} >= {Connection, Consumer, Service}
+            assert {type(one) for one in parts()} >= {Connection, ConsumerOperator, Service}
         await until(lambda: not parts())
 
 

@@ -8,7 +8,14 @@ from ritornello_cluster.consensus.engine import Role
 from ritornello_cluster.consensus.guards import ALL_GUARDS, Guards
 from ritornello_cluster.consensus.log import Log, Recovered
 from ritornello_cluster.consensus.member import ConsensusSettings, Member
-from ritornello_cluster.consensus.messages import Append, Appended, Message, Vote, decode, encode
+from ritornello_cluster.consensus.messages import (
+    AppendEntries,
+    AppendEntriesAccepted,
+    Message,
+    VoteGranted,
+    decode,
+    encode,
+)
 from ritornello_cluster.storage.errors import StorageError
 from ritornello_cluster.storage.records import Record
 from tests.simulation.world import VirtualHost, World
@@ -117,7 +124,7 @@ class Rig:
             self.member.on_connected(peer, 1)
         self.member.elections.start_election()
         self.sync()
-        self.deliver(self.member.others[0], Vote(self.member.term))
+        self.deliver(self.member.others[0], VoteGranted(self.member.term))
         assert self.member.engine.role is Role.LEADER
 
     def follow(
@@ -129,11 +136,13 @@ class Rig:
         leader: str = "b",
     ) -> None:
         """Receive entries (term, command) from a leader."""
-        self.deliver(leader, Append(term, previous[0], previous[1], commit, commands))
+        self.deliver(leader, AppendEntries(term, previous[0], previous[1], commit, commands))
 
     def acknowledged(self, leader: str = "b") -> int | None:
         """The highest index acknowledged to a leader since the last call."""
-        return max((one.match_index for one in self.take(Appended, leader)), default=None)
+        return max(
+            (one.match_index for one in self.take(AppendEntriesAccepted, leader)), default=None
+        )
 
     @property
     def entries(self) -> list[tuple[int, int, bytes]]:

@@ -9,17 +9,17 @@ from ritornello_cluster.consensus.guards import ALL_GUARDS, Guards
 from ritornello_cluster.consensus.log import NO_OP, Recovered
 from ritornello_cluster.consensus.member import ConsensusSettings, DivergedError
 from ritornello_cluster.consensus.messages import (
-    Append,
-    Appended,
-    Conflict,
+    AppendEntries,
+    AppendEntriesAccepted,
+    AppendEntriesRejected,
     Declined,
     MalformedMessageError,
-    PreVote,
-    PreVoteRequest,
+    PreVoteGranted,
+    RequestPreVote,
+    RequestVote,
     Term,
     TimeoutNow,
-    Vote,
-    VoteRequest,
+    VoteGranted,
     encode,
 )
 from ritornello_cluster.storage.errors import StorageError
@@ -115,7 +115,7 @@ def test_an_ack_of_covered_entries_does_not_exceed_the_leaders_log() -> None:
     rig.sync()
     assert rig.acknowledged() == 4
     rig.follow(3, (4, 1))
-    assert rig.take(Appended) == []
+    assert rig.take(AppendEntriesAccepted) == []
     rig.follow(3, (4, 1), *[(3, batch(index)) for index in range(5, 12)])
     assert isinstance(rig.failure, DivergedError)
 
@@ -123,15 +123,15 @@ def test_an_ack_of_covered_entries_does_not_exceed_the_leaders_log() -> None:
 def test_a_slow_vote_does_not_delay_the_next_election() -> None:
     rig = Rig(settings=ConsensusSettings(disk_timeout_ms=60_000))
     rig.run(5)
-    rig.deliver("b", VoteRequest(1, 1, 0))
+    rig.deliver("b", RequestVote(1, 1, 0))
     rig.run(20)
     rig.sync()  # the vote is on disk only after this
-    assert len(rig.take(Vote)) == 1
+    assert len(rig.take(VoteGranted)) == 1
     rig.run(0.9)
     rig.follow(1, (1, 0))
-    rig.take(PreVoteRequest)
+    rig.take(RequestPreVote)
     rig.run(2.5)
-    assert rig.take(PreVoteRequest), "no pre-vote although the leader is silent"
+    assert rig.take(RequestPreVote), "no pre-vote although the leader is silent"
 
 
 # Catching up
@@ -140,14 +140,14 @@ def test_a_slow_vote_does_not_delay_the_next_election() -> None:
 def test_a_gap_is_answered_with_the_commit_index() -> None:
     rig = Rig(recovered(1, 1, 1, commit=3))
     rig.follow(4, (9, 4), (4, batch(10)))
-    assert rig.take(Conflict) == [Conflict(4, 9, 4)]
+    assert rig.take(AppendEntriesRejected) == [AppendEntriesRejected(4, 9, 4)]
     assert rig.member.leader == "b"
 
 
 def test_a_conflicting_previous_entry_is_answered_with_the_commit_index() -> None:
     rig = Rig(recovered(1, 1, 2, 2, commit=2))
     rig.follow(4, (4, 3))
-    assert rig.take(Conflict) == [Conflict(4, 4, 3)]
+    assert rig.take(AppendEntriesRejected) == [AppendEntriesRejected(4, 4, 3)]
     assert len(rig.entries) == 4
 
 
@@ -156,7 +156,7 @@ def test_a_conflicting_previous_entry_is_answered_with_the_commit_index() -> Non
 
 def test_entries_are_acknowledged_when_they_are_on_disk(rig: Rig) -> None:
     rig.follow(1, (1, 0), (1, batch(2)))
-    assert rig.take(Appended) == []
+    assert rig.take(AppendEntriesAccepted) == []
     rig.sync()
     assert rig.acknowledged() == 2
 
@@ -175,7 +175,7 @@ def test_a_heartbeat_is_answered_with_the_last_index_on_disk() -> None:
 def test_nothing_is_acknowledged_in_a_term_that_is_not_on_disk() -> None:
     rig = Rig(recovered(1, 1))
     rig.follow(5, (3, 1))
-    assert rig.take(Appended) == []
+    assert rig.take(AppendEntriesAccepted) == []
     rig.sync()
     assert rig.acknowledged() == 3
 
@@ -185,39 +185,39 @@ def test_truncated_entries_are_no_longer_acknowledged() -> None:
     rig.follow(2, (2, 1), (2, b"\x96 another"))
     rig.sent.clear()
     rig.follow(2, (3, 2))
-    assert rig.take(Appended) == [], "the term is not on disk"
+    assert rig.take(AppendEntriesAccepted) == [], "the term is not on disk"
     rig.writes.pop(0)[1](None)  # writes the term, the truncation and the entry
     rig.run()
     assert rig.acknowledged() == 3
 
 
 def test_a_vote_is_sent_after_it_is_on_disk(rig: Rig) -> None:
-    rig.deliver("b", VoteRequest(1, 1, 0))
-    assert rig.take(Vote) == []
+    rig.deliver("b", RequestVote(1, 1, 0))
+    assert rig.take(VoteGranted) == []
     rig.sync()
-    assert rig.take(Vote, "b") == [Vote(1)]
+    assert rig.take(VoteGranted, "b") == [VoteGranted(1)]
 
 
 def test_a_late_vote_is_not_sent_in_a_later_term(rig: Rig) -> None:
-    rig.deliver("b", VoteRequest(1, 1, 0))
-    rig.deliver("c", VoteRequest(2, 1, 0))
+    rig.deliver("b", RequestVote(1, 1, 0))
+    rig.deliver("c", RequestVote(2, 1, 0))
     rig.sync()
-    assert rig.take(Vote) == [Vote(2)]
+    assert rig.take(VoteGranted) == [VoteGranted(2)]
 
 
 def test_a_candidate_requests_votes_after_its_own_is_on_disk(rig: Rig) -> None:
     rig.member.elections.start_election()
     rig.run()
-    assert rig.take(VoteRequest) == []
+    assert rig.take(RequestVote) == []
     rig.sync()
-    assert rig.take(VoteRequest) == [VoteRequest(1, 1, 0)] * 2
+    assert rig.take(RequestVote) == [RequestVote(1, 1, 0)] * 2
 
 
 def test_a_member_votes_once_per_term() -> None:
     rig = Rig(Recovered(term=3, voted_for="c"))
-    rig.deliver("b", VoteRequest(3, 1, 0))
+    rig.deliver("b", RequestVote(3, 1, 0))
     rig.sync()
-    assert rig.take(Vote) == []
+    assert rig.take(VoteGranted) == []
 
 
 def test_a_failing_observer_stops_the_member(rig: Rig, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -244,18 +244,18 @@ def test_a_failing_disk_stops_the_member(rig: Rig) -> None:
 
 def test_a_leader_sends_entries_before_they_are_on_its_disk() -> None:
     rig = leading()
-    rig.deliver("b", Appended(1, 2))
+    rig.deliver("b", AppendEntriesAccepted(1, 2))
     rig.sent.clear()
     rig.member.propose(batch(3))
     rig.run()
     assert rig.writes, "the entry is already on disk"
-    (append,) = rig.take(Append, "b")
+    (append,) = rig.take(AppendEntries, "b")
     assert append.entries == ((1, batch(3)),)
 
 
 def test_a_leader_counts_its_own_copy_once_it_is_on_disk(rig: Rig) -> None:
     rig.lead()
-    rig.deliver("b", Appended(1, 2))
+    rig.deliver("b", AppendEntriesAccepted(1, 2))
     assert rig.committed == 0
     rig.sync()
     assert rig.committed == 2
@@ -264,28 +264,28 @@ def test_a_leader_counts_its_own_copy_once_it_is_on_disk(rig: Rig) -> None:
 def test_without_its_guard_a_leader_counts_entries_not_yet_on_disk() -> None:
     rig = Rig(guards=replace(ALL_GUARDS, own_copy_waits_for_disk=False))
     rig.lead()
-    rig.deliver("b", Appended(1, 2))
+    rig.deliver("b", AppendEntriesAccepted(1, 2))
     assert rig.committed == 2
 
 
 def test_an_ack_of_another_term_is_ignored() -> None:
     rig = leading(Recovered(term=4))
-    rig.deliver("b", Appended(3, 2))
+    rig.deliver("b", AppendEntriesAccepted(3, 2))
     assert rig.committed == 0
-    rig.deliver("b", Appended(5, 2))
+    rig.deliver("b", AppendEntriesAccepted(5, 2))
     assert rig.committed == 2
 
 
 def test_an_ack_beyond_the_log_is_ignored() -> None:
     rig = leading()
-    rig.deliver("b", Appended(1, 3))
+    rig.deliver("b", AppendEntriesAccepted(1, 3))
     assert rig.committed == 0
     assert rig.member.replication.progress["b"].match_index == 0
 
 
 def test_a_leader_steps_down_after_an_ack_of_a_higher_term(rig: Rig) -> None:
     rig.lead()
-    rig.deliver("b", Appended(7, 1))
+    rig.deliver("b", AppendEntriesAccepted(7, 1))
     assert rig.member.engine.role is Role.FOLLOWER
     assert rig.member.term == 7
 
@@ -295,9 +295,9 @@ def test_a_vote_counts_once() -> None:
     rig.member.elections.start_election()
     rig.sync()
     for _ in range(3):
-        rig.deliver("b", Vote(1))
+        rig.deliver("b", VoteGranted(1))
     assert not rig.member.is_leader
-    rig.deliver("c", Vote(1))
+    rig.deliver("c", VoteGranted(1))
     assert rig.member.is_leader
 
 
@@ -306,14 +306,14 @@ def test_without_its_guard_a_member_that_votes_twice_makes_a_leader() -> None:
     rig = Rig(others=("b", "c", "d", "e"), guards=guards)
     rig.member.elections.start_election()
     rig.sync()
-    rig.deliver("b", Vote(1))
-    rig.deliver("b", Vote(1))
+    rig.deliver("b", VoteGranted(1))
+    rig.deliver("b", VoteGranted(1))
     assert rig.member.is_leader
 
 
 def test_without_its_guard_an_ack_of_another_leadership_commits() -> None:
     rig = leading(Recovered(term=4), replace(ALL_GUARDS, acks_name_their_term=False))
-    rig.deliver("b", Appended(3, 2))
+    rig.deliver("b", AppendEntriesAccepted(3, 2))
     assert rig.committed == 2
 
 
@@ -328,13 +328,13 @@ def test_a_learner_of_a_single_voter_waits_for_the_voters_disk() -> None:
     rig.run()
     rig.sync()
     rig.member.on_connected("b", 1)
-    rig.deliver("b", Appended(1, 2))
+    rig.deliver("b", AppendEntriesAccepted(1, 2))
     rig.member.propose(batch(3))
     rig.run(0.25)  # several heartbeats, while the disk writes
-    assert max(one.commit_index for one in rig.take(Append, "b")) == 2
+    assert max(one.commit_index for one in rig.take(AppendEntries, "b")) == 2
     rig.sync()
     rig.run(0.25)
-    assert max(one.commit_index for one in rig.take(Append, "b")) == 3
+    assert max(one.commit_index for one in rig.take(AppendEntries, "b")) == 3
 
 
 def test_the_next_leader_replaces_an_entry_that_was_not_sent() -> None:
@@ -348,83 +348,87 @@ def test_the_next_leader_replaces_an_entry_that_was_not_sent() -> None:
 
 def test_a_large_entry_goes_in_one_message() -> None:
     rig = leading()
-    rig.deliver("b", Appended(1, 2))
+    rig.deliver("b", AppendEntriesAccepted(1, 2))
     rig.sent.clear()
     large = batch(3) + bytes(3_000_000)
     rig.member.propose(large)
     rig.run()
-    (append,) = rig.take(Append, "b")
+    (append,) = rig.take(AppendEntries, "b")
     assert append.entries == ((1, large),)
 
 
 def test_acks_cause_no_resends() -> None:
     rig = leading()
-    rig.deliver("b", Appended(1, 2))
+    rig.deliver("b", AppendEntriesAccepted(1, 2))
     rig.sent.clear()
     for number in range(3, 6):
         rig.member.propose(batch(number))
         rig.run()
     rig.sync()
-    rig.deliver("b", Appended(1, 3))
-    rig.deliver("b", Appended(1, 4))
-    sent = [entry for append in rig.take(Append, "b") for entry in append.entries]
+    rig.deliver("b", AppendEntriesAccepted(1, 3))
+    rig.deliver("b", AppendEntriesAccepted(1, 4))
+    sent = [entry for append in rig.take(AppendEntries, "b") for entry in append.entries]
     assert sent == [(1, batch(3)), (1, batch(4)), (1, batch(5))]
 
 
 def test_a_new_leader_probes_where_a_followers_log_matches() -> None:
     rig = leading(recovered(1, 1, 1, 1))
-    (probe,) = rig.take(Append, "b")
+    (probe,) = rig.take(AppendEntries, "b")
     assert (probe.previous_index, probe.entries) == (5, ((2, NO_OP),))
-    rig.deliver("b", Conflict(2, 5, 3))
-    assert rig.take(Append, "b")[0].previous_index == 2
-    rig.deliver("b", Conflict(2, 5, 2))
-    assert rig.take(Append, "b") == [], "an answer to the first probe"
+    rig.deliver("b", AppendEntriesRejected(2, 5, 3))
+    assert rig.take(AppendEntries, "b")[0].previous_index == 2
+    rig.deliver("b", AppendEntriesRejected(2, 5, 2))
+    assert rig.take(AppendEntries, "b") == [], "an answer to the first probe"
 
 
 def test_a_follower_that_needs_compacted_entries_is_behind() -> None:
     rig = leading(recovered(3, base=(100, 3), commit=100))
-    rig.deliver("b", Conflict(4, 101, 7))
-    rig.deliver("b", Conflict(4, 100, 7))
+    rig.deliver("b", AppendEntriesRejected(4, 101, 7))
+    rig.deliver("b", AppendEntriesRejected(4, 100, 7))
     assert rig.behind == ["b"]
 
 
 def test_a_follower_with_a_commit_index_below_the_base_is_probed_at_the_base() -> None:
     rig = leading(recovered(3, 3, 3, base=(100, 3), commit=100))
     rig.sent.clear()
-    rig.deliver("b", Conflict(4, 103, 100))
-    probe, heartbeat = rig.take(Append, "b")
+    rig.deliver("b", AppendEntriesRejected(4, 103, 100))
+    probe, heartbeat = rig.take(AppendEntries, "b")
     assert (probe.previous_index, len(probe.entries)) == (100, 4)
     assert (heartbeat.previous_index, heartbeat.entries) == (104, ())
     assert rig.behind == []
-    rig.deliver("b", Appended(4, 104))
+    rig.deliver("b", AppendEntriesAccepted(4, 104))
     progress = rig.member.replication.progress["b"]
     assert (progress.match_index, progress.is_probing, progress.in_flight_bytes) == (104, False, 0)
 
 
 def test_a_follower_that_lacks_the_base_is_behind_after_one_more_probe() -> None:
     rig = leading(recovered(3, 3, 3, base=(100, 3), commit=100))
-    rig.deliver("b", Conflict(4, 103, 7))
+    rig.deliver("b", AppendEntriesRejected(4, 103, 7))
     rig.sent.clear()
-    rig.deliver("b", Conflict(4, 104, 7))  # response to a heartbeat sent before the probe
+    rig.deliver(
+        "b", AppendEntriesRejected(4, 104, 7)
+    )  # response to a heartbeat sent before the probe
     assert rig.behind == []
     rig.sent.clear()
-    rig.deliver("b", Conflict(4, 100, 7))
+    rig.deliver("b", AppendEntriesRejected(4, 100, 7))
     assert rig.behind == ["b"]
-    assert [append.entries for append in rig.take(Append, "b")] == [()]
-    rig.deliver("b", Conflict(4, 100, 7))
+    assert [append.entries for append in rig.take(AppendEntries, "b")] == [()]
+    rig.deliver("b", AppendEntriesRejected(4, 100, 7))
     rig.run(1)
     assert rig.behind == ["b"], "reported twice"
 
 
 def test_an_old_conflict_at_the_new_base_causes_no_snapshot() -> None:
     rig = leading(recovered(3, 3, 3, base=(100, 3), commit=100))
-    rig.deliver("c", Appended(4, 104))
-    rig.deliver("b", Conflict(4, 103, 102))
-    assert rig.take(Append, "b")[-2].previous_index == 101
+    rig.deliver("c", AppendEntriesAccepted(4, 104))
+    rig.deliver("b", AppendEntriesRejected(4, 103, 102))
+    assert rig.take(AppendEntries, "b")[-2].previous_index == 101
     rig.member.rebase(104, 4)  # the probe carries all entries up to the new base
-    rig.deliver("b", Conflict(4, 104, 102))  # response to a heartbeat sent before the probe
+    rig.deliver(
+        "b", AppendEntriesRejected(4, 104, 102)
+    )  # response to a heartbeat sent before the probe
     assert rig.behind == []
-    rig.deliver("b", Appended(4, 104))
+    rig.deliver("b", AppendEntriesAccepted(4, 104))
     assert rig.member.replication.progress["b"].next_index == 105
     assert rig.behind == []
 
@@ -432,15 +436,18 @@ def test_an_old_conflict_at_the_new_base_causes_no_snapshot() -> None:
 def test_a_reconnected_follower_is_probed_before_it_counts_as_behind() -> None:
     rig = leading()
     for peer in ("b", "c"):
-        rig.deliver(peer, Appended(1, 2))
+        rig.deliver(peer, AppendEntriesAccepted(1, 2))
     rig.member.rebase(2, 1)
     assert rig.log.last_index == rig.log.base_index
-    for incarnation, answer in ((2, Appended(1, 2)), (3, Conflict(1, 2, 1))):
+    for incarnation, answer in (
+        (2, AppendEntriesAccepted(1, 2)),
+        (3, AppendEntriesRejected(1, 2, 1)),
+    ):
         rig.member.on_disconnected("b")
         rig.member.on_connected("b", incarnation)
         rig.sent.clear()
         rig.run(0.15)
-        assert {append.previous_index for append in rig.take(Append, "b")} == {2}
+        assert {append.previous_index for append in rig.take(AppendEntries, "b")} == {2}
         assert rig.behind == []
         rig.deliver("b", answer)
     assert rig.behind == ["b"]
@@ -468,37 +475,37 @@ def test_a_follower_commits_only_entries_on_its_disk(rig: Rig) -> None:
 
 def test_a_node_that_hears_a_leader_denies_a_pre_vote(rig: Rig) -> None:
     rig.follow(1, (1, 0))
-    rig.deliver("c", PreVoteRequest(1, 1, 0, 1))
-    assert rig.take(PreVote) == []
+    rig.deliver("c", RequestPreVote(1, 1, 0, 1))
+    assert rig.take(PreVoteGranted) == []
 
 
 def test_a_node_without_a_leader_grants_a_pre_vote_and_stays_in_its_term(rig: Rig) -> None:
-    rig.deliver("c", PreVoteRequest(0, 1, 0, 7))
-    assert rig.take(PreVote) == [PreVote(0, 7)]
+    rig.deliver("c", RequestPreVote(0, 1, 0, 7))
+    assert rig.take(PreVoteGranted) == [PreVoteGranted(0, 7)]
     assert rig.member.term == 0
 
 
 def test_a_candidate_that_lacks_entries_gets_no_pre_vote() -> None:
     rig = Rig(recovered(1, 2))
-    rig.deliver("c", PreVoteRequest(2, 9, 1, 7))
-    assert rig.take(PreVote) == []
+    rig.deliver("c", RequestPreVote(2, 9, 1, 7))
+    assert rig.take(PreVoteGranted) == []
 
 
 def test_a_majority_of_pre_votes_begins_an_election(rig: Rig) -> None:
     rig.run(1.1)
-    request = rig.take(PreVoteRequest, "b")[-1]
+    request = rig.take(RequestPreVote, "b")[-1]
     assert rig.member.term == 0
-    rig.deliver("b", PreVote(0, request.number - 1))
+    rig.deliver("b", PreVoteGranted(0, request.number - 1))
     assert rig.member.term == 0, "the member counted an answer to an earlier request"
-    rig.deliver("b", PreVote(0, request.number))
+    rig.deliver("b", PreVoteGranted(0, request.number))
     assert rig.member.term == 1
 
 
 def test_a_message_of_an_old_term_is_answered_with_the_new_term() -> None:
     rig = Rig(Recovered(term=5))
     rig.follow(3, (1, 0), (3, batch(2)))
-    rig.deliver("b", VoteRequest(4, 9, 4))
-    rig.deliver("b", PreVoteRequest(4, 9, 4, 1))
+    rig.deliver("b", RequestVote(4, 9, 4))
+    rig.deliver("b", RequestPreVote(4, 9, 4, 1))
     assert rig.take(Term, "b") == [Term(5)] * 3
     assert rig.entries == []
 
@@ -507,7 +514,7 @@ def test_a_leader_without_a_majority_steps_down(rig: Rig) -> None:
     with library_clock(lambda: rig.world.now_s):
         rig.lead()
         rig.sync()
-        rig.deliver("b", Appended(1, 2))
+        rig.deliver("b", AppendEntriesAccepted(1, 2))
         rig.run(0.9)
         assert rig.member.is_leader
         rig.run(0.5)
@@ -518,7 +525,7 @@ def test_a_leader_that_was_suspended_hears_its_followers_before_it_steps_down(ri
     with library_clock(lambda: rig.world.now_s):
         rig.lead()
         rig.sync()
-        rig.deliver("b", Appended(1, 2))
+        rig.deliver("b", AppendEntriesAccepted(1, 2))
         rig.host.pause(30)
         rig.run(30.01)
         assert rig.member.is_leader
@@ -529,7 +536,7 @@ def test_a_leader_that_was_suspended_hears_its_followers_before_it_steps_down(ri
 def test_leadership_is_transferred_only_to_a_follower_with_all_entries() -> None:
     rig = leading()
     assert not rig.member.hand_over("b")
-    rig.deliver("b", Appended(1, 2))
+    rig.deliver("b", AppendEntriesAccepted(1, 2))
     rig.sent.clear()
     assert rig.member.hand_over("b")
     assert rig.take(TimeoutNow, "b") == [TimeoutNow(1)]

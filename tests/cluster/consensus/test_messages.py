@@ -9,8 +9,8 @@ from ritornello_cluster.consensus import messages
 from ritornello_cluster.consensus.messages import (
     MESSAGE_NUMBER_MAX,
     TERM_MAX,
-    Append,
-    Appended,
+    AppendEntries,
+    AppendEntriesAccepted,
     MalformedMessageError,
     Message,
     decode,
@@ -34,7 +34,7 @@ def any_message(draw: st.DrawFn) -> Message:
         elif name in {"address", "member", "reason", "to"}:
             values = st.text(max_size=20)
         fields[name] = draw(values)
-    if kind is Append:
+    if kind is AppendEntries:
         terms = sorted(draw(st.lists(st.integers(0, TERM_MAX), min_size=2, max_size=6)))
         fields["previous_term"], fields["term"] = terms[0], terms[-1]
         commands = st.binary(max_size=20)
@@ -45,27 +45,27 @@ def any_message(draw: st.DrawFn) -> Message:
 
 def test_codes_keep_their_meaning() -> None:
     assert {code: kind.__name__ for code, kind in messages._BY_CODE.items()} == {  # noqa: SLF001
-        1: "Append",
-        2: "Appended",
-        3: "Conflict",
-        4: "VoteRequest",
-        5: "Vote",
-        6: "PreVoteRequest",
-        7: "PreVote",
+        1: "AppendEntries",
+        2: "AppendEntriesAccepted",
+        3: "AppendEntriesRejected",
+        4: "RequestVote",
+        5: "VoteGranted",
+        6: "RequestPreVote",
+        7: "PreVoteGranted",
         8: "TimeoutNow",
         9: "Term",
         10: "Forward",
         11: "Declined",
-        12: "Offer",
-        13: "Chunk",
-        14: "ChunkWritten",
-        15: "Installed",
-        16: "Handover",
-        17: "HandoverRefused",
-        18: "Reading",
+        12: "SnapshotOffer",
+        13: "SnapshotChunk",
+        14: "SnapshotChunkWritten",
+        15: "SnapshotInstalled",
+        16: "TransferLeadership",
+        17: "TransferLeadershipRefused",
+        18: "ClockSample",
         19: "MemberChange",
         20: "MemberChangeAnswered",
-        21: "Report",
+        21: "StatusReport",
         22: "Relay",
         23: "HistoryWanted",
         24: "HistoryPiece",
@@ -132,5 +132,5 @@ def test_the_error_names_the_problem(values: list[object], problem: str) -> None
 
 
 def test_the_encoding_is_stable() -> None:
-    assert encode(Appended(3, 300)).hex() == "930203cd012c"
-    assert encode(Append(1, 2, 1, 2, ((1, b"x"),))).hex() == "96010102010291" + "9201c40178"
+    assert encode(AppendEntriesAccepted(3, 300)).hex() == "930203cd012c"
+    assert encode(AppendEntries(1, 2, 1, 2, ((1, b"x"),))).hex() == "96010102010291" + "9201c40178"

@@ -9,7 +9,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from ritornello_cluster.network.connection import Connection, Ending
+from ritornello_cluster.network.connection import CloseReason, Connection
 from ritornello_cluster.network.errors import PayloadSizeError, Reason
 from ritornello_cluster.network.frames import HEADER_BYTES, PING, frame
 from ritornello_cluster.network.handshake import Kind, Role, encode_proof, encode_refusal
@@ -303,7 +303,7 @@ def test_nothing_is_delivered_after_the_connection_ended(side: Side) -> None:
     space = side.connection.get_buffer(-1)  # the event loop would now read into this buffer
     stream = frame(b"after")
     space[: len(stream)] = stream
-    side.connection.drop(Ending.SILENT)
+    side.connection.drop(CloseReason.SILENT)
     side.connection.buffer_updated(len(stream))
     feed(side.connection, frame(b"later"))
     assert side.listener.payloads == [b"before"]
@@ -331,11 +331,11 @@ def test_a_connection_that_ended_and_is_replaced_is_reported_lost_once(side: Sid
     assert side.listener.events == [("+", "a", 1), ("-", "a"), ("+", "a", 1)]
 
 
-@pytest.mark.parametrize("ending", Ending)
-def test_every_ending_is_reported_and_counted_once(side: Side, ending: Ending) -> None:
-    side.connection.refused = Reason.SECRET if ending is Ending.REFUSED else None
+@pytest.mark.parametrize("ending", CloseReason)
+def test_every_ending_is_reported_and_counted_once(side: Side, ending: CloseReason) -> None:
+    side.connection.refused = Reason.SECRET if ending is CloseReason.REFUSED else None
     side.connection.drop(ending, "detail")
-    side.connection.drop(Ending.SILENT, "again")
+    side.connection.drop(CloseReason.SILENT, "again")
     side.connection.connection_lost(None)
     LOOP.turn()
     assert side.listener.connections == [("+", "a", 1), ("-", "a")]
@@ -345,7 +345,7 @@ def test_every_ending_is_reported_and_counted_once(side: Side, ending: Ending) -
         for name, value in side.counters.values().items()
         if value != before.get(name, 0) and name not in {"bytes_in", "bytes_out", "writes"}
     }
-    name = {Ending.REFUSED: "refused_secret"}.get(ending, ending.value)
+    name = {CloseReason.REFUSED: "refused_secret"}.get(ending, ending.value)
     assert counted == ({name} & set(side.counters.values()))
 
 
@@ -370,7 +370,7 @@ def test_a_failing_listener_ends_only_its_connection(
         side.shake()
         feed(side.connection, shake_then)
         if method == "on_disconnected":
-            side.connection.drop(Ending.SILENT)
+            side.connection.drop(CloseReason.SILENT)
     LOOP.turn()
     assert side.counters.listener_errors == 1
     assert side.connection.is_closed
@@ -395,7 +395,7 @@ def test_a_payload_cannot_be_read_after_the_callback(side: Side) -> None:
 def test_a_connection_that_timed_out_before_it_was_made_is_aborted() -> None:
     side = Side()
     connection = Connection(side.transport, Role.ACCEPTOR, PEER_AT, is_tls=False)
-    connection.drop(Ending.TIMED_OUT)
+    connection.drop(CloseReason.TIMED_OUT)
     wire = Wire()
     connection.connection_made(wire)
     assert (wire.end, wire.calls) == ("aborted", [])

@@ -4,7 +4,7 @@ from dataclasses import fields, replace
 
 import pytest
 
-from ritornello_cluster.network.connection import Ending
+from ritornello_cluster.network.connection import CloseReason
 from ritornello_cluster.network.errors import Reason, SecurityError, TransportSettingsError
 from ritornello_cluster.network.settings import (
     TRANSPORT_RANGES,
@@ -83,8 +83,8 @@ def test_other_addresses_need_protection_unless_insecure(host: str) -> None:
 
 def test_every_ending_and_every_reason_has_its_counter() -> None:
     counted = set(Counters().values())
-    uncounted = {Ending.REFUSED, Ending.LISTENER, Ending.STOPPED}
-    assert {one.value for one in Ending if one not in uncounted} <= counted
+    uncounted = {CloseReason.REFUSED, CloseReason.LISTENER, CloseReason.STOPPED}
+    assert {one.value for one in CloseReason if one not in uncounted} <= counted
     # Only earlier releases refuse a direction, and both sides count `duplicates`.
     reasons = set(Reason) - {Reason.DIRECTION, Reason.DUPLICATE}
     assert {f"refused_{reason}" for reason in reasons} <= counted

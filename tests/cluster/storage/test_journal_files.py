@@ -39,7 +39,7 @@ from ritornello_cluster.storage.segments import (
     VERSION,
     SegmentReader,
 )
-from ritornello_state.members import Listed, Members, encode_members
+from ritornello_state.members import MemberEntry, Members, encode_members
 from tests.cluster.storage.journal_model import IDENTITY, Model, Writer
 from tests.simulation.disk import Operation, VirtualDirectory
 
@@ -777,7 +777,7 @@ def test_a_journal_keeps_its_version_until_it_has_a_list_of_members() -> None:
     files, _ = opened(directory)
     files.append([Entry(4, 2, b"batch")])
     assert names(directory) == [FIRST]
-    members = encode_members(Members("c", 2, (Listed("node-1", "", 1, is_voter=True),)))
+    members = encode_members(Members("c", 2, (MemberEntry("node-1", "", 1, is_voter=True),)))
     files.append([Entry(5, 2, members)])
     files.close()
     versions = [directory.content(name)[8] for name in names(directory)]

@@ -56,7 +56,7 @@ from ritornello_state.levels import (
     RESULTS_LEVEL,
     VERDICTS_LEVEL,
 )
-from ritornello_state.members import Listed, Members, encode_members
+from ritornello_state.members import MemberEntry, Members, encode_members
 from ritornello_state.operations import Append, New, Remove, Replace, Send
 from ritornello_state.policy import POLICY_RANGES
 from ritornello_state.records import SESSION, THEME
@@ -121,7 +121,7 @@ ROUNDS = st.lists(
 )
 
 
-MEMBERS = Members("a1", 2, (Listed("node-1", "10.0.0.1:7600", 2**60, is_voter=True),), (7,))
+MEMBERS = Members("a1", 2, (MemberEntry("node-1", "10.0.0.1:7600", 2**60, is_voter=True),), (7,))
 
 
 @pytest.mark.slow

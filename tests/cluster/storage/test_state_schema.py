@@ -56,7 +56,7 @@ from ritornello_state.levels import (
     VERDICTS_LEVEL,
 )
 from ritornello_state.limits import LIMIT_RANGES
-from ritornello_state.members import Listed, Members, encode_members
+from ritornello_state.members import MemberEntry, Members, encode_members
 from ritornello_state.operations import Append, New, SetPolicy, Store, Tick
 from ritornello_state.policy import ranges_at
 from ritornello_state.records import (
@@ -100,7 +100,7 @@ def test_the_schema_of_each_version_is_stable(
 ) -> None:
     machine = StateMachine()
     if version != OLDEST_VERSION:
-        listed = Listed("node-1", "", 1, is_voter=True)
+        listed = MemberEntry("node-1", "", 1, is_voter=True)
         level = {
             MEMBERS_VERSION: 2,
             MESSAGES_VERSION: FUNCTIONS_LEVEL,

@@ -5,7 +5,7 @@ import socket
 import pytest
 
 import ritornello.sync
-from ritornello.cli.worker.processes import Place
+from ritornello.cli.worker.processes import WorkerProcess
 from ritornello.core.core import process
 from ritornello.functions.worker.dead_workers import Loss, take_over
 from ritornello.testing import LocalServer
@@ -18,7 +18,7 @@ def test_a_connection_to_another_cluster_with_the_same_name_is_ignored(
 ) -> None:
     reading, writing = socket.socketpair()
     with reading, writing, ritornello_server.sync_client() as client:
-        Place(1, writing)
+        WorkerProcess(1, writing)
         try:
             session = client.new("pack", b"1")
         finally:

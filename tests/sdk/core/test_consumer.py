@@ -13,7 +13,7 @@ from dataclasses import dataclass, field
 import msgspec
 import pytest
 
-from ritornello.core.consumer import Conversation
+from ritornello.core.consumer import Consumer
 from ritornello.core.frames import Message
 from ritornello.core.requests import Held, Request, Stage, new_key
 from ritornello.errors import LeaseLost, RitornelloError, Skipped
@@ -55,7 +55,7 @@ class History:
         self.retries = self.chance.random() < 0.8
         self.away_until_s = 0.0  # the client cannot connect before this time
         options = Options(backoff_max_s=1.0, retries=self.retries)
-        self.conversation = Conversation(
+        self.conversation = Consumer(
             options, now=lambda: self.now_s, chance=self.chance, wake=lambda: None
         )
         self.asked: list[Asked] = []
@@ -365,9 +365,7 @@ def test_only_the_first_copy_of_a_new_has_until_used() -> None:
     """The cluster must remember the key of a resent request, as the first copy may still arrive."""
     responses: list[object] = []
     fields = {"op": "new", "theme": 7, "data": b"", "idempotency_key": "a", "until_used": True}
-    conversation = Conversation(
-        Options(), now=lambda: 0.0, chance=random.Random(0), wake=lambda: None
-    )
+    conversation = Consumer(Options(), now=lambda: 0.0, chance=random.Random(0), wake=lambda: None)
     conversation.ask(Request(fields, 60.0, responses.append))
 
     def sent() -> Fields:

@@ -7,7 +7,7 @@ import msgspec
 import pytest
 
 from ritornello.core import frames
-from ritornello.core.consumer import Conversation
+from ritornello.core.consumer import Consumer
 from ritornello.core.requests import Held, Request, Stage
 from ritornello.errors import LeaseLost, Outcome, RitornelloError
 from ritornello.limits import CLAIM_S, HEARTBEAT_IDLE_S, Options
@@ -42,7 +42,7 @@ class Talk:
 
     def __init__(self, *, retries: bool = True) -> None:
         self.now_s, self.skew_s = 1000.0, 5_000_000.0
-        self.conversation = Conversation(
+        self.conversation = Consumer(
             Options(retries=retries),
             now=lambda: self.now_s,
             chance=random.Random(0),

@@ -7,7 +7,7 @@ from itertools import count
 import msgspec
 import pytest
 
-from ritornello.core.consumer import Conversation
+from ritornello.core.consumer import Consumer
 from ritornello.core.frames import Message
 from ritornello.core.requests import Held, Request, Stage
 from ritornello.core.slots import WAIT_MAX_S
@@ -41,7 +41,7 @@ class Worker:
         self.refused: set[str] = set()  # sessions whose verdict the server has seen, and refused
         self.responses: deque[Message] = deque()
 
-        self.conversation = Conversation(
+        self.conversation = Consumer(
             Options(), now=lambda: self.now_s, chance=random.Random(1), wake=self.wake
         )
         self.conversation.on_session = self.start

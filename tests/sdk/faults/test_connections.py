@@ -13,7 +13,7 @@ from aiohttp import web
 import ritornello.sync
 from ritornello import Client, Options
 from ritornello.core import frames
-from ritornello.core.connection import Link
+from ritornello.core.connection import Connection
 from ritornello.errors import ClientClosed, DeadlineExceeded
 from ritornello.testing import LocalServer
 from tests.sdk.faults.deaf import DeafProxy, deaf_proxy
@@ -144,7 +144,7 @@ def test_a_client_closes_while_its_token_arrives(local: LocalServer, turns: int)
         is_given.wait()
         return "t"
 
-    async def close(link: Link) -> None:
+    async def close(link: Connection) -> None:
         """Close the connection `turns` iterations of the loop after the token's arrival."""
         is_given.set()
         time.sleep(0.05)  # noqa: ASYNC251 - the token arrives while the loop is blocked

@@ -8,7 +8,7 @@ import pytest
 
 import ritornello.sync
 from ritornello import Client, Opening, Options, Session, WorkerOptions, limits
-from ritornello.core.consumer import Conversation
+from ritornello.core.consumer import Consumer
 from ritornello.core.requests import Held, Request
 from ritornello.errors import (
     DeadlineExceeded,
@@ -237,7 +237,7 @@ def test_a_verdict_is_done_even_if_its_call_is_interrupted(
     core = sync_client.core
     ask = core.ask
 
-    def interrupted(request: Request, home: Conversation | None = None) -> None:
+    def interrupted(request: Request, home: Consumer | None = None) -> None:
         if is_posted:
             ask(request, home)
         raise KeyboardInterrupt
@@ -433,7 +433,7 @@ async def test_the_body_is_cancelled_if_its_verdict_fails_as_the_session_is_lost
 
     def suspend(held: Held) -> None:
         home = held.home
-        assert isinstance(home, Conversation)
+        assert isinstance(home, Consumer)
         past_s = time.monotonic() - 1
         held.waiting[0].deadline_s = held.expires_s = past_s
         home._soonest_s = home._expiring_s = past_s  # noqa: SLF001 - saves waiting for the lease

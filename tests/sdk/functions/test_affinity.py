@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 
 import ritornello
-from ritornello.core.consumer import Conversation
+from ritornello.core.consumer import Consumer
 from ritornello.core.requests import Request
 from ritornello.functions.backend import cluster
 from ritornello.testing import LocalServer
@@ -111,14 +111,14 @@ async def test_a_conversation_needs_no_replay(chat: Chat) -> None:
 async def test_one_of_two_workers_gets_each_message_once(
     chat: Chat, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    received, sizes = Conversation.received, []
+    received, sizes = Consumer.received, []
 
-    def count(self: Conversation, frames: Any) -> None:
+    def count(self: Consumer, frames: Any) -> None:
         pushed = [one.session for one in frames if one.push == "session"]
         sizes.extend((len(one.chunks), len(one.messages)) for one in pushed)
         received(self, frames)
 
-    monkeypatch.setattr(Conversation, "received", count)
+    monkeypatch.setattr(Consumer, "received", count)
     async with working(chat.app), working(chat.app):
         assert await chat.end(await chat.start("a", *"0123456789")) == [*"0123456789"]
     assert sizes == [(1, 0), *[(0, 1)] * 11]

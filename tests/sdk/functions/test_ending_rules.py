@@ -11,7 +11,7 @@ from ritornello.functions.core.ending import hand_back_of, longest_pause_ms, wai
 from ritornello.functions.core.journal import Journal
 from ritornello.functions.core.reports import Misfit, Report
 from ritornello.functions.core.states import Waits
-from ritornello.functions.core.suspension import Leave, Lull, stay_or_leave
+from ritornello.functions.core.suspension import IdleRun, Suspend, stay_or_leave
 from ritornello.functions.core.waits import Branch, For, Idle, Outside, Pace, Wait
 from ritornello.runs.records import Record
 
@@ -71,12 +71,12 @@ def test_in_a_replay_a_new_named_step_waits_for_io_but_not_for_a_lock(outside, w
 
 def lull_of(*waits, ticks=0):
     waits = [Wait(For.MESSAGE, Branch()), *waits]
-    return Lull(waits, None, 100_000, None, moved_ms=5_000, written_ms=0, records=1, ticks=ticks)
+    return IdleRun(waits, None, 100_000, None, moved_ms=5_000, written_ms=0, records=1, ticks=ticks)
 
 
 def test_a_run_that_does_not_come_back_for_a_lock_still_names_its_line():
     leave = stay_or_leave(lull_of(), Pace(comes_back=False), in_a(Outside.LOCK))
-    assert leave == Leave(None, "shop.py:12")
+    assert leave == Suspend(None, "shop.py:12")
 
 
 @pytest.mark.parametrize(
@@ -86,4 +86,4 @@ def test_a_run_that_does_not_come_back_for_a_lock_still_names_its_line():
 def test_a_long_loop_of_timers_is_slowed_down_but_never_woken_early(ticks, until_ms, due_ms):
     timer = Wait(For.TIMER, Branch(), alarm=("", "0 sleep", ticks + 1), until_ms=until_ms)
     run = lull_of(timer, ticks=ticks)
-    assert stay_or_leave(run, Pace(), in_a(Outside.NOTHING)) == Leave(due_ms)
+    assert stay_or_leave(run, Pace(), in_a(Outside.NOTHING)) == Suspend(due_ms)

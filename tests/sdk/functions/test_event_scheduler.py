@@ -11,7 +11,7 @@ import ritornello
 import ritornello.sync
 from ritornello import Cancelled, Later, Message, Park
 from ritornello.errors import InvalidMessage, RunParked, SessionNotFound
-from ritornello.functions.backend.cluster import ClusterWorld
+from ritornello.functions.backend.cluster import ClusterBackend
 from ritornello.testing import LocalServer
 from tests.sdk.functions.working import RunToEnd, stored, until, working
 
@@ -151,13 +151,13 @@ async def test_a_ticking_task_neither_keeps_the_worker_nor_fills_the_journal(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr("ritornello.functions.core.suspension._TICKS_MAX", 3)
-    append, delays = ClusterWorld.append, iter([0.02] * 30)
+    append, delays = ClusterBackend.append, iter([0.02] * 30)
 
     async def append_slowly(world, records):
         time.sleep(next(delays, 0))  # noqa: ASYNC251 - the next tick falls due during the write
         return await append(world, records)
 
-    monkeypatch.setattr(ClusterWorld, "append", append_slowly)
+    monkeypatch.setattr(ClusterBackend, "append", append_slowly)
 
     async def tick() -> None:
         while True:  # noqa: ASYNC110 - as a heartbeat does

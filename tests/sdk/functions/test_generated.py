@@ -15,7 +15,7 @@ from msgspec.structs import replace
 
 from ritornello.functions import steps
 from ritornello.functions.core import suspension
-from ritornello.functions.core.event_scheduler import Order
+from ritornello.functions.core.event_scheduler import EventScheduler
 from ritornello.functions.core.journal import Entry, Journal
 from ritornello.functions.core.unwritten import Item, Unwritten
 from ritornello.functions.core.waits import Branch, For, Wait
@@ -85,8 +85,8 @@ def test_a_run_may_fit_no_code_if_only_a_part_of_a_loop_over_a_set_gets_a_name()
     assert changed.check(796).startswith("fit neither version")
 
 
-# The random functions must fail if a rule of `Order` is taken away. Each function below replaces
-# a method, and gets the real one first.
+# The random functions must fail if a rule of `EventScheduler` is taken away. Each function below
+# replaces a method, and gets the real one first.
 
 
 def _around(owner: type, name: str, call: Callable[..., Any]) -> Any:
@@ -94,11 +94,11 @@ def _around(owner: type, name: str, call: Callable[..., Any]) -> Any:
     return patch.object(owner, name, lambda *args, **kwargs: call(real, *args, **kwargs))
 
 
-def _messages_come_when_read(real: Any, order: Order, messages: Any, now_ms: int) -> None:
+def _messages_come_when_read(real: Any, order: EventScheduler, messages: Any, now_ms: int) -> None:
     real(order, [replace(one, at_ms=now_ms) for one in messages], now_ms)
 
 
-def _cancelled_steps_end_at_once(real: Any, order: Order, wait: Wait, now_ms: int) -> None:
+def _cancelled_steps_end_at_once(real: Any, order: EventScheduler, wait: Wait, now_ms: int) -> None:
     real(order, wait, now_ms)
     order.on_failed(wait, RuntimeError(), now_ms)
 
@@ -113,7 +113,7 @@ def _steps_need_no_write(real: Any, unwritten: Unwritten, item: Item) -> None:
     unwritten.is_needed = False
 
 
-def _steps_come_first(real: Any, order: Order, wait: Wait, now_ms: int) -> None:
+def _steps_come_first(real: Any, order: EventScheduler, wait: Wait, now_ms: int) -> None:
     real(order, wait, now_ms)
     if wait.kind is For.STEP:
         wait.asked_ms = 0
@@ -124,7 +124,7 @@ def _no_deadlines(real: Any, unwritten: Unwritten, *, leaves: bool) -> list[obje
     return []
 
 
-def _records_have_no_order(real: Any, order: Order, wait: Wait, entry: Entry) -> None:
+def _records_have_no_order(real: Any, order: EventScheduler, wait: Wait, entry: Entry) -> None:
     real(order, wait, Entry(entry.record, 0, entry.is_over))
 
 
@@ -142,8 +142,16 @@ _NO_FAILURE = property(lambda _: None, lambda *_: None)
 
 # Each has a seed that finds it. If a change moves that seed, the test only takes longer.
 RULES: dict[str, tuple[Any, Check, int]] = {
-    "1: times": (_around(Order, "on_messages", _messages_come_when_read), oracle.check, 12),
-    "2: cancelled steps": (_around(Order, "drop", _cancelled_steps_end_at_once), oracle.check, 34),
+    "1: times": (
+        _around(EventScheduler, "on_messages", _messages_come_when_read),
+        oracle.check,
+        12,
+    ),
+    "2: cancelled steps": (
+        _around(EventScheduler, "drop", _cancelled_steps_end_at_once),
+        oracle.check,
+        34,
+    ),
     "2: threads": (
         patch.object(TaskActivation, "start_thread", lambda *it: it[2]),
         oracle.check,
@@ -151,16 +159,24 @@ RULES: dict[str, tuple[Any, Check, int]] = {
     ),
     "2: rest": (patch.object(WatchedLoop, "rest", _ten_rounds), oracle.check, 21),
     "3: write first": (_around(Unwritten, "add", _steps_need_no_write), oracle.check, 79),
-    "3: events first": (_around(Order, "ask", _steps_come_first), oracle.check, 25),
+    "3: events first": (_around(EventScheduler, "ask", _steps_come_first), oracle.check, 25),
     "4: deadlines": (_around(Unwritten, "_note_waits", _no_deadlines), oracle.check, 6),
-    "5: order": (_around(Order, "_replay", _records_have_no_order), oracle.check, 4),
+    "5: order": (_around(EventScheduler, "_replay", _records_have_no_order), oracle.check, 4),
     "5: changed code": (patch.object(Journal, "missing", lambda *_: None), _moved_step, 7),
     "6: failure": (patch.object(Branch, "failure", _NO_FAILURE), oracle.check, 0),
     "6: unread": (patch.object(TaskActivation, "unread", lambda _: None), endings.check, 155),
     "7: timeouts": (_around(Unwritten, "add", _timeouts_are_written), oracle.check, 65),
-    "8: cancellation": (patch.object(Order, "_doom", lambda *_: None), oracle.check, 12),
-    "8: other waits": (patch.object(Order, "_to_interrupt", lambda *_: None), endings.check, 10),
-    "8: other tasks": (patch.object(Order, "has_undoing", lambda *_: False), endings.check, 14),
+    "8: cancellation": (patch.object(EventScheduler, "_doom", lambda *_: None), oracle.check, 12),
+    "8: other waits": (
+        patch.object(EventScheduler, "_to_interrupt", lambda *_: None),
+        endings.check,
+        10,
+    ),
+    "8: other tasks": (
+        patch.object(EventScheduler, "has_undoing", lambda *_: False),
+        endings.check,
+        14,
+    ),
     "8: cancelled tasks": (
         patch.object(Cancellation, "_cancel", lambda _, __, cancel, msg=None: cancel(msg)),
         endings.check,

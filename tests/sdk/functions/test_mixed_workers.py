@@ -11,7 +11,7 @@ import pytest
 
 import ritornello
 from ritornello.core.rest import Ask
-from ritornello.functions.backend.cluster import ClusterWorld
+from ritornello.functions.backend.cluster import ClusterBackend
 from ritornello.testing import LocalServer
 from tests import waiting
 from tests.api.servers import Running
@@ -153,14 +153,14 @@ async def test_a_run_is_not_given_to_another_worker_against_a_limit(
     options = {} if limit == "pause" else {limit: 1}
     new, refund = release(None, is_new=True, sleep="1m", **options)
     old, _ = release(None, is_new=False, sleep="1m", **options)
-    has_declined, may_go_on, decline = asyncio.Event(), asyncio.Event(), ClusterWorld.decline
+    has_declined, may_go_on, decline = asyncio.Event(), asyncio.Event(), ClusterBackend.decline
 
     async def slowly(*arguments: Any) -> int | None:
         has_declined.set()
         await may_go_on.wait()
         return await decline(*arguments)
 
-    monkeypatch.setattr(ClusterWorld, "decline", slowly)
+    monkeypatch.setattr(ClusterBackend, "decline", slowly)
     async with ritornello_server.run(new) as running:
         id = (await refund.options(group="anna").start("1")).id
         await running.advance(0)

@@ -16,7 +16,7 @@ import pytest
 import ritornello
 import ritornello.sync
 from ritornello.errors import RunParked
-from ritornello.functions.backend.cluster import ClusterWorld
+from ritornello.functions.backend.cluster import ClusterBackend
 from ritornello.functions.backend.stores import Folder
 from ritornello.functions.core.waits import Pace
 from ritornello.testing import LocalServer
@@ -345,7 +345,7 @@ async def test_only_the_write_is_repeated_if_the_store_refuses(
         return len(await app.step(render))
 
     monkeypatch.setattr(Folder, "put", refusing)
-    monkeypatch.setattr(ClusterWorld, "pace", Pace(store_ms=60_000 if refusals == 2 else 100))
+    monkeypatch.setattr(ClusterBackend, "pace", Pace(store_ms=60_000 if refusals == 2 else 100))
     async with working(app):
         run = await report.start()
         if refusals == 2:

@@ -8,7 +8,7 @@ import ritornello
 import ritornello.sync
 from ritornello import Cancelled, Store
 from ritornello.functions.backend.interface import Interrupted
-from ritornello.functions.backend.testing import RehearsedWorld
+from ritornello.functions.backend.testing import VirtualTimeBackend
 from ritornello.functions.calling import creation
 from tests.sdk.cli.commands import Shell
 from tests.sdk.functions.working import stored, working
@@ -104,7 +104,7 @@ async def test_a_cancelled_run_ends_in_the_same_batch_as_a_start(app, ritornello
 @pytest.mark.parametrize("how", ["loop", "gather", "start_many"])
 async def test_a_child_whose_start_was_not_recorded_runs_once(app, run_to_end, monkeypatch, how):
     done, deaths = [], [Interrupted(Store("1h", "the worker was killed", "failed"))]
-    append = RehearsedWorld.append
+    append = VirtualTimeBackend.append
 
     async def die(world, records):
         starts = [one for one in records if ".start" in (one.step or "")]
@@ -129,7 +129,7 @@ async def test_a_child_whose_start_was_not_recorded_runs_once(app, run_to_end, m
         results = [await run.result() for run in runs if run.created]
         return [*results, await (await child.start("after", key="a")).result()]
 
-    monkeypatch.setattr(RehearsedWorld, "append", die)
+    monkeypatch.setattr(VirtualTimeBackend, "append", die)
     assert await run_to_end(app, parent) == ["a", "b", "after"]
     assert (sorted(done), deaths) == (["a", "after", "b", "before"], [])
 

@@ -159,8 +159,8 @@ def with_django(cluster, databases, **how):
             override_settings(RITORNELLO={"OUTBOXES": [*databases]}),
             patch.object(outbox, "project_app", lambda: app),
         ):
-            outbox.courier_of.cache_clear()
-            couriers = [outbox.courier_of(one) for one in databases]
+            outbox.relay_scheduler_of.cache_clear()
+            couriers = [outbox.relay_scheduler_of(one) for one in databases]
             try:
                 for one in couriers:
                     app.add_hooks(one)
@@ -169,5 +169,5 @@ def with_django(cluster, databases, **how):
             finally:
                 for one in couriers:
                     one.stop()
-                outbox.courier_of.cache_clear()
+                outbox.relay_scheduler_of.cache_clear()
                 connections_of(app).close()

@@ -255,7 +255,7 @@ async def kept_page(call: Call, filters: Filters, before: int) -> tuple[list[Run
 
     gateway = call.front.gateway
     query = listing.Query(
-        start=listing.Place(0, before),
+        start=listing.ListPosition(0, before),
         is_newest_first=True,
         limit=filters.limit,
         phases=phases_of("done"),
@@ -323,7 +323,7 @@ def query_of(filters: Filters, before: int = 0) -> listing.Query:
     limit = _CANDIDATES if filters.needs_journal else filters.limit
 
     return listing.Query(
-        start=listing.Place(filters.theme or 0, before),
+        start=listing.ListPosition(filters.theme or 0, before),
         is_newest_first=True,
         limit=limit,
         phases=phases,

@@ -25,7 +25,7 @@ from ritornello_api.http.streams import RETRY_MS, STREAM_HEADERS, problem_frame
 from ritornello_api.schemas.identifiers import key_text, session_text
 from ritornello_api.schemas.problems import DRAINING, Refusal, bad_request, refusal
 from ritornello_api.security import Unauthenticated
-from ritornello_api.sessions.recent_events import GoneError, Place, RecentEvents
+from ritornello_api.sessions.recent_events import EventPosition, GoneError, RecentEvents
 from ritornello_api.telemetry.audit import Actor
 from ritornello_state import EventKind
 from ritornello_state.events import RawEvent
@@ -80,7 +80,7 @@ async def follow(call: Call) -> web.StreamResponse:
         # The client was connected to a node that was ahead of this node. Catch up first.
         await call.catch_up()
         if place > recent.end:
-            place = Place(-1)  # the place is from another cluster, or was made up
+            place = EventPosition(-1)  # the place is from another cluster, or was made up
 
     if front.health.is_draining:
         raise Refusal(DRAINING)
@@ -109,7 +109,7 @@ async def follow(call: Call) -> web.StreamResponse:
     return response
 
 
-def _place(call: Call, options: Mapping[str, str]) -> Place | None:
+def _place(call: Call, options: Mapping[str, str]) -> EventPosition | None:
     """The place after which to begin, or None for new events only. Raises `Refusal`."""
     # A client that reconnects repeats its first query, and adds the header `Last-Event-ID`.
     name = "Last-Event-ID"
@@ -119,7 +119,7 @@ def _place(call: Call, options: Mapping[str, str]) -> Place | None:
         text = options.get("from", "")
     if not text:
         return None
-    place = Place.of(text)
+    place = EventPosition.of(text)
     if place is None:
         raise bad_request(
             f"{name} is {text[:40]!a}; send the id of an event, or an index of the log"
@@ -139,7 +139,7 @@ class _Stream:
     """The stream of one client. When the node stops, the client is told to use another node."""
 
     def __init__(
-        self, call: Call, response: web.StreamResponse, wants: _Wants, place: Place
+        self, call: Call, response: web.StreamResponse, wants: _Wants, place: EventPosition
     ) -> None:
         front = call.front
         self._front = front
@@ -245,14 +245,14 @@ class _Stream:
                     frames.append(self._encode_event(index, position, event))
                     size_bytes += len(frames[-1])
                     if size_bytes >= PAGE_BYTES:
-                        self._place = Place(index, position)
+                        self._place = EventPosition(index, position)
                         return b"".join(frames), True, True
 
         if examined < PAGE_EVENTS:
             self._place = max(self._place, recent.end)
         else:
             index, first, events = passages[-1]
-            self._place = Place(index, first + len(events) - 1)
+            self._place = EventPosition(index, first + len(events) - 1)
         return b"".join(frames), examined == PAGE_EVENTS, examined > 0
 
     def _frame(self, name: Literal["resync", "draining"]) -> bytes:

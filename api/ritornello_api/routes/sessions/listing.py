@@ -43,7 +43,7 @@ async def show_all(call: Call) -> web.Response:
     options = call.options(*_OPTIONS)
     theme = call.allowed_theme()
     (after,) = cursor_in(options, 0)
-    query = _query(call, options, listing.Place(theme, after))
+    query = _query(call, options, listing.ListPosition(theme, after))
     await call.catch_up_unless_stale()
     page = await listing.page(call.front.gateway, query)
     cursor = None if page.place is None else cursor_text(page.place.after)
@@ -53,7 +53,7 @@ async def show_all(call: Call) -> web.Response:
 async def find(call: Call) -> web.Response:
     """List the sessions of all themes that the caller may see."""
     options = call.options(*_OPTIONS)
-    query = _query(call, options, listing.Place(*cursor_in(options, 0, 0)))
+    query = _query(call, options, listing.ListPosition(*cursor_in(options, 0, 0)))
     await call.catch_up_unless_stale()
     page = await listing.page_of_all(call.front.gateway, query, call.principal.may_theme)
     cursor = None if page.place is None else cursor_text(*page.place)
@@ -67,7 +67,7 @@ def _answer(call: Call, page: listing.Page, cursor: str | None) -> web.Response:
     )
 
 
-def _query(call: Call, options: dict[str, str], start: listing.Place) -> listing.Query:
+def _query(call: Call, options: dict[str, str], start: listing.ListPosition) -> listing.Query:
     """Parse the options of a list. Raises `Refusal`."""
     phase = options.get("phase")
     phases = None if phase is None else phases_of(phase)

@@ -21,7 +21,7 @@ from aiohttp import web
 from ritornello_api.http.calls import Call
 from ritornello_api.http.streams import STREAM_HEADERS, problem_frame
 from ritornello_api.output.live_output import Followed, place_in
-from ritornello_api.output.recent import Place
+from ritornello_api.output.recent import OutputPosition
 from ritornello_api.schemas.problems import Refusal
 from ritornello_state.operations import Target
 
@@ -76,7 +76,7 @@ async def _stream(call: Call, response: web.StreamResponse, followed: Followed) 
             await send(problem_frame(error.problem))
 
 
-async def _next(call: Call, target: Target, place: Place | None, wait_ms: int) -> Followed:
+async def _next(call: Call, target: Target, place: OutputPosition | None, wait_ms: int) -> Followed:
     """Wait for the next page. Raises `Refusal`."""
     following = call.front.following
     followed: Followed | Refusal = await call.wait_for(

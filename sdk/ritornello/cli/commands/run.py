@@ -18,7 +18,7 @@ from ritornello.cli.worker.isolation import Isolation
 from ritornello.cli.worker.logs import show_log
 from ritornello.cli.worker.pid1 import work_in_a_child
 from ritornello.cli.worker.probes import Address, health_bind, serve
-from ritornello.cli.worker.processes import Place, Workers, take_place
+from ritornello.cli.worker.processes import WorkerProcess, Workers, take_place
 from ritornello.cli.worker.reloading import Reloader
 from ritornello.cli.worker.restarting import Restart
 from ritornello.cli.worker.serving import Runs
@@ -28,7 +28,7 @@ from ritornello.cli.worker.work_selection import choose, warn_of_untaken
 from ritornello.functions.base import AppBase
 from ritornello.functions.execution.effects import watch_sends
 from ritornello.functions.worker.dead_workers import take_over
-from ritornello.functions.worker.watchdog import Witness, tell_cluster
+from ritornello.functions.worker.watchdog import Watchdog, tell_cluster
 from ritornello.limits import COUNT_MAX
 from ritornello.signals import on_signal
 from ritornello.system.cgroups import cores
@@ -137,7 +137,8 @@ def run(
     work_in_a_child()
 
     # With several processes or --isolate, this process becomes the parent of the workers. Each
-    # worker runs the same command again, and gets a `Place`: its number and a socket to the parent.
+    # worker runs the same command again, and gets a `WorkerProcess`: its number and a socket to the
+    # parent.
     place = take_place()
     if (processes > 1 or isolates) and place is None:
         team = Team(processes)
@@ -233,7 +234,7 @@ def _print_summary(
 
 
 def _handle_stop_and_death(
-    app: AppBase, runs: Runs, place: Place | None, watch: Watch, restart: Restart
+    app: AppBase, runs: Runs, place: WorkerProcess | None, watch: Watch, restart: Restart
 ) -> None:
     """Handle the signals to stop, and arrange that the runs of a dead worker are returned."""
     if place:
@@ -278,7 +279,7 @@ def _start_witness(app: AppBase, restart: Restart) -> None:
     if sys.platform == "win32":
         return
     try:
-        witness = Witness(app.parts)
+        witness = Watchdog(app.parts)
     except OSError as error:
         tell(f"if this worker dies, its {wording.runs} wait until their leases end: {error}")
         return

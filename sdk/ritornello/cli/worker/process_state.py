@@ -15,7 +15,7 @@ _log = logging.getLogger("ritornello")
 _STREAMS = ("stdin", "stdout", "stderr")
 
 
-class Surroundings:
+class ProcessState:
     """The directory and the streams of this process, as the program's import has left them."""
 
     def __init__(self) -> None:

@@ -72,7 +72,7 @@ def begin_again() -> NoReturn:
     os.execve(_COMMAND[0], _COMMAND, _ENVIRONMENT)  # noqa: S606 - the same command
 
 
-class Place:
+class WorkerProcess:
     """The place of this process among the workers, and the socket to its parent."""
 
     def __init__(self, number: int, parent: socket.socket) -> None:
@@ -115,14 +115,14 @@ class Place:
             os.kill(os.getpid(), signal.SIGTERM)
 
 
-def take_place() -> Place | None:
+def take_place() -> WorkerProcess | None:
     """The place of this process among the workers, or None if there is only one worker."""
     # Remove the variable, because the program's child processes must not inherit it.
     variable = os.environ.pop(_VARIABLE, None)
     if variable is None:
         return None
     number, _, descriptor = variable.partition(":")
-    return Place(int(number), socket.socket(fileno=int(descriptor)))
+    return WorkerProcess(int(number), socket.socket(fileno=int(descriptor)))
 
 
 class Workers:

@@ -13,7 +13,8 @@ from ritornello.cli.worker.restarting import Restart
 from ritornello.cli.worker.stopping import tell
 
 _LOOK_S = 0.5
-_END_S = 12.0  # time for returning the current runs; longer than `Overtime` needs by default
+# Time for returning the current runs; longer than `ShutdownDeadline` needs by default
+_END_S = 12.0
 
 
 class Reloader:

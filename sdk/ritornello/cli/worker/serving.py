@@ -29,8 +29,8 @@ from ritornello.cli.worker.health import Watch
 from ritornello.cli.worker.isolation import SPARE_S, Isolation
 from ritornello.cli.worker.main_thread import NOT_NOW, MainThread
 from ritornello.cli.worker.memory import Memory
-from ritornello.cli.worker.process_state import Surroundings
-from ritornello.cli.worker.shutdown_deadline import Overtime
+from ritornello.cli.worker.process_state import ProcessState
+from ritornello.cli.worker.shutdown_deadline import ShutdownDeadline
 from ritornello.cli.worker.stopping import soon, tell
 from ritornello.cli.worker.wording import wording
 from ritornello.functions.base import AppBase
@@ -65,7 +65,7 @@ class Runs:
         self._name = name
         self._watch = watch
 
-        self._surroundings = Surroundings()
+        self._surroundings = ProcessState()
         self._restored_s = 0.0
         self._together_s = _TOGETHER_S if options.concurrency > 1 else 0
         self._memory = Memory()
@@ -86,7 +86,7 @@ class Runs:
         self._finish: Callable[[], object] = self._worker.stop
         self._cancel: Callable[[], object] = _interrupt
 
-        self._overtime = Overtime(app.parts.options.close_s, self._leave)
+        self._overtime = ShutdownDeadline(app.parts.options.close_s, self._leave)
         # This callback runs before an exit that skips `atexit`.
         self.before_exit: Callable[[], object] = _nothing
         self._status: int | None = None

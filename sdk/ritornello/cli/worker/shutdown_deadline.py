@@ -27,7 +27,7 @@ _SPARE_S = 1.0
 _TIMER_MAX_S = 1e6  # `faulthandler` refuses huge timeouts
 
 
-class Overtime:
+class ShutdownDeadline:
     """Returns the runs of a worker that does not stop in time."""
 
     def __init__(self, close_s: float, leave: Callable[[], object]) -> None:

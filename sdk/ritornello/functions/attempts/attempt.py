@@ -20,14 +20,14 @@ from ritornello.functions.attempts import facts, finishing, leftovers, open_ques
 from ritornello.functions.attempts.affinity import stay
 from ritornello.functions.attempts.giving_up import give_up
 from ritornello.functions.attempts.rounds import Rounds
-from ritornello.functions.backend.interface import World
+from ritornello.functions.backend.interface import RunBackend
 from ritornello.functions.core.admission import Arrival, may_stay, refusal_of, turned_away
 from ritornello.functions.core.divergence import HAND_BACK
 from ritornello.functions.core.ending import (
     HAND_BACK_S,
     STORED,
+    AttemptEnding,
     Circumstances,
-    Ending,
     Need,
     Next,
     after_round,
@@ -103,7 +103,7 @@ _AFTER_FAILURE = {
     Next.END_ROUND: "waits for its next scheduled time",
 }
 
-Activate = Callable[[World, Definition, Journal], Activation]
+Activate = Callable[[RunBackend, Definition, Journal], Activation]
 
 attempting: ContextVar[tuple[str, str, str | None, int] | None] = ContextVar(
     "ritornello_attempt", default=None
@@ -148,7 +148,7 @@ class Attempt:
     in those tables. The log of endings belongs here, where `ritornello.sentry` looks for it.
     """
 
-    def __init__(self, definition: Definition, world: World, activate: Activate) -> None:
+    def __init__(self, definition: Definition, world: RunBackend, activate: Activate) -> None:
         self._definition = definition.newest
         self._rounds = Rounds(self._definition, world)
         self._give_up = partial(give_up, self._definition, world)
@@ -206,7 +206,7 @@ class Attempt:
 
     # Before the function
 
-    async def _begin(self) -> Ending:
+    async def _begin(self) -> AttemptEnding:
         """Execute the function, if `admission` allows it."""
         definition = self._definition
         world = self._world
@@ -264,7 +264,7 @@ class Attempt:
             attempting.set((definition.name, view.id, view.key, world.failures))
         return journal
 
-    async def _catch_up(self, missed: Activation, ending: Ending) -> Activation:
+    async def _catch_up(self, missed: Activation, ending: AttemptEnding) -> Activation:
         """Replace a missed round with the round for the latest time that has passed."""
         world = self._world
         call = self._rounds.catch_up_call(missed.journal, ending)
@@ -286,12 +286,12 @@ class Attempt:
 
     # From the function to its ending
 
-    async def _execute(self, activation: Activation, arrival: Arrival) -> Ending:
+    async def _execute(self, activation: Activation, arrival: Arrival) -> AttemptEnding:
         world = self._world
         # A task may enqueue other tasks, which needs the seal. Check before the task begins,
         # because a later hand-back would repeat its effects.
         if arrival.is_task and await needs_sealed_worker(activation):
-            return Ending(Next.VERDICT, HAND_BACK)
+            return AttemptEnding(Next.VERDICT, HAND_BACK)
 
         try:
             function = await function_of(activation)
@@ -319,7 +319,7 @@ class Attempt:
                 return ending
         return await self._decide(await self._clean_up(activation, arrival, report))
 
-    async def _admit_task(self, activation: Activation, arrival: Arrival) -> Ending | None:
+    async def _admit_task(self, activation: Activation, arrival: Arrival) -> AttemptEnding | None:
         """Pass `admission` again, with the task's own options."""
         definition = activation.definition
         self._definition = definition
@@ -386,12 +386,12 @@ class Attempt:
             if not journal.has_operations and order.length == journal.length:
                 log.warning(_RAN_DESPITE_CANCEL, self._run)
 
-    async def _refuse(self, report: Report) -> Ending:
+    async def _refuse(self, report: Report) -> AttemptEnding:
         """End an attempt whose function is not called."""
         others = await self._others_for(report) if report.misfit else None
         return self._hand_back(report, others) or await self._decide(report, others)
 
-    def _hand_back(self, report: Report, others: int | None) -> Ending | None:
+    def _hand_back(self, report: Report, others: int | None) -> AttemptEnding | None:
         """Return the ending if the run is left to other workers. Logs each missing task once."""
         world = self._world
         waited_s = waited_for_code_s(world.view, world.failures, world.now_ms)
@@ -427,7 +427,7 @@ class Attempt:
                 log.warning("%s is handed back, because %s", self._run, error.detail)
         return await facts.others_for(report, self._world, self.activation)
 
-    async def _decide(self, report: Report, others: int | None = None) -> Ending:
+    async def _decide(self, report: Report, others: int | None = None) -> AttemptEnding:
         """Ask `ending_of`, and find out what it needs."""
         if report.error is not None:
             report = replace(report, error=hand_back_for(report.error) or report.error)
@@ -473,11 +473,11 @@ class Attempt:
 
     # Carrying out an ending
 
-    async def _verdict(self, ending: Ending) -> Verdict | None:
+    async def _verdict(self, ending: AttemptEnding) -> Verdict | None:
         verdict = await self._end(ending)
         return verdict and self._world.with_readable_reason(verdict)
 
-    async def _end(self, ending: Ending) -> Verdict | None:
+    async def _end(self, ending: AttemptEnding) -> Verdict | None:
         """Carry out an ending. Returns the verdict, unless it is given already."""
         verdict = ending.verdict
         if ending.cause is not None:
@@ -515,7 +515,7 @@ class Attempt:
             return await self._pause_group(verdict)
         return verdict
 
-    def _log_missed_cancel(self, activation: Activation, ending: Ending) -> None:
+    def _log_missed_cancel(self, activation: Activation, ending: AttemptEnding) -> None:
         reason = one_line(ending.reason)
         if ending.cause is not None and is_final(ending.cause, self._definition.final):
             reason += _USE_FINALLY
@@ -526,7 +526,7 @@ class Attempt:
         """End a run that is still open, after trying to store its result or its new call."""
         return await self._end(await self._decide(Report(verdict=verdict)))
 
-    async def _end_round(self, activation: Activation, ending: Ending) -> Verdict | None:
+    async def _end_round(self, activation: Activation, ending: AttemptEnding) -> Verdict | None:
         """Replace this round with the next one of the schedule."""
         failure = "" if ending.is_skipped else ending.failure or ending.reason
         if ending.next is Next.GIVE_WAY:
@@ -540,7 +540,7 @@ class Attempt:
 
         times = await self._rounds.timetable(activation)
         next_round = after_round(ending, times)
-        if isinstance(next_round, Ending):
+        if isinstance(next_round, AttemptEnding):
             return await self._end(next_round)
 
         call = self._rounds.next_call(
@@ -549,7 +549,7 @@ class Attempt:
         await finishing.begin_anew(activation, call, failure)
         return store_until(next_round, times.now_ms, ending.reason)
 
-    async def _leave_group(self, activation: Activation, ending: Ending) -> Verdict | None:
+    async def _leave_group(self, activation: Activation, ending: AttemptEnding) -> Verdict | None:
         verdict = ending.verdict
         await self._record_failure(activation, TimeoutError(ending.reason))
         if not isinstance(verdict, Remove):
@@ -576,7 +576,7 @@ class Attempt:
             return Store(verdict.after, "it continues later")
         return None
 
-    async def _fail(self, ending: Ending, error: Exception) -> None:
+    async def _fail(self, ending: AttemptEnding, error: Exception) -> None:
         """Log and record a failure, and then carry out its ending."""
         world = self._world
         attempts = self._definition.attempts

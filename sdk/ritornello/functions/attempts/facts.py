@@ -5,7 +5,7 @@ from contextlib import suppress
 from ritornello.errors import (
     RitornelloError,
 )
-from ritornello.functions.backend.interface import World
+from ritornello.functions.backend.interface import RunBackend
 from ritornello.functions.core.ending import longest_pause_ms
 from ritornello.functions.core.interruptions import is_cancel_in
 from ritornello.functions.core.journal import Diverged
@@ -21,7 +21,9 @@ from ritornello.runs.records import (
 _UNKNOWN_PATCH = "the run has the patch {!r}. Start a worker with the code that has this patch"
 
 
-async def others_for(report: Report, world: World, activation: Activation | None) -> int | None:
+async def others_for(
+    report: Report, world: RunBackend, activation: Activation | None
+) -> int | None:
     """Decline a run that does not fit, and count the live workers that may do better.
 
     Returns None if the cluster cannot tell. Adds advice to the text of the report's error.
@@ -97,7 +99,7 @@ async def is_in_order(definition: Definition) -> bool:
     return bool(definition.defaults.get("in_order") if policy is None else policy.in_order)
 
 
-async def retry_ms(definition: Definition, world: World) -> int:
+async def retry_ms(definition: Definition, world: RunBackend) -> int:
     """The latest time at which a run that fails now is retried. Now, if that is unknown."""
     policy = await _policy_of(definition) if world.loss is None else None
     return world.now_ms + (0 if policy is None else longest_pause_ms(policy, world.failures))

@@ -4,8 +4,8 @@ import msgspec
 
 from ritornello.errors import BadRequest, Forbidden, LimitExceeded, SecretMissing, TxnAborted
 from ritornello.fields import reason_of
-from ritornello.functions.backend.cluster import ClusterWorld
-from ritornello.functions.backend.interface import World
+from ritornello.functions.backend.cluster import ClusterBackend
+from ritornello.functions.backend.interface import RunBackend
 from ritornello.functions.definition import Definition
 from ritornello.functions.execution.activation import Activation
 from ritornello.functions.log import log
@@ -17,7 +17,7 @@ from ritornello.verdicts import Park, Remove
 
 async def give_up(
     definition: Definition,
-    world: World,
+    world: RunBackend,
     run: Activation | None,
     change: Park | Remove | bytes,
     why: Exception | str,
@@ -26,7 +26,7 @@ async def give_up(
 
     `change` is a verdict, or the call of the next round.
     """
-    if definition.on_give_up is None or not isinstance(world, ClusterWorld):
+    if definition.on_give_up is None or not isinstance(world, ClusterBackend):
         return False
 
     handler = definition.on_give_up.newest

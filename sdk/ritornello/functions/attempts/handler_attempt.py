@@ -7,7 +7,7 @@ from functools import partial, wraps
 from typing import Any, Self
 
 from ritornello.core.clock import awake_s
-from ritornello.functions.backend.access import Backend
+from ritornello.functions.backend.access import AppBackend
 from ritornello.functions.backend.testing import in_test
 from ritornello.functions.backend.time_limit import TimeLimit, log_hang
 from ritornello.functions.event_loop.handler_threads import HandlerThreads, handler_threads
@@ -28,7 +28,7 @@ from ritornello.worker import Worker
 
 
 def handle_for(
-    original: HandlerDefinition, backend: Backend, hooks: Sequence[Hooks], worker: AnyWorker
+    original: HandlerDefinition, backend: AppBackend, hooks: Sequence[Hooks], worker: AnyWorker
 ) -> Any:  # noqa: ANN401 - the wrapper is async if the handler is
     """Wrap a handler for a worker. Each session gets the handler's newest definition."""
 

@@ -7,8 +7,8 @@ from msgspec.structs import replace
 
 from ritornello.fields import reason_of
 from ritornello.functions.attempts.facts import has_cancel
-from ritornello.functions.backend.interface import World
-from ritornello.functions.core.ending import Ending, Timetable
+from ritornello.functions.backend.interface import RunBackend
+from ritornello.functions.core.ending import AttemptEnding, Timetable
 from ritornello.functions.core.journal import Journal
 from ritornello.functions.definition import Definition
 from ritornello.functions.execution.activation import Activation
@@ -23,7 +23,7 @@ _RESULT_BYTES = 4_096
 class Rounds:
     """Describes the current round of a schedule, and encodes the next one."""
 
-    def __init__(self, definition: Definition, world: World) -> None:
+    def __init__(self, definition: Definition, world: RunBackend) -> None:
         self._definition = definition
         self._world = world
 
@@ -61,7 +61,7 @@ class Rounds:
         return at_ms is not None and plan is not None and plan.after_ms(at_ms) <= self._world.now_ms
 
     def next_call(
-        self, journal: Journal, ending: Ending, answer: object, at_ms: int, now_ms: int
+        self, journal: Journal, ending: AttemptEnding, answer: object, at_ms: int, now_ms: int
     ) -> bytes:
         """Encode the call of a schedule's next round, which says how this one has ended."""
         error = one_line(reason_of(self._world.readable(ending.reason)))
@@ -88,7 +88,7 @@ class Rounds:
             call = replace(call, made_up=now_ms)
         return msgspec.json.encode(self._definition.as_stored(call))
 
-    def catch_up_call(self, missed: Journal, ending: Ending) -> bytes:
+    def catch_up_call(self, missed: Journal, ending: AttemptEnding) -> bytes:
         """Encode the call of the round that makes up for all missed ones."""
         now_ms = self._world.now_ms
         plan = self._plan

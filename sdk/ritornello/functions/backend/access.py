@@ -16,14 +16,14 @@ from ritornello.errors import SessionNotFound
 from ritornello.functions.backend.large_values import LargeValues
 from ritornello.functions.backend.other_runs import linked_of, read_all
 from ritornello.functions.backend.stores import Store, stand_in_for
-from ritornello.functions.backend.testing import Rehearsal, in_test, warn_unless_local
+from ritornello.functions.backend.testing import VirtualTimeTest, in_test, warn_unless_local
 from ritornello.functions.log import handled_session
 from ritornello.functions.values.secrets import Secrets
 from ritornello.limits import Options
 
 
 @dataclass(eq=False, repr=False)  # a repr would show the token
-class Backend:
+class AppBackend:
     """The cluster and the store of an app."""
 
     urls: str | Iterable[str] | None
@@ -36,7 +36,7 @@ class Backend:
     is_sealed: bool = False  # the default for its functions
 
     def __post_init__(self) -> None:
-        self.rehearsal: Rehearsal | None = None  # set while a test runs the app
+        self.rehearsal: VirtualTimeTest | None = None  # set while a test runs the app
         # Whether a test is running, and the app still uses the cluster of the program's settings.
         self.is_real_in_test: Callable[[], bool] = bool
         self.outbox_hint: Callable[[], str] = str  # ends the error for a key without a run
@@ -77,12 +77,12 @@ class Backend:
         return round(time.time() * 1000) if self.rehearsal is None else self.rehearsal.now_ms
 
     @property
-    def test_clock(self) -> Rehearsal | None:
+    def test_clock(self) -> VirtualTimeTest | None:
         """The test whose clock a wait for a run advances. A handler would wait for itself."""
         return self.rehearsal if handled_session.get() is None else None
 
     @contextmanager
-    def rehearsed(self, client: ClientBase[Any], rehearsal: Rehearsal) -> Iterator[None]:
+    def rehearsed(self, client: ClientBase[Any], rehearsal: VirtualTimeTest) -> Iterator[None]:
         """Let a test run the app with another client and store."""
         before = self._stand_ins, self.store, self.rehearsal
         self._stand_ins = {True: Client.beside(client), False: Client.beside(client, blocks=True)}
@@ -97,7 +97,7 @@ class Backend:
 class Access:
     """A backend for callers of one style. Without an event loop, all coroutines block."""
 
-    def __init__(self, backend: Backend, *, is_async: bool) -> None:
+    def __init__(self, backend: AppBackend, *, is_async: bool) -> None:
         self.backend = backend
         self.is_async = is_async
 

@@ -21,11 +21,11 @@ from ritornello.errors import (
     UnseenMessages,
 )
 from ritornello.fields import Fields
-from ritornello.functions.backend.interface import Refusal, World
+from ritornello.functions.backend.interface import Refusal, RunBackend
 from ritornello.functions.backend.output import Emitter
 from ritornello.functions.backend.slow_steps import slow_steps
 from ritornello.functions.backend.time_limit import TimeLimit, log_hang
-from ritornello.functions.core.retry_budget import Allowance
+from ritornello.functions.core.retry_budget import RetryBudget
 from ritornello.functions.core.waits import Wait
 from ritornello.functions.log import log
 from ritornello.handlers import WorkerBase
@@ -47,7 +47,7 @@ _LONG_CHUNKS = 20
 _making = threading.Lock()
 
 
-class ClusterWorld(World):
+class ClusterBackend(RunBackend):
     """Does everything through the run's session."""
 
     def __init__(self, session: HeldSession, worker: WorkerBase[Any, Any]) -> None:
@@ -282,7 +282,7 @@ class ClusterWorld(World):
         log_hang(self.session, hang)
         return self.placed(reason, hang)
 
-    def allow(self, allowance: Allowance) -> None:
+    def allow(self, allowance: RetryBudget) -> None:
         self.allowance = allowance
         last_ones = allowance.last_ones(self.failures)
         if last_ones != self._held.last_ones:

@@ -15,7 +15,7 @@ from ritornello.fields import Fields
 from ritornello.functions.backend.declared import undoes_steps
 from ritornello.functions.backend.other_runs import cancel_descendants, cancel_open
 from ritornello.functions.core.journal import Journal
-from ritornello.functions.core.retry_budget import Allowance
+from ritornello.functions.core.retry_budget import RetryBudget
 from ritornello.functions.core.waits import Pace, Wait
 from ritornello.functions.values.sealing import Seal, opened_journal, readable_reason, sealed_call
 from ritornello.functions.values.secrets import Secrets
@@ -50,7 +50,7 @@ class Interrupted(Exception):
         self.verdict = verdict
 
 
-class World(ABC):
+class RunBackend(ABC):
     """One run, while a worker has it. Its coroutines raise `RitornelloError`.
 
     For a function without an event loop, the coroutines block their thread.
@@ -68,7 +68,7 @@ class World(ABC):
     # to any release with its level, so the run must get no record that such workers refuse.
     level: int = NEWEST_LEVEL
     seal: Seal | None = None  # set by `read_journal` if the run is sealed
-    allowance = Allowance()  # see `allow`
+    allowance = RetryBudget()  # see `allow`
     # Set while the function runs. Takes the step to look at, if any. Any thread can call it.
     find_hang: Callable[[Wait | None], Hang] | None = None
     _error = ""  # the summary of this attempt's failure
@@ -229,7 +229,7 @@ class World(ABC):
     def limit_step(self, step: Wait, seconds: float | None, spare_s: float = 0) -> None:  # noqa: B027 - optional
         """If `can_kill`, kill a step `spare_s` after its timeout. None ends the limit."""
 
-    def allow(self, allowance: Allowance) -> None:
+    def allow(self, allowance: RetryBudget) -> None:
         """Say how many attempts may fail. After the last one, the run comes back at once.
 
         Only a worker can give up, because that may need the function's options and secrets.

@@ -7,8 +7,8 @@ from contextvars import ContextVar
 from typing import Any, Protocol
 
 from ritornello.core.clock import now_s
-from ritornello.functions.backend.cluster import ClusterWorld
-from ritornello.functions.backend.interface import Interrupted, Refusal, World
+from ritornello.functions.backend.cluster import ClusterBackend
+from ritornello.functions.backend.interface import Interrupted, Refusal, RunBackend
 from ritornello.functions.core.waits import Pace
 from ritornello.handlers import WorkerBase
 from ritornello.held import HeldSession
@@ -20,7 +20,7 @@ _LOCAL = re.compile(r"https?://(localhost|127\.[0-9.]+|\[::1\])(:|/|$)", re.IGNO
 in_test = ContextVar("in_test", default=False)  # true for the functions that a test runs
 
 
-class Rehearsal(Protocol):
+class VirtualTimeTest(Protocol):
     """A test that runs an app's functions, and controls the clock."""
 
     @property
@@ -47,7 +47,7 @@ class Rehearsal(Protocol):
         """
 
 
-class RehearsedWorld(ClusterWorld):
+class VirtualTimeBackend(ClusterBackend):
     """The clock stands still while a run is on its worker. So runs leave for each wait."""
 
     is_test = True
@@ -64,7 +64,7 @@ class RehearsedWorld(ClusterWorld):
     )
 
     def __init__(
-        self, session: HeldSession, worker: WorkerBase[Any, Any], rehearsal: Rehearsal
+        self, session: HeldSession, worker: WorkerBase[Any, Any], rehearsal: VirtualTimeTest
     ) -> None:
         super().__init__(session, worker)
         self._rehearsal = rehearsal
@@ -88,12 +88,12 @@ class RehearsedWorld(ClusterWorld):
         return refusal
 
 
-def world_of(
-    session: HeldSession, worker: WorkerBase[Any, Any], rehearsal: Rehearsal | None
-) -> World:
+def run_backend_of(
+    session: HeldSession, worker: WorkerBase[Any, Any], rehearsal: VirtualTimeTest | None
+) -> RunBackend:
     if rehearsal is None:
-        return ClusterWorld(session, worker)
-    return RehearsedWorld(session, worker, rehearsal)
+        return ClusterBackend(session, worker)
+    return VirtualTimeBackend(session, worker, rehearsal)
 
 
 def warn_unless_local(addresses: str) -> None:

@@ -21,7 +21,7 @@ from ritornello.runs.values import is_sealed, reference_in
 R = TypeVar("R", bound=Run)
 
 
-class Opener:
+class Unsealer:
     """Opens what a reader sees of a function's runs. Plain runs stay as they are."""
 
     def __init__(self, secrets: Secrets, function: str) -> None:

@@ -3,7 +3,7 @@
 from collections.abc import Iterable, Mapping
 
 from ritornello.client import Client
-from ritornello.functions.backend.access import Backend
+from ritornello.functions.backend.access import AppBackend
 from ritornello.functions.backend.other_runs import children_left
 from ritornello.functions.execution.frames import Line
 from ritornello.functions.log import never_failing, warn_once
@@ -35,7 +35,7 @@ async def left_by(client: Client, views: Iterable[SessionView], *, but: str = ""
     return sums.effects
 
 
-def warn_canceller(backend: Backend, texts: Mapping[str, str], line: Line) -> None:
+def warn_canceller(backend: AppBackend, texts: Mapping[str, str], line: Line) -> None:
     """Warn once of each subject in `texts`, for the line that has cancelled."""
     if not backend.has_guard:
         return

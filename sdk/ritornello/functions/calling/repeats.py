@@ -10,7 +10,7 @@ from inspect import BoundArguments
 from ritornello.core.rest import Ask
 from ritornello.functions.backend.access import Access
 from ritornello.functions.backend.routes import Answer, path_of
-from ritornello.functions.backend.unsealing import Opener
+from ritornello.functions.backend.unsealing import Unsealer
 from ritornello.functions.definition import LOOKS_MAX, Definition
 from ritornello.functions.execution.activation import current
 from ritornello.functions.execution.guard.watching import warn
@@ -56,7 +56,7 @@ def warn_of_start(access: Access, subject: str, text: str) -> None:
 
 async def _first_call(access: Access, function: str, id: str) -> Call | None:
     client = access.client
-    opener = Opener(access.backend.secrets, function)
+    opener = Unsealer(access.backend.secrets, function)
     view = await client.get(id, timeout=_READ_S)
     if view.phase != "done":
         call = call_of(opener.session(view).chunks[0])

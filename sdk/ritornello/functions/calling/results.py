@@ -15,8 +15,8 @@ import msgspec
 from ritornello.core.frames import Message
 from ritornello.errors import DeadlineExceeded, RitornelloError, RunParked, SessionNotFound
 from ritornello.fields import Seconds
-from ritornello.functions.backend.access import Backend, OtherRun, state_of
-from ritornello.functions.backend.testing import Rehearsal
+from ritornello.functions.backend.access import AppBackend, OtherRun, state_of
+from ritornello.functions.backend.testing import VirtualTimeTest
 from ritornello.functions.calling.run import WAIT_S, RunBase, advance_until, until_ms_of
 from ritornello.functions.core.journal import Diverged, is_same_cluster
 from ritornello.functions.execution.activation import Task, current
@@ -37,7 +37,7 @@ _ENDED = frozenset(("done", "parked"))
 class Ends(Generic[R]):
     """Finds the runs that have ended, one after the other."""
 
-    def __init__(self, backend: Backend, runs: Iterable[R], timeout: Seconds | None) -> None:
+    def __init__(self, backend: AppBackend, runs: Iterable[R], timeout: Seconds | None) -> None:
         self._runs = dict.fromkeys(runs)
         self._accesses = [*dict.fromkeys(run.access for run in self._runs)]
         # Ids repeat between clusters.
@@ -146,7 +146,7 @@ class Ends(Generic[R]):
         else:
             self._unasked.append(run)
 
-    async def _next_in_test(self, rehearsal: Rehearsal) -> R:
+    async def _next_in_test(self, rehearsal: VirtualTimeTest) -> R:
 
         async def find() -> R | None:
             for run in self._runs:
@@ -164,7 +164,7 @@ class Ends(Generic[R]):
 
 
 async def results_of(
-    backend: Backend, runs: Sequence[RunBase], timeout: Seconds | None
+    backend: AppBackend, runs: Sequence[RunBase], timeout: Seconds | None
 ) -> list[Any]:
     """Wait until all runs have ended. Returns the result or error of each."""
     task = current.get()

@@ -33,8 +33,8 @@ from ritornello.functions.backend.declared import undoes_steps
 from ritornello.functions.backend.kept_steps import forget_steps, theme_of_steps
 from ritornello.functions.backend.other_runs import cancel_one, linked_of
 from ritornello.functions.backend.routes import Routes, path_of, status_in
-from ritornello.functions.backend.testing import Rehearsal
-from ritornello.functions.backend.unsealing import Opener
+from ritornello.functions.backend.testing import VirtualTimeTest
+from ritornello.functions.backend.unsealing import Unsealer
 from ritornello.functions.calling.headroom import send_with_headroom
 from ritornello.functions.calling.leftovers import RESULT_DELETED, left_by, warn_canceller
 from ritornello.functions.calling.repairs import Plan, repair
@@ -249,8 +249,8 @@ class RunBase(CallerBase):
         return f"<run {one_line(self.key or self.id)} of {self._definition.name}>"
 
     @property
-    def _opener(self) -> Opener:
-        return Opener(self.access.backend.secrets, self._definition.name)
+    def _opener(self) -> Unsealer:
+        return Unsealer(self.access.backend.secrets, self._definition.name)
 
     @property
     def _is_removed_if_late(self) -> bool:
@@ -313,7 +313,10 @@ class RunBase(CallerBase):
         return False
 
     async def _wait_in_test(
-        self, rehearsal: Rehearsal, ask: Callable[[], Awaitable[Message]], timeout: Seconds | None
+        self,
+        rehearsal: VirtualTimeTest,
+        ask: Callable[[], Awaitable[Message]],
+        timeout: Seconds | None,
     ) -> Linked | SessionView:
         """Like `_wait`, but advances the clock of a test."""
         now_ms = rehearsal.now_ms
@@ -663,7 +666,7 @@ def _time_text(time: Seconds | None) -> str:
 
 
 async def advance_until(
-    rehearsal: Rehearsal, find: Callable[[], Awaitable[T | None]], end_ms: int | None
+    rehearsal: VirtualTimeTest, find: Callable[[], Awaitable[T | None]], end_ms: int | None
 ) -> T | None:
     """Advance the clock of a test until `find` returns a value, and return that value.
 

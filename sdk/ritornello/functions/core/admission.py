@@ -23,7 +23,7 @@ In the upper rows there is no attempt, so hooks see nothing. The lower rows are 
 from msgspec import Struct
 
 from ritornello.functions.core.ending import (
-    Ending,
+    AttemptEnding,
     Next,
     Times,
     Timetable,
@@ -33,7 +33,7 @@ from ritornello.functions.core.ending import (
 )
 from ritornello.functions.core.journal import Journal
 from ritornello.functions.core.reports import Misfit, Report
-from ritornello.functions.core.retry_budget import Allowance
+from ritornello.functions.core.retry_budget import RetryBudget
 from ritornello.models import SessionView
 from ritornello.runs.failures import LOSS, PAUSES
 from ritornello.runs.records import KEPT_APART, in_a_row
@@ -53,7 +53,7 @@ class Arrival(Struct, frozen=True):
 
     view: SessionView
     failures: int  # failed attempts in a row, if this attempt fails too
-    allowance: Allowance
+    allowance: RetryBudget
     can_undo: bool
     may_share_process: bool
     has_cancel: bool
@@ -61,18 +61,18 @@ class Arrival(Struct, frozen=True):
     is_task: bool = False
 
 
-def turned_away(run: Arrival, journal: Journal) -> Ending | None:
+def turned_away(run: Arrival, journal: Journal) -> AttemptEnding | None:
     """Decide by the upper rows of the table. None means that an attempt begins."""
     if not run.may_share_process:
-        return Ending(Next.VERDICT, KEEP_APART)
+        return AttemptEnding(Next.VERDICT, KEEP_APART)
 
     times = run.times
     if times is None:
         return None
     if times.has_cancel and not journal.length:
-        return Ending(Next.VERDICT, Remove())
+        return AttemptEnding(Next.VERDICT, Remove())
     if times.now_ms < times.at_ms:  # a worker died after planning this round, before storing it
-        return Ending(Next.VERDICT, store_until(times.at_ms, times.now_ms))
+        return AttemptEnding(Next.VERDICT, store_until(times.at_ms, times.now_ms))
     if times.plan is not None and times.is_own:
         return _if_late(run, journal, times, times.plan)
 
@@ -83,12 +83,12 @@ def turned_away(run: Arrival, journal: Journal) -> Ending | None:
     return without_schedule(times)
 
 
-def _if_late(run: Arrival, journal: Journal, times: Timetable, plan: Times) -> Ending | None:
+def _if_late(run: Arrival, journal: Journal, times: Timetable, plan: Times) -> AttemptEnding | None:
     """Decide whether a round that is due is too late to run. None means that it runs."""
     # `failures` includes this attempt, so a higher count than 1 means that the round is failing.
     is_next_due = times.give_way_ms is not None and times.give_way_ms <= times.now_ms
     if run.failures > 1 and is_next_due:
-        return Ending(Next.GIVE_WAY, reason=_last_failure(run.view))
+        return AttemptEnding(Next.GIVE_WAY, reason=_last_failure(run.view))
 
     has_failed = bool(run.view.history) and run.view.history[-1].cause not in PAUSES
     if journal.has_begun or journal.call.by_hand or has_failed:
@@ -96,9 +96,9 @@ def _if_late(run: Arrival, journal: Journal, times: Timetable, plan: Times) -> E
 
     # The round has never begun, so it may have missed its time.
     if plan.is_skipped(times.at_ms, times.now_ms):
-        return Ending(Next.END_ROUND, reason=_MISSED, is_skipped=True)
+        return AttemptEnding(Next.END_ROUND, reason=_MISSED, is_skipped=True)
     if plan.next_ms(times.at_ms, times.now_ms) <= times.now_ms:
-        return Ending(Next.CATCH_UP, reason=_MISSED, is_skipped=True)
+        return AttemptEnding(Next.CATCH_UP, reason=_MISSED, is_skipped=True)
     return None
 
 

@@ -1,4 +1,4 @@
-"""Has the code changed? `Order` asks when a replay is stuck, and no step runs.
+"""Has the code changed? `EventScheduler` asks when a replay is stuck, and no step runs.
 
 A replay is stuck if the journal has more, but no task waits for it. The first row that fits counts.
 

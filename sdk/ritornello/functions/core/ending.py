@@ -110,7 +110,7 @@ class Next(Choices):
     END_SCHEDULE = auto()
 
 
-class Ending(NamedTuple):
+class AttemptEnding(NamedTuple):
     next: Next
     verdict: Verdict | None = None
     reason: str = ""  # why the run has failed, or was skipped
@@ -121,14 +121,16 @@ class Ending(NamedTuple):
     is_skipped: bool = False
 
 
-STORED = Ending(Next.VERDICT)
+STORED = AttemptEnding(Next.VERDICT)
 """The run was stored while its function stayed, and has not come back."""
 
-_FINISH = Ending(Next.FINISH)
-_REMOVE = Ending(Next.REMOVE, Remove())
+_FINISH = AttemptEnding(Next.FINISH)
+_REMOVE = AttemptEnding(Next.REMOVE, Remove())
 
 
-def hand_back_of(report: Report, others: int | None, waited_s: float | None) -> Ending | None:
+def hand_back_of(
+    report: Report, others: int | None, waited_s: float | None
+) -> AttemptEnding | None:
     """Decide by the first three rows. `others` counts the live workers that may fit.
 
     `waited_s` comes from `waited_for_code_s`. A website is often deployed before its workers.
@@ -136,12 +138,12 @@ def hand_back_of(report: Report, others: int | None, waited_s: float | None) -> 
     if report.misfit is Misfit.SECRET and isinstance(report.error, SecretMissing):
         # The run waits for a worker with this secret, without a time limit.
         reason = NEEDS_SECRET + report.error.secret_id
-        return Ending(Next.VERDICT, Store(HAND_BACK.after, reason, "shutdown"))
+        return AttemptEnding(Next.VERDICT, Store(HAND_BACK.after, reason, "shutdown"))
     if others:
-        return Ending(Next.VERDICT, HAND_BACK)
+        return AttemptEnding(Next.VERDICT, HAND_BACK)
     if report.misfit is Misfit.TASK and waited_s is not None and waited_s < HAND_BACK_S:
         after_s = max(waited_s / 4, _HAND_BACK_MIN_S)
-        return Ending(Next.VERDICT, Store(after_s, HAND_BACK.reason, "shutdown"))
+        return AttemptEnding(Next.VERDICT, Store(after_s, HAND_BACK.reason, "shutdown"))
     return None
 
 
@@ -155,7 +157,7 @@ def waited_for_code_s(view: SessionView, failures: int, now_ms: int) -> float | 
     return (now_ms - min(times_ms, default=now_ms)) / 1000
 
 
-def ending_of(report: Report, run: Circumstances) -> Ending | Need:
+def ending_of(report: Report, run: Circumstances) -> AttemptEnding | Need:
     """Decide by the other rows."""
     error = report.error
     if error is None:
@@ -171,7 +173,9 @@ def ending_of(report: Report, run: Circumstances) -> Ending | Need:
     return _after_failure(error, report.misfit, run)
 
 
-def _after_failure(error: Exception, misfit: Misfit | None, run: Circumstances) -> Ending | Need:
+def _after_failure(
+    error: Exception, misfit: Misfit | None, run: Circumstances
+) -> AttemptEnding | Need:
     summary = summary_of(error)
     # Other names or another number of arguments are not final: a caller may be deployed first.
     is_hopeless = is_final(error, run.final) or (misfit is Misfit.TYPES and run.fits_nobody)
@@ -189,25 +193,25 @@ def _after_failure(error: Exception, misfit: Misfit | None, run: Circumstances) 
     if is_last:
         reason = summary if is_hopeless else in_a_row(run.failures, summary)
         if parks:
-            return Ending(Next.PARK, Park(reason), failure=error, is_final=is_hopeless)
-        return Ending(Next.END_ROUND, reason=reason, failure=error, is_final=is_hopeless)
+            return AttemptEnding(Next.PARK, Park(reason), failure=error, is_final=is_hopeless)
+        return AttemptEnding(Next.END_ROUND, reason=reason, failure=error, is_final=is_hopeless)
 
     # A round that gives way is not retried if the next round would be due by then.
     if run.give_way_ms is not None:
         if run.retry_ms is None:
             return Need.RETRY_TIME
         if run.retry_ms >= run.give_way_ms:
-            return Ending(Next.END_ROUND, reason=summary, failure=error)
+            return AttemptEnding(Next.END_ROUND, reason=summary, failure=error)
 
     pause = None if run.pause_s is None else Store(run.pause_s, summary, "failed")
-    return Ending(Next.RETRY, pause, failure=error)
+    return AttemptEnding(Next.RETRY, pause, failure=error)
 
 
-def _without_error(report: Report, run: Circumstances) -> Ending | Need:
+def _without_error(report: Report, run: Circumstances) -> AttemptEnding | Need:
     if isinstance(report.verdict, Park):
         return _park_unless_cancelled(report.verdict, run)
     if report.verdict is not None:
-        return Ending(Next.VERDICT, report.verdict)
+        return AttemptEnding(Next.VERDICT, report.verdict)
     if report.spent:
         return _give_up(report.spent, run)
 
@@ -215,13 +219,13 @@ def _without_error(report: Report, run: Circumstances) -> Ending | Need:
     if report.is_cancelled or (report.restarts and report.is_told):
         return _after_deadline(report.overdue, run) if report.overdue else _REMOVE
     if report.restarts:
-        return Ending(Next.RESTART)
+        return AttemptEnding(Next.RESTART)
     if isinstance(run.answer, Verdict):
         return _park_unless_cancelled(Park(_NO_VERDICT.format(type(run.answer).__name__)), run)
-    return Ending(Next.END_ROUND) if run.is_scheduled else _FINISH
+    return AttemptEnding(Next.END_ROUND) if run.is_scheduled else _FINISH
 
 
-def _after_deadline(reason: str, run: Circumstances) -> Ending | Need:
+def _after_deadline(reason: str, run: Circumstances) -> AttemptEnding | Need:
     """End a run that got `Cancelled` because of its deadline.
 
     A parked run must not block its group, or the later runs would miss their deadlines too.
@@ -230,32 +234,38 @@ def _after_deadline(reason: str, run: Circumstances) -> Ending | Need:
         if run.is_in_order is None:
             return Need.IN_ORDER
         if run.is_in_order and run.view.history:
-            return Ending(Next.LEAVE_GROUP, Remove(), reason, cause=TimeoutError(reason))
+            return AttemptEnding(Next.LEAVE_GROUP, Remove(), reason, cause=TimeoutError(reason))
         if run.is_in_order:  # the history reads errors only of runs that were stored
-            return Ending(Next.LEAVE_GROUP, Store(0, reason), reason)
+            return AttemptEnding(Next.LEAVE_GROUP, Store(0, reason), reason)
     return _give_up(reason, run)
 
 
-def _give_up(reason: str, run: Circumstances) -> Ending | Need:
+def _give_up(reason: str, run: Circumstances) -> AttemptEnding | Need:
     if run.is_scheduled:
-        return Ending(Next.END_ROUND, reason=reason, cause=TimeoutError(reason))
+        return AttemptEnding(Next.END_ROUND, reason=reason, cause=TimeoutError(reason))
     return _park_unless_cancelled(Park(reason), run)
 
 
-def _park_unless_cancelled(verdict: Park, run: Circumstances) -> Ending | Need:
+def _park_unless_cancelled(verdict: Park, run: Circumstances) -> AttemptEnding | Need:
     instead = _if_cancel_missed(verdict, verdict.reason, run)
-    return instead or Ending(Next.PARK, verdict, cause=verdict)
+    return instead or AttemptEnding(Next.PARK, verdict, cause=verdict)
 
 
-def _if_cancel_missed(cause: Exception, reason: str, run: Circumstances) -> Ending | Need | None:
+def _if_cancel_missed(
+    cause: Exception, reason: str, run: Circumstances
+) -> AttemptEnding | Need | None:
     if run.has_missed_cancel is None:
         return Need.MISSED_CANCEL
-    return Ending(Next.ABANDON, Remove(), reason, cause=cause) if run.has_missed_cancel else None
+    return (
+        AttemptEnding(Next.ABANDON, Remove(), reason, cause=cause)
+        if run.has_missed_cancel
+        else None
+    )
 
 
-def _put_off(verdict: Store, run: Circumstances) -> Ending:
+def _put_off(verdict: Store, run: Circumstances) -> AttemptEnding:
     looks_missed = run.is_scheduled and not run.has_records
-    return Ending(Next.PUT_OFF if looks_missed else Next.VERDICT, verdict)
+    return AttemptEnding(Next.PUT_OFF if looks_missed else Next.VERDICT, verdict)
 
 
 def _store_for(later: Later, run: Circumstances) -> Store:
@@ -307,10 +317,10 @@ class Timetable(NamedTuple):
     has_cancel: bool
 
 
-def after_round(ending: Ending, times: Timetable) -> Ending | int:
+def after_round(ending: AttemptEnding, times: Timetable) -> AttemptEnding | int:
     """The time of the next round. Or the ending, if this worker plans none."""
     if times.has_cancel:
-        return Ending(Next.VERDICT, Remove())
+        return AttemptEnding(Next.VERDICT, Remove())
     if times.plan is None:  # a worker with the schedule replays this round, and plans the next one
         return without_schedule(times)
     if ending.reason and not ending.is_skipped and times.give_way_ms:
@@ -318,11 +328,11 @@ def after_round(ending: Ending, times: Timetable) -> Ending | int:
     return times.plan.next_ms(times.at_ms, times.now_ms)
 
 
-def without_schedule(times: Timetable) -> Ending:
+def without_schedule(times: Timetable) -> AttemptEnding:
     """Leave a round to workers that have its schedule, or end the schedule if there are none."""
     if times.is_declared or times.handed_back_s < HAND_BACK_S:
-        return Ending(Next.VERDICT, Store(1, HANDED_BACK))
-    return Ending(Next.END_SCHEDULE, Remove())
+        return AttemptEnding(Next.VERDICT, Store(1, HANDED_BACK))
+    return AttemptEnding(Next.END_SCHEDULE, Remove())
 
 
 def store_until(at_ms: int, now_ms: int, reason: str = "") -> Store:

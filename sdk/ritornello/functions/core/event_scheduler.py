@@ -1,8 +1,8 @@
 """The rules of an activation: which event a function gets next, and when steps begin.
 
 An *activation* is one execution of a run's function on a worker, from the top. Its driver tells
-`Order` what the function asks for and what happens. Whenever the function is at rest, the driver
-calls `decide`, and carries out the decision.
+`EventScheduler` what the function asks for and what happens. Whenever the function is at rest, the
+driver calls `decide`, and carries out the decision.
 
 The promise: events reach a run in the order in which they happened, one at a time, and a replay
 sees the same order. So a run does what its function would do in one asyncio process that was
@@ -58,7 +58,7 @@ from ritornello.functions.core.interruptions import Later
 from ritornello.functions.core.journal import Diverged, Entry, Journal
 from ritornello.functions.core.last_wait import LastWait
 from ritornello.functions.core.states import Waits
-from ritornello.functions.core.suspension import Lull, extra_ticks, stay_or_leave
+from ritornello.functions.core.suspension import IdleRun, extra_ticks, stay_or_leave
 from ritornello.functions.core.unwritten import Item, Unwritten
 from ritornello.functions.core.waits import (
     Asleep,
@@ -112,7 +112,7 @@ class Phase(Choices):
 
 
 @dataclass(slots=True, eq=False, repr=False)
-class Order:
+class EventScheduler:
     """Decides the order of events in one activation. Times are the cluster's, in ms."""
 
     journal: Journal
@@ -752,7 +752,7 @@ class Order:
             return Idle(next_ms)
 
         times_ms = now_ms, next_ms, self._moved_ms, self._last_ms
-        return self._leave(Lull(waits.open, event, *times_ms, self.length, self._ticks), driver)
+        return self._leave(IdleRun(waits.open, event, *times_ms, self.length, self._ticks), driver)
 
     def _look(self, *, reads: bool, polls: bool = False) -> Poll:
         waits, self._new_run_waits = self._new_run_waits, []
@@ -1196,7 +1196,7 @@ class Order:
     def _is_slowed(self) -> bool:
         return any(extra_ticks(wait, self._ticks) for wait in self._waits.open)
 
-    def _leave(self, run: Lull, driver: Driver) -> Decision | None:
+    def _leave(self, run: IdleRun, driver: Driver) -> Decision | None:
         """Rule 9: leave, if that is worth it."""
         leave = stay_or_leave(run, self._pace, driver.outside)
         if isinstance(leave, Idle):

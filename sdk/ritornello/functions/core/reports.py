@@ -5,7 +5,7 @@ from enum import auto
 from msgspec import Struct, ValidationError
 
 from ritornello.errors import SecretMissing
-from ritornello.functions.core.event_scheduler import Order
+from ritornello.functions.core.event_scheduler import EventScheduler
 from ritornello.functions.core.interruptions import Cancelled
 from ritornello.functions.core.journal import Diverged, Journal
 from ritornello.runs.choices import Choices
@@ -41,7 +41,7 @@ RETURNED = Report()
 
 
 def report_of(
-    order: Order, raised: BaseException | None, leaves: Store | None, *, restarts: bool
+    order: EventScheduler, raised: BaseException | None, leaves: Store | None, *, restarts: bool
 ) -> Report:
     """Describe an activation that has stopped. Raises errors such as `KeyboardInterrupt`."""
     # `Cancelled` is no failure, but the other errors in its exception group are.
@@ -69,7 +69,7 @@ def report_of(
     )
 
 
-def _misfit_of(order: Order, error: Exception | None) -> Misfit | None:
+def _misfit_of(order: EventScheduler, error: Exception | None) -> Misfit | None:
     if isinstance(error, Diverged):
         return Misfit.CODE
     if error is not None and order.failure is None:  # no step has failed

@@ -21,7 +21,7 @@ DEATH = "death"
 OTHER = "other"
 
 
-class Allowance(Struct, frozen=True):
+class RetryBudget(Struct, frozen=True):
     """A row of the table."""
 
     timeout: float = inf

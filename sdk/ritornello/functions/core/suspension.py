@@ -1,4 +1,4 @@
-"""When does a run leave its worker? `Order` asks when no step runs, and no event is due.
+"""When does a run leave its worker? `EventScheduler` asks when no step runs, and no event is due.
 
 Sleeps, and waits for messages and other runs, are *durable*. The times are fields of `Pace`.
 
@@ -13,7 +13,7 @@ Sleeps, and waits for messages and other runs, are *durable*. The times are fiel
     anything else                a lock or I/O        stays
 
 No event tells a run that its lock is free. So it comes back after delays that double. So does a
-run in which only a loop of timers goes on. After a `Leave`, the function may stay in memory.
+run in which only a loop of timers goes on. After a `Suspend`, the function may stay in memory.
 """
 
 from collections.abc import Collection
@@ -30,7 +30,7 @@ _TICK_MAX_MS = 3_600_000
 _RECORDS_PER_MS = 5  # the speed of a replay on a slow machine
 
 
-class Lull(NamedTuple):
+class IdleRun(NamedTuple):
     """A run that has nothing to do now."""
 
     waits: Collection[Wait]
@@ -43,14 +43,14 @@ class Lull(NamedTuple):
     ticks: int  # timers since the last other event
 
 
-class Leave(NamedTuple):
+class Suspend(NamedTuple):
     """The run leaves its worker."""
 
     due_ms: int | None  # when it must come back for its waits
     line: str = ""  # where a task has long waited for a lock or for I/O
 
 
-def stay_or_leave(run: Lull, pace: Pace, inspect: Inspect) -> Idle | Leave:
+def stay_or_leave(run: IdleRun, pace: Pace, inspect: Inspect) -> Idle | Suspend:
     """Decide by the table above."""
     is_durable = any(wait.kind in _DURABLE for wait in run.waits)
     is_near = run.next_ms is None or run.next_ms - run.now_ms <= pace.lone_timer_ms
@@ -67,7 +67,7 @@ def stay_or_leave(run: Lull, pace: Pace, inspect: Inspect) -> Idle | Leave:
     outside, line = inspect()
     due_ms = earliest(*(_due_ms(wait, run) if is_durable else wait.until_ms for wait in run.waits))
     if outside is Outside.NOTHING:
-        return Leave(due_ms)
+        return Suspend(due_ms)
 
     # Leaving makes the function begin again from the top. So stay, unless it has a durable wait, or
     # has a long `asyncio.sleep` while no task waits for I/O.
@@ -75,10 +75,10 @@ def stay_or_leave(run: Lull, pace: Pace, inspect: Inspect) -> Idle | Leave:
         outside is Outside.ANYTHING or not any(map(_is_asyncio_sleep, run.waits))
     ):
         return Idle(run.next_ms)
-    return _wait_for_outside(outside, run, pace, Leave(due_ms, line), is_durable=is_durable)
+    return _wait_for_outside(outside, run, pace, Suspend(due_ms, line), is_durable=is_durable)
 
 
-def _is_soon(run: Lull, pace: Pace) -> bool:
+def _is_soon(run: IdleRun, pace: Pace) -> bool:
     """Whether the next event is worth staying for."""
     if any(wait.is_poll for wait in run.waits):
         return True
@@ -95,8 +95,8 @@ def _is_asyncio_sleep(wait: Wait) -> bool:
 
 
 def _wait_for_outside(
-    outside: Outside, run: Lull, pace: Pace, leave: Leave, *, is_durable: bool
-) -> Idle | Leave:
+    outside: Outside, run: IdleRun, pace: Pace, leave: Suspend, *, is_durable: bool
+) -> Idle | Suspend:
     """Decide for a run in which a task waits for a lock or for I/O."""
     idle_ms = max(run.moved_ms - run.written_ms, 0)
     stay_ms = pace.outside_ms
@@ -109,7 +109,7 @@ def _wait_for_outside(
     # No event says that the wait has ended, so the run comes back after delays that double.
     back_ms = run.now_ms + max(run.now_ms - run.written_ms, _BACK_MIN_MS)
     due_ms = earliest(leave.due_ms, back_ms if pace.comes_back else None)
-    return Leave(due_ms, leave.line if idle_ms >= _BACK_MIN_MS else "")
+    return Suspend(due_ms, leave.line if idle_ms >= _BACK_MIN_MS else "")
 
 
 def extra_ticks(wait: Wait, ticks: int) -> int:
@@ -122,7 +122,7 @@ def extra_ticks(wait: Wait, ticks: int) -> int:
     return max(min(ticks, wait.alarm[2] - 1) - _TICKS_MAX, 0)
 
 
-def _due_ms(wait: Wait, run: Lull) -> int | None:
+def _due_ms(wait: Wait, run: IdleRun) -> int | None:
     rounds = extra_ticks(wait, run.ticks)
     if not rounds:
         return wait.until_ms

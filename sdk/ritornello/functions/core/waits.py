@@ -1,4 +1,4 @@
-"""What a function waits for, and what `Order` decides about it."""
+"""What a function waits for, and what `EventScheduler` decides about it."""
 
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field
@@ -93,14 +93,14 @@ class Wait(Struct, eq=False):
     late: Record = _NOTHING  # the event of a wait for runs after its timeout
     text: str = ""  # names the awaited runs for people
     is_repeatable: bool = False  # whether the step does no harm if it is done twice
-    until_ms: int | None = None  # the deadline; in a replay, `Order` sets the recorded one
+    until_ms: int | None = None  # the deadline; in a replay, `EventScheduler` sets the recorded one
     is_in_finally: bool = False  # whether the step comes before a cancellation
 
     # For the code that executes the function:
     work: Any = None
     future: Any = None
 
-    # Set by `Order`:
+    # Set by `EventScheduler`:
     state: State = State.NEW
     number: int = 0  # decides between equal times
     turn: int = 0  # the position of its recorded event
@@ -125,7 +125,7 @@ Inspect = Callable[[], tuple[Outside, str]]
 
 
 class Driver(Protocol):
-    """What `Order` can ask about a function that is at rest."""
+    """What `EventScheduler` can ask about a function that is at rest."""
 
     def outside(self) -> tuple[Outside, str]:
         """What the function's tasks wait for besides events, and at which line."""
@@ -158,7 +158,8 @@ class Pace(NamedTuple):
 class Asleep(NamedTuple):
     """The run is stored while it waits.
 
-    After this decision, the driver goes on if the run comes back, and else calls `Order.stop`.
+    After this decision, the driver goes on if the run comes back, and else calls
+    `EventScheduler.stop`.
     """
 
     due_ms: int | None
@@ -180,7 +181,7 @@ class Deliver(Struct):
 
 
 class Begin(Struct):
-    """Begin these steps, and call `Order.on_ended` or `Order.on_failed` for each."""
+    """Begin these steps, and call `EventScheduler.on_ended` or `on_failed` for each."""
 
     steps: list[Wait]
 
@@ -193,7 +194,7 @@ class Write(Struct):
 
 
 class Poll(Struct):
-    """Find out what has happened in the cluster, and call `Order.on_looked`."""
+    """Find out what has happened in the cluster, and call `EventScheduler.on_looked`."""
 
     waits: list[Wait]  # new waits for runs
     reads: bool  # whether to read the messages even if the cluster has announced none
@@ -213,7 +214,7 @@ class Idle(Struct):
 
 
 class Stop(Struct):
-    """The activation is over. `Order.end` says why, unless the function has ended."""
+    """The activation is over. `EventScheduler.end` says why, unless the function has ended."""
 
 
 Decision = Deliver | Begin | Write | Poll | PropagateCancel | Idle | Asleep | Stop

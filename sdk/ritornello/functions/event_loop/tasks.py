@@ -20,7 +20,7 @@ from zlib import crc32
 
 from ritornello.bridge import running_loop
 from ritornello.errors import RitornelloError
-from ritornello.functions.backend.interface import World
+from ritornello.functions.backend.interface import RunBackend
 from ritornello.functions.core.interruptions import Cancelled, follows_cancel
 from ritornello.functions.core.journal import Journal
 from ritornello.functions.core.waits import For, Outside, State, Stop, Wait
@@ -104,7 +104,7 @@ class TaskActivation(Activation):
     _hidden: WeakSet[object] | None = None  # tasks of `as_completed`: the function has no handles
     _left: Counter[int] | None = None  # how often `leave` has raised, by the task's id
 
-    def __init__(self, world: World, definition: Definition, journal: Journal) -> None:
+    def __init__(self, world: RunBackend, definition: Definition, journal: Journal) -> None:
         super().__init__(world, definition, journal)
         self._loop = asyncio.get_running_loop()
         self._watched = WatchedLoop.of(self._loop)
@@ -189,7 +189,7 @@ class TaskActivation(Activation):
             if self._is_simple and self.is_blank:
                 return
 
-            # `Order` may decide only when the function is at rest.
+            # `EventScheduler` may decide only when the function is at rest.
             if not self._is_simple and (self.is_stirred or self._tasks or not _has_turn(main)):
                 await self._watched.rest(self)
             if main.done() and not has_ended:

@@ -74,7 +74,7 @@ class _Origin(NamedTuple):
 
 
 class Timers:
-    """The timers and the clock of one activation. `Order` decides when each timer fires."""
+    """The timers and the clock of one activation. `EventScheduler` decides when timers fire."""
 
     def __init__(
         self, activation: Activation, time: Callable[[], float], wake: Callable[[], None]

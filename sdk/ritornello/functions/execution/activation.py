@@ -1,4 +1,4 @@
-"""Executes a run's function once, and does what its `Order` decides.
+"""Executes a run's function once, and does what its `EventScheduler` decides.
 
 The subclasses run functions with an event loop (`event_loop.tasks`) and without one (`blocking`).
 """
@@ -25,9 +25,9 @@ from msgspec.structs import replace
 
 from ritornello.core.clock import SUSPEND_S, WAS_SUSPENDED, awake_s, awake_timeout
 from ritornello.errors import NotConnected, RitornelloError
-from ritornello.functions.backend.interface import CANCEL_S, Hang, Interrupted, World
+from ritornello.functions.backend.interface import CANCEL_S, Hang, Interrupted, RunBackend
 from ritornello.functions.core.divergence import HAND_BACK
-from ritornello.functions.core.event_scheduler import Order, Phase
+from ritornello.functions.core.event_scheduler import EventScheduler, Phase
 from ritornello.functions.core.interruptions import Later, follows_cancel
 from ritornello.functions.core.journal import Diverged, Journal
 from ritornello.functions.core.reports import RETURNED, Misfit, Report, report_of
@@ -286,7 +286,7 @@ def exit_error(error: SystemExit, caller: str = "a function") -> RuntimeError:
 
 
 class Activation(ABC):
-    """One execution of a function, from the top. It is the `Driver` of its `Order`."""
+    """One execution of a function, from the top. It is the `Driver` of its `EventScheduler`."""
 
     around_step: "Callable[[Activation, str], Around] | None" = None  # set if there are hooks
     stay: "Callable[[Activation, Store], Awaitable[SessionView | None]] | None" = None
@@ -307,7 +307,7 @@ class Activation(ABC):
     # Where the function was when the worker first noticed that its `timeout` had passed
     _hang: Hang | None = None
 
-    def __init__(self, world: World, definition: Definition, journal: Journal) -> None:
+    def __init__(self, world: RunBackend, definition: Definition, journal: Journal) -> None:
         self.world = world
         self.definition = definition
         self.journal = journal
@@ -321,7 +321,8 @@ class Activation(ABC):
         self._begun_ms = world.now_ms
         self._timed_ms = self._begun_ms  # the function's `timeout` counts from this time
 
-        self._order: Order | None = None  # made when needed, as many functions have no operation
+        # Made when needed, as many functions have no operation
+        self._order: EventScheduler | None = None
         self._children: Children | None = None
         self.thread = threading.get_ident()
         self.known = Known()
@@ -348,7 +349,7 @@ class Activation(ABC):
 
     @abstractmethod
     async def _run(self, function: Callable[[], Any]) -> BaseException | None:
-        """Call the function, and do what `Order` decides until it stops.
+        """Call the function, and do what `EventScheduler` decides until it stops.
 
         Sets `answer`, and returns what the function has raised, except for what `leave` raises.
         """
@@ -455,7 +456,7 @@ class Activation(ABC):
     # The activation
 
     async def execute(self, function: Callable[[], Any]) -> Report:
-        """Call the function, and do what `Order` decides until it stops."""
+        """Call the function, and do what `EventScheduler` decides until it stops."""
         journal = self.journal
         messages = self.world.view.messages
         if journal.call.context:
@@ -479,7 +480,7 @@ class Activation(ABC):
         finally:
             self.world.find_hang = None
 
-        # A function that has not used its run needs no `Order`.
+        # A function that has not used its run needs no `EventScheduler`.
         if raised is None and self.is_blank:
             return RETURNED
         order = self.order
@@ -512,9 +513,9 @@ class Activation(ABC):
         self.known.add(msgspec.json.encode(call.with_context({})))
 
     @property
-    def order(self) -> Order:
+    def order(self) -> EventScheduler:
         if self._order is None:
-            self._order = Order(
+            self._order = EventScheduler(
                 self.journal,
                 self.world.pace,
                 self._begun_ms,
@@ -548,7 +549,7 @@ class Activation(ABC):
 
     @property
     def clock_ms(self) -> int:
-        """The time for `Order`, which also runs in a test."""
+        """The time for `EventScheduler`, which also runs in a test."""
         world = self.world
         return world.now_ms + world.ahead_ms if world.is_test else world.now_ms
 
@@ -592,7 +593,7 @@ class Activation(ABC):
         return next(map(line_of, frames), Line("<thread>", 0))
 
     def ask(self, wait: Wait) -> None:
-        """Tell `Order` about a wait. Does not return if the function must not go on."""
+        """Tell `EventScheduler` about a wait. Does not return if the function must not go on."""
         order = self.order
         # After `restart`, only the clean-up of the function goes on.
         if order.phase is Phase.OPEN and (self.anew is None or sys.exception() is not None):
@@ -778,7 +779,7 @@ class Activation(ABC):
         await self.wait(step)
 
     async def _do(self, step: Wait, *, is_alone: bool = False) -> bool:
-        """Do a step, and tell `Order` how it has ended. Returns True after `Order.end_alone`."""
+        """Do a step, and tell the scheduler how it has ended. Returns True after `end_alone`."""
         work: Work = step.work
         work.record = step.record
 

@@ -13,8 +13,8 @@ from msgspec.structs import replace
 from ritornello.core.frames import Linked
 from ritornello.errors import DeadlineExceeded, RunParked, SessionNotFound
 from ritornello.functions.backend.access import Access, OtherRun, state_of
-from ritornello.functions.backend.interface import World
-from ritornello.functions.core.event_scheduler import Order
+from ritornello.functions.backend.interface import RunBackend
+from ritornello.functions.core.event_scheduler import EventScheduler
 from ritornello.functions.core.journal import is_same_cluster
 from ritornello.functions.core.waits import Poll, State, Wait
 from ritornello.functions.definition import Definition
@@ -66,7 +66,7 @@ class Awaited(ABC):
 class Children:
     """Asks the cluster about other runs, for all waits of an activation together."""
 
-    def __init__(self, world: World, access: Access, order: Order) -> None:
+    def __init__(self, world: RunBackend, access: Access, order: EventScheduler) -> None:
         self._world = world
         self._access = access
         self._order = order
@@ -107,7 +107,7 @@ class Children:
             self._noticed[awaited] = None
 
     async def look(self, look: Poll, with_result: WithResult, now_ms: int) -> bool:
-        """Tell `Order` about the runs that have ended. Returns whether others must be polled."""
+        """Tell the scheduler which runs have ended. Returns whether others must be polled."""
         if look.polls:
             self._ask_again(self._polled)
             self._polled = []

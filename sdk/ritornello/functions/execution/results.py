@@ -11,7 +11,7 @@ from typing import Any, Protocol
 from msgspec.structs import replace
 
 from ritornello.errors import LimitExceeded
-from ritornello.functions.backend.interface import Refusal, World
+from ritornello.functions.backend.interface import Refusal, RunBackend
 from ritornello.functions.backend.large_values import ADVICE, LARGE_BYTES
 from ritornello.functions.core.waits import Wait
 from ritornello.functions.definition import Definition
@@ -45,7 +45,7 @@ class Owner(Protocol):
 class Results:
     """The results of one activation that are too large for the journal, or that it refuses."""
 
-    def __init__(self, world: World, definition: Definition) -> None:
+    def __init__(self, world: RunBackend, definition: Definition) -> None:
         self._world = world
         self._definition = definition
         self.used_bytes = world.view.size_bytes  # the run's size, which `is_large` adds to

@@ -16,7 +16,7 @@ _PAUSE_MAX_S = 60.0
 
 
 class PutOff(Exception):
-    """A step must not make another attempt now. Its `Order` knows that already."""
+    """A step must not make another attempt now. Its `EventScheduler` knows that already."""
 
 
 class Tries(NamedTuple):

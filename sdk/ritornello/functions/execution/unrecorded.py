@@ -6,7 +6,7 @@ from contextlib import contextmanager
 from types import FrameType
 from typing import NoReturn
 
-from ritornello.functions.backend.access import Backend
+from ritornello.functions.backend.access import AppBackend
 from ritornello.functions.execution.activation import Activation, Work, current_step
 from ritornello.functions.execution.frames import (
     callers,
@@ -39,11 +39,11 @@ _LEFT = (
 
 # The apps that are inside `app.working()`. A fixture may end that block in another context, so a
 # context variable would not do.
-_working: list[Backend] = []
+_working: list[AppBackend] = []
 
 
 @contextmanager
-def expecting_runs(backend: Backend) -> Iterator[None]:
+def expecting_runs(backend: AppBackend) -> Iterator[None]:
     """In this block, the program has a worker. So a direct call is probably meant as a start."""
     _working.append(backend)
     try:

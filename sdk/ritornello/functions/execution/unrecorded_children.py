@@ -16,7 +16,7 @@ from ritornello.core.frames import Linked
 from ritornello.errors import RitornelloError
 from ritornello.fields import Fields
 from ritornello.functions.backend.access import Access
-from ritornello.functions.backend.interface import World
+from ritornello.functions.backend.interface import RunBackend
 from ritornello.functions.backend.other_runs import children_to_cancel, list_children
 from ritornello.functions.backend.routes import Routes
 from ritornello.functions.definition import Definition
@@ -27,7 +27,7 @@ from ritornello.runs.steps import all_started_by
 PAGE = 1_000  # the cluster's limit for the targets of a `link`
 
 
-async def link_all(world: World, targets: Sequence[str | Fields]) -> list[Linked]:
+async def link_all(world: RunBackend, targets: Sequence[str | Fields]) -> list[Linked]:
     """Link any number of runs. Empty if the cluster refuses links."""
     states: list[Linked] = []
     while page := targets[len(states) : len(states) + PAGE]:
@@ -40,7 +40,7 @@ async def link_all(world: World, targets: Sequence[str | Fields]) -> list[Linked
 class UnrecordedChildren:
     """The search of one activation."""
 
-    def __init__(self, world: World, access: Access) -> None:
+    def __init__(self, world: RunBackend, access: Access) -> None:
         self._world = world
         self._access = access
         self._ended: dict[str, dict[str, str]] = {}  # ids by function and key

@@ -9,7 +9,7 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from ritornello import fields as build
-from ritornello.bridge import LoopFront
+from ritornello.bridge import LoopBridge
 from ritornello.calls import Calls
 from ritornello.core.core import Core
 from ritornello.core.frames import Message
@@ -47,7 +47,7 @@ class Planner:
         # Whether the cluster has decided on another interval since the schedule was last planned.
         self.is_changed = False
         self.core = core
-        self._ask = LoopFront(core).ask
+        self._ask = LoopBridge(core).ask
         self._calls = Calls(core.options)
         self._theme = theme
         self._as_stored = as_stored

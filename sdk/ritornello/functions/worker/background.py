@@ -5,22 +5,22 @@ from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 
 from ritornello.core.core import process
-from ritornello.functions.backend.access import Backend
+from ritornello.functions.backend.access import AppBackend
 from ritornello.functions.log import log
 from ritornello.functions.worker.sigterm import sigterm
-from ritornello.functions.worker.watchdog import Witness
+from ritornello.functions.worker.watchdog import Watchdog
 from ritornello.handlers import WorkerOptions
 
 OPTIONS = WorkerOptions(failures_max=None)  # nobody would restart a worker that gives up
 
 
 @contextmanager
-def watched(backend: Backend, noun: str) -> Iterator[None]:
+def watched(backend: AppBackend, noun: str) -> Iterator[None]:
     """Log a failure of the worker at once, and let its runs go on if the program is killed."""
     witness = None
     if sys.platform != "win32" and process.on_connected is None:
         with suppress(OSError):  # without a witness, the runs wait for their leases
-            witness = Witness(backend)
+            witness = Watchdog(backend)
     try:
         yield
     except (Exception, SystemExit):

@@ -17,7 +17,7 @@ from ritornello.core.core import WORKER_RECORD
 from ritornello.core.requests import Request
 from ritornello.errors import RitornelloError
 from ritornello.fields import StoreCause
-from ritornello.functions.backend.access import Backend
+from ritornello.functions.backend.access import AppBackend
 from ritornello.functions.core.journal import is_same_cluster
 from ritornello.held import TOLD_TO_STOP
 from ritornello.limits import TIMEOUT_S
@@ -47,7 +47,7 @@ class Loss(msgspec.Struct):
     is_last: bool = False  # whether `run` has no attempt left, so that a worker must give it up
 
 
-def take_over(backend: Backend, loss: Loss, timeout_s: float = TIMEOUT_S) -> None:
+def take_over(backend: AppBackend, loss: Loss, timeout_s: float = TIMEOUT_S) -> None:
     """Store the sessions of a dead worker. If that fails, they wait until their leases expire.
 
     Sessions in other clusters than the app's always wait.

@@ -22,7 +22,7 @@ if TYPE_CHECKING:
     import ssl
     from collections.abc import Callable
 
-    from ritornello.functions.backend.access import Backend
+    from ritornello.functions.backend.access import AppBackend
 
 STORE_S = 10  # time for storing the sessions, after which they wait for their leases
 _LOOK_S = 0.2
@@ -34,10 +34,10 @@ _REASON = "the worker's process died"
 _Fields = dict[str, Any]  # `urls`, `token`, `trust`, and the connection of each link's number
 
 
-class Witness:
+class Watchdog:
     """Starts the witness process from the worker, and keeps it informed."""
 
-    def __init__(self, backend: "Backend") -> None:
+    def __init__(self, backend: "AppBackend") -> None:
         """Start the process. Raises OSError."""
         import subprocess  # noqa: PLC0415 - the script does not need it
 
@@ -74,7 +74,7 @@ def limit_send_wait(sender: socket.socket) -> None:
         sender.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, _SEND_BYTES)
 
 
-def tell_cluster(backend: "Backend", tell: "Callable[[_Fields], None]") -> "Callable[[], None]":
+def tell_cluster(backend: "AppBackend", tell: "Callable[[_Fields], None]") -> "Callable[[], None]":
     """Keep another process informed of how to reach the cluster, and of this one's connections.
 
     Returns a function that stops passing on new tokens.
@@ -102,11 +102,11 @@ def tell_cluster(backend: "Backend", tell: "Callable[[_Fields], None]") -> "Call
     return stopped.set
 
 
-def backend_of(fields: _Fields) -> "Backend":
+def backend_of(fields: _Fields) -> "AppBackend":
     """The cluster that `tell_cluster` has described."""
     import ssl  # noqa: PLC0415 - only after a death
 
-    from ritornello.functions.backend.access import Backend  # noqa: PLC0415
+    from ritornello.functions.backend.access import AppBackend  # noqa: PLC0415
     from ritornello.functions.values.secrets import Secrets  # noqa: PLC0415
     from ritornello.limits import Options  # noqa: PLC0415
 
@@ -116,7 +116,7 @@ def backend_of(fields: _Fields) -> "Backend":
         authorities, tls.verify_flags = fields["trust"]
         if authorities:
             tls.load_verify_locations(cadata=bytes.fromhex(authorities))
-    return Backend(fields["urls"], fields.get("token"), tls, Options(), None, Secrets(None))
+    return AppBackend(fields["urls"], fields.get("token"), tls, Options(), None, Secrets(None))
 
 
 def _trust_of(tls: "ssl.SSLContext | None") -> tuple[str, int] | None:

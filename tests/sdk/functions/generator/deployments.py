@@ -20,7 +20,7 @@ import ritornello
 from ritornello.bridge import run
 from ritornello.errors import SessionNotFound
 from ritornello.functions.attempts.attempt import Attempt
-from ritornello.functions.backend.testing import world_of
+from ritornello.functions.backend.testing import run_backend_of
 from ritornello.functions.execution.blocking import ThreadActivation
 from ritornello.functions.worker.presence import Presence
 from ritornello.testing import LocalServer
@@ -215,7 +215,7 @@ class Deployment:
                 session.remove()
                 return
             context = copy_context()  # or later tests would seem to be inside this run
-            world = context.run(world_of, session, worker, self)
+            world = context.run(run_backend_of, session, worker, self)
             attempt = Attempt(worker.definition, world, ThreadActivation)
             verdict = context.run(run, attempt.work())
             if isinstance(verdict, ritornello.Remove) and self.deciding():

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any, TypeVar
 from ritornello.core.frames import Linked, Message
 from ritornello.core.requests import Request
 from ritornello.functions.attempts.attempt import Attempt
-from ritornello.functions.backend.interface import World
+from ritornello.functions.backend.interface import RunBackend
 from ritornello.models import SessionMessage, SessionView
 from ritornello.runs.records import CANCEL, Record, encoded
 from ritornello.verdicts import Store, Verdict
@@ -24,7 +24,7 @@ if TYPE_CHECKING:
 T = TypeVar("T")
 
 
-class Life(World):
+class Life(RunBackend):
     """A worker that has one run, until the worker dies or gives the run back."""
 
     def __init__(self, stage: "Stage", session: Session) -> None:

@@ -8,7 +8,7 @@ import json
 import pytest
 
 from ritornello.errors import RunParked
-from ritornello.functions.backend.testing import RehearsedWorld
+from ritornello.functions.backend.testing import VirtualTimeBackend
 
 pytestmark = pytest.mark.live
 
@@ -175,7 +175,9 @@ async def test_a_step_that_catches_its_cancellation_has_a_result(app, run_to_end
 async def test_a_loop_that_catches_everything_costs_only_its_run(
     app, ritornello_server, monkeypatch, caught
 ):
-    monkeypatch.setattr(RehearsedWorld, "pace", RehearsedWorld.pace._replace(patience_ms=50))
+    monkeypatch.setattr(
+        VirtualTimeBackend, "pace", VirtualTimeBackend.pace._replace(patience_ms=50)
+    )
     is_over = False
 
     @app.function

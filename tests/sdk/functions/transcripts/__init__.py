@@ -1,4 +1,4 @@
-"""The rules of `Order` as transcripts: events go in, and decisions come out.
+"""The rules of `EventScheduler` as transcripts: events go in, and decisions come out.
 
 A line that begins with `>` is a method of `script.Script`. The lines after it, up to the next empty
 one, are its output. Everything else is prose. `pytest --rewrite` updates the output.

@@ -16,7 +16,7 @@ from ritornello import Cancelled, Client, Later, Park, Remove, Store
 from ritornello.bridge import run
 from ritornello.errors import request_error
 from ritornello.functions.attempts.attempt import Attempt
-from ritornello.functions.backend.interface import World
+from ritornello.functions.backend.interface import RunBackend
 from ritornello.functions.execution.blocking import ThreadActivation
 from ritornello.functions.log import log
 from ritornello.models import Cause, SessionMessage
@@ -170,7 +170,7 @@ def _view_of(given):
     return msgspec.structs.replace(session.view(), group=given.group)
 
 
-class _World(World):
+class _World(RunBackend):
     now_ms = _NOW_MS
     has_mail = is_stopping = False
     pause = link = None

@@ -1,8 +1,8 @@
-"""Plays the function and the driver of an `Order`, as a transcript says."""
+"""Plays the function and the driver of an `EventScheduler`, as a transcript says."""
 
 import msgspec
 
-from ritornello.functions.core.event_scheduler import Order
+from ritornello.functions.core.event_scheduler import EventScheduler
 from ritornello.functions.core.journal import Diverged, Journal
 from ritornello.functions.core.waits import (
     Asleep,
@@ -90,7 +90,7 @@ class Script:
 
     def replay(self, failures: str = "0") -> None:
         """Begin another activation, with the records that are written."""
-        self._order = Order(Journal(self._chunks), Pace(), self._now_ms, 0, **self._how)
+        self._order = EventScheduler(Journal(self._chunks), Pace(), self._now_ms, 0, **self._how)
         self._order.on_messages(self._messages, self._now_ms)
         self._tasks = {"main": Branch()}
         self._waits: dict[str, Wait] = {}

@@ -12,7 +12,7 @@ from ritornello.cli.commands.runs.calls import end_option, own_secrets
 from ritornello.cli.global_options import utf8
 from ritornello.cli.routes import about, in_one_line, tell, with_routes
 from ritornello.functions.backend.routes import Answer, Routes, path_of, status_in
-from ritornello.functions.backend.unsealing import Opener
+from ritornello.functions.backend.unsealing import Unsealer
 from ritornello.functions.values.sealing import HIDDEN
 from ritornello.functions.views import RunView, StepView
 from ritornello.models import Ended, Missed, SessionView
@@ -47,7 +47,7 @@ def show(routes: Routes, *, name: str, end: str | None, is_json: bool) -> None:
 
         # The values of a sealed run are decrypted with the secrets in the environment.
         function = ended.function if ended else view.theme_name if view else ""
-        opener = Opener(own_secrets(), function)
+        opener = Unsealer(own_secrets(), function)
         opened = view and opener.session(view)
         status = status_in(opened, ended and opener.answer(ended))
         steps = [*map(opener.step, run(routes.steps(view, ended)))]

@@ -20,7 +20,7 @@ from typing import NamedTuple, Protocol
 from msgspec import Struct
 from msgspec.structs import replace
 
-from ritornello.functions.backend.interface import World
+from ritornello.functions.backend.interface import RunBackend
 from ritornello.functions.core.journal import Journal
 from ritornello.functions.core.waits import For, Wait
 from ritornello.functions.definition import LOOKS_MAX, Definition
@@ -79,7 +79,7 @@ class Finding(NamedTuple):
 class Watched(Protocol):
     """What the guard needs of an activation."""
 
-    world: World
+    world: RunBackend
     definition: Definition
     journal: Journal
     warnings: dict[str, str]

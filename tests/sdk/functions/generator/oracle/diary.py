@@ -3,15 +3,15 @@
 Each worker calls the function from the top. What it replays keeps its earlier time. What a lost
 worker did without writing it gets a later time, as if the process had been paused before it.
 
-The diary looks into `Order` to tell these apart. That needs no trust, because it only proposes the
-pauses: plain asyncio must still do the same with them, and each needs an excuse.
+The diary looks into `EventScheduler` to tell these apart. That needs no trust, because it only
+proposes the pauses: plain asyncio must still do the same with them, and each needs an excuse.
 """
 
 from contextvars import ContextVar
 from dataclasses import dataclass
 from typing import Any
 
-from ritornello.functions.core.event_scheduler import Order
+from ritornello.functions.core.event_scheduler import EventScheduler
 from ritornello.functions.core.waits import Decision, Deliver, Driver, For, State, Wait
 from ritornello.runs.records import Alarm, Record
 from tests.sdk.functions.generator.clock import Clock
@@ -83,8 +83,8 @@ class Page:
 page: ContextVar[Page] = ContextVar("page")
 
 
-class WatchedOrder(Order):
-    """Decides as `Order` does, and tells the worker's page what is a replay."""
+class WatchedOrder(EventScheduler):
+    """Decides as `EventScheduler` does, and tells the worker's page what is a replay."""
 
     __slots__ = ("page",)
 

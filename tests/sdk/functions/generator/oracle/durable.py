@@ -54,7 +54,7 @@ class Durable(Stage):
 
     def run(self) -> None:
         """Raises `Wrong`."""
-        with patch.object(activations, "Order", WatchedOrder):
+        with patch.object(activations, "EventScheduler", WatchedOrder):
             self.run_until(lambda: self.session.has_ended)
         if self.session.phase == "parked":
             raise Wrong(f"the run is parked: {self.session.history[-1].reason}")
