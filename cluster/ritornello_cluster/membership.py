@@ -84,7 +84,7 @@ class Membership:
 
         self._guards = guards
         self._peers: dict[str, NodeInfo] = {}
-        self._beginning = Bootstrap(
+        self._bootstrap = Bootstrap(
             member,
             self._own.named,
             host,
@@ -120,7 +120,7 @@ class Membership:
         members = self._member.log.members
         level_without_list = 0 if self._own.is_new else 1
         return self._own._replace(
-            is_waiting=self._beginning.is_waiting,
+            is_waiting=self._bootstrap.is_waiting,
             cluster="" if members is None else members.cluster,
             cluster_level=level_without_list if members is None else members.level,
             log_index=self._member.log.last_index,
@@ -238,7 +238,7 @@ class Membership:
         """Why this node is not a voter yet; empty if it is a voter or a standby."""
         members = self._member.log.members
         if members is None:
-            return self._level_problem or self._beginning.reason
+            return self._level_problem or self._bootstrap.reason
         if self.was_removed:
             return ""  # `Replica` reports the removal.
 
@@ -294,7 +294,7 @@ class Membership:
         member = self._member
         members = member.log.members
         if members is None:
-            return self._beginning.why_no_list
+            return self._bootstrap.why_no_list
 
         # After a removal, a majority of the remaining voters must be connected.
         if not change.address and members.get(change.node_id) is not None:
@@ -320,7 +320,7 @@ class Membership:
         member = self._member
         members = member.log.members
         if members is None:
-            self._beginning.check(leads=leads)
+            self._bootstrap.check(leads=leads)
             return
 
         self._early_standbys = set(filter(self._is_too_early, self._early_standbys))

@@ -130,7 +130,7 @@ class Node(Greeter):
 
         self._is_copying = False
         self._loading: StateFile | None = None
-        self._collector: GcTuner | None = None
+        self._gc_tuner: GcTuner | None = None
         # The ids of the members, as of the last comparison with the settings.
         self._compared_ids: list[str] = []
         self._disk_is_new = False
@@ -201,7 +201,7 @@ class Node(Greeter):
         self._history = history
 
         if settings.tunes_collector:
-            self._collector = GcTuner()
+            self._gc_tuner = GcTuner()
         self._disk_is_new = recovered.disk.is_new
 
         # The node needs a transport only if its settings or its state name peers, or if other nodes
@@ -265,9 +265,9 @@ class Node(Greeter):
         if self._transport is not None:
             replica.membership.why_unreached = self._transport.problem
         replica.checkpoints.on_written = self._on_checkpoint_written
-        if (collector := self._collector) is not None:
+        if (gc_tuner := self._gc_tuner) is not None:
             apply_s = replica.apply_s
-            replica.on_periodic_check = lambda: collector.check(apply_s.total)
+            replica.on_periodic_check = lambda: gc_tuner.check(apply_s.total)
 
         self._follow_members()
         if self._transport is not None:
@@ -871,15 +871,15 @@ class Node(Greeter):
             self._listener.on_leader(leader)
 
     def on_installed(self) -> None:
-        if self._collector is not None:
-            self._collector.freeze()
+        if self._gc_tuner is not None:
+            self._gc_tuner.freeze()
         if self._listener is not None:
             self._listener.on_installed()
 
     def _on_checkpoint_written(self) -> None:
         self.replica.on_checkpoint_written()
-        if self._collector is not None:
-            self._collector.freeze()
+        if self._gc_tuner is not None:
+            self._gc_tuner.freeze()
 
     def on_failure(self, error: Exception) -> None:
         if isinstance(error, RemovedError):

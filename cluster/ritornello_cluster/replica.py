@@ -222,7 +222,7 @@ class Replica:
         self.queue.begin_read_index = self._begin_read_index
 
         timeout_s = 2 * settings.consensus.election_timeout_max_ms / 1000
-        self.handovers = LeadershipTransfer(
+        self.leadership_transfer = LeadershipTransfer(
             self.member,
             host,
             stall_s=timeout_s,
@@ -248,9 +248,9 @@ class Replica:
         )
 
         self._history = history
-        self._copying: Backfill | None = None
+        self._backfill: Backfill | None = None
         if history is not None:
-            self._copying = Backfill(history, host, self.member.send, incarnation)
+            self._backfill = Backfill(history, host, self.member.send, incarnation)
             self.checkpoints.sync_history = history.sync
 
         # Progress through the log
@@ -337,7 +337,7 @@ class Replica:
             self._check_timer.cancel()
 
         self.member.stop()
-        self.handovers.stop()
+        self.leadership_transfer.stop()
         self.checkpoints.stop()
         self.snapshots.stop()
         self.queue.fail(reason)
@@ -382,7 +382,7 @@ class Replica:
 
     def transfer(self, timeout_s: float, then: Callable[[bool], object], to: str = "") -> None:
         """Transfer leadership, see `LeadershipTransfer.transfer`."""
-        self.handovers.transfer(timeout_s, then, to)
+        self.leadership_transfer.transfer(timeout_s, then, to)
 
     # Network
 
@@ -409,9 +409,9 @@ class Replica:
         )
         if peer == self.member.leader:
             self.queue.restart()
-        if self._copying is not None:
+        if self._backfill is not None:
             is_standby = introduction.is_standby or peer in self.member.standbys
-            self._copying.connected(peer, introduction.level, is_standby=is_standby)
+            self._backfill.connected(peer, introduction.level, is_standby=is_standby)
 
     def on_disconnected(self, peer: str) -> None:
         self._streams.pop(peer, None)
@@ -420,8 +420,8 @@ class Replica:
         self.snapshots.on_disconnected(peer)
         self.membership.on_disconnected(peer)
         self.member.on_disconnected(peer)
-        if self._copying is not None:
-            self._copying.disconnected(peer)
+        if self._backfill is not None:
+            self._backfill.disconnected(peer)
 
     def receive(self, peer: str, payload: bytes | memoryview) -> None:
         """Handle a message. Raises `MalformedMessageError` before any change."""
@@ -432,7 +432,7 @@ class Replica:
 
     def is_open(self) -> bool:
         if self.is_leader:
-            return self.handovers.is_admitting
+            return self.leadership_transfer.is_admitting
         leader = self.member.leader
         return self.is_ready and leader is not None and self._network.is_connected(leader)
 
@@ -460,7 +460,7 @@ class Replica:
         log = self.member.log
         checkpoint = self._settings.checkpoint
         is_full = log.size_bytes >= 2 * max(checkpoint.log_bytes, checkpoint.log_bytes_max)
-        if is_full or not self.handovers.is_admitting:
+        if is_full or not self.leadership_transfer.is_admitting:
             return False
 
         # The log's total size is cheap to read, so add up the uncommitted entries only if that
@@ -518,7 +518,7 @@ class Replica:
             self.snapshots.end_sending()
             self._streams.clear()
 
-        self.handovers.is_admitting = True
+        self.leadership_transfer.is_admitting = True
         self._read_index.abort()
         self.queue.restart()
         self._check_ready()
@@ -551,9 +551,9 @@ class Replica:
             case messages.SnapshotInstalled():
                 self.snapshots.on_installed(peer, message)
             case messages.TransferLeadership():
-                self.handovers.on_request(peer, message)
+                self.leadership_transfer.on_request(peer, message)
             case messages.TransferLeadershipRefused():
-                self.handovers.on_refused(message)
+                self.leadership_transfer.on_refused(message)
             case messages.ClockSample():
                 self.clock.add_reading(peer, message.wall_ms)
             case messages.StatusReport():
@@ -568,8 +568,8 @@ class Replica:
             case messages.MemberChangeAnswered():
                 self.membership.on_answer(message)
             case messages.HistoryWanted() | messages.HistoryPiece():
-                if self._copying is not None:
-                    self._copying.receive(peer, message)
+                if self._backfill is not None:
+                    self._backfill.receive(peer, message)
             case _:
                 raise MalformedMessageError(f"{type(message).__name__} is not handled")
 
@@ -963,9 +963,9 @@ class Replica:
         self.standby_lags.check(self._host.time())
         self.snapshots.check()
         self.checkpoints.check()
-        if self._history is not None and self._copying is not None:
+        if self._history is not None and self._backfill is not None:
             self._history.check()
-            self._copying.check()
+            self._backfill.check()
 
         self._report_clients()
         self.on_periodic_check()

@@ -184,7 +184,7 @@ class Durability(BaseDurabilityCapability[D]):
             return None
         counts = _AGENT_RUNS.setdefault(task.activation, Counter())
         counts[task.path] += 1
-        view = task.activation.world.view
+        view = task.activation.run_backend.view
         journal = task.activation.journal
         run = view.id, view.created_ms, journal.call.at, journal.anew
         return str(uuid5(NAMESPACE_OID, repr((*run, task.path, counts[task.path]))))

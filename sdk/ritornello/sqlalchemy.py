@@ -61,12 +61,12 @@ class Outbox:
         self._app = app
         self._engine = engine.sync_engine if isinstance(engine, AsyncEngine) else engine
         self._table = _table_in(metadata)
-        self._courier = RelayScheduler(
+        self._relay_scheduler = RelayScheduler(
             app, partial(_Table, self._table, self._engine), _TEST_ADVICE
         )
         # Whether each session or connection has written a row since its last transaction ended.
         self._has_rows: WeakKeyDictionary[Session | Connection, bool] = WeakKeyDictionary()
-        app.add_hooks(self._courier)
+        app.add_hooks(self._relay_scheduler)
 
     def start_on_commit(
         self,
@@ -110,7 +110,7 @@ class Outbox:
 
     def close(self) -> None:
         """Close the outbox's own connection now, instead of after some idle seconds."""
-        self._courier.stop()
+        self._relay_scheduler.stop()
 
     def _add(self, session: Session | Connection, row: Row) -> None:
         insert = self._table.insert()
@@ -119,7 +119,7 @@ class Outbox:
 
         used = _place_of(self._table, connection)
         polled = _place_of(self._table, self._engine)
-        is_test = self._courier.is_test  # a test may have a database of its own
+        is_test = self._relay_scheduler.is_test  # a test may have a database of its own
         if used != polled and not is_test:
             raise ValueError(
                 f"the transaction is in {used}, but workers look for runs in {polled}: make an "
@@ -127,7 +127,7 @@ class Outbox:
             )
         if not is_test and not _schema_of(self._table, connection):
             database = self._engine.url.database
-            self._courier.schemas.check(
+            self._relay_scheduler.schemas.check(
                 connection.dialect.name, database, partial(_scalar, connection)
             )
 
@@ -149,22 +149,22 @@ class Outbox:
         if transaction.parent is not None or not self._has_rows[session]:
             return
         self._has_rows[session] = False
-        if self._courier.is_test:
+        if self._relay_scheduler.is_test:
             bind = session.get_bind(clause=self._table.insert())
-            self._courier.relay_now(_Table(self._table, bind))
+            self._relay_scheduler.relay_now(_Table(self._table, bind))
         else:
-            self._courier.wake()
+            self._relay_scheduler.wake()
 
     def _on_commit(self, connection: Connection) -> None:
         """Called before the commit, because a connection has no event after it."""
         if not self._has_rows[connection]:
             return
         self._has_rows[connection] = False
-        if self._courier.is_test:
+        if self._relay_scheduler.is_test:
             connection.exec_driver_sql("COMMIT")  # a run must see the transaction's changes
-            self._courier.relay_now(_Table(self._table, connection))
+            self._relay_scheduler.relay_now(_Table(self._table, connection))
         else:
-            self._courier.wake(is_early=True)
+            self._relay_scheduler.wake(is_early=True)
 
 
 def _scalar(connection: Connection, query: str) -> str | None:

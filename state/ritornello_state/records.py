@@ -121,6 +121,7 @@ class Theme(Record):
         "grouped",
         "groups",
         "history",
+        "id_index",
         "keep_ms",
         "keys",
         "packed_groups",
@@ -128,7 +129,6 @@ class Theme(Record):
         "paused",
         "policy",
         "ready",
-        "roll",
         "served",
         "size_bytes",
         "started_us",
@@ -177,7 +177,7 @@ class Theme(Record):
 
         self.history = 0  # a `History`, from the policy or the deciding declaration
         self.keep_ms = 0  # copied from the deciding declaration
-        self.roll = IdIndex()  # ids of the theme's sessions, and of some removed sessions
+        self.id_index = IdIndex()  # ids of the theme's sessions, and of some removed sessions
 
     def group_of(self, session_id: int) -> str:
         """The name of a session's group, or empty."""
@@ -438,7 +438,7 @@ class Session(Record):
 
         self.created_ms = now_ms
         self.updated_ms = now_ms
-        self.place = now_ms << ID_BITS | session_id  # due time and id, for `Tables.sleeping`
+        self.place = now_ms << ID_BITS | session_id  # due time and id, for `Tables.due_index`
         self.touched_ms = now_ms  # time of the last operation while active
         self.history: tuple[HistoryEntry, ...] = ()
 

@@ -3,7 +3,7 @@
 The results of `StateMachine.apply` depend only on the state and the batch. Two machines that
 applied the same batches in the same order have the same state, the same results and equal digests.
 This module decodes batches, recognises repeated ones, and calls the method for each operation.
-These methods are in `session_operations`, `upkeep` and `declaring`.
+These methods are in `session_operations`, `admin_operations` and `worker_operations`.
 """
 
 from collections.abc import Callable, Container, Iterable, Iterator, Mapping, Sequence
@@ -163,10 +163,10 @@ class StateMachine:
         self._tables = tables
         executor = SessionOperations(tables)
         self._executor = executor
-        upkeep = AdminOperations(tables)
-        self._upkeep = upkeep
-        declaring = WorkerOperations(tables, upkeep)
-        self._declaring = declaring
+        admin_operations = AdminOperations(tables)
+        self._admin_operations = admin_operations
+        worker_operations = WorkerOperations(tables, admin_operations)
+        self._worker_operations = worker_operations
         # `Applied.runs` of the last batch, for the code that responds to its operations
         self.last_runs: tuple[Move | Ended, ...] = ()
 
@@ -202,34 +202,34 @@ class StateMachine:
         }
         repeatable: dict[type[Operation], Handler] = {
             **in_txn,
-            op.SetPolicy: upkeep.set_policy,
-            op.SetDefaults: upkeep.set_defaults,
-            op.ResetPolicy: upkeep.reset_policy,
-            op.Pause: upkeep.pause,
-            op.Resume: upkeep.resume,
+            op.SetPolicy: admin_operations.set_policy,
+            op.SetDefaults: admin_operations.set_defaults,
+            op.ResetPolicy: admin_operations.reset_policy,
+            op.Pause: admin_operations.pause,
+            op.Resume: admin_operations.resume,
             op.Txn: self._apply_txn,
             op.Abandon: partial(executor.remove, is_abandoned=True),
-            op.Declare: declaring.declare,
-            op.Renew: declaring.renew,
-            op.Leave: declaring.leave,
-            op.ForgetFunction: declaring.forget_function,
-            op.DeleteHistory: declaring.delete_history,
+            op.Declare: worker_operations.declare,
+            op.Renew: worker_operations.renew,
+            op.Leave: worker_operations.leave,
+            op.ForgetFunction: worker_operations.forget_function,
+            op.DeleteHistory: worker_operations.delete_history,
         }
         everything: dict[type[Operation], Handler] = {
             **repeatable,
             op.Tick: self._apply_tick,
-            op.Barrier: upkeep.barrier,
-            op.Heartbeat: upkeep.heartbeat,
+            op.Barrier: admin_operations.barrier,
+            op.Heartbeat: admin_operations.heartbeat,
             op.Idempotent: self._apply_idempotent,
             op.Signed: self._apply_signed,
             op.WithoutMessages: self._apply_without_messages,
-            op.SetLimits: upkeep.set_limits,
-            op.ForgetProposer: upkeep.forget_proposer,
+            op.SetLimits: admin_operations.set_limits,
+            op.ForgetProposer: admin_operations.forget_proposer,
             op.Release: executor.release,
             op.Claim: executor.claim,
             op.Erase: executor.erase,
             op.ShortenKeep: executor.shorten_keep,
-            op.NameTheme: upkeep.name_theme,
+            op.NameTheme: admin_operations.name_theme,
         }
         signable = {**repeatable, op.Idempotent: self._apply_idempotent}
 
@@ -298,16 +298,16 @@ class StateMachine:
 
         # Reset what the handlers know about the batch, and what they collect for it.
         executor = self._executor
-        upkeep = self._upkeep
+        admin_operations = self._admin_operations
         events: list[RawEvent] = []
         executor.events = events
-        upkeep.events = events
+        admin_operations.events = events
         executor.term = header.term
-        upkeep.term = header.term
+        admin_operations.term = header.term
         executor.handed_out = 0
         moved: list[int] = []
         executor.moved = moved
-        upkeep.proposer = header.proposer
+        admin_operations.proposer = header.proposer
         before_bytes = tables.total_bytes
 
         results: list[Result] = []
@@ -372,7 +372,7 @@ class StateMachine:
         # Up to level 4, the state's level can differ from the list's: see `Tables.level`.
         if tables.level < min(members.level, LIMITS_LEVEL):
             if tables.level == FUNCTIONS_LEVEL:
-                self._upkeep.use_exponential_backoff()
+                self._admin_operations.use_exponential_backoff()
             tables.level = LIMITS_LEVEL
         if members.level >= DEFAULTS_LEVEL:
             tables.level = max(tables.level, min(members.level, LEVEL))
@@ -383,7 +383,7 @@ class StateMachine:
         return Applied(index, ())
 
     def _apply_tick(self, operation: tuple[Any, ...]) -> int:
-        now_ms = self._declaring.tick(operation)
+        now_ms = self._worker_operations.tick(operation)
         self._executor.expire_parked()
         return now_ms
 
@@ -405,12 +405,12 @@ class StateMachine:
 
         executor.last_before_txn = tables.last_session_id
         scalars = tables.scalars()
-        undos = tables.ledger.begin()
+        undos = tables.change_tracker.begin()
 
         try:
             results = self._perform_all(operations)
         except Refused:
-            tables.ledger.end()
+            tables.change_tracker.end()
             tables.undo(undos, scalars)
             del executor.events[event_count:]
             del executor.ended[end_count:]
@@ -421,7 +421,7 @@ class StateMachine:
             executor.handed_out = handed_out
             raise
 
-        tables.ledger.end()
+        tables.change_tracker.end()
         executor.settle_messages()
         return Done(tuple(results))
 
@@ -548,7 +548,7 @@ class StateMachine:
             raise Refused(LimitExceeded("proposers", len(windows) + 1, bound))
         window = Window(proposer, incarnation)
         windows[proposer] = window
-        self._tables.ledger.on_created(window)
+        self._tables.change_tracker.on_created(window)
         return window
 
     # Reading. These methods may return records of the state, not copies. Use them only until the
@@ -733,7 +733,7 @@ class StateMachine:
         if theme is None:
             return [], None
 
-        ids = theme.roll.after(after, count)
+        ids = theme.id_index.after(after, count)
         candidates = [self._tables.session_in(session_id, phases) for session_id in ids]
         sessions = [session for session in candidates if session is not None]
         return sessions, ids[-1] if len(ids) == count else None
@@ -744,7 +744,7 @@ class StateMachine:
         Some may belong to removed sessions. At the end of the list, there are fewer than `count`.
         """
         theme = self._tables.themes.get(theme_id)
-        return [] if theme is None else theme.roll.before(before, count)
+        return [] if theme is None else theme.id_index.before(before, count)
 
     def theme(self, theme_id: int) -> Theme | None:
         """The theme with this id, if it has sessions or its own policy."""
@@ -832,7 +832,7 @@ class StateMachine:
     @property
     def next_due_ms(self) -> int | None:
         """When the next stored session is due; in the past if the last Tick left due sessions."""
-        first = self._tables.sleeping.first()
+        first = self._tables.due_index.first()
         return None if first is None or first >> ID_BITS == HELD_MS else first >> ID_BITS
 
     @property
@@ -873,19 +873,19 @@ class StateMachine:
         last call.
         """
         meta = layout.digest_of(self._meta())
-        return (self._tables.ledger.digest() + meta) & layout.DIGEST_MASK
+        return (self._tables.change_tracker.digest() + meta) & layout.DIGEST_MASK
 
     @property
     def change_count(self) -> int:
         """The number of records that `capture_changes` would write or delete."""
-        return self._tables.ledger.change_count
+        return self._tables.change_tracker.change_count
 
     def capture_changes(self) -> Capture:
         """Capture the changes since the last call, to be read in pieces.
 
         Raises RuntimeError while another capture is unfinished.
         """
-        return self._tables.ledger.capture(self._meta())
+        return self._tables.change_tracker.capture(self._meta())
 
     def capture_everything(self) -> Capture:
         """Capture the whole state, to be read in pieces and loaded on another node.
@@ -893,7 +893,7 @@ class StateMachine:
         This does not affect the next `capture_changes`. Raises RuntimeError while another capture
         is unfinished.
         """
-        return self._tables.ledger.capture(self._meta(), self._tables.everything())
+        return self._tables.change_tracker.capture(self._meta(), self._tables.everything())
 
     def pack(self, count: int) -> bool:
         """Free memory after `Capture.commit`, for up to `count` records: see `packing`.

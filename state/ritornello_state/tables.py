@@ -4,7 +4,7 @@
 `leave` removes it from there. All indexes are derived from the records and the clock. So loading a
 checkpoint rebuilds the indexes, and a rollback restores them, with the same calls.
 
-A stored session is in `sleeping`, ordered by due time and id. When it is due, a Tick moves it to
+A stored session is in `due_index`, ordered by due time and id. When it is due, a Tick moves it to
 the queue of its theme, ordered by priority, due time and id. The *horizon* is the due time and id
 up to which Ticks have done this: sessions up to it are ready, later ones are not. One Tick moves
 only a limited number of sessions, so the horizon may be behind the clock. The horizon is part of
@@ -111,7 +111,7 @@ class Tables:
 
     def __init__(self, limits: Limits) -> None:
         self.limits = limits
-        self.ledger = ChangeTracker()
+        self.change_tracker = ChangeTracker()
 
         self.applied_index = 0
         self.term = 0
@@ -162,7 +162,7 @@ class Tables:
         # The number of notices, by session id; never 0
         self.notices: ShardedDict[int, int] = ShardedDict()
 
-        self.sleeping = DueIndex()
+        self.due_index = DueIndex()
         self.throttled = OrderedInts()  # throttled_until_ms << 32 | theme id
         self.expiring = OrderedInts()  # expiry of the first parked session << 32 | theme id
         self.leases = LeaseCalendar(self.unpacked.get, self.consumers.get)
@@ -298,7 +298,7 @@ class Tables:
             raise KeyError(session_id)
         session = self.unpack(session_id, packed)
         self.unpacked[session_id] = session
-        self.ledger.on_unpacked(session)
+        self.change_tracker.on_unpacked(session)
 
         theme = session.theme
         if session.key is not None and packing.phase_of(packed) is DONE:
@@ -306,7 +306,7 @@ class Tables:
             theme.keys.put(session.key, session_id)
         group_name = theme.packed_groups.pop(session_id)
         if group_name is not None:
-            self.ledger.on_rebuilt(self.add_group(session, group_name.decode()))
+            self.change_tracker.on_rebuilt(self.add_group(session, group_name.decode()))
         return session
 
     def unpack(self, session_id: int, packed: bytes) -> Session:
@@ -328,7 +328,7 @@ class Tables:
 
         Returns whether another call may find more.
         """
-        settled = self.ledger.take_unchanged(count)
+        settled = self.change_tracker.take_unchanged(count)
         for record in settled or ():
             if isinstance(record, Deletion):
                 self.deletions.pack(record)
@@ -339,7 +339,7 @@ class Tables:
                 and self.unpacked.get(record.session_id) is record  # not removed or packed
             ):
                 self._pack_session(record)
-        return settled is not None and bool(self.ledger.stored)
+        return settled is not None and bool(self.change_tracker.stored)
 
     def _pack_session(self, session: Session) -> None:
         """The reverse of `open_session`."""
@@ -362,14 +362,14 @@ class Tables:
 
     def keep(self, session: Session) -> None:
         """Add a new session. Its phase must already be set."""
-        self.ledger.on_created(session)
+        self.change_tracker.on_created(session)
         self._count(session)
-        session.theme.roll.append(session.session_id)
+        session.theme.id_index.append(session.session_id)
         self.enter(session)
 
     def drop(self, session: Session) -> None:
         """Remove a session and free its key."""
-        self.ledger.will_remove(session)
+        self.change_tracker.will_remove(session)
         self.leave(session)
         self._uncount(session)
         session.phase = NOTHING
@@ -459,11 +459,11 @@ class Tables:
                 self.awake.add(theme)
             elif session.phase is DONE:
                 self._count_result(session, 1)
-                self.sleeping.results.add(place)
+                self.due_index.results.add(place)
             else:
                 if session.phase is READY:
                     session.phase = STORED
-                self.sleeping.open.add(place)
+                self.due_index.open.add(place)
 
         theme.counts[session.phase] += 1
         if theme.grouped.size:
@@ -494,9 +494,9 @@ class Tables:
                 theme.ready.remove(session.priority << PRIORITY_SHIFT | place)
             elif phase is DONE:
                 self._count_result(session, -1)
-                self.sleeping.results.remove(place)
+                self.due_index.results.remove(place)
             else:
-                self.sleeping.open.remove(place)
+                self.due_index.open.remove(place)
 
     def enter_group(self, session: Session) -> None:
         """Add a session to the indexes of its group, if it has a group."""
@@ -577,7 +577,7 @@ class Tables:
         Sessions that are done are removed instead: they are due when their result expires.
         """
         end = self.now_ms << ID_BITS | ID_MASK
-        places = self.sleeping.pop_until(end, count)
+        places = self.due_index.pop_until(end, count)
         events = [self._wake_packed(place) or self._wake_unpacked(place) for place in places]
 
         # After a full page, more sessions may be due. So the horizon stops at the page's end.
@@ -612,11 +612,13 @@ class Tables:
             if self.links.holds(session.session_id):
                 self._hold(session)
                 return None
-            self.sleeping.results.add(place)  # `drop` expects the session in this index
+            self.due_index.results.add(place)  # `drop` expects the session in this index
             self.drop(session)
         else:
             if source is WAITING:
-                self.ledger.will_change(session)  # its phase in checkpoints changes to STORED
+                self.change_tracker.will_change(
+                    session
+                )  # its phase in checkpoints changes to STORED
             session.theme.counts[source] -= 1
             if session.theme.grouped.size:
                 self._leave_group(session)
@@ -629,10 +631,10 @@ class Tables:
     def _hold(self, session: Session) -> None:
         """Keep an expired result for a parent."""
         _TICK.check(DONE, DONE)
-        self.ledger.will_change(session)
+        self.change_tracker.will_change(session)
         self.expire_key(session)
         session.due_ms = HELD_MS
-        self.sleeping.results.add(session.place)
+        self.due_index.results.add(session.place)
 
     def add_chunk(self, session: Session, data: bytes) -> None:
         session.chunks.append(data)
@@ -643,7 +645,7 @@ class Tables:
         number = self.next_message(session.session_id)
         at_ms = self.now_ms if self.level >= LINKS_LEVEL else NEVER
         message = Message(session.session_id, number, name, data, at_ms)
-        self.ledger.on_created(message)
+        self.change_tracker.on_created(message)
         self.keep_message(session, message)
         return message.number
 
@@ -686,7 +688,7 @@ class Tables:
                 remaining.append(message)
                 continue
 
-            self.ledger.will_remove(message)
+            self.change_tracker.will_remove(message)
             self.resize(session, -message.size_bytes)
             if message.is_notice:
                 self._count_notice(session.session_id, -1)
@@ -728,14 +730,14 @@ class Tables:
 
     def add(self, record: Attached) -> None:
         """Add a new record. For a value, the caller changes the size of the session."""
-        self.ledger.on_created(record)
+        self.change_tracker.on_created(record)
         self.attach(record)
 
     def discard(self, record: Attached) -> None:
         """The reverse of `add`."""
         if isinstance(record, Deletion) and self.deletions.is_packed(record):
-            self.ledger.on_rebuilt(record)
-        self.ledger.will_remove(record)
+            self.change_tracker.on_rebuilt(record)
+        self.change_tracker.will_remove(record)
         self._detach(record)
 
     def attach(self, record: Attached) -> None:
@@ -936,7 +938,7 @@ class Tables:
             self.themes[theme_id] = theme
             if theme_id in self.functions:
                 self.follow_declaration(theme_id)
-            self.ledger.on_created(theme)
+            self.change_tracker.on_created(theme)
             self.idle[theme] = None
         return theme
 
@@ -1041,10 +1043,10 @@ class Tables:
         if consumer is None:
             consumer = Consumer(consumer_id, self.now_ms)
             self.consumers[consumer_id] = consumer
-            self.ledger.on_created(consumer)
+            self.change_tracker.on_created(consumer)
             self.idle[consumer] = None
         elif consumer.seen_ms != self.now_ms:
-            self.ledger.will_change(consumer)
+            self.change_tracker.will_change(consumer)
             consumer.seen_ms = self.now_ms
         return consumer
 
@@ -1060,26 +1062,26 @@ class Tables:
         """Store the results of a batch. Drops the oldest results if there are too many."""
         answers = Answers(window.proposer, sequence, results, failure)
         window.answers[sequence] = answers
-        self.ledger.on_created(answers)
+        self.change_tracker.on_created(answers)
         window.result_count += answers.weight
 
         limits = self.limits
         while len(window.answers) > limits.window_batches or (
             window.result_count > limits.window_results and len(window.answers) > 1
         ):
-            self.ledger.will_change(window)
+            self.change_tracker.will_change(window)
             window.floor += 1
             if window.floor not in window.answers:  # sequences can have gaps
                 window.floor = min(window.answers)
             oldest = window.answers.pop(window.floor)
             window.result_count -= oldest.weight
-            self.ledger.will_remove(oldest)
+            self.change_tracker.will_remove(oldest)
 
     def clear(self, window: Window, incarnation: int, floor: int) -> None:
         """Drop all results of a proposer, and start a new window."""
-        self.ledger.will_change(window)
+        self.change_tracker.will_change(window)
         for answers in window.answers.values():
-            self.ledger.will_remove(answers)
+            self.change_tracker.will_remove(answers)
         window.answers = {}
         window.result_count = 0
         window.incarnation = incarnation
@@ -1090,7 +1092,7 @@ class Tables:
     def keep_receipt(self, receipt: Receipt) -> None:
         """Add a receipt, or replace the earlier receipt with the same key."""
         self.drop_receipt(receipt.key)
-        self.ledger.on_created(receipt)
+        self.change_tracker.on_created(receipt)
         self.index(receipt)
 
     def drop_receipt(self, key: bytes) -> None:
@@ -1102,11 +1104,11 @@ class Tables:
             self.expiries.remove(receipt.expires_ms, key)
             if receipt.unused_id:
                 del self.unused[receipt.unused_id]
-            self.ledger.will_remove(receipt)
+            self.change_tracker.will_remove(receipt)
 
     def keep_until_expiry(self, receipt: Receipt) -> None:
         """Keep a key until it expires, because its request was repeated."""
-        self.ledger.will_change(receipt)
+        self.change_tracker.will_change(receipt)
         del self.unused[receipt.unused_id]
         receipt.unused_id = 0
 
@@ -1116,7 +1118,7 @@ class Tables:
         A caller that knows this epoch has received the response, and will not repeat the New.
         Transactions do not drop the key, because they may be rolled back.
         """
-        if epoch is not None and self.ledger.undo is None:
+        if epoch is not None and self.change_tracker.undo is None:
             key = self.unused.get(session.session_id)
             receipt = None if key is None else self.receipts.get(key)
             if receipt and isinstance(receipt.result, Created) and receipt.result.epoch == epoch:
@@ -1159,20 +1161,20 @@ class Tables:
             if isinstance(record, Theme):
                 is_idle = record.is_idle and record.policy == self.default_policy(record.theme_id)
                 if is_idle and self.themes.get(record.theme_id) is record:
-                    self.ledger.will_remove(record)
+                    self.change_tracker.will_remove(record)
                     del self.themes[record.theme_id]
                     to_tidy.pop(record, None)
                 else:
                     to_tidy[record] = None
             elif not record.population and self.consumers.get(record.consumer_id) is record:
-                self.ledger.will_remove(record)
+                self.change_tracker.will_remove(record)
                 self.leases.forget(record)
                 del self.consumers[record.consumer_id]
 
         self.idle.clear()
 
         for theme in to_tidy:
-            if theme.roll.tidy(theme.population, self.has_session):
+            if theme.id_index.tidy(theme.population, self.has_session):
                 self.to_tidy[theme] = None  # continue after the next batch
 
     def _forget_messages(self) -> None:
@@ -1181,7 +1183,7 @@ class Tables:
             session = self.session(session_id)
             if session is None or session.phase is DONE:
                 for message in self.messages.pop(session_id) or ():
-                    self.ledger.will_remove(message)
+                    self.change_tracker.will_remove(message)
                 self.notices.pop(session_id)
         self.unneeded.clear()
 
@@ -1214,7 +1216,7 @@ class Tables:
             grouped = group.theme.grouped
             if not self.has_session(session_id) and grouped.get(session_id) is group:
                 grouped.pop(session_id)
-                self.ledger.will_remove(group)
+                self.change_tracker.will_remove(group)
 
             groups = group.theme.groups
             turn = groups.turns.get(group.name) if groups.turns.size else None
@@ -1240,7 +1242,7 @@ class Tables:
         # Take the sessions out of all indexes. They enter again once their fields are restored.
         for session in sessions:
             if oldest[session].before is None:
-                session.theme.roll.truncate(self.last_session_id)  # the id will be used again
+                session.theme.id_index.truncate(self.last_session_id)  # the id will be used again
             if session not in removed:
                 self.leave(session)
                 self._uncount(session)
@@ -1270,7 +1272,7 @@ class Tables:
             self.throttle(record)
         elif was_removed and isinstance(record, _ATTACHED):
             self.attach(record)
-        self.ledger.on_undone(undo, removed=was_removed)
+        self.change_tracker.on_undone(undo, removed=was_removed)
 
     def _forget(self, record: Record) -> None:
         """Undo the creation of a record. Sessions were already removed from their tables."""
@@ -1292,7 +1294,7 @@ class Tables:
         elif isinstance(record, _ATTACHED):
             self._detach(record)
 
-        self.ledger.will_remove(record)
+        self.change_tracker.will_remove(record)
 
     # The whole state
 
@@ -1353,8 +1355,8 @@ class Tables:
 
         A part refers only to earlier parts. So dropping the last one frees only a few objects.
         """
-        self.ledger.close()
-        parts: list[object] = [*self.packed.parts, *self.sleeping.parts]
+        self.change_tracker.close()
+        parts: list[object] = [*self.packed.parts, *self.due_index.parts]
         parts += [*self.messages.parts, *self.receipts.parts, *self.expiries.parts]
         parts += [*self.values.parts, *self.notices.parts, *self.links.parents.parts]
         parts += [*self.links.by_child.parts, *self.links.ordered.parts, *self.inboxes.parts]
@@ -1365,7 +1367,7 @@ class Tables:
 
         for theme in self.themes.values():
             if theme.population > _PART_SESSIONS:
-                parts += [*theme.keys.parts, *theme.roll.parts, *theme.ready.parts]
+                parts += [*theme.keys.parts, *theme.id_index.parts, *theme.ready.parts]
                 parts += [*theme.groups.by_name.parts, *theme.groups.places.parts]
                 parts += () if theme.groups.line is None else theme.groups.line.parts
                 parts += [*theme.parked.parts, *theme.groups.turns.parts]

@@ -276,13 +276,13 @@ def test_a_slow_follower_is_served_soon_after_its_leader_declined() -> None:
         assert slow.replica is not None
         slow.speed = DiskSpeed(0.3, 0.3, 0)
         cluster.run(2)
-        leader.handovers.is_admitting = False  # as during a leadership transfer
+        leader.leadership_transfer.is_admitting = False  # as during a leadership transfer
         answers: list[Result] = []
         resends = slow.replica.queue.resends
         slow.replica.queue.submit(encode(New(1)), answers.append, 30.0)
         cluster.run(1)
         assert slow.replica.queue.resends > resends, "the leader declined nothing"
-        leader.handovers.is_admitting = True
+        leader.leadership_transfer.is_admitting = True
         leader.queue.restart()
         assert not answers
         cluster.run(3)

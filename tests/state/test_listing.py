@@ -64,7 +64,7 @@ class RollMachine(RuleBasedStateMachine):
         self.patch.setattr(id_index, "_BLOCK_IDS", 3)
         self.patch.setattr(id_index, "_SPARE_IDS", 2)
         self.patch.setattr(id_index, "_TIDY_BLOCKS", 2)
-        self.roll = IdIndex()
+        self.id_index = IdIndex()
         self.known: list[int] = []
         self.gone: set[int] = set()
         self.last = 0
@@ -76,13 +76,13 @@ class RollMachine(RuleBasedStateMachine):
     def append(self, count: int, step: int) -> None:
         for _ in range(count):
             self.last += step
-            self.roll.append(self.last)
+            self.id_index.append(self.last)
             self.known.append(self.last)
 
     @rule(items=st.lists(st.integers(1, 60), unique=True, max_size=12))
     def add_all(self, items: list[int]) -> None:
         new = [item for item in items if item not in self.gone and item not in self.known]
-        self.roll.add_all(new)
+        self.id_index.add_all(new)
         self.known = sorted(self.known + new)
         self.last = max([self.last, *new])
 
@@ -96,43 +96,43 @@ class RollMachine(RuleBasedStateMachine):
     @rule(data=st.data())
     def cut(self, data: st.DataObject) -> None:
         self.last = data.draw(st.integers(max(0, self.last - 8), self.last))
-        self.roll.truncate(self.last)
+        self.id_index.truncate(self.last)
         self.known = [one for one in self.known if one <= self.last]
         self.gone = {one for one in self.gone if one <= self.last}
 
     @rule()
     def tidy(self) -> None:
-        before = len(self.roll)
-        is_more = self.roll.tidy(len(self.known), set(self.known).__contains__)
-        assert is_more == (len(self.roll) > 3 * len(self.known) + 2)
-        assert len(self.roll) <= before
+        before = len(self.id_index)
+        is_more = self.id_index.tidy(len(self.known), set(self.known).__contains__)
+        assert is_more == (len(self.id_index) > 3 * len(self.known) + 2)
+        assert len(self.id_index) <= before
 
     @rule()
     def tidy_to_the_end(self) -> None:
-        for _ in range(len(self.roll) + 2):
-            if not self.roll.tidy(len(self.known), set(self.known).__contains__):
+        for _ in range(len(self.id_index) + 2):
+            if not self.id_index.tidy(len(self.known), set(self.known).__contains__):
                 break
-        assert len(self.roll) <= 3 * len(self.known) + 2
+        assert len(self.id_index) <= 3 * len(self.known) + 2
 
     @rule(page=st.integers(1, 10))
     def read(self, page: int) -> None:
         found: list[int] = []
         while True:
-            part = self.roll.after(found[-1] if found else 0, page)
+            part = self.id_index.after(found[-1] if found else 0, page)
             found += part
             if len(part) < page:
                 break
         assert found == sorted(set(found))
-        assert len(found) == len(self.roll)
+        assert len(found) == len(self.id_index)
         assert [one for one in found if one in self.known] == self.known
         assert set(found) <= {*self.known, *self.gone}
 
     @rule(start=st.integers(0, 80), page=st.integers(0, 10))
     def read_from(self, start: int, page: int) -> None:
-        everything_above = [one for one in self.roll.after(0, 10_000) if one > start]
-        assert self.roll.after(start, page) == everything_above[:page]
-        everything_below = [one for one in self.roll.after(0, 10_000) if one < start]
-        assert self.roll.before(start, page) == everything_below[::-1][:page]
+        everything_above = [one for one in self.id_index.after(0, 10_000) if one > start]
+        assert self.id_index.after(start, page) == everything_above[:page]
+        everything_below = [one for one in self.id_index.after(0, 10_000) if one < start]
+        assert self.id_index.before(start, page) == everything_below[::-1][:page]
 
 
 TestRoll = pytest.mark.slow(RollMachine.TestCase)
@@ -203,7 +203,7 @@ def test_lists_are_correct_if_sessions_are_loaded_in_any_order(block_ids: int) -
 def removed_ids(machine: StateMachine) -> int:
     """The number of ids of removed sessions that the roll still has."""
     theme = machine.theme(THEME)
-    return 0 if theme is None else len(theme.roll) - theme.population
+    return 0 if theme is None else len(theme.id_index) - theme.population
 
 
 def test_ids_of_removed_sessions_are_dropped() -> None:

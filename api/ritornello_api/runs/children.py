@@ -61,7 +61,7 @@ class Children:
 
     async def _read_theme(self, theme_id: int, after: int, until: int) -> None:
         while (theme := self._gateway.state.theme(theme_id)) is not None:
-            ids = [id for id in theme.roll.after(after, _TURN_IDS) if id <= until]
+            ids = [id for id in theme.id_index.after(after, _TURN_IDS) if id <= until]
             for session in filter(None, map(self._gateway.state.session, ids)):
                 self._add(session)
             await asyncio.sleep(0)

@@ -141,7 +141,7 @@ def ids_of(gateway: Gateway, theme_id: int, query: Query) -> Iterator[Sequence[i
         theme = gateway.state.theme(theme_id)
         if theme is None or not query.may_match(theme):
             return
-        ids = theme.roll.after(ids[-1], TURN_IDS)
+        ids = theme.id_index.after(ids[-1], TURN_IDS)
         if not ids:
             return
         yield ids
@@ -244,7 +244,7 @@ class _Collector:
             if self._offer(session) and self.is_full:
                 is_last = after is None and number == len(sessions)
                 return None if is_last else ListPosition(place.theme, session.session_id)
-        self._count(min(len(theme.roll), TURN_IDS))
+        self._count(min(len(theme.id_index), TURN_IDS))
         return None if after is None else ListPosition(place.theme, after)
 
     def _read_held(self, machine: State, place: ListPosition) -> ListPosition | None:

@@ -172,7 +172,7 @@ class Connection:
         receive = self._socket.receive
         consumer = self._consumer
         service = self._service
-        outbox = self._out
+        send_queue = self._out
         metrics = self._metrics
         frame_type = WSMsgType.TEXT if self._codec.is_text else WSMsgType.BINARY
         requests_max = self._settings.websocket_requests_in_flight
@@ -201,7 +201,8 @@ class Connection:
                 metrics.bytes_in += len(message.data)
                 for request in requests:
                     while (
-                        service.in_flight >= requests_max or outbox.session_bytes > unread_bytes_max
+                        service.in_flight >= requests_max
+                        or send_queue.session_bytes > unread_bytes_max
                     ):
                         await self._wait_for_capacity()
                     service.handle(request)
@@ -332,12 +333,12 @@ class Connection:
     # Called by the consumer
 
     def liveness(self) -> Liveness:
-        outbox = self._out
-        if outbox.has_read:
+        send_queue = self._out
+        if send_queue.has_read:
             return Liveness.ALIVE
-        if outbox.is_blocked or not self._is_pinged:
+        if send_queue.is_blocked or not self._is_pinged:
             return Liveness.UNKNOWN  # no ping was sent; the outbox detects a stuck client
-        if self._is_reading_paused and outbox.has_received:
+        if self._is_reading_paused and send_queue.has_received:
             return Liveness.ALIVE  # the pong may have arrived, but reading is paused
         return Liveness.SILENT
 

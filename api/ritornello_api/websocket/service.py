@@ -97,7 +97,7 @@ class Service:
         self,
         front: FrontEnd,
         consumer: ConsumerOperator,
-        outbox: SendQueue,
+        send_queue: SendQueue,
         principal: Principal,
         actor: Actor,
         on_checked: Callable[[], None],
@@ -108,7 +108,7 @@ class Service:
         self._consumers = front.consumers
         self._budget = front.budget
         self._consumer = consumer
-        self._out = outbox
+        self._out = send_queue
 
         self.principal = principal
         self.actor = actor  # The audit log reads `actor` and `consumer`.

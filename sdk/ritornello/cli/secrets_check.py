@@ -81,10 +81,10 @@ class SecretsCheck:
             if searched.read or searched.problems or name in self._definitions:
                 yield searched
 
-    def _search_outbox(self, courier: RelayScheduler, functions: Sequence[str]) -> Searched:
+    def _search_outbox(self, relay_scheduler: RelayScheduler, functions: Sequence[str]) -> Searched:
         searched = Searched(name=TABLE)
         try:
-            rows = courier.rows()
+            rows = relay_scheduler.rows()
         except Exception as error:  # noqa: BLE001 - each database driver has its own errors
             why = summary_of(error).partition("\n")[0]
             searched.problems.append(Problem(id=TABLE, key=None, is_certain=False, why=why))

@@ -119,7 +119,7 @@ class Consumer:
     _last_suspend_s: float = 0.0  # the length of the last suspend
 
     _is_closed: bool = False
-    _turns: RequestOrder = field(init=False)
+    _request_order: RequestOrder = field(init=False)
     leases: Leases = field(init=False)
     slots: Slots = field(init=False)
     credit: Credit = field(init=False)
@@ -128,7 +128,7 @@ class Consumer:
     def __post_init__(self) -> None:
         self._noted_s = self.now()
         self._suspended_s = self.suspended()
-        self._turns = RequestOrder(self)
+        self._request_order = RequestOrder(self)
         self.leases = Leases(self.held, self._send_first, self.now)
         self.slots = Slots(self._start_work)
         self.credit = Credit(self.slots, self._send_first, self.try_later)
@@ -157,7 +157,7 @@ class Consumer:
                 return
             for held in request.held:
                 held.moved_s = self.now()
-            error = self._turns.ask(request)
+            error = self._request_order.ask(request)
 
         if error is not None:
             count_failure(request)
@@ -190,7 +190,7 @@ class Consumer:
         self._open_requests.discard(request)
         request.is_over = True
         if was_open and request.held and not request.may_be_done:
-            self._turns.withdraw(request)
+            self._request_order.withdraw(request)
 
         if request.op == "resume":
             self._on_resume_ended(request)
@@ -235,7 +235,7 @@ class Consumer:
         for request in list(self._open_requests):
             self.answer(request, ClientClosed("the client was closed", outcome=request.outcome))
         for held in list(self.held.values()):
-            self._turns.lose(held, held.lost("closed", "the client was closed"))
+            self._request_order.lose(held, held.lost("closed", "the client was closed"))
         self._end_stays(FOREVER)
 
         self._retries.clear()
@@ -386,7 +386,7 @@ class Consumer:
         """Give up all sessions, because the next cluster may use their ids for other sessions."""
         detail = "the client has connected to another cluster, which does not have this session"
         for held in list(self.held.values()):
-            self._turns.lose(held, held.lost("unknown", detail))
+            self._request_order.lose(held, held.lost("unknown", detail))
         self._end_stays(FOREVER)
 
     def end_connection(self, why: str) -> None:
@@ -412,7 +412,7 @@ class Consumer:
             request.doubts += 1
             self._note_claims(request)
             if request.held and request.is_once:
-                self._turns.fail(request, _not_answered(why))
+                self._request_order.fail(request, _not_answered(why))
             if request.held or request.is_over or request.is_own:
                 continue
             if not request.is_once and self.options.retries:
@@ -427,7 +427,7 @@ class Consumer:
         self._ready_requests = deque((*to_repeat, *waiting))
 
         for held in self.held.values():
-            self._turns.recall(held)
+            self._request_order.recall(held)
 
     def _note_claims(self, request: Request) -> None:
         """Record that an unanswered request may still resume its sessions."""
@@ -448,7 +448,7 @@ class Consumer:
                 if request.may_be_done:
                     continue
                 if request.held and not request.is_unconditional:
-                    self._turns.refuse(request, error)
+                    self._request_order.refuse(request, error)
                 else:
                     self.answer(request, error)
 
@@ -493,7 +493,7 @@ class Consumer:
 
             # If the cluster may have forgotten the idempotency key, a repeat could be done twice.
             if request.doubts and now_s >= request.known_until_s:
-                fail = self._turns.fail if request.held else self.answer
+                fail = self._request_order.fail if request.held else self.answer
                 fail(request, _not_answered("it is too late to repeat the request"))
                 continue
 
@@ -660,7 +660,7 @@ class Consumer:
             request.results = frames.results_of(message.results)
 
         if request.held:
-            self._turns.on_succeeded(request, message)
+            self._request_order.on_succeeded(request, message)
             if request.op in _CLAIMING:
                 self._check_claims(request)
         elif request.is_own:
@@ -707,7 +707,7 @@ class Consumer:
         if request.is_own:
             request.done(error)
         elif request.held:
-            self._turns.on_failed(request, error)
+            self._request_order.on_failed(request, error)
         elif request.op == "follow" and error.code == "overloaded" and self._has_all_followers():
             self.answer(request, _too_many_followers())
         elif self.may_try_again(request, error):
@@ -790,7 +790,7 @@ class Consumer:
     def check_verdict(self, request: Request) -> None:
         """Read the session of a verdict, to find out whether the verdict was done."""
         fields = {"op": "get", "id": request.held[0].id}
-        self.ask(Request(fields, FOREVER, partial(self._turns.on_verdict_checked, request)))
+        self.ask(Request(fields, FOREVER, partial(self._request_order.on_verdict_checked, request)))
 
     def _check_deadlines(self, now_s: float) -> None:
         """Handle the requests that have reached their deadlines."""
@@ -798,7 +798,7 @@ class Consumer:
             if request.is_over:
                 continue
             if request.held:
-                self._turns.on_late(request)
+                self._request_order.on_late(request)
             else:
                 self.answer(request, self.too_late(request))
         self._soonest_s = min(
@@ -860,7 +860,7 @@ class Consumer:
         held.lasts_until(since_s + lease_s)
         if not lease_s:
             detail = "this idempotency key was used before, and its session is no longer held"
-            self._turns.lose(held, held.lost("unknown", detail))
+            self._request_order.lose(held, held.lost("unknown", detail))
             return held
         return self._add_held(held)
 
@@ -880,11 +880,13 @@ class Consumer:
             if old.epoch == held.epoch:
                 return old
             if old.epoch > held.epoch:  # answers can arrive out of order
-                self._turns.lose(
+                self._request_order.lose(
                     held, held.lost("stale", "the session was lost before this answer came")
                 )
                 return held
-            self._turns.lose(old, old.lost("stale", "the session was lost, and handed out again"))
+            self._request_order.lose(
+                old, old.lost("stale", "the session was lost, and handed out again")
+            )
 
         self.held[held.id] = held
         self.leases.holds(held)
@@ -937,7 +939,7 @@ class Consumer:
             else:
                 detail = "the lease expired, because no heartbeat was answered in time"
                 presumed = held.presumed_loss
-                self._turns.lose(held, presumed or held.lost("stale", detail))
+                self._request_order.lose(held, presumed or held.lost("stale", detail))
                 if presumed is None:
                     self._reconnect_soon()
         self._expiring_s = min(self._expiring_s, next_s)
@@ -965,7 +967,7 @@ class Consumer:
         if not isinstance(answer, Message):
             if isinstance(answer, RequestError) and not answer.retryable:
                 for held in sessions:
-                    self._turns.on_over(held, answer)
+                    self._request_order.on_over(held, answer)
             else:
                 self.try_later(request)
             return
@@ -985,7 +987,7 @@ class Consumer:
             if result.error is None:
                 held.lasts_until(request.sent_s + held.lease_s)
                 held.note_mail()  # pushes may have been lost
-                self._turns.on_resumed(held, result.revision)
+                self._request_order.on_resumed(held, result.revision)
                 continue
 
             error = request_error(result.error)
@@ -994,7 +996,7 @@ class Consumer:
             if error.retryable or error.outcome is Outcome.UNKNOWN:
                 to_repeat.append(held)
             else:
-                self._turns.on_over(held, error)
+                self._request_order.on_over(held, error)
 
         if to_repeat:
             retry = self._resume_request(to_repeat)
@@ -1109,7 +1111,7 @@ class Consumer:
             return
         if current is None or not current.is_verdict or not current.doubts:
             detail = f"the session was taken away ({message.cause})"
-            self._turns.lose(held, held.lost(message.cause, detail))
+            self._request_order.lose(held, held.lost(message.cause, detail))
 
 
 def _add_revisions(request: Request) -> None:

@@ -71,12 +71,12 @@ class Outbox:
 
     def relay(self) -> None:
         """Start the runs of committed rows soon, or in a test at once. Not for users."""
-        courier = relay_scheduler_of(self._alias)
-        if courier.is_test:
+        relay_scheduler = relay_scheduler_of(self._alias)
+        if relay_scheduler.is_test:
             drop_rolled_back(connections[self._alias])  # a `TestCase` never commits
-            courier.relay_now(_Table(self._alias))
+            relay_scheduler.relay_now(_Table(self._alias))
         elif not is_testing():  # a thread would outlive the test, and keep its database in use
-            courier.wake()
+            relay_scheduler.wake()
 
 
 def _write(
@@ -89,11 +89,11 @@ def _write(
             f'add {alias!r} to the list RITORNELLO["OUTBOXES"], and migrate that database'
         )
     row = row_of(project_app(), function, args, kwargs)
-    courier = relay_scheduler_of(alias)
+    relay_scheduler = relay_scheduler_of(alias)
     connection = connections[alias]
-    if not courier.is_test and not is_testing():  # tests relay through their own connection
+    if not relay_scheduler.is_test and not is_testing():  # tests relay through their own connection
         database = connection.settings_dict["NAME"]
-        courier.schemas.check(connection.vendor, database, _Table(alias).scalar)
+        relay_scheduler.schemas.check(connection.vendor, database, _Table(alias).scalar)
     _rows(alias).create(**row._asdict())
     return row.uid
 

@@ -312,7 +312,7 @@ class App(AppBase):
         worker = self.worker(concurrency, background.OPTIONS)
 
         async def work() -> None:
-            if self.parts.rehearsal is None:  # a test has its own worker
+            if self.parts.test_environment is None:  # a test has its own worker
                 with background.watched(self.parts, self.parts.noun):
                     await worker.run()
 
@@ -386,7 +386,7 @@ async def _wait_for_choice(
     app: App, activation: Activation, number: int, until_ms: int | None
 ) -> str | None:
     """Wait for the answer to a question. After the timeout, close the question in a step."""
-    left_s = None if until_ms is None else max(until_ms - activation.world.now_ms, 0) / 1000
+    left_s = None if until_ms is None else max(until_ms - activation.run_backend.now_ms, 0) / 1000
     try:
         answer = await App.receive(app, questions.answer_name(number), left_s)
         if answer is not None:
@@ -394,7 +394,7 @@ async def _wait_for_choice(
         close = partial(open_questions.close, activation, number)
         return await as_step(activation.definition.access, questions.CLOSE, close, (number,))
     except (asyncio.CancelledError, Cancelled):
-        if activation.is_open and activation.order.failure is None:
+        if activation.is_open and activation.scheduler.failure is None:
             activation.questions.discard(number)
         raise
 
@@ -433,7 +433,7 @@ def add_async_work(worker: Worker, parts: AppParts) -> None:
 
 def _handler_for(definition: Definition, worker: Worker) -> Handle:
     async def handle(session: Session) -> Verdict | None:
-        world = run_backend_of(session, worker, definition.access.backend.rehearsal)
-        return await Attempt(definition, world, TaskActivation).work()
+        run_backend = run_backend_of(session, worker, definition.access.backend.test_environment)
+        return await Attempt(definition, run_backend, TaskActivation).work()
 
     return handle

@@ -123,7 +123,7 @@ class AppBase:
 
     def _cluster_time(self) -> datetime:
         work = current_step.get()
-        clock = self.parts if work is None else work.activation.world
+        clock = self.parts if work is None else work.activation.run_backend
         return datetime.fromtimestamp(clock.now_ms / 1000, UTC)
 
     def add_hooks(self, hooks: Hooks) -> None:
@@ -166,7 +166,7 @@ class AppBase:
         caller = current_step.get() or current.get()
         if caller is None:
             refuse_elsewhere()
-        return caller is None or caller.activation.order.patched(name)
+        return caller is None or caller.activation.scheduler.patched(name)
 
     def emit(self, chunk: Any) -> None:  # noqa: ANN401 - any value
         """Send live output to everybody who follows the run: see `Run.follow`.
@@ -178,8 +178,10 @@ class AppBase:
         sized_chunk = chunk_of(chunk)
         caller = current_step.get() or current.get()
         # Replayed code between steps sends nothing: an earlier activation may have sent the chunk.
-        if caller is not None and (caller is current_step.get() or caller.activation.order.is_new):
-            caller.activation.world.emit(sized_chunk)
+        if caller is not None and (
+            caller is current_step.get() or caller.activation.scheduler.is_new
+        ):
+            caller.activation.run_backend.emit(sized_chunk)
 
     def restart(self, *args: Any, **kwargs: Any) -> NoReturn:  # noqa: ANN401 - any arguments
         """Restart the current run with these arguments. Does not return.

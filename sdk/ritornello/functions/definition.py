@@ -49,7 +49,9 @@ class TaskRules(Protocol):
 
     def pause_s(self, failures: int) -> float | None: ...
 
-    async def timed_out(self, definition: "Definition", world: RunBackend, reason: str) -> None: ...
+    async def timed_out(
+        self, definition: "Definition", run_backend: RunBackend, reason: str
+    ) -> None: ...
 
 
 class Definition:
@@ -110,7 +112,7 @@ class Definition:
         self.is_async = inspect.iscoroutinefunction(call)
 
         self.attempts = attempts
-        self.allowance = RetryBudget(attempts, attempts, attempts)
+        self.retry_budget = RetryBudget(attempts, attempts, attempts)
         # A queue of tasks sets this. It maps a run's arguments to the definition of the run's task.
         self.for_run: Callable[..., Awaitable[Definition]] | None = None
         self.task: TaskRules | None = None  # set by `for_task`
@@ -182,8 +184,8 @@ class Definition:
     @property
     def schedule(self) -> Schedule | None:
         """The function's own schedule, unless a test has switched it off."""
-        rehearsal = self.access.backend.rehearsal
-        is_on = rehearsal is None or rehearsal.follows_schedule(self.name)
+        test_environment = self.access.backend.test_environment
+        is_on = test_environment is None or test_environment.follows_schedule(self.name)
         return self.own_schedule if is_on else None
 
     def _check_defaults(self) -> None:
@@ -232,7 +234,9 @@ class Definition:
         variant.task = task
         variant.package = task.package
         variant.attempts = task.attempts or self.attempts
-        variant.allowance = RetryBudget(task.attempts or 1, variant.attempts, same_death=deaths_max)
+        variant.retry_budget = RetryBudget(
+            task.attempts or 1, variant.attempts, same_death=deaths_max
+        )
         variant.final = self.final + task.final
         variant.timeout_s = task.timeout_s
         return variant
@@ -241,10 +245,10 @@ class Definition:
         """The pause after this many failures in a row. None if the theme's policy decides."""
         return None if self.task is None else self.task.pause_s(failures)
 
-    async def timed_out(self, world: RunBackend, reason: str) -> None:
+    async def timed_out(self, run_backend: RunBackend, reason: str) -> None:
         """Called before a run is given up after a timeout."""
         if self.task is not None:
-            await self.task.timed_out(self, world, reason)
+            await self.task.timed_out(self, run_backend, reason)
 
     @property
     def newest(self) -> "Definition":
@@ -310,14 +314,16 @@ class Definition:
 
     def _is_guard_due(self, what: str) -> bool:
         backend = self.access.backend
-        return backend.has_guard and (self.looks[what] < LOOKS_MAX or backend.rehearsal is not None)
+        return backend.has_guard and (
+            self.looks[what] < LOOKS_MAX or backend.test_environment is not None
+        )
 
     def _warn_of_loss(self, value: object, decoded: object, what: str) -> None:
         self.looks[what] += 1
         with suppress(Exception):  # the user's classes may raise anything
             if loss := loss_in(value, decoded):
                 text = f"{what}: {loss}"
-                is_test = self.access.backend.rehearsal is not None
+                is_test = self.access.backend.test_environment is not None
                 warn_once(text, text, self.origin.file, self.origin.line, is_test=is_test)
 
     def call_with(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Call:

@@ -91,9 +91,9 @@ class QueuedTask(ABC):
     async def on_last_timeout(self, held: "HeldRun", reason: str) -> None:
         """Called before the run is given up after a timeout."""
 
-    async def timed_out(self, definition: Definition, world: RunBackend, reason: str) -> None:
+    async def timed_out(self, definition: Definition, run_backend: RunBackend, reason: str) -> None:
         """Called by the definition. It hides the `RunBackend` from the subclass."""
-        await self.on_last_timeout(HeldRun(definition, world), reason)
+        await self.on_last_timeout(HeldRun(definition, run_backend), reason)
 
 
 def make_queue(queue: Definition, load: Callable[..., Awaitable[QueuedTask]]) -> None:
@@ -105,7 +105,7 @@ def make_queue(queue: Definition, load: Callable[..., Awaitable[QueuedTask]]) ->
 
     queue.for_run = for_run
     # This limit holds before the task's module is imported, because the import may kill workers.
-    queue.allowance = RetryBudget(same_death=_DEATHS_MAX)
+    queue.retry_budget = RetryBudget(same_death=_DEATHS_MAX)
 
 
 def allow_redefinition(definition: Definition) -> None:
@@ -165,21 +165,22 @@ def function_and_key() -> tuple[str, str]:
 class HeldRun:
     """The run of a task, while a worker holds it."""
 
-    def __init__(self, definition: Definition, world: RunBackend) -> None:
+    def __init__(self, definition: Definition, run_backend: RunBackend) -> None:
         self._definition = definition
-        self._world = world
+        self._run_backend = run_backend
         self.is_async = definition.is_async
-        self.is_real = isinstance(world, ClusterBackend)  # False if `ritornello check` replays it
+        # False if `ritornello check` replays it
+        self.is_real = isinstance(run_backend, ClusterBackend)
 
     @property
     def view(self) -> SessionView:
         """The run as it was when the worker got it."""
-        return self._world.view
+        return self._run_backend.view
 
     @property
     def worker(self) -> str:
         """The name of the worker. Read it before the task's first step."""
-        return self._world.worker
+        return self._run_backend.worker
 
     @property
     def now_ms(self) -> int:
@@ -194,12 +195,12 @@ class HeldRun:
     async def publish(self, name: str, data: bytes) -> None:
         """Publish a value. Unlike `App.publish`, this is no step."""
         with within(None):
-            await self._world.publish(name, data)
+            await self._run_backend.publish(name, data)
 
     def is_last_failure(self, error: Exception) -> bool:
         """Whether no attempt follows this error."""
         is_fatal = found_in(error, Park) is not None or is_final(error, self._definition.final)
-        return is_fatal or self._world.failures >= self._definition.attempts
+        return is_fatal or self._run_backend.failures >= self._definition.attempts
 
     def continues_attempt(self, counted_attempts: int) -> bool:
         """Whether the run only goes on after a wait, or was given back between two steps."""
@@ -215,7 +216,7 @@ class HeldRun:
         if any(shutdown.reason == TOLD_TO_STOP for shutdown in shutdowns):
             return False
 
-        ended_attempts = max(all_failures(history), self._world.failures - 1)
+        ended_attempts = max(all_failures(history), self._run_backend.failures - 1)
         return history[-1].cause == "shutdown" and counted_attempts > ended_attempts
 
 
@@ -226,7 +227,7 @@ class ActiveRun(HeldRun):
         caller = current.get()
         assert caller is not None  # noqa: S101 - narrows the type
         self._activation = caller.activation
-        super().__init__(self._activation.definition, self._activation.world)
+        super().__init__(self._activation.definition, self._activation.run_backend)
         self.task = self._definition.task
 
     @property
@@ -236,13 +237,13 @@ class ActiveRun(HeldRun):
     @property
     def is_over(self) -> bool:
         """Whether the activation has ended, whatever the task now returns or raises."""
-        return self._activation.order.end is not None or self._world.loss is not None
+        return self._activation.scheduler.end is not None or self._run_backend.loss is not None
 
     @property
     def ignored_error(self) -> Exception | None:
         """The error of a failed step that the task has ignored, if this ended the activation."""
-        end = self._activation.order.end
-        failed_step = self._activation.order.failure
+        end = self._activation.scheduler.end
+        failed_step = self._activation.scheduler.failure
         has_gone_on = failed_step is not None and end is failed_step.error
         return end if isinstance(end, Exception) and has_gone_on else None
 
@@ -252,11 +253,11 @@ class ActiveRun(HeldRun):
 
     def stay_during_timers(self) -> None:
         """Keep the run on its worker during an `asyncio.sleep` of any length."""
-        self._world.pace = self._world.pace._replace(lone_timer_ms=sys.maxsize)
+        self._run_backend.pace = self._run_backend.pace._replace(lone_timer_ms=sys.maxsize)
 
     def limit(self, seconds: float) -> None:
         """Take the run away from this worker after this time."""
-        self._world.limit(seconds)
+        self._run_backend.limit(seconds)
 
     def seed_for(self, call: bytes, count: int) -> bytes:
         """Bytes that identify a call of this run, and are the same in each attempt.
@@ -264,7 +265,7 @@ class ActiveRun(HeldRun):
         `count` tells equal calls apart: it is 1 for the first of them.
         """
         seed = msgspec.json.encode((self.view.id, self.view.created_ms, count)) + call
-        seal = self._world.seal
+        seal = self._run_backend.seal
         return seed if seal is None else seal.hashed("task", seed)
 
 

@@ -104,12 +104,12 @@ class Checker:
     async def _replay(self, view: SessionView, activate: Activate) -> Obstacle | None:
         definition = self._definition
         try:
-            world = _Replay(view)
-            journal = world.read_journal(definition.access.backend.secrets)
+            run_backend = _Replay(view)
+            journal = run_backend.read_journal(definition.access.backend.secrets)
             is_planned = journal.call.at is not None and not journal.has_begun
             if is_planned and definition.schedule is None:
                 return None  # this code has no schedule, so it will not begin the run
-            activation = activate(world, definition, journal)
+            activation = activate(run_backend, definition, journal)
             function = await function_of(activation)
         except Exception as error:  # noqa: BLE001 - a store for large values may raise anything
             is_certain = isinstance(error, TypeError | NoTask | SealBroken | SecretMissing)
@@ -136,7 +136,7 @@ class Checker:
 
 def _obstacle(activation: Activation, report: Report) -> Obstacle | None:
     definition = activation.definition
-    end = activation.order.end
+    end = activation.scheduler.end
     if isinstance(end, Store | Asleep):
         return _UNREACHED if activation.journal.unasked and end is _GOES_ON else None
     if end is not None:

@@ -39,7 +39,7 @@ def bind_call(call: Any, /, *args: Any, **kwargs: Any) -> partial[Any]:  # noqa:
 
 def check_timeout(task: Task | None, work: partial[Any]) -> None:
     """Park the run if a timeout could not interrupt this step."""
-    can_kill = task is not None and task.activation.world.can_kill
+    can_kill = task is not None and task.activation.run_backend.can_kill
     if not can_kill and not inspect.iscoroutinefunction(work.func):
         reason = (
             f"the step {name_of(work)} cannot have a timeout, because it is not an `async def`: "

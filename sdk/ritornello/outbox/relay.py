@@ -79,7 +79,7 @@ class Relay:
     def __init__(self, app: AppBase, table: Table) -> None:
         self._app = app
         self._table = table
-        self._marker = Marker(table, is_test=app.parts.rehearsal is not None)
+        self._marker = Marker(table, is_test=app.parts.test_environment is not None)
         self._just_deleted: set[str] = set()  # the last page that this drain has started
         self._place = "@" + sha256(f"{gethostname()} {table.place}".encode()).hexdigest()[:16]
         self._paused: dict[str, float] = {}  # when the pause of each function ends

@@ -40,7 +40,7 @@ class RelayScheduler(Hooks):
         self.schemas = Schemas(table)
         self._workers = 0
         self.forget_thread()
-        _couriers.add(self)
+        _relay_schedulers.add(self)
         app.parts.outbox_hint = lambda: f"{_WAITS}. {test_advice}" if self.is_test else _WAITS
 
     def forget_thread(self) -> None:
@@ -54,7 +54,7 @@ class RelayScheduler(Hooks):
     @property
     def is_test(self) -> bool:
         """Whether the test kit runs the app. Then use `relay_now`, so that tests need not wait."""
-        return self._app.parts.rehearsal is not None
+        return self._app.parts.test_environment is not None
 
     def relay_now(self, table: Table) -> None:
         """Relay in the caller's thread. The commit is over, so errors are only logged."""
@@ -199,16 +199,16 @@ def _complain(relay: Relay, error: Exception) -> None:
 
 
 def _after_fork() -> None:
-    for courier in _couriers:
-        courier.forget_thread()
+    for relay_scheduler in _relay_schedulers:
+        relay_scheduler.forget_thread()
 
 
 def _at_exit() -> None:
     """Stop all threads: Python 3.13.0 crashes at exit if one is in a greenlet of SQLAlchemy."""
-    for courier in [*_couriers]:
-        courier.stop()
+    for relay_scheduler in [*_relay_schedulers]:
+        relay_scheduler.stop()
 
 
-_couriers: WeakSet[RelayScheduler] = WeakSet()
+_relay_schedulers: WeakSet[RelayScheduler] = WeakSet()
 process.after_end.append(_at_exit)
 forks.resets.append(_after_fork)

@@ -145,7 +145,7 @@ class App(AppBase):
 
         def work() -> None:
             try:
-                if self.parts.rehearsal is None:  # a test has its own worker
+                if self.parts.test_environment is None:  # a test has its own worker
                     with background.watched(self.parts, self.parts.noun):
                         worker.run()
             except BaseException as error:  # noqa: BLE001 - raised in the caller
@@ -228,7 +228,7 @@ class FunctionWorker(WorkerShell[App]):
 
 def _handle(definition: Definition, worker: WorkerBase[Any, Any]) -> Handle:
     def handle(session: Session) -> Verdict | None:
-        world = run_backend_of(session, worker, definition.access.backend.rehearsal)
-        return run(Attempt(definition, world, ThreadActivation).work())
+        run_backend = run_backend_of(session, worker, definition.access.backend.test_environment)
+        return run(Attempt(definition, run_backend, ThreadActivation).work())
 
     return handle

@@ -37,7 +37,7 @@ class AdminOperations:
 
     def __init__(self, tables: Tables) -> None:
         self._tables = tables
-        self._ledger = tables.ledger
+        self._change_tracker = tables.change_tracker
         # Reset for each batch:
         self.events: list[RawEvent] = []
         self.term = 0
@@ -135,7 +135,7 @@ class AdminOperations:
 
         theme_name = ThemeName(theme_id, name)
         names[theme_id] = theme_name
-        self._ledger.on_created(theme_name)
+        self._change_tracker.on_created(theme_name)
         if self._tables.level >= LIMITS_LEVEL:
             self._use_exponential_backoff(theme_id)
 
@@ -178,7 +178,7 @@ class AdminOperations:
         """
         self._tables.check_theme(theme_id)
         theme = self._tables.open_theme(theme_id)
-        self._ledger.will_change(theme)
+        self._change_tracker.will_change(theme)
         self._tables.idle[theme] = None
         self._tables.awake.add(theme)
         self.events.append((_POLICY_CHANGED, 0, theme.theme_id, None, 0))

@@ -47,7 +47,7 @@ class Capacity:
             raise Refused(failure)
         if self.excess is not None:
             self._excess_percent = min(self._excess_percent, percent)
-        elif tables.ledger.undo is not None and _has_epoch(self.txn, _OF_HOLDERS):
+        elif tables.change_tracker.undo is not None and _has_epoch(self.txn, _OF_HOLDERS):
             self.excess = failure
             self._excess_percent = percent
         elif not has_headroom or size_bytes > self._holders_bound(limits.HOLDERS_PERCENT):

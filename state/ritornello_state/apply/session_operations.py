@@ -175,7 +175,7 @@ class SessionOperations:
 
     def __init__(self, tables: Tables) -> None:
         self._tables = tables
-        self._ledger = tables.ledger
+        self._change_tracker = tables.change_tracker
         self._unpacked = tables.unpacked
         self._links = tables.links
         self._functions = tables.functions
@@ -287,7 +287,7 @@ class SessionOperations:
             session.progress_ms = theme.policy.progress_ms
 
         if group:
-            self._ledger.on_created(tables.add_group(session, group))
+            self._change_tracker.on_created(tables.add_group(session, group))
         tables.keep(session)
         _NEW.check(NOTHING, session.phase)
 
@@ -299,7 +299,7 @@ class SessionOperations:
 
     def _is_for_open_run(self) -> bool:
         """Whether the current transaction links children, or gives up a run that it holds."""
-        if self._ledger.undo is None:
+        if self._change_tracker.undo is None:
             return False
 
         for operation in self.capacity.txn:
@@ -314,7 +314,7 @@ class SessionOperations:
         """Free the key of a session that is done. It stays with `keeps_result`, or for a parent."""
         if keeps_result or self._links.holds(done.session_id):
             _NEW.check(DONE, DONE)
-            self._ledger.will_change(done)
+            self._change_tracker.will_change(done)
             key = done.key
             self._tables.free_key(done)
             if keeps_result and key is not None and self._tables.level >= HEADROOM_LEVEL:
@@ -455,7 +455,7 @@ class SessionOperations:
     def replace(self, operation: tuple[Any, ...], taken: tuple[int, ...] = ()) -> int:
         _, target, epoch, data, if_revision = operation
         tables = self._tables
-        if taken and (self._ledger.undo is not None or set(map(type, taken)) != {int}):
+        if taken and (self._change_tracker.undo is not None or set(map(type, taken)) != {int}):
             raise Refused(Malformed("taken is a list of numbers, and not in a transaction"))
         session = self._find(target, epoch, _REPLACE, if_revision)
 
@@ -476,7 +476,7 @@ class SessionOperations:
         self._revise_and_renew(session)
         if tables.unused:
             tables.mark_used(session, epoch)
-        self._ledger.on_rewritten(session)
+        self._change_tracker.on_rewritten(session)
         session.chunks = [data] if data else []
         tables.resize(session, growth_bytes)
 
@@ -495,7 +495,7 @@ class SessionOperations:
             self._tables.check_consumer(consumer_id)
             consumer = self._tables.open_consumer(consumer_id)
 
-        self._ledger.will_change(session)
+        self._change_tracker.will_change(session)
         if consumer is not session.consumer:
             self._tables.rebind(session, consumer)
             self.moved.append(session.session_id)
@@ -726,7 +726,7 @@ class SessionOperations:
         for theme_id in schedules:
             function = tables.functions.get(theme_id)
             if function is not None and function.removal is not None:
-                self._ledger.will_change(function)
+                self._change_tracker.will_change(function)
                 function.removal = function.removal._replace(call=b"")
 
         # This deletion never expires. It records the log index of the last Erase.
@@ -748,7 +748,7 @@ class SessionOperations:
             # The new time must be in the future, because `enter` makes a due session READY.
             due_ms = max(done.updated_ms + keep_ms, tables.now_ms + 1)
             if due_ms < done.due_ms < HELD_MS:
-                self._ledger.will_change(done)
+                self._change_tracker.will_change(done)
                 tables.leave(done)
                 done.due_ms = due_ms
                 tables.enter(done)
@@ -807,7 +807,7 @@ class SessionOperations:
         if function is None:
             return
 
-        self._ledger.will_change(function)
+        self._change_tracker.will_change(function)
         is_cancelled = CANCEL in [message.name for message in tables.messages_of(session)]
         call = session.chunks[0] if session.chunks else b""
         function.removal = Removal(
@@ -871,7 +871,7 @@ class SessionOperations:
             growth_bytes += tables.values_bytes(session.session_id)
         if result_data:
             growth_bytes += len(result_data) + CHUNK_OVERHEAD_BYTES
-        self._ledger.on_rewritten(session)
+        self._change_tracker.on_rewritten(session)
         session.chunks = [result_data] if result_data else []
         tables.resize(session, growth_bytes)
 
@@ -941,7 +941,7 @@ class SessionOperations:
         Does nothing during a transaction, which may still create a session with such a key.
         The messages were acknowledged, so no limit refuses them or their new session.
         """
-        if self._ledger.undo is not None:
+        if self._change_tracker.undo is not None:
             return
         if self._tables.handled and self._tables.level >= VERDICTS_LEVEL:
             self._tables.forget_handled()  # level 12 waits until the end of the batch
@@ -990,7 +990,7 @@ class SessionOperations:
 
     def _deliver(self, session: Session, name: str, data: bytes) -> int:
         """Add a message, and wake the session if it waits for one. Returns the message's number."""
-        self._ledger.will_change(session)
+        self._change_tracker.will_change(session)
         number = self._tables.add_message(session, name, data)
         self._emit(_MESSAGE, session)
         if session.phase is WAITING:
@@ -1108,12 +1108,12 @@ class SessionOperations:
 
         if link is not None:
             self._tables.discard(link)
-        is_own = self._ledger.undo is not None and child_id > self.last_before_txn
+        is_own = self._change_tracker.undo is not None and child_id > self.last_before_txn
         link = SessionLink(child_id, parent.session_id, parent.generation, notify, is_own=is_own)
         self._tables.add(link)
 
     def _set_notify(self, link: SessionLink, notify: int) -> None:
-        self._ledger.will_change(link)
+        self._change_tracker.will_change(link)
         link.notify = notify
 
     def _notify_parents(self, child: Session, occasion: int) -> None:
@@ -1174,7 +1174,7 @@ class SessionOperations:
         if session.phase is ACTIVE:
             self._renew(session)
         else:
-            self._ledger.will_change(session)
+            self._change_tracker.will_change(session)
         if tables.unused:
             tables.mark_used(session, epoch)
 
@@ -1372,8 +1372,8 @@ class SessionOperations:
 
     def _revise_and_renew(self, session: Session) -> None:
         """Raise the revision of a session before it changes. Renews its lease if it is active."""
-        if session.mark != self._ledger.mark:
-            self._ledger.will_change(session)
+        if session.mark != self._change_tracker.mark:
+            self._change_tracker.will_change(session)
         now_ms = self._tables.now_ms
         session.revision += 1
         session.updated_ms = now_ms
@@ -1382,14 +1382,14 @@ class SessionOperations:
 
     def _revise(self, session: Session) -> None:
         """Raise the revision of a session before it changes, without renewing its lease."""
-        if session.mark != self._ledger.mark:
-            self._ledger.will_change(session)
+        if session.mark != self._change_tracker.mark:
+            self._change_tracker.will_change(session)
         session.revision += 1
         session.updated_ms = self._tables.now_ms
 
     def _renew(self, session: Session) -> None:
-        if session.mark != self._ledger.mark:
-            self._ledger.will_change(session)
+        if session.mark != self._change_tracker.mark:
+            self._change_tracker.will_change(session)
         session.touched_ms = self._tables.now_ms
 
     def _reschedule(self, session: Session, rule: Rule, phase: Phase, after_ms: int) -> None:
@@ -1422,7 +1422,7 @@ class SessionOperations:
 
         if self._has_mail(session):
             # The response to a transaction has no messages.
-            with_messages = self.with_messages and self._ledger.undo is None
+            with_messages = self.with_messages and self._change_tracker.undo is None
             self.inboxes.hand_out(session, with_messages=with_messages)
         self._emit(_ACQUIRED, session)
         return Acquired(session.session_id, session.epoch, session.revision)
@@ -1492,8 +1492,8 @@ class SessionOperations:
 
     def _serve(self, theme: Theme, session: Session) -> None:
         """Record that a theme has handed out a session."""
-        if theme.mark != self._ledger.mark:
-            self._ledger.will_change(theme)
+        if theme.mark != self._change_tracker.mark:
+            self._change_tracker.will_change(theme)
         self._tables.turn += 1
         theme.served = self._tables.turn
         if theme.policy.take_turns and session.group:

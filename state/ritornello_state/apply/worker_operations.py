@@ -49,10 +49,10 @@ def _has_types(entries: tuple[Any, ...], types: tuple[type, ...]) -> bool:
 class WorkerOperations:
     """Applies operations to the workers, functions and deletions of `tables`."""
 
-    def __init__(self, tables: Tables, upkeep: AdminOperations) -> None:
+    def __init__(self, tables: Tables, admin_operations: AdminOperations) -> None:
         self._tables = tables
-        self._ledger = tables.ledger
-        self._upkeep = upkeep
+        self._change_tracker = tables.change_tracker
+        self._admin_operations = admin_operations
 
     def declare(self, operation: tuple[Any, ...]) -> None:
         _, worker_id, name, host, release, slots, active, stored, new = operation
@@ -82,7 +82,7 @@ class WorkerOperations:
 
         # All checks have passed. Nothing below may raise `Refused`.
         for theme_id, function_name, *_ in new:
-            self._upkeep.name_theme((NameTheme.code, theme_id, function_name))
+            self._admin_operations.name_theme((NameTheme.code, theme_id, function_name))
         for declaration in declarations:
             if tables.declaration(*declaration.identity) is None:
                 self._add(declaration)
@@ -92,8 +92,8 @@ class WorkerOperations:
         pulse = Pulse(worker_id, active, tables.now_ms, tables.now_ms + limits.WORKER_EXPIRES_MS)
         tables.keep_worker(worker)
         tables.keep_pulse(pulse)
-        self._ledger.on_created(worker)
-        self._ledger.on_created(pulse)
+        self._change_tracker.on_created(worker)
+        self._change_tracker.on_created(pulse)
         self._settle([worker] if previous is None else [previous, worker])
 
     def _find_declaration(self, theme_id: int, body_hash: str) -> Declaration:
@@ -158,9 +158,9 @@ class WorkerOperations:
         if declaration.theme_id not in tables.functions:
             function = Function(declaration.theme_id, declaration.body_hash)
             tables.keep_function(function)
-            self._ledger.on_created(function)
+            self._change_tracker.on_created(function)
         tables.keep_declaration(declaration)
-        self._ledger.on_created(declaration)
+        self._change_tracker.on_created(declaration)
 
     def renew(self, operation: tuple[Any, ...]) -> int:
         _, worker_id, active = operation
@@ -175,7 +175,7 @@ class WorkerOperations:
         return 1
 
     def _extend(self, pulse: Pulse, by_ms: int) -> None:
-        self._ledger.will_change(pulse)
+        self._change_tracker.will_change(pulse)
         self._tables.worker_expiries.remove(pulse.expires_ms, pulse.worker_id)
         pulse.expires_ms = self._tables.now_ms + by_ms
         self._tables.worker_expiries.add(pulse.expires_ms, pulse.worker_id)
@@ -196,7 +196,7 @@ class WorkerOperations:
 
         for declaration in list(function.declarations):
             self._forget(function, declaration)
-        self._ledger.will_remove(function)
+        self._change_tracker.will_remove(function)
         del tables.functions[function.theme_id]
         tables.size_bytes -= limits.FUNCTION_BYTES
         tables.follow_declaration(function.theme_id)
@@ -216,7 +216,7 @@ class WorkerOperations:
         """Apply a Tick, and drop a page of expired workers and of expired deletions."""
         tables = self._tables
         term = tables.term
-        now_ms = self._upkeep.tick(operation)
+        now_ms = self._admin_operations.tick(operation)
         if tables.workers:
             # A new leader gives all workers more time, because they could not renew without a
             # leader.
@@ -250,8 +250,8 @@ class WorkerOperations:
         """Remove a worker. `_settle` must follow."""
         tables = self._tables
         pulse = tables.pulses.pop(worker.worker_id)
-        self._ledger.will_remove(pulse)
-        self._ledger.will_remove(worker)
+        self._change_tracker.will_remove(pulse)
+        self._change_tracker.will_remove(worker)
         tables.worker_expiries.remove(pulse.expires_ms, pulse.worker_id)
         del tables.workers[worker.worker_id]
         tables.count_worker(worker, -1)
@@ -262,7 +262,7 @@ class WorkerOperations:
             function = self._tables.functions[theme_id]
             live = function.live
             if live and live[0].body_hash != function.deciding_hash:
-                self._ledger.will_change(function)
+                self._change_tracker.will_change(function)
                 function.deciding_hash = live[0].body_hash
             self._tables.follow_declaration(theme_id)
 
@@ -279,6 +279,6 @@ class WorkerOperations:
                 self._forget(function, declaration)
 
     def _forget(self, function: Function, declaration: Declaration) -> None:
-        self._ledger.will_remove(declaration)
+        self._change_tracker.will_remove(declaration)
         function.declarations.remove(declaration)
         self._tables.size_bytes -= declaration.size_bytes

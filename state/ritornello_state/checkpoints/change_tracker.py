@@ -47,25 +47,25 @@ class Capture:
 
     def __init__(
         self,
-        ledger: "ChangeTracker",
+        change_tracker: "ChangeTracker",
         header: Item,
         deleted: dict[Record, None],
         pending: list[dict[Record, None]] | None,
         records: list[Iterable[Record]],
     ) -> None:
-        self.number = ledger.capture_count
+        self.number = change_tracker.capture_count
         self.finished = False
         self._is_whole = pending is None
         self._is_read = False
 
-        self._ledger = ledger
+        self._change_tracker = change_tracker
         self._header = header
         self._deleted = deleted
         self._pending = pending or []  # by kind
         self._records = records  # by kind
         self._rescued: list[list[Item]] = [[] for _ in records]  # by kind
 
-        self._digest = ledger.known_digest + layout.digest_of(header)
+        self._digest = change_tracker.known_digest + layout.digest_of(header)
         self._items = self._in_order()
 
     def wants(self, record: Record) -> bool:
@@ -109,8 +109,8 @@ class Capture:
             raise RuntimeError("the capture was not read to its end")
         if not self._is_whole:
             stored = [self._deleted, *self._pending]
-            self._ledger.end_capture(self)
-            self._ledger.on_committed(stored)
+            self._change_tracker.end_capture(self)
+            self._change_tracker.on_committed(stored)
 
     def abandon(self) -> None:
         """End the capture without storing it. The next capture will contain the same changes.
@@ -119,9 +119,9 @@ class Capture:
         """
         pending = self._pending
         deleted = self._deleted
-        self._ledger.end_capture(self)
+        self._change_tracker.end_capture(self)
         if not self._is_whole:
-            self._ledger.restore_changes(self, pending, deleted)
+            self._change_tracker.restore_changes(self, pending, deleted)
 
     def clear(self) -> None:
         """Release all records. Called by the ledger when the capture ends."""
@@ -148,12 +148,12 @@ class Capture:
         _, applied_index, *_ = self._header.fields or ()
         yield Item(CHECK, 0, (self._digest & DIGEST_MASK, applied_index))  # proves completeness
         if self._is_whole:
-            self._ledger.end_capture(self)
+            self._change_tracker.end_capture(self)
 
     def _take(self, record: Record) -> Item:
         """Copy a record into an item, and mark the record as captured."""
         fields = layout.fields_of(record)
-        self.update_digest(self._ledger.redigest(record, fields))
+        self.update_digest(self._change_tracker.redigest(record, fields))
         record.captured = self.number
         if self._is_whole:
             return layout.item(record, fields, 0)

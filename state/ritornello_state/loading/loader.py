@@ -118,7 +118,7 @@ class Loader:
         """Load the next sessions. Like `feed`, but for sessions that `prepare` has returned."""
         tables = self._for_sessions()
         self._kind = records.SESSION
-        tables.ledger.known_digest += prepared.digest
+        tables.change_tracker.known_digest += prepared.digest
         add_sessions(tables, prepared, self._places)
 
     def _complete_indexes(self, tables: Tables) -> None:
@@ -154,7 +154,9 @@ class Loader:
         for theme in tables.themes.values():
             tables.plan_expiry(theme)
 
-        digest = (tables.ledger.digest() + layout.digest_of(self._meta)) & layout.DIGEST_MASK
+        digest = (
+            tables.change_tracker.digest() + layout.digest_of(self._meta)
+        ) & layout.DIGEST_MASK
         if digest != self._digest:
             raise DamagedStateError(f"the digest of the state is {digest}, expected {self._digest}")
         return StateMachine(tables=tables)
@@ -199,7 +201,7 @@ class Loader:
 
         record = self._take[kind](tables, fields)
         require(layout.identity_of(record) == identity, "the identity differs from the fields")
-        tables.ledger.on_loaded(record, fields)
+        tables.change_tracker.on_loaded(record, fields)
 
 
 def _kind_and_identity(item: object) -> tuple[object, object]:

@@ -61,7 +61,7 @@ class Prepared(NamedTuple):
     packed: dict[int, Packed]  # by theme
     ids: list[int]  # the ids of the packed sessions of all themes
     sessions: list[bytes]  # the packed form for each of `ids`
-    # The entries of the packed sessions for `Tables.sleeping`.
+    # The entries of the packed sessions for `Tables.due_index`.
     open_places: list[int]
     result_places: list[int]
     history_sizes: list[int]  # of the open sessions that have a history

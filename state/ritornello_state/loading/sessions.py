@@ -33,9 +33,9 @@ def add_sessions(
         raise damaged(records.SESSION, duplicate_id, "duplicate")
 
     tables.histories_bytes += sum(prepared.history_sizes)
-    places[tables.sleeping.open] += prepared.open_places
+    places[tables.due_index.open] += prepared.open_places
     for place in sorted(prepared.result_places):  # a timetable appends faster than it inserts
-        tables.sleeping.results.add(place)
+        tables.due_index.results.add(place)
 
     for theme_id, packed in prepared.packed.items():
         theme = _add_packed(tables, theme_id, packed)
@@ -97,7 +97,7 @@ def _add_packed(tables: Tables, theme_id: int, packed: Packed) -> records.Theme:
         elif not theme.keys.put(key, session_id):
             raise damaged(records.SESSION, session_id, SAME_KEY)
 
-    theme.roll.add_all(ids)
+    theme.id_index.add_all(ids)
     size_bytes = sum(packed.sizes)
     tables.size_bytes += size_bytes
     theme.size_bytes += size_bytes
@@ -126,7 +126,7 @@ def _add_unpacked(
             raise damaged(records.SESSION, session_id, "its consumer is missing")
         session.consumer = tables.consumers[consumer_id]
 
-    theme.roll.add_all([session_id])
+    theme.id_index.add_all([session_id])
     if session.phase is not DONE:
         tables.open_count += 1
     tables.size_bytes += session.size_bytes

@@ -1007,7 +1007,7 @@ async def test_a_blocking_step_does_not_keep_back_the_records_of_other_runs(
 async def test_a_woken_run_reads_only_later_messages(app: ritornello.App) -> None:
     @app.function
     async def order() -> bool:
-        world = current.get().activation.world
+        world = current.get().activation.run_backend
         must_read = world.has_mail
         await app.receive("paid")
 
@@ -1034,7 +1034,7 @@ async def test_a_finished_run_is_freed_without_the_garbage_collector(app: ritorn
     @app.function
     async def ship() -> Label:
         label = await app.step(print_label)
-        kept.extend((weakref.ref(label), weakref.ref(current.get().activation.world.session)))
+        kept.extend((weakref.ref(label), weakref.ref(current.get().activation.run_backend.session)))
         return label
 
     gc.disable()

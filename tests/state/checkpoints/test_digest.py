@@ -192,7 +192,7 @@ def test_each_field_of_a_record_is_in_the_digest(kind: type, name: str) -> None:
     if isinstance(record, Session):
         assert record.session_id == 1
     before = driver.machine.digest()
-    tables.ledger.will_change(record)
+    tables.change_tracker.will_change(record)
     RECORD_CHANGES[kind][name](record)
     assert driver.machine.digest() != before
 
@@ -211,7 +211,7 @@ def test_record_changes_lists_all_fields() -> None:
     assert set(Answers.__slots__) - {"weight"} == set(RECORD_CHANGES[Answers])
     assert set(Receipt.__slots__) - {"size_bytes"} == set(RECORD_CHANGES[Receipt])
     own = {name for name in RECORD_CHANGES[Theme] if "." not in name}
-    derived = {"counts", "groups", "keys", "ready", "throttled_until_ms", "roll", "size_bytes"}
+    derived = {"counts", "groups", "keys", "ready", "throttled_until_ms", "id_index", "size_bytes"}
     derived |= {"history", "keep_ms", "parked", "expiry"}
     derived |= {"done_bytes", "discounts", "finished_bytes"}
     # `started_us` is part of the policy's record.

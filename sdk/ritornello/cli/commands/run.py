@@ -279,8 +279,8 @@ def _start_witness(app: AppBase, restart: Restart) -> None:
     if sys.platform == "win32":
         return
     try:
-        witness = Watchdog(app.parts)
+        watchdog = Watchdog(app.parts)
     except OSError as error:
         tell(f"if this worker dies, its {wording.runs} wait until their leases end: {error}")
         return
-    restart.before = witness.dismiss
+    restart.before = watchdog.dismiss

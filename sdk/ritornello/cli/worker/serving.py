@@ -86,7 +86,7 @@ class Runs:
         self._finish: Callable[[], object] = self._worker.stop
         self._cancel: Callable[[], object] = _interrupt
 
-        self._overtime = ShutdownDeadline(app.parts.options.close_s, self._leave)
+        self._shutdown_deadline = ShutdownDeadline(app.parts.options.close_s, self._leave)
         # This callback runs before an exit that skips `atexit`.
         self.before_exit: Callable[[], object] = _nothing
         self._status: int | None = None
@@ -125,7 +125,7 @@ class Runs:
 
         if not worker.is_stopping:
             self._blocked_process = os.getpid()
-            self._overtime.stop_within(self._grace_s)
+            self._shutdown_deadline.stop_within(self._grace_s)
             self._finish()
             _log.error(
                 "this worker %s after its current %s, to end %d threads that hang%s",
@@ -150,7 +150,7 @@ class Runs:
         Call this when the runs have ended.
         """
         if self.needs_restart:
-            self._overtime.stop_within(0)
+            self._shutdown_deadline.stop_within(0)
 
     def _report(self) -> int:
         """Say once how many runs are unfinished. Returns the exit status."""
@@ -160,7 +160,7 @@ class Runs:
             if self.needs_restart:
                 # Overdue runs have failed already.
                 left = [session for session in left if not session.is_overdue]
-            given_back = max(self._given_back + len(left), self._overtime.returned)
+            given_back = max(self._given_back + len(left), self._shutdown_deadline.returned)
             self._status = INTERRUPTED if given_back else int(self.needs_restart)
             if given_back:
                 what = f"unfinished {wording.runs}, returned for other workers"
@@ -195,7 +195,7 @@ class Runs:
             yield
         except Exception as error:  # threads and tasks of steps must not keep the process alive
             self._status = next((status for kind, status in STATUSES if isinstance(error, kind)), 1)
-            self._overtime.stop_within(0)
+            self._shutdown_deadline.stop_within(0)
             raise
 
     def _why_stuck(self) -> str:
@@ -216,7 +216,7 @@ class Runs:
         _add_middleware(worker, self._track_async, self._track_sync)
         self._skip_grace = worker.skip_grace
         self._watch.worker = worker
-        self._overtime.worker = worker
+        self._shutdown_deadline.worker = worker
 
         if self._isolation is not None:
             self._isolation.begin(worker)
@@ -238,17 +238,17 @@ class Runs:
         match times:
             case 2 if self._isolation is not None and self._isolation.is_busy:
                 self._isolation.stop_s = 0
-                self._overtime.stop_within(0)
+                self._shutdown_deadline.stop_within(0)
                 self._finish()
             case 1:
-                self._overtime.stop_within(self._grace_s)
+                self._shutdown_deadline.stop_within(self._grace_s)
                 self._finish()  # this comes first, because a second signal may interrupt `tell`
                 if any(session.core_held.stay is None for session in self._busy.copy()):
                     tell(
                         f"{self._name}waiting up to {self._grace_s:g} s for {self._describe_runs()}"
                     )
             case 2:
-                self._overtime.stop_within(0)
+                self._shutdown_deadline.stop_within(0)
                 self._skip_grace()
                 self._cancel()
             case _:
@@ -313,7 +313,7 @@ class Runs:
                 yield is_alone
         finally:
             if self._isolation.is_spent:
-                self._overtime.stop_within(self._grace_s)
+                self._shutdown_deadline.stop_within(self._grace_s)
                 self._finish()
 
     async def _isolate_async(self, session: Session, handle: Handle) -> Verdict | None:

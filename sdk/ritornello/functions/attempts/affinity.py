@@ -17,7 +17,7 @@ from ritornello.verdicts import Store
 async def stay(activation: Activation, verdict: Store) -> SessionView | None:
     """Store the run, and return it if it soon comes back and the function can go on."""
     definition = activation.definition
-    world = activation.world
+    run_backend = activation.run_backend
 
     def fits(view: SessionView) -> bool:
         names = {message.name for message in view.messages if message.number >= (verdict.seen or 0)}
@@ -29,7 +29,7 @@ async def stay(activation: Activation, verdict: Store) -> SessionView | None:
 
     if questions.QUESTION in activation.heard:
         await open_questions.close_all(activation, but=activation.questions)
-    await world.close_output()
+    await run_backend.close_output()
     if activation.journal.clean_up:  # the function has left that block
         await leftovers.note_clean_up(activation)
-    return await world.stay(verdict, fits)
+    return await run_backend.stay(verdict, fits)

@@ -148,11 +148,11 @@ class Attempt:
     in those tables. The log of endings belongs here, where `ritornello.sentry` looks for it.
     """
 
-    def __init__(self, definition: Definition, world: RunBackend, activate: Activate) -> None:
+    def __init__(self, definition: Definition, run_backend: RunBackend, activate: Activate) -> None:
         self._definition = definition.newest
-        self._rounds = Rounds(self._definition, world)
-        self._give_up = partial(give_up, self._definition, world)
-        self._world = world
+        self._rounds = Rounds(self._definition, run_backend)
+        self._give_up = partial(give_up, self._definition, run_backend)
+        self._run_backend = run_backend
         self._activate = activate
 
         self.activation: Activation | None = None  # None if the journal cannot be read
@@ -167,29 +167,31 @@ class Attempt:
 
         Returns None if the run has ended already.
         """
-        world = self._world
-        attempting.set((self._definition.name, world.view.id, world.view.key, world.failures))
+        run_backend = self._run_backend
+        attempting.set(
+            (self._definition.name, run_backend.view.id, run_backend.view.key, run_backend.failures)
+        )
         try:
             try:
                 ending = await self._begin()
                 if ending.failure is None:
                     return await self._verdict(ending)
             except Exception as error:
-                if world.loss is not None or self._undecided is not None:
+                if run_backend.loss is not None or self._undecided is not None:
                     raise
                 # An error of the worker itself is decided like an error of the function.
                 ending = await self._decide(Report(error))
                 if ending.failure is None:
                     return await self._verdict(ending)
 
-            if world.loss is None:
+            if run_backend.loss is None:
                 await self._fail(ending, ending.failure)
             raise ending.failure  # noqa: TRY301 - the worker counts failures
         except BaseException as error:
             self._log_interruption(error)
             raise
         finally:
-            world.leave()
+            run_backend.leave()
             if self._around is not None:
                 self._around.leave(self._error if self._undecided is None else self._undecided)
 
@@ -201,7 +203,7 @@ class Attempt:
 
     @property
     def _run(self) -> str:
-        view = self._world.view
+        view = self._run_backend.view
         return f"run {one_line(view.key or view.id)} of {self._definition.name}"
 
     # Before the function
@@ -209,27 +211,27 @@ class Attempt:
     async def _begin(self) -> AttemptEnding:
         """Execute the function, if `admission` allows it."""
         definition = self._definition
-        world = self._world
+        run_backend = self._run_backend
         try:
             journal = self._read_journal()
         except (TypeError, SecretMissing) as error:
             return await self._refuse(unreadable(error, None))
 
-        may_share_process = await world.admit(definition.attempts)
-        world.allow(definition.allowance)
-        activation = self._activate(world, definition, journal)
+        may_share_process = await run_backend.admit(definition.attempts)
+        run_backend.allow(definition.retry_budget)
+        activation = self._activate(run_backend, definition, journal)
         self.activation = activation
         times = None
         if may_share_process and definition.timeout_s is not None:
-            world.limit(definition.timeout_s)
+            run_backend.limit(definition.timeout_s)
         if may_share_process and journal.call.at is not None:
             times = await self._rounds.timetable(activation)
 
-        messages = world.view.messages
+        messages = run_backend.view.messages
         arrival = Arrival(
-            world.view,
-            world.failures,
-            definition.allowance,
+            run_backend.view,
+            run_backend.failures,
+            definition.retry_budget,
             definition.can_undo,
             may_share_process,
             has_cancel=bool(messages) and is_cancel_in(messages, journal.taken),
@@ -252,27 +254,27 @@ class Attempt:
 
     def _read_journal(self) -> Journal:
         definition = self._definition
-        world = self._world
-        journal = world.read_journal(definition.access.backend.secrets)
-        if definition.is_sealed and world.seal is None and not journal.length:
+        run_backend = self._run_backend
+        journal = run_backend.read_journal(definition.access.backend.secrets)
+        if definition.is_sealed and run_backend.seal is None and not journal.length:
             log.warning(_NOT_SEALED, self._run)
 
-        world.failing = journal.failing
+        run_backend.failing = journal.failing
         if journal.failures is not None:
-            view = world.view
-            world.failures = failures_in_a_row(view.history, view.attempts, journal.failures)
-            attempting.set((definition.name, view.id, view.key, world.failures))
+            view = run_backend.view
+            run_backend.failures = failures_in_a_row(view.history, view.attempts, journal.failures)
+            attempting.set((definition.name, view.id, view.key, run_backend.failures))
         return journal
 
     async def _catch_up(self, missed: Activation, ending: AttemptEnding) -> Activation:
         """Replace a missed round with the round for the latest time that has passed."""
-        world = self._world
+        run_backend = self._run_backend
         call = self._rounds.catch_up_call(missed.journal, ending)
         taken = await finishing.begin_anew(missed, call)
-        world.view = replace(world.view, chunks=(call,))
-        journal = world.read_journal(self._definition.access.backend.secrets)
+        run_backend.view = replace(run_backend.view, chunks=(call,))
+        journal = run_backend.read_journal(self._definition.access.backend.secrets)
         journal.taken.update(taken)
-        return self._activate(world, self._definition, journal)
+        return self._activate(run_backend, self._definition, journal)
 
     def _enter_hooks(self, activation: Activation) -> None:
         hooks = (*self._definition.hooks,)
@@ -282,12 +284,12 @@ class Attempt:
         )
         self._around = Around(hooks, lambda hook: hook.attempt(run))
         self._around.enter()
-        raise_if_still_unmet(self._world.view.history)
+        raise_if_still_unmet(self._run_backend.view.history)
 
     # From the function to its ending
 
     async def _execute(self, activation: Activation, arrival: Arrival) -> AttemptEnding:
-        world = self._world
+        run_backend = self._run_backend
         # A task may enqueue other tasks, which needs the seal. Check before the task begins,
         # because a later hand-back would repeat its effects.
         if arrival.is_task and await needs_sealed_worker(activation):
@@ -304,15 +306,15 @@ class Attempt:
             if ending:
                 return ending
 
-        if may_stay(arrival) and not (world.is_test or world.can_kill):
+        if may_stay(arrival) and not (run_backend.is_test or run_backend.can_kill):
             activation.stay = stay
         report = await activation.execute(function)
-        if world.is_stored:
+        if run_backend.is_stored:
             return STORED
 
         # If the last wait for a message has timed out, a new message must keep the run from ending.
-        if not activation.is_blank and activation.order.needs_all_messages:
-            self._seen = activation.order.seen
+        if not activation.is_blank and activation.scheduler.needs_all_messages:
+            self._seen = activation.scheduler.seen
         if report.misfit:
             ending = self._hand_back(report, await self._others_for(report))
             if ending:
@@ -323,21 +325,21 @@ class Attempt:
         """Pass `admission` again, with the task's own options."""
         definition = activation.definition
         self._definition = definition
-        world = self._world
-        may_share_process = await world.admit(definition.attempts, is_task=True)
-        world.allow(definition.allowance)
+        run_backend = self._run_backend
+        may_share_process = await run_backend.admit(definition.attempts, is_task=True)
+        run_backend.allow(definition.retry_budget)
 
         arrival = replace(
-            arrival, allowance=definition.allowance, may_share_process=may_share_process
+            arrival, retry_budget=definition.retry_budget, may_share_process=may_share_process
         )
         if (ending := turned_away(arrival, activation.journal)) is not None:
             return ending
 
         if (refusal := refusal_of(arrival)) is None:
             return None
-        last = last_end(world.view)
+        last = last_end(run_backend.view)
         if last is not None and kind_of(last.cause, last.reason) == TIMEOUT:
-            await definition.timed_out(world, last.reason)
+            await definition.timed_out(run_backend, last.reason)
         return await self._refuse(refusal)
 
     async def _clean_up(self, activation: Activation, arrival: Arrival, report: Report) -> Report:
@@ -345,9 +347,9 @@ class Attempt:
         # After an error, questions stay open: the next attempt waits for the same answer.
         if activation.inbox and report.error is None:
             await open_questions.close_all(activation, but=activation.questions)
-        await self._world.close_output()
+        await self._run_backend.close_output()
         # The report of a function that has caught `Cancelled`, and has returned, is empty.
-        is_told = not activation.is_blank and activation.order.is_told
+        is_told = not activation.is_blank and activation.scheduler.is_told
         if is_told or activation.refused_clean_up or activation.journal.clean_up:
             await leftovers.report_on(activation, report)
 
@@ -356,9 +358,9 @@ class Attempt:
             self._warn_after_return(activation, arrival)
 
         # The guard's warnings are written with the next record. If none follows, add an empty one.
-        if self._world.warnings and has_ended and activation.order.length < ROOM:
+        if self._run_backend.warnings and has_ended and activation.scheduler.length < ROOM:
             with suppress(RitornelloError):
-                await self._world.append([Record(0)])
+                await self._run_backend.append([Record(0)])
 
         if report.error is not None and not arrival.has_cancel:
             report = replace(report, has_new_cancel=await facts.has_cancel(activation))
@@ -374,16 +376,16 @@ class Attempt:
 
     def _warn_after_return(self, activation: Activation, arrival: Arrival) -> None:
         """Warn if a function's success hides a failed step or a cancellation."""
-        order = activation.order
-        if (failure := order.failure) is not None:
+        scheduler = activation.scheduler
+        if (failure := scheduler.failure) is not None:
             function = activation.definition.name
             error = type(failure.error).__name__
             text = _NOT_RETRIED.format(function=function, step=failure.record, error=error)
             subject = f"failure of {failure.record.step} in {function}"
             warn(activation, subject, text, leftovers.first_line(activation), UserWarning)
-        elif arrival.has_cancel and not order.is_told:
+        elif arrival.has_cancel and not scheduler.is_told:
             journal = activation.journal
-            if not journal.has_operations and order.length == journal.length:
+            if not journal.has_operations and scheduler.length == journal.length:
                 log.warning(_RAN_DESPITE_CANCEL, self._run)
 
     async def _refuse(self, report: Report) -> AttemptEnding:
@@ -393,8 +395,8 @@ class Attempt:
 
     def _hand_back(self, report: Report, others: int | None) -> AttemptEnding | None:
         """Return the ending if the run is left to other workers. Logs each missing task once."""
-        world = self._world
-        waited_s = waited_for_code_s(world.view, world.failures, world.now_ms)
+        run_backend = self._run_backend
+        waited_s = waited_for_code_s(run_backend.view, run_backend.failures, run_backend.now_ms)
         ending = hand_back_of(report, others, waited_s)
         if ending and not others and report.misfit is Misfit.TASK and report.error:
             lack = summary_of(report.error)
@@ -410,7 +412,7 @@ class Attempt:
 
         Without a death, a hand-back is an ordinary part of a deployment.
         """
-        last = last_end(self._world.view)
+        last = last_end(self._run_backend.view)
         has_died = last is not None and kind_of(last.cause, last.reason) == DEATH
         if has_died and not self._definition.has_logged_misfit:
             self._definition.has_logged_misfit = True
@@ -420,12 +422,12 @@ class Attempt:
     async def _others_for(self, report: Report) -> int | None:
         """Count the live workers that may fit the run. Logs a missing secret once."""
         error = report.error
-        ends = self._world.view.history
+        ends = self._run_backend.view.history
         if report.misfit is Misfit.SECRET and isinstance(error, SecretMissing):
             is_news = not ends or ends[-1].reason != NEEDS_SECRET + error.secret_id
             if is_news:
                 log.warning("%s is handed back, because %s", self._run, error.detail)
-        return await facts.others_for(report, self._world, self.activation)
+        return await facts.others_for(report, self._run_backend, self.activation)
 
     async def _decide(self, report: Report, others: int | None = None) -> AttemptEnding:
         """Ask `ending_of`, and find out what it needs."""
@@ -442,22 +444,22 @@ class Attempt:
                 case Need.IN_ORDER:
                     run.is_in_order = await facts.is_in_order(self._definition)
                 case Need.RETRY_TIME:
-                    run.retry_ms = await facts.retry_ms(self._definition, self._world)
+                    run.retry_ms = await facts.retry_ms(self._definition, self._run_backend)
             self._undecided = None
         return decision
 
     def _circumstances(self, others: int | None) -> Circumstances:
-        world = self._world
+        run_backend = self._run_backend
         activation = self.activation
         run = Circumstances(
-            world.view,
-            world.now_ms,
-            world.failures,
+            run_backend.view,
+            run_backend.now_ms,
+            run_backend.failures,
             self._definition.attempts,
             self._definition.final,
-            self._definition.pause_s(world.failures),
+            self._definition.pause_s(run_backend.failures),
             # The successor of a worker that stops may not have started yet.
-            fits_nobody=others == 0 and not world.is_stopping,
+            fits_nobody=others == 0 and not run_backend.is_stopping,
         )
         if activation is None:
             return run
@@ -467,7 +469,7 @@ class Attempt:
         run.is_late = activation.is_late
         if (at_ms := activation.journal.call.at) is not None:
             run.is_scheduled = True
-            run.has_records = activation.order.length > 0
+            run.has_records = activation.scheduler.length > 0
             run.give_way_ms = self._rounds.give_way_ms(at_ms)
         return run
 
@@ -475,7 +477,7 @@ class Attempt:
 
     async def _verdict(self, ending: AttemptEnding) -> Verdict | None:
         verdict = await self._end(ending)
-        return verdict and self._world.with_readable_reason(verdict)
+        return verdict and self._run_backend.with_readable_reason(verdict)
 
     async def _end(self, ending: AttemptEnding) -> Verdict | None:
         """Carry out an ending. Returns the verdict, unless it is given already."""
@@ -507,7 +509,7 @@ class Attempt:
             case Next.END_SCHEDULE, _:
                 log.warning(_NO_SCHEDULE, self._definition.name, time_text(HAND_BACK_S))
             case Next.PUT_OFF, _:
-                await self._world.append([Record(0)])
+                await self._run_backend.append([Record(0)])
             case _:
                 pass
 
@@ -561,16 +563,20 @@ class Attempt:
         activation = self.activation
         if failure is None:  # `_fail` has logged and recorded a failure already
             log.error("%s is parked: %s", self._run, one_line(verdict.reason))
-            if self._world.seal and activation is not None and activation.order.length < ROOM:
+            if (
+                self._run_backend.seal
+                and activation is not None
+                and activation.scheduler.length < ROOM
+            ):
                 with suppress(RitornelloError):  # a reason has no room for a sealed text
-                    await self._world.append([Record(0, parked=reason_of(verdict.reason))])
+                    await self._run_backend.append([Record(0, parked=reason_of(verdict.reason))])
         is_given = await self._give_up(activation, verdict, failure or verdict.reason)
         return None if is_given else verdict
 
     async def _pause_group(self, verdict: Store) -> Store | None:
         """Store a run, and pause its group. If the cluster cannot, return another verdict."""
         try:
-            await self._world.give(verdict)
+            await self._run_backend.give(verdict)
         except BadRequest as error:
             log.warning("%s continues later, but its group is not paused: %s", self._run, error)
             return Store(verdict.after, "it continues later")
@@ -578,7 +584,7 @@ class Attempt:
 
     async def _fail(self, ending: AttemptEnding, error: Exception) -> None:
         """Log and record a failure, and then carry out its ending."""
-        world = self._world
+        run_backend = self._run_backend
         attempts = self._definition.attempts
         self._error = error
         hide_ours(error)
@@ -589,13 +595,13 @@ class Attempt:
                     error.add_note(_NEEDS_REWIND.format(step.record.name or step.record.step))
 
         # In a test, attempts follow each other at once, so log only the first and last traceback.
-        is_news = not world.is_test or world.failures in {1, attempts}
+        is_news = not run_backend.is_test or run_backend.failures in {1, attempts}
         log.log(
             logging.WARNING if ending.next is Next.RETRY else logging.ERROR,
             "%s failed, and %s; this was attempt %d of %d",
             self._run,
             _AFTER_FAILURE[ending.next] + ", because this error is final" * ending.is_final,
-            world.failures,
+            run_backend.failures,
             attempts,
             exc_info=error if is_news else None,
         )
@@ -606,13 +612,13 @@ class Attempt:
                 cure = "fewer attempts" if self._definition.can_undo else "give_way=True"
                 log.warning(_BLOCKS_SCHEDULE, self._definition.name, cure)
             await self._record_failure(self.activation, error)
-        world.note_failure(summary_of(error))
+        run_backend.note_failure(summary_of(error))
         if (verdict := await self._end(ending)) is not None:
-            await world.give(verdict)
+            await run_backend.give(verdict)
 
     async def _record_failure(self, activation: Activation, error: Exception) -> None:
         """Record the traceback of a failure, unless the last failure was the same."""
-        failure = activation.order.failure
+        failure = activation.scheduler.failure
         step = "" if failure is None else failure.record.step or ""
         trace = "".join(format_exception(error))[-_TRACE_CHARS:]
         trace = with_own_place(trace, place_of_error(error, activation.definition.package))
@@ -622,12 +628,12 @@ class Attempt:
         key = None if failure is None else failure.work.used_key
         published = () if failure is None else failure.work.record.published
         trouble = Trouble(summary_of(error), trace, step, key)
-        if trouble != activation.journal.trouble and activation.order.length < ROOM:
+        if trouble != activation.journal.trouble and activation.scheduler.length < ROOM:
             with suppress(RitornelloError, TypeError):
-                await self._world.append([Record(0, published=published, trouble=trouble)])
+                await self._run_backend.append([Record(0, published=published, trouble=trouble)])
 
     def _log_interruption(self, error: BaseException) -> None:
-        loss = self._world.loss
+        loss = self._run_backend.loss
         if loss is None:
             if not isinstance(error, Exception):
                 log.info("%s was interrupted, and will continue later", self._run)

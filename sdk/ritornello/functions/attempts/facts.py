@@ -22,7 +22,7 @@ _UNKNOWN_PATCH = "the run has the patch {!r}. Start a worker with the code that 
 
 
 async def others_for(
-    report: Report, world: RunBackend, activation: Activation | None
+    report: Report, run_backend: RunBackend, activation: Activation | None
 ) -> int | None:
     """Decline a run that does not fit, and count the live workers that may do better.
 
@@ -37,7 +37,7 @@ async def others_for(
         if patches:
             error.args = (f"{error.what}: {_UNKNOWN_PATCH.format(patches[-1])}",)
 
-    others = await world.decline()
+    others = await run_backend.decline()
     if error is not None and others == 0 and report.misfit in {Misfit.CODE, Misfit.TYPES}:
         error.args = (f"{error} (no live worker has code that fits)",)
     return others
@@ -45,15 +45,15 @@ async def others_for(
 
 async def has_cancel(activation: Activation) -> bool:
     """Whether a message asks the function to undo its steps."""
-    if not activation.definition.can_undo or activation.world.loss is not None:
+    if not activation.definition.can_undo or activation.run_backend.loss is not None:
         return False
     return is_cancel_in(await _messages_of(activation), activation.journal.taken)
 
 
 async def _messages_of(activation: Activation) -> tuple[SessionMessage, ...]:
-    world = activation.world
-    messages = await activation.read_messages() if world.has_mail else activation.messages
-    return *world.view.messages, *messages
+    run_backend = activation.run_backend
+    messages = await activation.read_messages() if run_backend.has_mail else activation.messages
+    return *run_backend.view.messages, *messages
 
 
 async def has_missed_cancel(activation: Activation | None, error: Exception | None) -> bool:
@@ -65,13 +65,13 @@ async def has_missed_cancel(activation: Activation | None, error: Exception | No
     if activation is None or not await has_cancel(activation):
         return False
 
-    order = activation.order
-    if order.is_told or order.failure is not None or order.is_replaying:
+    scheduler = activation.scheduler
+    if scheduler.is_told or scheduler.failure is not None or scheduler.is_replaying:
         return False
     # If the cleanup had failed before, the cancellation is meant to remove the failed run.
-    if error is not None and order.has_reached_cancel and _is_from_clean_up(activation, error):
+    if error is not None and scheduler.has_reached_cancel and _is_from_clean_up(activation, error):
         return False
-    return order.end is None or order.end is activation.own_refusal
+    return scheduler.end is None or scheduler.end is activation.own_refusal
 
 
 def _is_from_clean_up(activation: Activation, error: Exception) -> bool:
@@ -99,10 +99,12 @@ async def is_in_order(definition: Definition) -> bool:
     return bool(definition.defaults.get("in_order") if policy is None else policy.in_order)
 
 
-async def retry_ms(definition: Definition, world: RunBackend) -> int:
+async def retry_ms(definition: Definition, run_backend: RunBackend) -> int:
     """The latest time at which a run that fails now is retried. Now, if that is unknown."""
-    policy = await _policy_of(definition) if world.loss is None else None
-    return world.now_ms + (0 if policy is None else longest_pause_ms(policy, world.failures))
+    policy = await _policy_of(definition) if run_backend.loss is None else None
+    return run_backend.now_ms + (
+        0 if policy is None else longest_pause_ms(policy, run_backend.failures)
+    )
 
 
 async def _policy_of(definition: Definition) -> Policy | None:

@@ -36,7 +36,7 @@ async def finish(activation: Activation, seen: int | None) -> Store | Park | Non
     With `seen`, the run does not end if it has more messages.
     """
     definition = activation.definition
-    world = activation.world
+    run_backend = activation.run_backend
     subject = f"{definition.name}: its result"
     try:
         result = definition.encode(activation.answer, definition.result_type, subject)
@@ -45,12 +45,14 @@ async def finish(activation: Activation, seen: int | None) -> Store | Park | Non
 
     if definition.keeps_steps and definition.keep_s:
         client = definition.access.client
-        await keep_steps(client, definition.name, world.view.id, definition.keep_s, world.now_ms)
+        await keep_steps(
+            client, definition.name, run_backend.view.id, definition.keep_s, run_backend.now_ms
+        )
 
     data = bytes(result)
     try:
-        if len(data) > LARGE_BYTES or world.seal is not None:
-            data = await definition.large.fitted(data, "result", world.seal)
+        if len(data) > LARGE_BYTES or run_backend.seal is not None:
+            data = await definition.large.fitted(data, "result", run_backend.seal)
         await unreceived.give_result(activation, data, seen)
     except UnseenMessages:
         # A message has come since the function's last wait for one timed out.
@@ -81,7 +83,7 @@ async def restart(activation: Activation, call: Call) -> Store | Park:
         last=Round("restarted"),
     )
 
-    seal = definition.seal if activation.world.seal is None else definition.large.new_seal()
+    seal = definition.seal if activation.run_backend.seal is None else definition.large.new_seal()
     try:
         await begin_anew(activation, await definition.large.chunk_of(call, seal))
     except (BadRequest, LimitExceeded) as error:
@@ -96,7 +98,7 @@ async def begin_anew(
 ) -> Collection[int]:
     """Replace the journal with a new call. Drops and returns the received messages."""
     await open_questions.close_all(activation)
-    messages = (*activation.world.view.messages, *activation.messages)
+    messages = (*activation.run_backend.view.messages, *activation.messages)
     taken = activation.journal.taken | {
         message.number
         for message in messages
@@ -106,17 +108,17 @@ async def begin_anew(
     if failure:
         await give_up(
             activation.definition,
-            activation.world,
+            activation.run_backend,
             activation,
             _with_received(call, taken),
             failure,
         )
 
     try:
-        await activation.world.replace(call, taken)
+        await activation.run_backend.replace(call, taken)
     except BadRequest:
         # An older cluster cannot drop the received messages.
-        await activation.world.replace(_with_received(call, taken), ())
+        await activation.run_backend.replace(_with_received(call, taken), ())
     return taken
 
 

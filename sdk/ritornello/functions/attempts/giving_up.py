@@ -17,7 +17,7 @@ from ritornello.verdicts import Park, Remove
 
 async def give_up(
     definition: Definition,
-    world: RunBackend,
+    run_backend: RunBackend,
     run: Activation | None,
     change: Park | Remove | bytes,
     why: Exception | str,
@@ -26,25 +26,25 @@ async def give_up(
 
     `change` is a verdict, or the call of the next round.
     """
-    if definition.on_give_up is None or not isinstance(world, ClusterBackend):
+    if definition.on_give_up is None or not isinstance(run_backend, ClusterBackend):
         return False
 
     handler = definition.on_give_up.newest
-    view = world.view
-    failures = world.failures
+    view = run_backend.view
+    failures = run_backend.failures
     if isinstance(why, Exception):
         kind, _, text = summary_of(why).partition(": ")
     else:  # this attempt has not failed
         kind = ""
         text = error_in(why)
         failures -= 1
-    failed_step = run.order.failure if run else None
+    failed_step = run.scheduler.failure if run else None
     step = (failed_step.record.step or "") if failed_step else ""
 
     names = definition.name, view.id, view.key, view.group
     context = run.journal.call.context if run else {}
-    if world.seal is not None and not handler.is_sealed:
-        text = world.readable(text)
+    if run_backend.seal is not None and not handler.is_sealed:
+        text = run_backend.readable(text)
         context = {}
     cause = GivenUp(*names, kind, reason_of(text), step, failures)
 
@@ -54,11 +54,11 @@ async def give_up(
         async with definition.access.client.txn() as txn:
             txn.waits_for_room = False
             if isinstance(change, Park):
-                txn.park(world.session, world.readable(change.reason))
+                txn.park(run_backend.session, run_backend.readable(change.reason))
             elif isinstance(change, Remove):
-                txn.remove(world.session)
+                txn.remove(run_backend.session)
             else:
-                txn.replace(world.session, change)
+                txn.replace(run_backend.session, change)
             # With the key, an attempt that repeats this after an error starts no second run.
             key = f"{view.id}-{view.epoch}"
             chunk = msgspec.json.encode(handler.as_stored(call))

@@ -36,8 +36,8 @@ def handle_for(
         definition = original if original.successor is None else original.newest
         view = session.view
         handled_session.set((definition.name, view.id, view.key, view.attempts))
-        if backend.rehearsal is not None:
-            backend.rehearsal.begun(session)
+        if backend.test_environment is not None:
+            backend.test_environment.begun(session)
             in_test.set(True)
         return definition
 

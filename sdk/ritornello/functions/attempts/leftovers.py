@@ -26,7 +26,7 @@ _OVERLAP = (
 async def report_on(activation: Activation, report: Report) -> None:
     """Call this when the function has unwound."""
     has_ended = report.verdict is None and report.error is None
-    if activation.order.is_told and (has_ended or isinstance(report.error, Park)):
+    if activation.scheduler.is_told and (has_ended or isinstance(report.error, Park)):
         await _warn_of_children(activation)
     # A function that ends at its deadline has ended, but its run stays, parked.
     if not has_ended or report.is_cancelled:
@@ -37,16 +37,16 @@ async def note_clean_up(activation: Activation) -> None:
     """Before a run rests: record which step a cancellation would skip, if that has changed."""
     journal = activation.journal
     step = _skipped_step(activation) if journal.clean_up_notes < _NOTES_MAX else ""
-    if not (step or journal.clean_up) or activation.world.loss is not None:
+    if not (step or journal.clean_up) or activation.run_backend.loss is not None:
         return
     # A function that has left during its replay has not reached the block in which the run is.
-    order = activation.order
-    if journal.unasked or order.length >= ROOM:
+    scheduler = activation.scheduler
+    if journal.unasked or scheduler.length >= ROOM:
         return
 
     with never_failing():
-        if await activation.world.note_clean_up(step):
-            order.count_clean_up_note()
+        if await activation.run_backend.note_clean_up(step):
+            scheduler.count_clean_up_note()
         journal.clean_up = step
 
 
@@ -59,7 +59,7 @@ def warn_after_removal(activation: Activation) -> None:
             for subject, text in texts_of({SKIPPED: {_skipped_step(activation): 1}}).items():
                 warn(activation, subject, text, line, UserWarning)
 
-        of_group = ("in_order", "max_active_per_group") if activation.world.view.group else ()
+        of_group = ("in_order", "max_active_per_group") if activation.run_backend.view.group else ()
         limits = [name for name in (*of_group, "max_active") if name in definition.defaults]
         if activation.outliving_step and limits:
             text = _OVERLAP.format(one_line(activation.outliving_step), definition.name, limits[0])
@@ -76,7 +76,7 @@ async def _warn_of_children(activation: Activation) -> None:
         return
 
     with never_failing():
-        parent = activation.world.view.id
+        parent = activation.run_backend.view.id
         children = activation.children
         ids = [run.id for run in reversed(children.started) if not children.cluster_of(run.access)]
         effects = await children_left(definition.access.client, parent, ids)

@@ -67,6 +67,6 @@ async def close_all(activation: Activation, but: Collection[int] = ()) -> None:
 
 async def _send(activation: Activation, name: str, data: object, key: str) -> None:
     client = activation.definition.access.client
-    fields = build.send(activation.world.view.id, name, msgspec.json.encode(data), None)
+    fields = build.send(activation.run_backend.view.id, name, msgspec.json.encode(data), None)
     with suppress(IdempotencyMismatch):  # another message with this key came first
         await client.once({**fields, "remember_for": _REMEMBER_S}, key)

@@ -23,9 +23,9 @@ _RESULT_BYTES = 4_096
 class Rounds:
     """Describes the current round of a schedule, and encodes the next one."""
 
-    def __init__(self, definition: Definition, world: RunBackend) -> None:
+    def __init__(self, definition: Definition, run_backend: RunBackend) -> None:
         self._definition = definition
-        self._world = world
+        self._run_backend = run_backend
 
     @property
     def _plan(self) -> Schedule | None:
@@ -35,10 +35,10 @@ class Rounds:
     async def timetable(self, activation: Activation) -> Timetable:
         is_cancelled = await has_cancel(activation)
         at_ms = activation.journal.call.at or 0
-        ends = self._world.view.history
+        ends = self._run_backend.view.history
         return Timetable(
             at_ms,
-            self._world.now_ms,
+            self._run_backend.now_ms,
             self._plan,
             self.give_way_ms(at_ms),
             is_own=self._definition.schedule is not None,
@@ -58,18 +58,22 @@ class Rounds:
     def blocks_next(self, at_ms: int | None) -> bool:
         """Whether this run is a round whose successor is due."""
         plan = self._plan
-        return at_ms is not None and plan is not None and plan.after_ms(at_ms) <= self._world.now_ms
+        return (
+            at_ms is not None
+            and plan is not None
+            and plan.after_ms(at_ms) <= self._run_backend.now_ms
+        )
 
     def next_call(
         self, journal: Journal, ending: AttemptEnding, answer: object, at_ms: int, now_ms: int
     ) -> bytes:
         """Encode the call of a schedule's next round, which says how this one has ended."""
-        error = one_line(reason_of(self._world.readable(ending.reason)))
+        error = one_line(reason_of(self._run_backend.readable(ending.reason)))
         if ending.is_skipped:
             last = Round("skipped", error=error)
             failing = journal.call.failing
         elif error:
-            failures = self._world.failures
+            failures = self._run_backend.failures
             if ending.failure is None:  # this attempt has not failed
                 failures -= 1
             last = Round("failed", error=error, failures=failures)
@@ -78,7 +82,7 @@ class Rounds:
             last = Round("returned", self._small_result(answer))
             failing = ""
 
-        seal = self._world.seal
+        seal = self._run_backend.seal
         if last.result and seal is not None:
             last = Round(last.outcome, sealed=seal.value("result", bytes(last.result)))
 
@@ -90,7 +94,7 @@ class Rounds:
 
     def catch_up_call(self, missed: Journal, ending: AttemptEnding) -> bytes:
         """Encode the call of the round that makes up for all missed ones."""
-        now_ms = self._world.now_ms
+        now_ms = self._run_backend.now_ms
         plan = self._plan
         at_ms = now_ms if plan is None else plan.next_ms(missed.call.at or 0, now_ms)
         return self.next_call(missed, ending, None, at_ms, now_ms)

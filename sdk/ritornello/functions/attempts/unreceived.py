@@ -33,30 +33,30 @@ _OLD_CLUSTER = (
 
 async def give_result(activation: Activation, result: bytes, seen: int | None) -> None:
     """Finish a run. A function that still listens has `seen`, and may raise `UnseenMessages`."""
-    world = activation.world
+    run_backend = activation.run_backend
     keep_s = activation.definition.keep_s
     if seen is not None:
-        await world.give(Finish(result, keep_s, seen))
+        await run_backend.give(Finish(result, keep_s, seen))
         _report(activation, activation.messages)
     elif activation.inbox:
         await end_run(activation, Finish(result, keep_s))
     else:
         try:  # most runs have no messages, and `seen` costs the cluster less than `handled`
-            await world.give(Finish(result, keep_s, 0))
+            await run_backend.give(Finish(result, keep_s, 0))
         except UnseenMessages:
             await end_run(activation, Finish(result, keep_s))
 
 
 async def end_run(activation: Activation, verdict: Finish | Remove) -> None:
     """Give the last verdict of a function that no longer listens."""
-    world = activation.world
+    run_backend = activation.run_backend
     messages = activation.messages
-    if world.has_mail or not messages:
-        first = activation.order.seen
-        messages += [new for new in await world.read_messages(first) if new.number >= first]
+    if run_backend.has_mail or not messages:
+        first = activation.scheduler.seen
+        messages += [new for new in await run_backend.read_messages(first) if new.number >= first]
 
     handled = _handled(activation, messages)
-    dropped_count = await world.end(verdict, handled)
+    dropped_count = await run_backend.end(verdict, handled)
     if dropped_count is None:
         _report(activation, messages)
         return
@@ -78,12 +78,12 @@ def _handled(activation: Activation, messages: Sequence[SessionMessage]) -> int:
         return messages[-1].number + 1
 
     # A restart forgets its waits. Without a later wait, the restart counts as the last wait.
-    world = activation.world
-    last_wait = activation.order.last_wait
+    run_backend = activation.run_backend
+    last_wait = activation.scheduler.last_wait
     if journal.call.restarted and not (activation.receives or last_wait.end_ms):
-        restarts_ms = (end.last_ms for end in world.view.history if end.reason == RESTARTS)
+        restarts_ms = (end.last_ms for end in run_backend.view.history if end.reason == RESTARTS)
         last_wait.end_ms = max(restarts_ms, default=0)
-    return last_wait.first_late(messages, journal, world.now_ms)
+    return last_wait.first_late(messages, journal, run_backend.now_ms)
 
 
 def _report(activation: Activation, gone: Sequence[SessionMessage]) -> None:
@@ -93,10 +93,10 @@ def _report(activation: Activation, gone: Sequence[SessionMessage]) -> None:
     if not dropped:
         return
 
-    world = activation.world
+    run_backend = activation.run_backend
     function = activation.definition.name
-    run = f"run {one_line(world.view.key or world.view.id)} of {function}"
-    advice = _RULE if world.level >= VERDICTS_LEVEL else _OLD_CLUSTER
+    run = f"run {one_line(run_backend.view.key or run_backend.view.id)} of {function}"
+    advice = _RULE if run_backend.level >= VERDICTS_LEVEL else _OLD_CLUSTER
 
     # Whoever sends after a cancellation means the next run, so that is logged each time.
     cancel = next((message for message in gone if message.name == CANCEL), dropped[-1])
@@ -108,7 +108,9 @@ def _report(activation: Activation, gone: Sequence[SessionMessage]) -> None:
         text = f"{text}. {advice}. {_ONCE}"
         with never_failing():
             line = first_line(activation)
-            warn_once(("dropped", function), text, *line, is_test=world.is_test, kind=UserWarning)
+            warn_once(
+                ("dropped", function), text, *line, is_test=run_backend.is_test, kind=UserWarning
+            )
 
 
 def _of_users(messages: Iterable[SessionMessage]) -> list[SessionMessage]:

@@ -36,7 +36,7 @@ class AppBackend:
     is_sealed: bool = False  # the default for its functions
 
     def __post_init__(self) -> None:
-        self.rehearsal: VirtualTimeTest | None = None  # set while a test runs the app
+        self.test_environment: VirtualTimeTest | None = None  # set while a test runs the app
         # Whether a test is running, and the app still uses the cluster of the program's settings.
         self.is_real_in_test: Callable[[], bool] = bool
         self.outbox_hint: Callable[[], str] = str  # ends the error for a key without a run
@@ -74,24 +74,30 @@ class AppBackend:
     @property
     def now_ms(self) -> int:
         """The wall clock of this machine, or the clock of a test."""
-        return round(time.time() * 1000) if self.rehearsal is None else self.rehearsal.now_ms
+        return (
+            round(time.time() * 1000)
+            if self.test_environment is None
+            else self.test_environment.now_ms
+        )
 
     @property
     def test_clock(self) -> VirtualTimeTest | None:
         """The test whose clock a wait for a run advances. A handler would wait for itself."""
-        return self.rehearsal if handled_session.get() is None else None
+        return self.test_environment if handled_session.get() is None else None
 
     @contextmanager
-    def rehearsed(self, client: ClientBase[Any], rehearsal: VirtualTimeTest) -> Iterator[None]:
+    def rehearsed(
+        self, client: ClientBase[Any], test_environment: VirtualTimeTest
+    ) -> Iterator[None]:
         """Let a test run the app with another client and store."""
-        before = self._stand_ins, self.store, self.rehearsal
+        before = self._stand_ins, self.store, self.test_environment
         self._stand_ins = {True: Client.beside(client), False: Client.beside(client, blocks=True)}
         self.store = stand_in_for(self.store, client.addresses)
-        self.rehearsal = rehearsal
+        self.test_environment = test_environment
         try:
             yield
         finally:
-            self._stand_ins, self.store, self.rehearsal = before
+            self._stand_ins, self.store, self.test_environment = before
 
 
 class Access:

@@ -184,7 +184,7 @@ class ClusterBackend(RunBackend):
             self._can_reset = not isinstance(error, BadRequest)  # the cluster is older
         else:
             self.failures = 1
-            self.allow(self.allowance)
+            self.allow(self.retry_budget)
 
     async def replace(self, call: bytes, taken: Collection[int]) -> None:
         await self.session.change("replace", call, taken=taken)
@@ -282,9 +282,9 @@ class ClusterBackend(RunBackend):
         log_hang(self.session, hang)
         return self.placed(reason, hang)
 
-    def allow(self, allowance: RetryBudget) -> None:
-        self.allowance = allowance
-        last_ones = allowance.last_ones(self.failures)
+    def allow(self, retry_budget: RetryBudget) -> None:
+        self.retry_budget = retry_budget
+        last_ones = retry_budget.last_ones(self.failures)
         if last_ones != self._held.last_ones:
             self._held.last_ones = last_ones
             if self.session.limiter is not None:

@@ -68,7 +68,7 @@ class RunBackend(ABC):
     # to any release with its level, so the run must get no record that such workers refuse.
     level: int = NEWEST_LEVEL
     seal: Seal | None = None  # set by `read_journal` if the run is sealed
-    allowance = RetryBudget()  # see `allow`
+    retry_budget = RetryBudget()  # see `allow`
     # Set while the function runs. Takes the step to look at, if any. Any thread can call it.
     find_hang: Callable[[Wait | None], Hang] | None = None
     _error = ""  # the summary of this attempt's failure
@@ -229,12 +229,12 @@ class RunBackend(ABC):
     def limit_step(self, step: Wait, seconds: float | None, spare_s: float = 0) -> None:  # noqa: B027 - optional
         """If `can_kill`, kill a step `spare_s` after its timeout. None ends the limit."""
 
-    def allow(self, allowance: RetryBudget) -> None:
+    def allow(self, retry_budget: RetryBudget) -> None:
         """Say how many attempts may fail. After the last one, the run comes back at once.
 
         Only a worker can give up, because that may need the function's options and secrets.
         """
-        self.allowance = allowance
+        self.retry_budget = retry_budget
 
     async def admit(self, attempts: int, *, is_task: bool = False) -> bool:  # noqa: ARG002
         """Whether the run may begin in this process now: see `poison_isolation`."""

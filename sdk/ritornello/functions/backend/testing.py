@@ -64,17 +64,17 @@ class VirtualTimeBackend(ClusterBackend):
     )
 
     def __init__(
-        self, session: HeldSession, worker: WorkerBase[Any, Any], rehearsal: VirtualTimeTest
+        self, session: HeldSession, worker: WorkerBase[Any, Any], test_environment: VirtualTimeTest
     ) -> None:
         super().__init__(session, worker)
-        self._rehearsal = rehearsal
+        self._test_environment = test_environment
         self._begun_s = now_s()
-        rehearsal.begun(session)
+        test_environment.begun(session)
         in_test.set(True)
 
     @property
     def now_ms(self) -> int:
-        return self._rehearsal.now_ms
+        return self._test_environment.now_ms
 
     @property
     def ahead_ms(self) -> int:
@@ -83,17 +83,19 @@ class VirtualTimeBackend(ClusterBackend):
     async def append(self, records: Sequence[Record]) -> Refusal | None:
         refusal = await super().append(records)
         operations = [record for record in records if record.n or record.step is not None]
-        if refusal is None and [record for record in operations if self._rehearsal.kills(record)]:
+        if refusal is None and [
+            record for record in operations if self._test_environment.kills(record)
+        ]:
             raise Interrupted(Store(0, "killed by its test"))
         return refusal
 
 
 def run_backend_of(
-    session: HeldSession, worker: WorkerBase[Any, Any], rehearsal: VirtualTimeTest | None
+    session: HeldSession, worker: WorkerBase[Any, Any], test_environment: VirtualTimeTest | None
 ) -> RunBackend:
-    if rehearsal is None:
+    if test_environment is None:
         return ClusterBackend(session, worker)
-    return VirtualTimeBackend(session, worker, rehearsal)
+    return VirtualTimeBackend(session, worker, test_environment)
 
 
 def warn_unless_local(addresses: str) -> None:

@@ -141,7 +141,7 @@ class Start:
         step.work.starts = keys_of
         step.is_repeatable = True
 
-        self._parent = "" if step.record.cluster else task.activation.world.view.id
+        self._parent = "" if step.record.cluster else task.activation.run_backend.view.id
 
         # A run that is started to undo steps must outlive the cancellation of its parent.
         outlives = self._parent if task.undoes else task.activation.journal.call.outlives

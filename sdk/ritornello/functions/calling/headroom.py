@@ -24,7 +24,7 @@ async def send_with_headroom(access: Access, send: Fields, key: str | None) -> M
     if is_full:
         try:
             with suppress(Forbidden):  # the receiver's app may have another token
-                return await client.once(_as_holder(send, work.activation.world.view.id), key)
+                return await client.once(_as_holder(send, work.activation.run_backend.view.id), key)
         except TxnAborted as error:
             if error.position == 1 and error.cause is not None:
                 raise error.cause from None

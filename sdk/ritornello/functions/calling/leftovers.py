@@ -39,7 +39,7 @@ def warn_canceller(backend: AppBackend, texts: Mapping[str, str], line: Line) ->
     """Warn once of each subject in `texts`, for the line that has cancelled."""
     if not backend.has_guard:
         return
-    is_test = backend.rehearsal is not None
+    is_test = backend.test_environment is not None
     with never_failing():
         for subject, text in texts.items():
             warn_once((subject, line), text, *line, is_test=is_test, kind=UserWarning)

@@ -32,7 +32,7 @@ async def has_other_arguments(access: Access, definition: Definition, id: str, c
     if definition.for_run is not None:  # a task's key is made from its arguments
         return False
     definition.repeats += 1
-    is_due = definition.repeats <= LOOKS_MAX or access.backend.rehearsal is not None
+    is_due = definition.repeats <= LOOKS_MAX or access.backend.test_environment is not None
     if is_due and access.backend.has_guard:
         with suppress(Exception):  # the read may fail, and so may the classes of the arguments
             first = await _first_call(access, definition.name, id)
@@ -51,7 +51,7 @@ def warn_of_start(access: Access, subject: str, text: str) -> None:
     if (task := current.get()) is not None:
         warn(task.activation, subject, text, line)
     else:
-        warn_once((subject, line), text, *line, is_test=access.backend.rehearsal is not None)
+        warn_once((subject, line), text, *line, is_test=access.backend.test_environment is not None)
 
 
 async def _first_call(access: Access, function: str, id: str) -> Call | None:

@@ -45,7 +45,7 @@ class Ends(Generic[R]):
         for run in self._runs:
             self._by_id.setdefault(run.id, []).append(run)
 
-        self._rehearsal = backend.test_clock
+        self._test_environment = backend.test_clock
         self._end_s = inf
         self._end_ms = None
         if timeout is not None:
@@ -70,8 +70,8 @@ class Ends(Generic[R]):
         task = current.get()
         if task is not None:
             run = await self._next_in_function(task)
-        elif self._rehearsal is not None:
-            run = await self._next_in_test(self._rehearsal)
+        elif self._test_environment is not None:
+            run = await self._next_in_test(self._test_environment)
         else:
             run = await self._next()
         del self._runs[run]
@@ -146,7 +146,7 @@ class Ends(Generic[R]):
         else:
             self._unasked.append(run)
 
-    async def _next_in_test(self, rehearsal: VirtualTimeTest) -> R:
+    async def _next_in_test(self, test_environment: VirtualTimeTest) -> R:
 
         async def find() -> R | None:
             for run in self._runs:
@@ -154,7 +154,7 @@ class Ends(Generic[R]):
                     return run
             return None
 
-        ended_run = await advance_until(rehearsal, find, self._end_ms)
+        ended_run = await advance_until(test_environment, find, self._end_ms)
         if ended_run is None:
             raise self._timeout_error()
         return ended_run

@@ -264,10 +264,10 @@ class RunBase(CallerBase):
     async def _wait(self, timeout: Seconds | None, value: str = "") -> Linked | SessionView:
         """Wait until the run has ended or has the value. After the timeout, returns its view."""
         client = self.access.client
-        rehearsal = self.access.backend.test_clock
+        test_environment = self.access.backend.test_clock
         fields = {"op": "get", "id": self.id} | ({"value": value} if value else {})
-        if rehearsal is not None:
-            return await self._wait_in_test(rehearsal, partial(client.ask, fields), timeout)
+        if test_environment is not None:
+            return await self._wait_in_test(test_environment, partial(client.ask, fields), timeout)
 
         end_s = inf if timeout is None else time.monotonic() + seconds_of(timeout, "timeout")
         wait_max_s = WAIT_S
@@ -314,12 +314,12 @@ class RunBase(CallerBase):
 
     async def _wait_in_test(
         self,
-        rehearsal: VirtualTimeTest,
+        test_environment: VirtualTimeTest,
         ask: Callable[[], Awaitable[Message]],
         timeout: Seconds | None,
     ) -> Linked | SessionView:
         """Like `_wait`, but advances the clock of a test."""
-        now_ms = rehearsal.now_ms
+        now_ms = test_environment.now_ms
         end_ms: int | None = None
         if timeout is not None:
             end_ms = now_ms + round(1000 * seconds_of(timeout, "timeout", now_ms / 1000))
@@ -329,7 +329,7 @@ class RunBase(CallerBase):
                 state = linked_of(self.id, session_of(await ask()))
             return None if state.phase == "open" else state
 
-        state = await advance_until(rehearsal, find, end_ms)
+        state = await advance_until(test_environment, find, end_ms)
         if state is None and timeout is None:
             raise DeadlineExceeded(f"{self!r} did not end and no other run is due")
         return state or await self._read()
@@ -666,19 +666,19 @@ def _time_text(time: Seconds | None) -> str:
 
 
 async def advance_until(
-    rehearsal: VirtualTimeTest, find: Callable[[], Awaitable[T | None]], end_ms: int | None
+    test_environment: VirtualTimeTest, find: Callable[[], Awaitable[T | None]], end_ms: int | None
 ) -> T | None:
     """Advance the clock of a test until `find` returns a value, and return that value.
 
     Returns None if `find` has no value, and no other run is due until `end_ms`.
     """
-    await rehearsal.settle()
+    await test_environment.settle()
     goes_on = True
     while True:
         value = await find()
         if value is not None or not goes_on:
             return value
-        goes_on = await rehearsal.advance_to_next(end_ms)
+        goes_on = await test_environment.advance_to_next(end_ms)
 
 
 def check_value_name(name: object) -> None:
@@ -691,7 +691,7 @@ def check_value_name(name: object) -> None:
 def until_ms_of(task: Task, timeout: Seconds | None) -> int | None:
     if timeout is None:
         return None
-    return task.activation.world.now_ms + length_ms(task, timeout, "timeout")
+    return task.activation.run_backend.now_ms + length_ms(task, timeout, "timeout")
 
 
 def step_for(

@@ -18,7 +18,7 @@ def warn_of_stray_write(backend: AppBackend) -> None:
 
 
 def _is_stray(backend: AppBackend) -> bool:
-    if backend.rehearsal is not None:
+    if backend.test_environment is not None:
         return False
     return bool(test_urls and backend.addresses not in test_urls) or backend.is_real_in_test()
 

@@ -53,7 +53,7 @@ class Arrival(Struct, frozen=True):
 
     view: SessionView
     failures: int  # failed attempts in a row, if this attempt fails too
-    allowance: RetryBudget
+    retry_budget: RetryBudget
     can_undo: bool
     may_share_process: bool
     has_cancel: bool
@@ -107,7 +107,7 @@ def refusal_of(run: Arrival) -> Report | None:
     failed = run.failures - 1
     # Check before the call whether the attempts are used up. If the function crashes its worker,
     # a check after the call is never reached.
-    if failed and run.allowance.is_spent(last_end(run.view), failed):
+    if failed and run.retry_budget.is_spent(last_end(run.view), failed):
         return Report(spent=in_a_row(failed, _last_failure(run.view)))
     if run.has_cancel and not run.can_undo:
         return Report(TypeError(_CANNOT_UNDO), Misfit.CODE)

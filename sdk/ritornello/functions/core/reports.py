@@ -41,7 +41,7 @@ RETURNED = Report()
 
 
 def report_of(
-    order: EventScheduler, raised: BaseException | None, leaves: Store | None, *, restarts: bool
+    scheduler: EventScheduler, raised: BaseException | None, leaves: Store | None, *, restarts: bool
 ) -> Report:
     """Describe an activation that has stopped. Raises errors such as `KeyboardInterrupt`."""
     # `Cancelled` is no failure, but the other errors in its exception group are.
@@ -54,31 +54,33 @@ def report_of(
             is_cancelled = True
             raised = others
 
-    error = order.end if isinstance(order.end, BaseException) else raised or order.unawaited
+    error = (
+        scheduler.end if isinstance(scheduler.end, BaseException) else raised or scheduler.unawaited
+    )
     if error is not None and not isinstance(error, Exception):
         raise error
 
     has_left = error is None and leaves is not None
     return Report(
         error,
-        None if has_left else _misfit_of(order, error),
+        None if has_left else _misfit_of(scheduler, error),
         leaves,
         restarts=restarts,
-        is_told=order.is_told,
+        is_told=scheduler.is_told,
         is_cancelled=is_cancelled,
     )
 
 
-def _misfit_of(order: EventScheduler, error: Exception | None) -> Misfit | None:
+def _misfit_of(scheduler: EventScheduler, error: Exception | None) -> Misfit | None:
     if isinstance(error, Diverged):
         return Misfit.CODE
-    if error is not None and order.failure is None:  # no step has failed
+    if error is not None and scheduler.failure is None:  # no step has failed
         # The worker could not open a message or a result.
-        if isinstance(error, SecretMissing) and error is order.end:
+        if isinstance(error, SecretMissing) and error is scheduler.end:
             return Misfit.SECRET
-        if order.journal.unasked:
+        if scheduler.journal.unasked:
             return Misfit.EARLY_ERROR
-    return Misfit.UNKNOWN_NAME if order.journal.unknown else None
+    return Misfit.UNKNOWN_NAME if scheduler.journal.unknown else None
 
 
 def unreadable(error: TypeError | SecretMissing, journal: Journal | None) -> Report:

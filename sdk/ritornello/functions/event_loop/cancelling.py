@@ -48,7 +48,7 @@ class Cancellation:
         """Stands in for `Task.cancel`. A task that undoes its steps ends only by its timeouts."""
         activation = self._activation
         is_usual = task.done() or not activation.is_open or internals.is_cancel_of_timeout(caller())
-        if is_usual or not activation.order.use_format_9():
+        if is_usual or not activation.scheduler.use_format_9():
             return cancel(msg)
 
         awaits_spared_step = getattr(internals.waiter_of(task), "is_spared", False)
@@ -82,9 +82,9 @@ class Cancellation:
         elif self._activation.journal.is_overlooked:
             internals.raise_after(parent, task.exception() or error, if_cancelled=False)
         else:
-            order = self._activation.order
+            scheduler = self._activation.scheduler
             self._raced.append(task)
-            self._lengths[branch] = None if order.is_replaying else order.length
+            self._lengths[branch] = None if scheduler.is_replaying else scheduler.length
 
     def repeat_if_overlooked(self, main: Task) -> None:
         """When the function ends: if it has missed `Cancelled` in a race, let it try again.
@@ -93,11 +93,11 @@ class Cancellation:
         because the function's `try` may cover only the code after the wait.
         """
         raced, self._raced = self._raced, []
-        order = self._activation.order
+        scheduler = self._activation.scheduler
         has_undone = any(branch.undoes for branch in (main, *self._lengths))
-        has_gone_on = any(length != order.length for length in self._lengths.values())
+        has_gone_on = any(length != scheduler.length for length in self._lengths.values())
         if raced and all(map(self._unread.error_of, raced)) and not has_undone and not has_gone_on:
-            order.overlook()
+            scheduler.overlook()
 
     def raised_in_the_end(
         self, raised: BaseException | None, main: Task, task: object
@@ -107,8 +107,8 @@ class Cancellation:
         for child in errors:
             child.exception()  # otherwise asyncio logs the error as never retrieved
 
-        id = self._activation.world.view.id
-        if self._activation.order.end is not None or main.undoes:
+        id = self._activation.run_backend.view.id
+        if self._activation.scheduler.end is not None or main.undoes:
             return raised
         if isinstance(raised, BaseExceptionGroup) and found_in(raised, Cancelled):
             log.warning(_UNSEEN, id, "it is in an exception group, so write `except*`")

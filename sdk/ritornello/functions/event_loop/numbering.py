@@ -34,8 +34,10 @@ def counts_as_task(activation: Activation) -> bool:
     journal = activation.journal
     if not journal.wait_for:
         has_diverged = journal.trouble and journal.trouble.error.startswith(Diverged.__name__)
-        is_other = bool(has_diverged and journal.unasked and activation.world.failures % 2 == 0)
-        activation.order.chose("inline" if is_other == WAIT_FOR_HAS_TASK else "task")
+        is_other = bool(
+            has_diverged and journal.unasked and activation.run_backend.failures % 2 == 0
+        )
+        activation.scheduler.chose("inline" if is_other == WAIT_FOR_HAS_TASK else "task")
     return journal.wait_for == "task"
 
 
@@ -47,7 +49,7 @@ def enter_wait_for(parent: Task, caller: FrameType) -> Callable[[], None] | None
     if not is_inline_wait_for(caller) or not counts_as_task(parent.activation):
         return None
     child = Task(parent.activation, parent)
-    parent.activation.order.task_begun()
+    parent.activation.scheduler.task_begun()
     current.set(child)
 
     def end() -> None:

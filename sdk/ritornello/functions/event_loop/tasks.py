@@ -104,8 +104,8 @@ class TaskActivation(Activation):
     _hidden: WeakSet[object] | None = None  # tasks of `as_completed`: the function has no handles
     _left: Counter[int] | None = None  # how often `leave` has raised, by the task's id
 
-    def __init__(self, world: RunBackend, definition: Definition, journal: Journal) -> None:
-        super().__init__(world, definition, journal)
+    def __init__(self, run_backend: RunBackend, definition: Definition, journal: Journal) -> None:
+        super().__init__(run_backend, definition, journal)
         self._loop = asyncio.get_running_loop()
         self._watched = WatchedLoop.of(self._loop)
 
@@ -124,7 +124,7 @@ class TaskActivation(Activation):
 
         context = copy_context()
         context.run(current.set, Task(self))
-        self.world.watch_mail(self._wake_safely)
+        self.run_backend.watch_mail(self._wake_safely)
         self._context: Context | None = context
         # The function gets a task of its own, so that it can be cancelled.
         main = self._watched.make(_call(function), context=context)
@@ -134,10 +134,10 @@ class TaskActivation(Activation):
         try:
             await self._drive(main)
         except BaseException as error:  # the worker is stopping, or has lost the run
-            self.order.stop(error.with_traceback(error.__traceback__), at_once=True)
+            self.scheduler.stop(error.with_traceback(error.__traceback__), at_once=True)
             raise
         finally:
-            self.world.watch_mail(None)
+            self.run_backend.watch_mail(None)
             if self._timers is not None:
                 self._timers.release()
                 self._timers = None
@@ -160,7 +160,7 @@ class TaskActivation(Activation):
         try:
             self.answer = main.result() if main.done() else None
         except (asyncio.CancelledError, Left) as error:
-            return error if self.order.end is None and self.anew is None else None
+            return error if self.scheduler.end is None and self.anew is None else None
         except BaseException as error:  # noqa: BLE001 - a function may raise anything
             return error
         finally:
@@ -203,12 +203,12 @@ class TaskActivation(Activation):
 
     @property
     def _may_be_cancelled(self) -> bool:
-        has_time = self._order is not None and self._order.cancel_ms is not None
-        return has_time or self.deadline_ms is not None or self.world.has_mail
+        has_time = self._scheduler is not None and self._scheduler.cancel_ms is not None
+        return has_time or self.deadline_ms is not None or self.run_backend.has_mail
 
     async def _stand_by(self, main: asyncio.Task[Any]) -> None:
         """Wait while the only task of a function that can get `Cancelled` drives the run."""
-        if self._is_inline and self.definition.can_undo and self.world.has_mail:
+        if self._is_inline and self.definition.can_undo and self.run_backend.has_mail:
             # Read messages during a step, so that `CurrentRun.is_cancelled` is up to date.
             with suppress(RitornelloError):
                 await self._read()
@@ -227,16 +227,16 @@ class TaskActivation(Activation):
         if self._unread is not None and not isinstance(raised, Exception):
             if self._cancellation is not None:
                 self._cancellation.repeat_if_overlooked(self._branch_of(main))
-            if self.order.has_undoing(self):
+            if self.scheduler.has_undoing(self):
                 return False
             unread = self.unread() if self.is_open else None
             if unread is not None:
                 raised = unread
-                self.order.unawaited = unread
+                self.scheduler.unawaited = unread
 
         if self._tasks and raised is None and not main.cancelled() and self.is_open:
             self._warn_of_left_tasks()
-        self.order.close(has_failed=isinstance(raised, Exception))
+        self.scheduler.close(has_failed=isinstance(raised, Exception))
         return True
 
     def _warn_of_left_tasks(self) -> None:
@@ -265,17 +265,17 @@ class TaskActivation(Activation):
         steps = [*self._steps.values()]
         for task in dict.fromkeys((main, *steps, *stranded)):
             task.cancel()
-        await asyncio.wait([main, *steps], timeout=self.world.pace.patience_ms / 1000)
+        await asyncio.wait([main, *steps], timeout=self.run_backend.pace.patience_ms / 1000)
         if self._steps:
             await asyncio.wait(steps)
         if not main.done():
             _abandoned.append(main)
-            log.warning(_ABANDONED, self.world.view.id)
+            log.warning(_ABANDONED, self.run_backend.view.id)
 
     def _missing_await(self) -> Park | None:
         """The verdict if the function has not awaited one of its calls."""
         name = self._close_unawaited() if self._calls else None
-        if name is None or self.order.end is not None:
+        if name is None or self.scheduler.end is not None:
             return None
         return Park(_NO_AWAIT.format(name))
 
@@ -382,12 +382,12 @@ class TaskActivation(Activation):
         if self._unread is None:
             return None
         for task, error in self._unread.from_steps():
-            if self.order.failure is not None:
+            if self.scheduler.failure is not None:
                 return error
 
             # A final error is recorded. It does not count if it has lost a race, or is from before
             # a cancellation.
-            is_past = self.order.is_told and not follows_cancel(error)
+            is_past = self.scheduler.is_told and not follows_cancel(error)
             if not is_past and task not in (self._hidden or ()):
                 return error
         return None
@@ -430,7 +430,7 @@ class TaskActivation(Activation):
         return is_main and self.anew is None
 
     async def wait(self, wait: Wait) -> None:
-        if self.order.is_told and not wait.is_spared:
+        if self.scheduler.is_told and not wait.is_spared:
             await self._spare_undoing(wait)
 
         # Nothing can overtake the only task of a function, so that task drives the run itself.
@@ -441,7 +441,7 @@ class TaskActivation(Activation):
             finally:
                 self._is_inline = False
                 is_watched = self.gets_cancelled and self._may_be_cancelled
-                if is_watched or self._timers or self._waiting or self.order.end is not None:
+                if is_watched or self._timers or self._waiting or self.scheduler.end is not None:
                     self._wake()
 
         # Otherwise the worker's task drives, and wakes this task in its turn.
@@ -450,11 +450,11 @@ class TaskActivation(Activation):
             await self._turn(wait)
         except asyncio.CancelledError:
             self._waiting.pop(wait, None)
-            self.order.drop(wait, self.clock_ms)
+            self.scheduler.drop(wait, self.clock_ms)
             self._wake()
             if wait in self._steps:
                 self._steps[wait].cancel()
-            if self.order.holds(wait):  # the function may close what the step still uses
+            if self.scheduler.holds(wait):  # the function may close what the step still uses
                 await self._turn(wait)
                 if wait.event is not None and wait.event.caught:
                     return None
@@ -474,7 +474,7 @@ class TaskActivation(Activation):
         try:
             await asyncio.sleep(0)
         except asyncio.CancelledError:
-            self.order.drop(wait, self.clock_ms)
+            self.scheduler.drop(wait, self.clock_ms)
             raise
         task = cast("Task", wait.branch)
         wait.is_spared = task.handles_error() and task.undoes
@@ -560,14 +560,16 @@ class TaskActivation(Activation):
     def _start(
         self, parent: Task, work: Coro, how: dict[str, Any], *, is_unordered: bool = False
     ) -> asyncio.Task[Any]:
-        self.order.task_begun()
+        self.scheduler.task_begun()
         if how.get("context") is not None:
             return self._add(parent, work, None, how)
         child = Task(self, parent)
         how["context"] = self._new_context()
         child.is_unordered |= is_unordered
         how["context"].run(current.set, child)
-        return self._add(parent, work, crc32(f"{self.world.view.id} {child.path}".encode()), how)
+        return self._add(
+            parent, work, crc32(f"{self.run_backend.view.id} {child.path}".encode()), how
+        )
 
     def _new_context(self) -> Context:
         context = copy_context()
@@ -616,20 +618,20 @@ class TaskActivation(Activation):
         self.expect_anything()
         future = self._loop.create_future()
         wait = Wait(For.THREAD, task, is_spared=True, work=job, future=future)
-        self.order.ask(wait, self.clock_ms)
+        self.scheduler.ask(wait, self.clock_ms)
         self._waiting[wait] = None
         job.add_done_callback(partial(self._thread_ended, wait), context=Context())
         future.add_done_callback(partial(self._thread_left, wait))
         return future
 
     def _thread_ended(self, wait: Wait, _: object) -> None:
-        self.order.on_ended(wait, _DONE, self.clock_ms)
+        self.scheduler.on_ended(wait, _DONE, self.clock_ms)
         self._wake()
 
     def _thread_left(self, wait: Wait, future: asyncio.Future[Any]) -> None:
         if future.cancelled():
             self._waiting.pop(wait, None)
-            self.order.drop(wait, self.clock_ms)
+            self.scheduler.drop(wait, self.clock_ms)
             wait.work.cancel()
             self._wake()
 
@@ -671,7 +673,7 @@ class TaskActivation(Activation):
     @property
     def _identity(self) -> tuple[str, int]:
         """The run's id and time of creation, because ids repeat between clusters."""
-        return self.world.view.id, self.world.view.created_ms
+        return self.run_backend.view.id, self.run_backend.view.created_ms
 
     async def publish(self, name: str, data: bytes) -> None:
         if running_loop() is self._loop:  # false in the thread of a step
@@ -680,23 +682,23 @@ class TaskActivation(Activation):
             asyncio.run_coroutine_threadsafe(super().publish(name, data), self._loop).result()
 
     def _log_thread(self, step: Wait) -> None:
-        loss = self.world.loss
+        loss = self.run_backend.loss
         if loss is not None and loss.cause == "removed":
-            log.warning(_GOES_ON, step.record, self.world.view.id)
-        elif loss is not None or self.world.is_stopping:
+            log.warning(_GOES_ON, step.record, self.run_backend.view.id)
+        elif loss is not None or self.run_backend.is_stopping:
             log.warning(
                 "%s of run %s is in a thread, and cannot be interrupted: another worker may do it "
                 "again before it has ended. Until then, this worker does not continue the run, and "
                 "may be unable to exit. Give the blocking call a timeout of its own",
                 step.record,
-                self.world.view.id,
+                self.run_backend.view.id,
             )
 
     def _step_ended(self, step: Wait, task: asyncio.Task[None]) -> None:
         del self._steps[step]
         if task.cancelled():
             error = RuntimeError(f"{step.record} was cancelled, but not by its function")
-            self.order.on_failed(step, error, self.clock_ms)
+            self.scheduler.on_failed(step, error, self.clock_ms)
         self._wake()
 
     def _is_cancelling(self, step: Wait) -> bool:

@@ -113,7 +113,7 @@ class Timers:
 
         task.handles_error()
         wait = Wait(For.TIMER, task, is_spared=True, alarm=task.alarm(kind or "call"))
-        now_ms = activation.world.now_ms
+        now_ms = activation.run_backend.now_ms
         if delay_s is None:
             wait.length_ms = self._length_until(when, wait, now_ms)
         else:
@@ -125,7 +125,7 @@ class Timers:
         if kind == "sleep":
             wait.future = call[1]
             self.sleeping.add(wait.future)
-        activation.order.ask(wait, activation.clock_ms)
+        activation.scheduler.ask(wait, activation.clock_ms)
         if kind == "timeout":
             timer.at_exit = enter_wait_for(task, caller)
         return timer
@@ -152,7 +152,7 @@ class Timers:
     def drop(self, wait: Wait) -> None:
         """Remove a timer that has not fired."""
         self._remove(wait)
-        self._activation.order.drop(wait, self._activation.clock_ms)
+        self._activation.scheduler.drop(wait, self._activation.clock_ms)
         self._wake()
 
     def fire(self, wait: Wait) -> None:
@@ -173,7 +173,7 @@ class Timers:
         """Make all timers real ones. A library's background task may own one."""
         for wait in [*self._pending]:
             timer = self._remove(wait)
-            left_s = max((wait.until_ms or 0) - self._activation.world.now_ms, 0) / 1000
+            left_s = max((wait.until_ms or 0) - self._activation.run_backend.now_ms, 0) / 1000
             timer.handle = self._loop.call_later(left_s, *timer.call, context=timer.context)
 
     def _remove(self, wait: Wait) -> Timer:
@@ -202,7 +202,7 @@ class Timers:
             self._activation.has_read_clock = True
             alarm = task.alarm("clock")
             self._add_origin(self._last_s, self._last_s, alarm)
-            self._activation.order.read_clock(alarm, self._activation.world.now_ms)
+            self._activation.scheduler.read_clock(alarm, self._activation.run_backend.now_ms)
         return self._last_s
 
     def _before_deadline(self, when: float, real_s: float) -> float:

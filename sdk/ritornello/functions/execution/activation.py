@@ -210,14 +210,14 @@ class Work(msgspec.Struct, eq=False):
             self.compare()
             self._key = self._new_key()
             if self._is_doubtful:
-                log.warning(_SAME_KEY, self.record, self.activation.world.view.id)
+                log.warning(_SAME_KEY, self.record, self.activation.run_backend.view.id)
 
             # Warn if the step at the same position had another key when it failed.
             trouble = self.activation.journal.trouble
             new_key = self.used_key
             old_key = trouble.key if trouble and trouble.step == self.record.step else None
             if old_key and new_key and old_key[:2] == new_key[:2] and old_key != new_key:
-                log.warning(_OTHER_KEY, self.record, self.activation.world.view.id)
+                log.warning(_OTHER_KEY, self.record, self.activation.run_backend.view.id)
         return self._key
 
     @property
@@ -229,7 +229,7 @@ class Work(msgspec.Struct, eq=False):
         return record.task, record.n, crc32(self._key.encode())
 
     def _new_key(self) -> str:
-        view = self.activation.world.view
+        view = self.activation.run_backend.view
         journal = self.activation.journal
         record = self.record
         step = record.name or (call_key(record), record.times)
@@ -240,7 +240,7 @@ class Work(msgspec.Struct, eq=False):
         if record.variant and record.variant[2]:
             parts = (*parts, "variant", record.variant[2])
         # Nodes may see this key, for example as the key of a child. So hash it with the secret.
-        if (seal := self.activation.world.seal) is not None:
+        if (seal := self.activation.run_backend.seal) is not None:
             parts = (seal.hashed("key", parts),)
         return f"{view.id}-{blake2b(msgspec.json.encode(parts), digest_size=10).hexdigest()}"
 
@@ -269,7 +269,7 @@ def refuse(error: Exception) -> NoReturn:
 
     # Earlier releases let a function catch the error, so a replay must be able to do that again.
     activation = task.activation
-    if threading.get_ident() != activation.thread or not activation.order.is_new:
+    if threading.get_ident() != activation.thread or not activation.scheduler.is_new:
         activation.warn_of_refusal(error)
         raise error
     if isinstance(error, Park):
@@ -307,22 +307,22 @@ class Activation(ABC):
     # Where the function was when the worker first noticed that its `timeout` had passed
     _hang: Hang | None = None
 
-    def __init__(self, world: RunBackend, definition: Definition, journal: Journal) -> None:
-        self.world = world
+    def __init__(self, run_backend: RunBackend, definition: Definition, journal: Journal) -> None:
+        self.run_backend = run_backend
         self.definition = definition
         self.journal = journal
 
-        view = world.view
+        view = run_backend.view
         self.deadline_ms: int | None = None
         if definition.deadline_s is not None:
             begun_ms = journal.call.due_ms or view.created_ms
             self.deadline_ms = begun_ms + round(1000 * definition.deadline_s)
         self.gets_cancelled = definition.can_undo or self.deadline_ms is not None
-        self._begun_ms = world.now_ms
+        self._begun_ms = run_backend.now_ms
         self._timed_ms = self._begun_ms  # the function's `timeout` counts from this time
 
         # Made when needed, as many functions have no operation
-        self._order: EventScheduler | None = None
+        self._scheduler: EventScheduler | None = None
         self._children: Children | None = None
         self.thread = threading.get_ident()
         self.known = Known()
@@ -339,7 +339,7 @@ class Activation(ABC):
         self.anew: Call | None = None  # if set, the run restarts with this call
         self.unused: list[int] = []  # messages received after `restart`, with no step since
 
-        self._results = Results(world, definition)
+        self._results = Results(run_backend, definition)
         self._known_ms = 0  # the time of the last call or result, until the next decision
         self._calls: list[tuple[Coroutine[Any, Any, Any], str]] = []  # see `awaitable`
         self._reads_in_progress = 0  # how many reads of messages are in progress
@@ -420,7 +420,7 @@ class Activation(ABC):
         """Read new messages now, unless that happens in the background."""
 
     async def publish(self, name: str, data: bytes) -> None:
-        await self.world.publish(name, data)
+        await self.run_backend.publish(name, data)
         # Note the value in the step's record, so that a rewind can take it back.
         if (work := current_step.get()) is not None:
             published = dict(work.record.published)
@@ -437,7 +437,7 @@ class Activation(ABC):
         return None
 
     def failures(self) -> tuple[int, int]:
-        return self.world.failures - 1, self.world.view.attempts
+        return self.run_backend.failures - 1, self.run_backend.view.attempts
 
     def _give(self, wait: Wait) -> None:  # noqa: B027 - only event loops need it
         """Wake the task of a wait that is over."""
@@ -458,11 +458,11 @@ class Activation(ABC):
     async def execute(self, function: Callable[[], Any]) -> Report:
         """Call the function, and do what `EventScheduler` decides until it stops."""
         journal = self.journal
-        messages = self.world.view.messages
+        messages = self.run_backend.view.messages
         if journal.call.context:
             self.know(journal.call)
         else:
-            self.known.add(self.world.view.chunks[0])
+            self.known.add(self.run_backend.view.chunks[0])
 
         # Large results are read first, because tasks must get them in the recorded order.
         if journal.large:
@@ -472,25 +472,27 @@ class Activation(ABC):
             await self._add_messages(messages)
         if journal.call.restarted and not journal.anew:  # restarted by an old release
             journal.anew = os.urandom(8).hex()
-            self.order.note(Record(0, anew=journal.anew))
+            self.scheduler.note(Record(0, anew=journal.anew))
 
-        self.world.find_hang = self._find_hang
+        self.run_backend.find_hang = self._find_hang
         try:
             raised = await self._run(function)
         finally:
-            self.world.find_hang = None
+            self.run_backend.find_hang = None
 
         # A function that has not used its run needs no `EventScheduler`.
         if raised is None and self.is_blank:
             return RETURNED
-        order = self.order
-        has_returned = raised is None and order.end is None and self.anew is None
-        if has_returned and not order.unawaited:
+        scheduler = self.scheduler
+        has_returned = raised is None and scheduler.end is None and self.anew is None
+        if has_returned and not scheduler.unawaited:
             return Report(misfit=Misfit.UNKNOWN_NAME) if journal.unknown else RETURNED
 
-        end = self._store_until(order.end) if isinstance(order.end, Asleep) else order.end
+        end = (
+            self._store_until(scheduler.end) if isinstance(scheduler.end, Asleep) else scheduler.end
+        )
         leaves = end if isinstance(end, Store) else None
-        report = report_of(order, raised, leaves, restarts=self.anew is not None)
+        report = report_of(scheduler, raised, leaves, restarts=self.anew is not None)
         return replace(report, misfit=Misfit.UNKNOWN_NAME) if self.is_handed_back else report
 
     def _find_hang(self, step: Wait | None) -> Hang:
@@ -499,49 +501,49 @@ class Activation(ABC):
     def _store_until(self, asleep: Asleep) -> Store:
         after_s = None
         if asleep.due_ms is not None:
-            after_s = min(max(asleep.due_ms - self.world.now_ms, 0), _SLEEP_MAX_MS) / 1000
+            after_s = min(max(asleep.due_ms - self.run_backend.now_ms, 0), _SLEEP_MAX_MS) / 1000
         return Store(after_s, SLEEPS, seen=asleep.seen)
 
     def adopt(self, definition: Definition) -> None:
         """Go on with the definition for this run. Its `timeout` begins now."""
         self.definition = definition
-        self._begun_ms = self.world.now_ms
-        self._timed_ms = self._begun_ms - self.world.suspended_ms
+        self._begun_ms = self.run_backend.now_ms
+        self._timed_ms = self._begun_ms - self.run_backend.suspended_ms
 
     def know(self, call: Call) -> None:
         """Tell steps apart by the ids and times in a call, but not by those in its context."""
         self.known.add(msgspec.json.encode(call.with_context({})))
 
     @property
-    def order(self) -> EventScheduler:
-        if self._order is None:
-            self._order = EventScheduler(
+    def scheduler(self) -> EventScheduler:
+        if self._scheduler is None:
+            self._scheduler = EventScheduler(
                 self.journal,
-                self.world.pace,
+                self.run_backend.pace,
                 self._begun_ms,
-                self.world.view.created_ms,
+                self.run_backend.view.created_ms,
                 can_undo=self.definition.can_undo,
                 may_stay=self.stay is not None,
                 deadline_ms=self.deadline_ms,
-                level=self.world.level,
+                level=self.run_backend.level,
             )
-        return self._order
+        return self._scheduler
 
     @property
     def is_blank(self) -> bool:
         """Whether the run has neither records nor messages, and the function has not used it."""
-        return self._order is None and not self.journal.length and self.anew is None
+        return self._scheduler is None and not self.journal.length and self.anew is None
 
     @property
     def children(self) -> Children:
         if self._children is None:
-            self._children = Children(self.world, self.definition.access, self.order)
+            self._children = Children(self.run_backend, self.definition.access, self.scheduler)
         return self._children
 
     @property
     def is_open(self) -> bool:
         """Whether the function still gets events."""
-        return self._order is None or self._order.phase is Phase.OPEN
+        return self._scheduler is None or self._scheduler.phase is Phase.OPEN
 
     @property
     def is_late(self) -> bool:
@@ -550,16 +552,18 @@ class Activation(ABC):
     @property
     def clock_ms(self) -> int:
         """The time for `EventScheduler`, which also runs in a test."""
-        world = self.world
-        return world.now_ms + world.ahead_ms if world.is_test else world.now_ms
+        run_backend = self.run_backend
+        return (
+            run_backend.now_ms + run_backend.ahead_ms if run_backend.is_test else run_backend.now_ms
+        )
 
     @property
     def _awake_ms(self) -> int:
-        return self.clock_ms - self.world.suspended_ms
+        return self.clock_ms - self.run_backend.suspended_ms
 
     def stop(self, end: End) -> NoReturn:
         """End the activation before its function returns."""
-        self.order.stop(end)
+        self.scheduler.stop(end)
         self.leave()
 
     def park(self, reason: str) -> NoReturn:
@@ -570,13 +574,13 @@ class Activation(ABC):
     def park_later(self, reason: str) -> None:
         """Like `park`, but the caller goes on."""
         self.own_refusal = self.own_refusal or Park(reason)
-        self.order.stop(self.own_refusal)
+        self.scheduler.stop(self.own_refusal)
 
     @never_failing()
     def warn_of_refusal(self, error: Exception) -> None:
         """Call this for a refusal that the function can catch."""
         # Nodes can read warnings, and the error's text may contain sealed data.
-        summary = summary_of(error) if self.world.seal is None else type(error).__name__
+        summary = summary_of(error) if self.run_backend.seal is None else type(error).__name__
         line = self.program_line()
         text = _REFUSED.format(self.definition.name, one_line(summary))
         warn_always(self, f"refusal {line.number}", text, line, UserWarning)
@@ -594,17 +598,17 @@ class Activation(ABC):
 
     def ask(self, wait: Wait) -> None:
         """Tell `EventScheduler` about a wait. Does not return if the function must not go on."""
-        order = self.order
+        scheduler = self.scheduler
         # After `restart`, only the clean-up of the function goes on.
-        if order.phase is Phase.OPEN and (self.anew is None or sys.exception() is not None):
+        if scheduler.phase is Phase.OPEN and (self.anew is None or sys.exception() is not None):
             try:
                 self._known_ms = self.clock_ms
                 if wait.length_ms is not None:
-                    wait.until_ms = self.world.now_ms + wait.length_ms
-                order.ask(wait, self._known_ms)
+                    wait.until_ms = self.run_backend.now_ms + wait.length_ms
+                scheduler.ask(wait, self._known_ms)
             except Diverged as error:
-                order.stop(error.with_traceback(None))
-            if order.end is None:
+                scheduler.stop(error.with_traceback(None))
+            if scheduler.end is None:
                 return
             self._locate()
         self._note_if_clean_up(wait)
@@ -627,16 +631,16 @@ class Activation(ABC):
 
     def note_if_outliving(self, work: Work) -> None:
         """Call this after a step that was not interrupted."""
-        if self.world.loss is not None and type(work.call) is partial and self._lacks_undo:
+        if self.run_backend.loss is not None and type(work.call) is partial and self._lacks_undo:
             self.outliving_step = work.record.step or ""
 
     async def wait(self, wait: Wait) -> None:
         """Wait for an event, after `ask`. The function has only this task, which drives the run."""
-        order = self.order
+        scheduler = self.scheduler
         token = current.set(None)
 
         try:
-            while order.end is None:
+            while scheduler.end is None:
                 decision = self._decide()
                 if type(decision) is Begin:
                     await self._begin(decision.steps)
@@ -652,42 +656,46 @@ class Activation(ABC):
         finally:
             current.reset(token)
 
-        if order.end is not None:
+        if scheduler.end is not None:
             self._locate()
             self.leave()
 
     def _abandon(self, wait: Wait) -> None:
         """Drop a wait whose task drives the run, and was cancelled."""
-        self.order.drop(wait, self.clock_ms)
-        self.order.on_failed(wait, RuntimeError(), 0)  # its step has ended too
+        self.scheduler.drop(wait, self.clock_ms)
+        self.scheduler.on_failed(wait, RuntimeError(), 0)  # its step has ended too
 
     def _locate(self) -> None:
         """If the code has changed, add the user's line to the error."""
-        error = self.order.end
+        error = self.scheduler.end
         if isinstance(error, Diverged) and not hasattr(error, "__notes__"):
             lines = (line for line in map(line_of, callers()) if line.file != contextlib.__file__)
             if line := next(lines, None):
                 error.add_note(f"in {line.file}, line {line.number}")
 
     def _decide(self) -> Decision:
-        order = self.order
-        if self._reads_in_progress or self.world.has_mail:
-            order.on_announcement()
+        scheduler = self.scheduler
+        if self._reads_in_progress or self.run_backend.has_mail:
+            scheduler.on_announcement()
         now_ms = self._known_ms or self.clock_ms
         self._known_ms = 0
         self._check_leaving()
-        return order.decide(now_ms, self)
+        return scheduler.decide(now_ms, self)
 
     def _check_leaving(self) -> None:
         timeout_s = self.definition.timeout_s
-        if self.world.is_stopping:
-            self.order.must_leave(_STOPPING)
+        if self.run_backend.is_stopping:
+            self.scheduler.must_leave(_STOPPING)
         elif timeout_s is not None and self._awake_ms - self._timed_ms >= 1000 * timeout_s:
             # If this timeout uses up the attempts, the run comes back at once to be given up.
-            after = 0 if TIMEOUT in self.world.allowance.last_ones(self.world.failures) else None
+            after = (
+                0
+                if TIMEOUT in self.run_backend.retry_budget.last_ones(self.run_backend.failures)
+                else None
+            )
             self._hang = self._hang or self._find_hang(None)
-            reason = self.world.placed(f"not done within {timeout_s:g} s", self._hang)
-            self.order.must_leave(Store(after, reason, "failed"))
+            reason = self.run_backend.placed(f"not done within {timeout_s:g} s", self._hang)
+            self.scheduler.must_leave(Store(after, reason, "failed"))
 
     async def _perform(self, decision: Decision) -> None:
         try:
@@ -695,7 +703,7 @@ class Activation(ABC):
                 case Deliver():
                     if decision.records:
                         await self._write(decision.records, None)
-                    if self.order.end is None:
+                    if self.scheduler.end is None:
                         self._give(decision.wait)
                 case Write():
                     await self._write(decision.records, decision.before)
@@ -723,7 +731,7 @@ class Activation(ABC):
             view = self.stay and await self.stay(self, self._store_until(asleep))
         finally:
             if view is None:
-                self.order.stop(asleep)
+                self.scheduler.stop(asleep)
 
         if view is not None:
             self._timed_ms = self._awake_ms  # the wait does not count for the function's `timeout`
@@ -733,42 +741,42 @@ class Activation(ABC):
     async def cancel_others(self, to_cancel: list[Wait]) -> None:
         """Pass a cancellation on to other runs, if the function or an ancestor asks for that."""
         definition = self.definition
-        messages = (*self.world.view.messages, *self.messages)
+        messages = (*self.run_backend.view.messages, *self.messages)
         is_asked = any(
             message.name == CANCEL and message.data == DESCENDANTS for message in messages
         )
-        if (is_asked or definition.cancels_descendants) and not self.order.is_told:
-            await self.world.cancel_descendants(definition.access.client)
+        if (is_asked or definition.cancels_descendants) and not self.scheduler.is_told:
+            await self.run_backend.cancel_descendants(definition.access.client)
         if definition.cancels_children:
             await self.children.cancel(to_cancel)
 
     def _stop_on_error(self, error: Exception, *, at_once: bool) -> None:
         if isinstance(error, Interrupted):
-            self.order.stop(error.verdict)
+            self.scheduler.stop(error.verdict)
         else:
-            self.order.stop(error, at_once=at_once)
+            self.scheduler.stop(error, at_once=at_once)
 
     # Steps
 
     def begin_alone(self, step: Wait) -> bool:
         """Whether a new step takes the fast path. Then `do_alone` must follow."""
         self._check_leaving()
-        return self.is_alone() and self.order.begin_alone(step)
+        return self.is_alone() and self.scheduler.begin_alone(step)
 
     async def do_alone(self, step: Wait) -> None:
         """Do a step after `begin_alone`, instead of `ask` and `wait`."""
-        order = self.order
+        scheduler = self.scheduler
         token = current.set(None)
 
         try:
             if await self._do(step, is_alone=True) and step.event is not None:
                 try:
-                    refusal = await self.world.append((step.event,))
+                    refusal = await self.run_backend.append((step.event,))
                     if refusal is not None:
                         await self._results.write_rest(self, [step.event], refusal, None)
                 except Exception as error:  # noqa: BLE001 - any error of a write ends the activation
                     self._stop_on_error(error, at_once=True)
-                if order.end is not None:
+                if scheduler.end is not None:
                     self.leave()
                 return
         except asyncio.CancelledError:
@@ -792,7 +800,7 @@ class Activation(ABC):
         begun_s = time.monotonic()
         token = current_step.set(work)
         try:
-            self.world.step_begins(step, self._report_slow)
+            self.run_backend.step_begins(step, self._report_slow)
             await self.check_hold()
 
             # A final error is recorded like a result. Any other error fails the step.
@@ -821,11 +829,11 @@ class Activation(ABC):
         except GeneratorExit:
             raise
         except BaseException as error:  # noqa: BLE001 - a step may raise anything
-            self.order.on_failed(step, self._failure_of(step, error), self.clock_ms)
+            self.scheduler.on_failed(step, self._failure_of(step, error), self.clock_ms)
             self.note_if_outliving(work)
             return False
         finally:
-            self.world.step_ends(step)
+            self.run_backend.step_ends(step)
             if self._reported:
                 self._reported.discard(step)
             current_step.reset(token)
@@ -833,10 +841,10 @@ class Activation(ABC):
         if self.definition.defaults:  # only a function with limits pays for this call
             self.note_if_outliving(work)
         now_ms = self.clock_ms
-        if is_alone and self.order.end_alone(step, event, now_ms):
+        if is_alone and self.scheduler.end_alone(step, event, now_ms):
             return True
         self._known_ms = now_ms
-        self.order.on_ended(step, event, now_ms)
+        self.scheduler.on_ended(step, event, now_ms)
         return False
 
     def _with_changes(self, event: Record, before: dict[str, Contents]) -> Record:
@@ -865,7 +873,7 @@ class Activation(ABC):
         if tries.attempts is not None:
             failures = self.journal.failures_of(step.record)
             if self._follows_interruption():
-                log.warning(_CUT_OFF, one_line(name), self.world.view.id, tries.attempts)
+                log.warning(_CUT_OFF, one_line(name), self.run_backend.view.id, tries.attempts)
 
         pause = partial(self._pause_between, step)
         record = partial(self._record_failures, step.record)
@@ -874,18 +882,20 @@ class Activation(ABC):
 
     async def _record_failures(self, step: Record, failures: int) -> bool:
         """Record how many of its attempts a step has used. False if no more notes are allowed."""
-        if not self.order.report(is_correction=not failures):
+        if not self.scheduler.report(is_correction=not failures):
             return False
         tried = step.name or step.n or 0, step.step or "", failures
         with suppress(RitornelloError):
-            await self.world.append([Record(0, step.task, tried=tried)])
+            await self.run_backend.append([Record(0, step.task, tried=tried)])
         return True
 
     def _follows_interruption(self) -> bool:
         """Whether the last attempt may have ended during a step, and nothing was recorded since."""
-        ends = (end for end in reversed(self.world.view.history) if not is_hand_back(end.reason))
+        ends = (
+            end for end in reversed(self.run_backend.view.history) if not is_hand_back(end.reason)
+        )
         end = next(ends, None)
-        if end is None or self.order.length > self.journal.length:
+        if end is None or self.scheduler.length > self.journal.length:
             return False
         if end.cause == "shutdown":  # most stops let the steps end
             return end.reason in {TOLD_TO_STOP, WAS_SUSPENDED}
@@ -908,11 +918,11 @@ class Activation(ABC):
             return
 
         can_cancel = iscoroutinefunction(step.work.call.func)
-        self.world.limit_step(step, timeout_s, CANCEL_S if can_cancel else 0)
+        self.run_backend.limit_step(step, timeout_s, CANCEL_S if can_cancel else 0)
         try:
             yield timeout_s if can_cancel else None
         finally:
-            self.world.limit_step(step, None)
+            self.run_backend.limit_step(step, None)
             if awake_s() - begun_s > timeout_s + CANCEL_S:
                 log.warning("%s went on after its timeout; --isolate would stop it", step.record)
 
@@ -925,9 +935,11 @@ class Activation(ABC):
         """Return the error that the function gets for a step."""
         failure = error
         if isinstance(error, Interrupted):
-            self.order.stop(error.verdict)
-        elif isinstance(error, NotConnected) and self.world.suspended_ms > 1000 * SUSPEND_S:
-            self.order.stop(_WAS_SUSPENDED)  # the request's idempotency key has expired meanwhile
+            self.scheduler.stop(error.verdict)
+        elif isinstance(error, NotConnected) and self.run_backend.suspended_ms > 1000 * SUSPEND_S:
+            self.scheduler.stop(
+                _WAS_SUSPENDED
+            )  # the request's idempotency key has expired meanwhile
         elif isinstance(error, SystemExit):
             failure = exit_error(error)
         elif isinstance(error, KeyboardInterrupt):
@@ -946,25 +958,25 @@ class Activation(ABC):
 
     async def check_hold(self) -> None:
         """Before an effect: make sure that the worker still has the run, and will keep it."""
-        while self.world.is_in_doubt:
+        while self.run_backend.is_in_doubt:
             await self.pause(_LOOK_S)
-        if (loss := self.world.loss) is not None:
-            self.order.stop(loss, at_once=True)
+        if (loss := self.run_backend.loss) is not None:
+            self.scheduler.stop(loss, at_once=True)
             raise PutOff
         # Restart the time limit, so that a step is interrupted only if it alone takes so long.
         if self.definition.timeout_s is not None:
-            self.world.limit(self.definition.timeout_s)
+            self.run_backend.limit(self.definition.timeout_s)
 
     async def _pause_between(self, step: Wait, seconds: float) -> None:
         """Pause between two attempts of a step. Raises `PutOff` if no attempt may follow."""
         # In a test, time passes only between runs.
-        end_ms = 0 if self.world.is_test else self.clock_ms + 1000 * seconds
+        end_ms = 0 if self.run_backend.is_test else self.clock_ms + 1000 * seconds
         while True:
-            if self.definition.can_undo and self.world.has_mail:
+            if self.definition.can_undo and self.run_backend.has_mail:
                 await self._read()
             self._check_leaving()
             now_ms = self.clock_ms
-            if not self.order.may_repeat(step, now_ms):
+            if not self.scheduler.may_repeat(step, now_ms):
                 raise PutOff
 
             await self.check_hold()
@@ -975,30 +987,32 @@ class Activation(ABC):
     async def _record_slow(self, step: Wait) -> None:
         """Record that a slow step is in progress, so that `Run.status` shows it."""
         is_shown = step.state is State.RUNNING and len(self._reported) < _REPORTED_MAX
-        if is_shown and self.order.report():
+        if is_shown and self.scheduler.report():
             self._reported.add(step)
             with suppress(RitornelloError):
-                await self.world.append([Record(0, step.record.task, begun=step.record.step or "")])
+                await self.run_backend.append(
+                    [Record(0, step.record.task, begun=step.record.step or "")]
+                )
 
     async def hands_back(self) -> bool:
         """Before an effect: stop if another worker may know a patch or step that this one lacks."""
         unknown = self.journal.unknown
-        history = self.world.view.history
+        history = self.run_backend.view.history
         if unknown:
             subject = " ".join(map(str, next(reversed(unknown))))
             unknown.clear()
             has_waited = bool(history) and history[-1].reason == HAND_BACK.reason
-            is_late = has_waited and history[-1].first_ms + _OTHERS_MS <= self.world.now_ms
-            if not is_late and await self.world.decline(subject):
+            is_late = has_waited and history[-1].first_ms + _OTHERS_MS <= self.run_backend.now_ms
+            if not is_late and await self.run_backend.decline(subject):
                 self.is_handed_back = True
-                self.order.stop(HAND_BACK, at_once=True)
+                self.scheduler.stop(HAND_BACK, at_once=True)
         return self.is_handed_back
 
     async def _write(self, records: list[Record], before: Wait | None) -> None:
         if self.journal.unknown and await self.hands_back():
             return
         if records:
-            refusal = await self.world.append(records)
+            refusal = await self.run_backend.append(records)
             if refusal is not None:
                 await self._results.write_rest(self, records, refusal, before)
 
@@ -1016,7 +1030,7 @@ class Activation(ABC):
     async def _read(self) -> None:
         self._reads_in_progress += 1
         try:
-            await self._add_messages(await self.world.read_messages(self.order.seen))
+            await self._add_messages(await self.run_backend.read_messages(self.scheduler.seen))
         finally:
             self._reads_in_progress -= 1
 
@@ -1025,26 +1039,26 @@ class Activation(ABC):
         await self._results.load(
             filter(None, (reference_in(message.data) for message in messages)), "message"
         )
-        new = [message for message in messages if message.number >= self.order.seen]
-        self.order.on_messages(new, self.clock_ms)
+        new = [message for message in messages if message.number >= self.scheduler.seen]
+        self.scheduler.on_messages(new, self.clock_ms)
 
         for message in new:
             self.inbox[message.number] = message
             self.heard.add(message.name)
             if message.name == ENDED:
                 self.children.noticed(message)
-                self.order.on_announcement()
+                self.scheduler.on_announcement()
 
     async def _look(self, look: Poll) -> None:
         begun_ms = self.clock_ms
-        reads = look.reads or self._reads_in_progress > 0 or self.world.has_mail
+        reads = look.reads or self._reads_in_progress > 0 or self.run_backend.has_mail
         if reads:
             await self._read()
 
         has_polled = False
         if self._children is not None:
             has_polled = await self._children.look(look, self._results.with_result, self.clock_ms)
-        self.order.on_looked(begun_ms, has_read=reads, has_polled=has_polled)
+        self.scheduler.on_looked(begun_ms, has_read=reads, has_polled=has_polled)
 
     def large_value(self, reference: str) -> bytes:
         """Return a large result or message. Ends the activation if it could not be read."""

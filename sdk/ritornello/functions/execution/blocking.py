@@ -45,13 +45,13 @@ class ThreadActivation(Activation):
 
         if self._calls:
             verdict = self._wrong_style()
-            if verdict and self.order.end is None:
+            if verdict and self.scheduler.end is None:
                 raised = verdict
         if self.is_blank:
             return raised
 
         # The function has ended, but its last events may still have to be written.
-        self.order.close(has_failed=isinstance(raised, Exception))
+        self.scheduler.close(has_failed=isinstance(raised, Exception))
         self._known_ms = 0
         while type(decision := self._decide()) is not Stop:
             await self._perform(decision)
@@ -100,7 +100,7 @@ class ThreadActivation(Activation):
         raise Left
 
     def refresh(self) -> None:
-        if self.world.has_mail:
+        if self.run_backend.has_mail:
             # Without an event loop the coroutine blocks, so one `send` runs it to its end.
             with suppress(StopIteration, RitornelloError):
                 self._read().send(None)
@@ -110,7 +110,7 @@ class ThreadActivation(Activation):
             self._record_slow(step).send(None)
 
     async def _idle(self, seconds: float | None) -> None:
-        await self.world.pause(_IDLE_MAX_S if seconds is None else seconds)
+        await self.run_backend.pause(_IDLE_MAX_S if seconds is None else seconds)
 
     async def pause(self, seconds: float) -> None:
         time.sleep(seconds)  # noqa: ASYNC251 - there is no event loop to block

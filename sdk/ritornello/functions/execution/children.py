@@ -66,22 +66,22 @@ class Awaited(ABC):
 class Children:
     """Asks the cluster about other runs, for all waits of an activation together."""
 
-    def __init__(self, world: RunBackend, access: Access, order: EventScheduler) -> None:
-        self._world = world
+    def __init__(self, run_backend: RunBackend, access: Access, scheduler: EventScheduler) -> None:
+        self._run_backend = run_backend
         self._access = access
-        self._order = order
+        self._scheduler = scheduler
 
         # Runs that the function has started. A run without a definition is not cancelled with it.
         self.started: dict[OtherRun, Definition | None] = {}
         # Calls that free the keys of cancelled children, by cluster, function and key
         self.cancelled: dict[tuple[str, str, str | None], Callable[[], Awaitable[None]]] = {}
-        self.unrecorded = UnrecordedChildren(world, access)
+        self.unrecorded = UnrecordedChildren(run_backend, access)
         self._passed_on: set[OtherRun] = set()
         self.ended: dict[OtherRun, Linked] = {}  # runs that `as_completed` has just returned
         self.has_heard_sealed = False  # whether a result or value of another run was sealed
 
         self._watched: dict[str, list[tuple[Awaited, OtherRun]]] = {}  # by the run's id
-        notices = (message for message in world.view.messages if message.name == ENDED)
+        notices = (message for message in run_backend.view.messages if message.name == ENDED)
         self._notices = {notice.data.decode(errors="replace"): notice.at_ms for notice in notices}
         self._polled: list[tuple[Awaited, OtherRun]] = []
         self._noticed: dict[Awaited, None] = {}
@@ -169,7 +169,9 @@ class Children:
         done = 0
         while done < len(local_runs):
             page = local_runs[done : done + PAGE]
-            linked = await self._world.link([run.id for run in page], notify=notify, value=value)
+            linked = await self._run_backend.link(
+                [run.id for run in page], notify=notify, value=value
+            )
             if linked is None:
                 break
             states.update(zip(page, linked, strict=False))  # large results cut the answer short
@@ -198,10 +200,10 @@ class Children:
             event = replace(wait.record, error=raised_of(error), took=took_ms)
 
         awaited.wait = None
-        self._order.on_ended(
+        self._scheduler.on_ended(
             wait,
             event,
-            min(time_ms or now_ms, max(now_ms, self._world.now_ms)),
+            min(time_ms or now_ms, max(now_ms, self._run_backend.now_ms)),
         )
 
     async def cancel(self, to_cancel: list[Wait]) -> None:
@@ -222,14 +224,14 @@ class Children:
             step_key = wait.work.key
             definition, keys = starts(step_key)
             targets = [{"theme": definition.theme, "key": key} for key in keys]
-            for state, key in zip(await link_all(self._world, targets), keys, strict=False):
+            for state, key in zip(await link_all(self._run_backend, targets), keys, strict=False):
                 if state.own or (state.id and key.startswith(step_key)):
                     by_function.setdefault(definition, []).append(state.id)
 
         for definition, ids in by_function.items():
             client = definition.access.in_style(is_async=self._access.is_async).client
-            await self._world.cancel_runs(
+            await self._run_backend.cancel_runs(
                 client, definition.name, ids, can_undo=definition.can_undo
             )
-        if not self._order.is_told:
+        if not self._scheduler.is_told:
             await self.unrecorded.cancel_rewound()

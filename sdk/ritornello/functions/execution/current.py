@@ -18,12 +18,12 @@ class CurrentRun:
     @property
     def id(self) -> str:
         """The run's id."""
-        return self._activation.world.view.id
+        return self._activation.run_backend.view.id
 
     @property
     def key(self) -> str | None:
         """The run's key. If a function has started the run without one, it is a generated key."""
-        return self._activation.world.view.key
+        return self._activation.run_backend.view.key
 
     @property
     def function(self) -> str:
@@ -33,7 +33,7 @@ class CurrentRun:
     @property
     def group(self) -> str | None:
         """The run's group, if it was started with one."""
-        return self._activation.world.view.group or None
+        return self._activation.run_backend.view.group or None
 
     @property
     def context(self) -> Mapping[str, str]:
@@ -43,17 +43,19 @@ class CurrentRun:
     @property
     def trace(self) -> Trace | None:
         """Not for users: the trace context of the run's session, as a start over HTTP sets it."""
-        return self._activation.world.view.trace
+        return self._activation.run_backend.view.trace
 
     @property
     def is_sealed(self) -> bool:
         """Not for users: whether the run or its function is sealed."""
-        return self._activation.world.seal is not None or self._activation.definition.is_sealed
+        return (
+            self._activation.run_backend.seal is not None or self._activation.definition.is_sealed
+        )
 
     @property
     def attempt(self) -> int:
         """1, plus the number of failures in a row. It changes, so let only steps depend on it."""
-        return self._activation.world.failures
+        return self._activation.run_backend.failures
 
     @property
     def step_attempt(self) -> int:
@@ -78,12 +80,12 @@ class CurrentRun:
         A long step can look from time to time, and return early.
         """
         activation = self._activation
-        loss = activation.world.loss
+        loss = activation.run_backend.loss
         if loss is not None:
             return loss.cause == "removed"
-        if activation.order.can_undo:
+        if activation.scheduler.can_undo:
             activation.refresh()
-        cancel_ms = activation.order.cancel_ms
+        cancel_ms = activation.scheduler.cancel_ms
         return cancel_ms is not None and cancel_ms <= activation.clock_ms
 
 

@@ -150,7 +150,8 @@ def _on_effect(action: str, find_line: Callable[[Activation], Line] | None = Non
 
     # A function without operations is never replayed: it is like one step. Most tasks of Django
     # are such functions. So the first effect is only kept, until an operation follows.
-    has_slept = any(end.reason == SLEEPS for end in run.world.view.history)  # as in `asyncio.sleep`
+    # As in `asyncio.sleep`
+    has_slept = any(end.reason == SLEEPS for end in run.run_backend.view.history)
     is_replayed = run.has_operations or run.journal.has_operations or has_slept
     if not is_replayed and run.early_effect is not None:
         return

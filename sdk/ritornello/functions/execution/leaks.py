@@ -30,7 +30,7 @@ _CLEAR = (
 def refuse_plain_caller(called: Definition) -> None:
     """Park a run that is not sealed before it records the values of a sealed function."""
     task = current.get() if called.is_sealed else None
-    if task is not None and task.activation.world.seal is None:
+    if task is not None and task.activation.run_backend.seal is None:
         caller = task.activation.definition
         if not caller.is_sealed:
             why = f"{caller.name} would store values of the sealed function {called.name} in clear"
@@ -41,14 +41,14 @@ def refuse_plain_caller(called: Definition) -> None:
 async def needs_sealed_worker(activation: Activation) -> bool:
     """Decline a sealed run if this worker's code lacks the seal, except after a rollback."""
     definition = activation.definition
-    if activation.world.seal is None or definition.is_sealed:
+    if activation.run_backend.seal is None or definition.is_sealed:
         return False
 
-    age_ms = activation.world.now_ms - activation.world.view.created_ms
+    age_ms = activation.run_backend.now_ms - activation.run_backend.view.created_ms
     if await is_seal_taken_back(definition.access.client, definition.name, age_ms):
         return False
     _warn_once(definition, _HANDED_BACK.format(definition.name))
-    await activation.world.decline()
+    await activation.run_backend.decline()
     return True
 
 
@@ -73,19 +73,19 @@ def warn_if_plain_receiver(receiver: Definition) -> None:
     if giver.is_sealed:
         if not receiver.newest.is_plain_on_purpose:
             _warn_once(giver, _GIVES.format(giver.name, receiver.name))
-    elif caller.activation.world.seal is not None:
+    elif caller.activation.run_backend.seal is not None:
         _warn_once(giver, _GIVES_UNSEALED.format(giver.name, receiver.name))
 
 
 def warn_if_plain_run(activation: Activation, what: str) -> None:
     """Call this when a run gets sealed data. It may have begun before its function was sealed."""
-    if activation.world.seal is None and not activation.world.is_check:
+    if activation.run_backend.seal is None and not activation.run_backend.is_check:
         _warn_once(activation.definition, _GETS.format(activation.definition.name, what))
 
 
 def warn_if_sealed_run(activation: Activation) -> None:
     """Call this when a run gets a message in clear. Its sender may have code without the seal."""
-    if activation.world.seal is not None and not activation.world.is_check:
+    if activation.run_backend.seal is not None and not activation.run_backend.is_check:
         warn_of_clear_message(activation.definition)
 
 

@@ -135,12 +135,12 @@ async def do(step: Wait) -> Any:  # noqa: ANN401 - any result
 
 def _warn_if_unhandled(activation: Activation, step: Wait, messages: list[SessionMessage]) -> None:
     """Warn if the first step after these messages raises `Cancelled`. They count as received."""
-    if step.event is None or step.event.cancelled != "run" or activation.order.is_replaying:
+    if step.event is None or step.event.cancelled != "run" or activation.scheduler.is_replaying:
         return
     names = [f"message {message.number} ({message.name})" for message in messages[-_NAMED_MAX:]]
     if len(messages) > _NAMED_MAX:
         names.append(f"{len(messages) - _NAMED_MAX} earlier ones")
-    view = activation.world.view
+    view = activation.run_backend.view
     run = f"{one_line(view.key or view.id)} of {activation.definition.name}"
     log.warning(_UNHANDLED, run, one_line(", ".join(names)), step.record)
 
@@ -167,7 +167,7 @@ def event_of(activation: Activation, wait: Wait) -> Record:
         activation.raises(wait.error)
         raise wait.error
     if event.cancelled == "run":
-        if not activation.order.is_replaying:
+        if not activation.scheduler.is_replaying:
             _warn_if_clean_up(activation, event)
         activation.raises(error := Cancelled())
         raise error
@@ -181,9 +181,9 @@ def _warn_if_clean_up(activation: Activation, operation: Record) -> None:
     """
     frame = next(filter(cleans_up, chain(callers(), *activation.frames()[:1])), None)
     if frame is not None:
-        log.warning(_SKIPPED, operation, activation.world.view.id, *line_of(frame))
+        log.warning(_SKIPPED, operation, activation.run_backend.view.id, *line_of(frame))
     elif (block := created_in.get()) is not None:
-        log.warning(_SKIPPED, operation, activation.world.view.id, *block.line)
+        log.warning(_SKIPPED, operation, activation.run_backend.view.id, *block.line)
 
 
 def _warn_of_class(activation: Activation, error: Exception, raised: str) -> None:
@@ -253,7 +253,7 @@ def _result_of(
 
 def length_ms(task: Task, time: Seconds, name: str) -> int:
     """Convert a duration or date to ms from now."""
-    return ceil(1000 * seconds_of(time, name, task.activation.world.now_ms / 1000) - 1e-6)
+    return ceil(1000 * seconds_of(time, name, task.activation.run_backend.now_ms / 1000) - 1e-6)
 
 
 def sleep(task: Task, time: Seconds) -> Coroutine[Any, Any, None]:
@@ -284,7 +284,7 @@ async def await_runs(task: Task, step: str, args: Arguments, awaited: Awaited) -
         text += f" in {awaited.cluster}"
     wait = Wait(For.RUN, task, record, None, is_spared, text=text, work=awaited)
     if awaited.until_ms is not None:
-        wait.length_ms = max(awaited.until_ms - activation.world.now_ms, 0)
+        wait.length_ms = max(awaited.until_ms - activation.run_backend.now_ms, 0)
         awaited.alarm = awaited.alarm or (task.path, str(n), 0)
         wait.alarm = awaited.alarm
         wait.late = awaited.late(record)

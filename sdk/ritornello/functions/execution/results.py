@@ -45,10 +45,10 @@ class Owner(Protocol):
 class Results:
     """The results of one activation that are too large for the journal, or that it refuses."""
 
-    def __init__(self, world: RunBackend, definition: Definition) -> None:
-        self._world = world
+    def __init__(self, run_backend: RunBackend, definition: Definition) -> None:
+        self._run_backend = run_backend
         self._definition = definition
-        self.used_bytes = world.view.size_bytes  # the run's size, which `is_large` adds to
+        self.used_bytes = run_backend.view.size_bytes  # the run's size, which `is_large` adds to
         # Large results and messages by reference, or why they cannot be read. They are read early,
         # because tasks must get their results in the recorded order.
         self.loaded: dict[str, bytes | Exception] = {}
@@ -79,7 +79,7 @@ class Results:
     def is_large(self, record: Record) -> bool:
         """Whether a result belongs in the store for large values. If not, counts its size."""
         size = len(record.value)
-        if self._world.seal is not None:
+        if self._run_backend.seal is not None:
             size += size // 3  # a sealed value is stored in Base64
         if size > LARGE_BYTES or (size > _SMALL_BYTES and self.used_bytes + size > _CROWDED_BYTES):
             return self._definition.large.has_store
@@ -89,14 +89,14 @@ class Results:
     async def _move_to_store(self, record: Record) -> Record:
         """Put a result into the store, and replace it with its reference."""
         data = bytes(record.value)
-        large = await self._definition.large.put(data, "step", self._world.seal)
+        large = await self._definition.large.put(data, "step", self._run_backend.seal)
         self.loaded[large] = data
         return replace(record, value=NO_VALUE, large=large)
 
     async def fitted(self, owner: Owner, record: Record) -> Record:
         """Like `_move_to_store`, with retries: the store must not fail a step that is done."""
         pause_s = _FIRST_PAUSE_S
-        left_s = self._world.pace.store_ms / 1000
+        left_s = self._run_backend.pace.store_ms / 1000
         while True:
             begun_s = time.monotonic()
             try:
@@ -141,13 +141,13 @@ class Results:
                 moved = await self.fitted(owner, record)
                 if not moved.value:
                     records = [moved, *rest]
-                    refusal = await self._world.append(records)
+                    refusal = await self._run_backend.append(records)
                     continue
 
             # Record the result as lost, because a failure would repeat the step.
             why = f"{error}; {ADVICE}" if is_large and not has_store else str(error)
             records = [replace(record, value=NO_VALUE, error=None, lost=why), *rest]
-            refusal = await self._world.append(records)
+            refusal = await self._run_backend.append(records)
             if refusal is None or refusal.count:
                 owner.park_later(not_stored(records[0]))
 

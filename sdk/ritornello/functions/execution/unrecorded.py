@@ -56,7 +56,7 @@ def _are_runs_expected() -> bool:
     # Tests call functions directly on purpose.
     if not _working or "PYTEST_CURRENT_TEST" in os.environ:
         return False
-    return all(backend.has_guard and backend.rehearsal is None for backend in _working)
+    return all(backend.has_guard and backend.test_environment is None for backend in _working)
 
 
 def warn_of_plain_call(call: str) -> None:

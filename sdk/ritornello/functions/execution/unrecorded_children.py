@@ -27,11 +27,11 @@ from ritornello.runs.steps import all_started_by
 PAGE = 1_000  # the cluster's limit for the targets of a `link`
 
 
-async def link_all(world: RunBackend, targets: Sequence[str | Fields]) -> list[Linked]:
+async def link_all(run_backend: RunBackend, targets: Sequence[str | Fields]) -> list[Linked]:
     """Link any number of runs. Empty if the cluster refuses links."""
     states: list[Linked] = []
     while page := targets[len(states) : len(states) + PAGE]:
-        if not (linked := await world.link(page)):
+        if not (linked := await run_backend.link(page)):
             break
         states += linked  # large results cut the response short
     return states
@@ -40,8 +40,8 @@ async def link_all(world: RunBackend, targets: Sequence[str | Fields]) -> list[L
 class UnrecordedChildren:
     """The search of one activation."""
 
-    def __init__(self, world: RunBackend, access: Access) -> None:
-        self._world = world
+    def __init__(self, run_backend: RunBackend, access: Access) -> None:
+        self._run_backend = run_backend
         self._access = access
         self._ended: dict[str, dict[str, str]] = {}  # ids by function and key
         self._caught_up: set[str] = set()  # functions of which this attempt has started a new run
@@ -51,12 +51,12 @@ class UnrecordedChildren:
     @cached_property
     def _recorded(self) -> set[str]:
         """The children in all records, including rewound ones."""
-        _, records = decoded(self._world.view.chunks)
+        _, records = decoded(self._run_backend.view.chunks)
         return {id for record in records for id in all_started_by(record)}
 
     async def find(self, definition: Definition, keys: Collection[str]) -> dict[str, str]:
         """The ids of the children that an interrupted attempt has started with these keys."""
-        history = self._world.view.history
+        history = self._run_backend.view.history
         if not keys or not history or history[-1].cause == "requested":
             return {}
 
@@ -66,7 +66,7 @@ class UnrecordedChildren:
         if name not in self._caught_up:
             # Read the keys first, so that a child that loses its key meanwhile is in the history.
             targets = [{"theme": definition.theme, "key": key} for key in keys]
-            states = dict(zip(keys, await link_all(self._world, targets), strict=False))
+            states = dict(zip(keys, await link_all(self._run_backend, targets), strict=False))
             found = {key: state.id for key, state in states.items() if state.own}
             free = {key for key, state in states.items() if not state.id}
             async with self._lock:  # concurrent starts share one list
@@ -76,7 +76,7 @@ class UnrecordedChildren:
                         self._caught_up.add(name)
 
         ids = {key: ended[key] for key in keys if key in ended and self._is_new(ended[key])}
-        linked = await link_all(self._world, [*ids.values()])
+        linked = await link_all(self._run_backend, [*ids.values()])
         # A child from before a restart has the same parent, but its link is no longer `own`.
         found |= {key: state.id for key, state in zip(ids, linked, strict=False) if state.own}
         return {key: id for key, id in found.items() if self._is_new(id)}
@@ -85,7 +85,7 @@ class UnrecordedChildren:
         return id not in self.known and id not in self._recorded
 
     async def _list_ended(self, function: str) -> dict[str, str]:
-        view = self._world.view
+        view = self._run_backend.view
         # A run records all its starts before it waits.
         waits_ms = (end.last_ms for end in view.history if end.cause == "requested")
         since_ms = max(waits_ms, default=view.created_ms)
@@ -100,14 +100,14 @@ class UnrecordedChildren:
 
     async def cancel_rewound(self) -> None:
         """If the run was rewound, cancel its remaining children. A rewind to 0 leaves no ids."""
-        world = self._world
-        call, records = decoded(world.view.chunks)
-        if world.is_check or all(record.rewind is None for record in records):
+        run_backend = self._run_backend
+        call, records = decoded(run_backend.view.chunks)
+        if run_backend.is_check or all(record.rewind is None for record in records):
             return
 
         client = self._access.client
         has_rounds = call.restarted or call.at is not None
-        for function, ids in (await children_to_cancel(client, world.view)).items():
+        for function, ids in (await children_to_cancel(client, run_backend.view)).items():
             if has_rounds:  # spare the children of earlier rounds
-                ids[:] = [state.id for state in await link_all(world, ids) if state.own]
-            await world.cancel_runs(client, function, ids, can_undo=False)
+                ids[:] = [state.id for state in await link_all(run_backend, ids) if state.own]
+            await run_backend.cancel_runs(client, function, ids, can_undo=False)

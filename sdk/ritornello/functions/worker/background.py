@@ -17,10 +17,10 @@ OPTIONS = WorkerOptions(failures_max=None)  # nobody would restart a worker that
 @contextmanager
 def watched(backend: AppBackend, noun: str) -> Iterator[None]:
     """Log a failure of the worker at once, and let its runs go on if the program is killed."""
-    witness = None
+    watchdog = None
     if sys.platform != "win32" and process.on_connected is None:
         with suppress(OSError):  # without a witness, the runs wait for their leases
-            witness = Watchdog(backend)
+            watchdog = Watchdog(backend)
     try:
         yield
     except (Exception, SystemExit):
@@ -28,6 +28,6 @@ def watched(backend: AppBackend, noun: str) -> Iterator[None]:
         raise
     finally:
         # After SIGTERM, the witness must return the sessions that the program itself holds.
-        if witness is not None and not sigterm.is_pending:
+        if watchdog is not None and not sigterm.is_pending:
             process.on_connected = None
-            witness.dismiss()
+            watchdog.dismiss()

@@ -55,7 +55,7 @@ class WorkerShell(Generic[A]):
         # The caller's thread does this: SQLAlchemy's hooks must not change during its queries.
         if parts.has_guard:
             watch_databases()
-            if parts.rehearsal is not None:
+            if parts.test_environment is not None:
                 watch_sends()
 
     async def _work(self, worker: Worker, *, handle_signals: bool) -> None:
@@ -75,7 +75,7 @@ class WorkerShell(Generic[A]):
         self._client = client
 
         # Declare the functions only after this wait: the cluster relies on a declared worker.
-        needs = self._parts.needs if self._parts.rehearsal is None else ()
+        needs = self._parts.needs if self._parts.test_environment is None else ()
         for need in needs:
             await need.wait(client, lambda: self._is_stopped, self._parts.noun)
             if self._is_stopped:
@@ -112,8 +112,8 @@ class WorkerShell(Generic[A]):
         worker.is_held_back = not is_declared
 
         # In a test, only the test's clock counts.
-        presence.keep(is_due=not is_declared, has_timer=self._parts.rehearsal is None)
-        if self._parts.rehearsal is None:
+        presence.keep(is_due=not is_declared, has_timer=self._parts.test_environment is None)
+        if self._parts.test_environment is None:
             self._ctrl_c = CtrlC(client.core, worker)
         if self.prepare is not None:
             self.prepare(worker)

@@ -148,7 +148,7 @@ class Deployment:
             app.sleep(self.sleep_s)
 
         (definition,) = app.definitions
-        app.parts.rehearsal = self
+        app.parts.test_environment = self
         worker = Worker(code, definition, self.now_ms)
         self.workers.append(worker)
         self.may_be_early |= self.is_cancelled or not code.declares

@@ -66,7 +66,7 @@ class Life(RunBackend):
             self.has_crashed = True
             self._give(Store(None, "its worker has died", "stale"))  # type: ignore[arg-type]
         if self.attempt.activation is not None:
-            self.attempt.activation.order.stop(asyncio.CancelledError(), at_once=True)
+            self.attempt.activation.scheduler.stop(asyncio.CancelledError(), at_once=True)
         for one in self.tasks:
             one.cancel()
 

@@ -90,8 +90,10 @@ class Script:
 
     def replay(self, failures: str = "0") -> None:
         """Begin another activation, with the records that are written."""
-        self._order = EventScheduler(Journal(self._chunks), Pace(), self._now_ms, 0, **self._how)
-        self._order.on_messages(self._messages, self._now_ms)
+        self._scheduler = EventScheduler(
+            Journal(self._chunks), Pace(), self._now_ms, 0, **self._how
+        )
+        self._scheduler.on_messages(self._messages, self._now_ms)
         self._tasks = {"main": Branch()}
         self._waits: dict[str, Wait] = {}
         self._short: Wait | None = None
@@ -111,7 +113,7 @@ class Script:
         self._messages.append(
             SessionMessage(number=number, name=name, data=b"", at_ms=self._now_ms)
         )
-        self._order.on_announcement()
+        self._scheduler.on_announcement()
 
     def cancel(self) -> None:
         self.message(CANCEL)
@@ -121,10 +123,10 @@ class Script:
         self._chunks.append(record.encode())
 
     def stopping(self) -> None:
-        self._order.must_leave(Store(0, "its worker is stopping"))
+        self._scheduler.must_leave(Store(0, "its worker is stopping"))
 
     def lost(self) -> None:
-        self._order.stop(Store(0, "its worker has lost it"), at_once=True)
+        self._scheduler.stop(Store(0, "its worker has lost it"), at_once=True)
 
     # The function
 
@@ -139,21 +141,21 @@ class Script:
         wait = Wait(For.STEP, branch, record, is_spared=undoes == "yes", text=name)
         wait.is_in_finally = "finally" in flags
         wait.is_repeatable = "repeatable" in flags
-        if "alone" in flags and self._order.begin_alone(wait):
+        if "alone" in flags and self._scheduler.begin_alone(wait):
             self._short = self._waits[name] = wait
             self.output.append(f"begin {name}, the short way")
         else:
             self._ask(name, wait)
 
     def patched(self, name: str) -> None:
-        self.output.append("new code" if self._order.patched(name) else "old code")
+        self.output.append("new code" if self._scheduler.patched(name) else "old code")
 
     def chose(self, wait_for: str) -> None:
-        self._order.chose(wait_for)
+        self._scheduler.chose(wait_for)
 
     def emit(self) -> None:
         """`app.emit`, between steps."""
-        self.output.append("send" if self._order.is_new else "do not send")
+        self.output.append("send" if self._scheduler.is_new else "do not send")
 
     def sleep(self, name: str, time: str, task: str = "main", undoes: str = "no") -> None:
         self._ask(
@@ -199,20 +201,22 @@ class Script:
 
     def drop(self, name: str) -> None:
         """The function cancels a wait."""
-        self._order.drop(self._waits[name], self._now_ms)
-        self._order.holds(self._waits[name])
+        self._scheduler.drop(self._waits[name], self._now_ms)
+        self._scheduler.holds(self._waits[name])
 
     def close(self, how: str) -> None:
         """The function has `returned` or `failed`."""
-        self._order.close(has_failed=how == "failed")
+        self._scheduler.close(has_failed=how == "failed")
 
     def undoing(self) -> None:
         """The main task has ended. May the function be closed?"""
-        self.output.append("keep open" if self._order.has_undoing(self._driver) else "may close")
+        self.output.append(
+            "keep open" if self._scheduler.has_undoing(self._driver) else "may close"
+        )
 
     def overlook(self) -> None:
         """The function ends, and has missed `Cancelled` in an `asyncio.wait`."""
-        self._order.overlook()
+        self._scheduler.overlook()
 
     def steps(self, count: str) -> None:
         """So many steps begin and end, without output."""
@@ -242,7 +246,7 @@ class Script:
     def clock(self, times: str = "1") -> None:
         for _ in range(int(times)):
             self._reading = self._task("main").alarm("clock"), self._now_ms
-            self._order.read_clock(*self._reading)
+            self._scheduler.read_clock(*self._reading)
 
     def timeout_at(self, time: str) -> None:
         """A timeout that ends this long after the last `clock`."""
@@ -254,13 +258,13 @@ class Script:
     def _task(self, name: str) -> Branch:
         if name not in self._tasks:
             self._tasks[name] = Branch(self._tasks["main"])
-            self._order.task_begun()
+            self._scheduler.task_begun()
         return self._tasks[name]
 
     def _operation(self, task: str, **fields: object) -> tuple[Branch, Record]:
         branch = self._task(task)
         branch.asked += 1
-        while (branch.path, branch.asked) in self._order.journal.claimed:
+        while (branch.path, branch.asked) in self._scheduler.journal.claimed:
             branch.asked += 1
         return branch, Record(branch.asked, branch.path, **fields)
 
@@ -269,53 +273,53 @@ class Script:
         if wait.length_ms is not None:
             wait.until_ms = self._now_ms + wait.length_ms
         try:
-            self._order.ask(wait, self._now_ms)
+            self._scheduler.ask(wait, self._now_ms)
         except Diverged as error:
-            self._order.stop(error)
+            self._scheduler.stop(error)
 
     # Steps and threads
 
     def ends(self, name: str) -> None:
         wait = self._waits[name]
-        if wait is self._short and self._order.end_alone(wait, wait.record, self._now_ms):
+        if wait is self._short and self._scheduler.end_alone(wait, wait.record, self._now_ms):
             assert wait.event is not None
             self._write([wait.event])
             self.output.append(f"give {name}, the short way")
         else:
-            self._order.on_ended(wait, wait.record, self._now_ms)
+            self._scheduler.on_ended(wait, wait.record, self._now_ms)
 
     def retry(self, name: str) -> None:
         """A step with attempts of its own wants to make the next one."""
-        may_repeat = self._order.may_repeat(self._waits[name], self._now_ms)
+        may_repeat = self._scheduler.may_repeat(self._waits[name], self._now_ms)
         self.output.append(f"repeat {name}" if may_repeat else f"put off {name}")
 
     def fails(self, name: str) -> None:
-        self._order.on_failed(self._waits[name], ConnectionError(name), self._now_ms)
+        self._scheduler.on_failed(self._waits[name], ConnectionError(name), self._now_ms)
 
     def exits(self, name: str) -> None:
-        self._order.on_failed(self._waits[name], SystemExit(), self._now_ms)
+        self._scheduler.on_failed(self._waits[name], SystemExit(), self._now_ms)
 
     def is_parked(self, name: str) -> None:
         event = msgspec.structs.replace(self._waits[name].record, error=Raised(["RunParked"], ""))
-        self._order.on_ended(self._waits[name], event, self._now_ms)
+        self._scheduler.on_ended(self._waits[name], event, self._now_ms)
 
     # The driver
 
     def report(self, count: str = "1") -> None:
         """Try to append so many notes about slow steps."""
-        allowed = sum(self._order.report() for _ in range(int(count)))
+        allowed = sum(self._scheduler.report() for _ in range(int(count)))
         self._chunks += [encoded(Record(0, begun="slow"), self._now_ms, "")] * allowed
         self.output.append(f"{allowed} of {count} written")
 
     def finish(self) -> None:
         """Store the function's result."""
         self.output.append(
-            "finish" + ", unless a message has come" * self._order.needs_all_messages
+            "finish" + ", unless a message has come" * self._scheduler.needs_all_messages
         )
 
     def decide(self) -> None:
         """Carry out writes and reads. Stop at the first other decision."""
-        order = self._order
+        order = self._scheduler
         while True:
             match order.decide(self._now_ms, self._driver):
                 case Write(records):
@@ -342,7 +346,7 @@ class Script:
         self.output += [f"write {encoded(one, 0, '').decode()}" for one in records]
 
     def _said(self, decision: object) -> str:
-        match decision, self._order.end:
+        match decision, self._scheduler.end:
             case Deliver(wait), _:
                 return f"give {wait.text}{_outcome(wait)}"
             case Begin(steps), _:

@@ -79,7 +79,7 @@ class Finding(NamedTuple):
 class Watched(Protocol):
     """What the guard needs of an activation."""
 
-    world: RunBackend
+    run_backend: RunBackend
     definition: Definition
     journal: Journal
     warnings: dict[str, str]
@@ -153,7 +153,9 @@ def _warn_if_second_lambda(run: Watched, call: object) -> None:
     if code is not run.first_lambda:
         text = _LAMBDAS.format(run.definition.name)
         line = code.co_firstlineno
-        warn_once(text, text, code.co_filename, line, is_test=run.world.is_test, kind=UserWarning)
+        warn_once(
+            text, text, code.co_filename, line, is_test=run.run_backend.is_test, kind=UserWarning
+        )
 
 
 def _is_due(run: Watched, wait: Wait) -> bool:
@@ -162,9 +164,9 @@ def _is_due(run: Watched, wait: Wait) -> bool:
     if journal.unasked:
         has_print = journal.prints.get(record.task, _NO_PRINT)[0] == record.n
         # A check also looks at the last operation, because earlier releases made no prints.
-        if not has_print and not (run.world.is_check and journal.unasked == 1):
+        if not has_print and not (run.run_backend.is_check and journal.unasked == 1):
             return False
-    elif wait.kind is For.STEP and wait.work.starts is None and not run.world.is_test:
+    elif wait.kind is For.STEP and wait.work.starts is None and not run.run_backend.is_test:
         step = record.step, _owner_of(wait.work.call)
         # A loop over a query goes wrong only in the rare run that fails, so each run needs a print.
         begins_loop = step in run.definition.in_loops and step not in run.seen_steps
@@ -174,7 +176,7 @@ def _is_due(run: Watched, wait: Wait) -> bool:
         run.definition.looks[step] += 1
         return True
 
-    if not record.task and (wait.kind is not For.STEP or run.world.is_test):
+    if not record.task and (wait.kind is not For.STEP or run.run_backend.is_test):
         return True
     run.looks += 1  # a function may have thousands of tasks or children
     return run.looks <= LOOKS_MAX
@@ -325,6 +327,6 @@ def warn_always(
 
     recorded = run.journal.warned
     if subject not in recorded and len(recorded | run.warnings.keys()) <= _RECORDED_MAX:
-        run.world.warnings = run.world.warnings | {subject: run.warnings[subject]}
-    if not run.world.is_check:
-        warn_once((subject, line.file), text, *line, is_test=run.world.is_test, kind=kind)
+        run.run_backend.warnings = run.run_backend.warnings | {subject: run.warnings[subject]}
+    if not run.run_backend.is_check:
+        warn_once((subject, line.file), text, *line, is_test=run.run_backend.is_test, kind=kind)

@@ -92,7 +92,7 @@ class Runs(Stage):
         """Record whether the worker's code fits the journal of the run."""
         if own.session is not self.session or own.attempt.activation is None:
             return
-        end, worker = own.attempt.activation.order.end, self._workers[-1]
+        end, worker = own.attempt.activation.scheduler.end, self._workers[-1]
         found = worker.version, worker.order
         self._is_refused = isinstance(end, Diverged)
         if not isinstance(end, Diverged):

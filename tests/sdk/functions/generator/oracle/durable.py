@@ -123,7 +123,7 @@ class Durable(Stage):
         if self._result is not None:
             return
         verdict, activation = own.verdict, own.attempt.activation
-        if activation is not None and activation.order.failure is None and own_page.is_closed:
+        if activation is not None and activation.scheduler.failure is None and own_page.is_closed:
             _, records = decoded([self.session.first, *self.session.chunks[len(own.view.chunks) :]])
             self.has_renewed_timeout |= any(not one[-1] for it in records for one in it.deadlines)
         own_page.is_closed = True
