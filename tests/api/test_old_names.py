@@ -55,6 +55,15 @@ def test_modules_that_have_moved_are_found(tmp_path: Path) -> None:
     run(tmp_path, "-c", code)
 
 
+def test_each_row_leads_to_a_module(tmp_path: Path) -> None:
+    code = (
+        f"import sys; sys.path.append({str(ROOT / 'api')!r})\n"
+        "import old_names\n"
+        "for name in old_names._MOVED | old_names.MOVED_LATER: __import__(name)"
+    )
+    run(tmp_path, "-c", code)
+
+
 def test_old_modules_run_as_programs(tmp_path: Path) -> None:
     assert "serve" in run(tmp_path, "-m", "api.main", "--help").stdout
 
