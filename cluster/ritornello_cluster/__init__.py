@@ -1,14 +1,14 @@
 """Replicates the state machine, so that no acknowledged operation is ever lost.
 
     node, settings, failures       the public interface: start, submit, read, stop
-    collector                      keeps the pauses of the garbage collector short
-    reports, meters                status and metrics of a node
+    gc_tuning                      keeps the pauses of the garbage collector short
+    reports, metrics               status and metrics of a node
     replica                        one node without sockets, disks and clocks; connects the parts
-    beginning, membership          the first list of members, and its changes
-    outage                         whether clients can use a node, and if not, why
-    introduction, condition        what a node tells its peers when it connects, and regularly
-    handovers                      leadership transfer
-    queues                         collects operations in batches, and answers the callers
+    bootstrap, membership          the first list of members, and its changes
+    availability                   whether clients can use a node, and if not, why
+    node_info, peer_status         what a node tells its peers when it connects, and regularly
+    leadership_transfer            makes another member the leader
+    double_queue                   collects operations in batches, and answers the callers
     clock, reaper                  the leader's clock, and the end of expired leases
     checkpoints, snapshots         the state on disk, and copies of it for followers
     recovery                       compares journal and checkpoint when a node starts

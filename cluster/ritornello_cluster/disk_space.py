@@ -1,4 +1,4 @@
-"""Refuses new data while the disks have too little room for it.
+"""Refuses new data while the disks have too little free space for it.
 
 Each node knows whether it has enough space for its next checkpoint and its journal (`Space`), and
 tells its peers. New data is refused while fewer than a majority of the voters have enough space. So

@@ -1,4 +1,4 @@
-"""A node's introduction: information about itself that it sends when it connects.
+"""The information about itself that a node sends when it connects: its *introduction*.
 
 The introduction is sent as a map: later releases can add keys, and nodes ignore unknown keys. For a
 peer whose release sends no introduction yet, `NOBODY` is used.

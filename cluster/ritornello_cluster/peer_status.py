@@ -1,4 +1,4 @@
-"""A node's condition, which it sends to its peers when it connects, and every few seconds.
+"""A node's status, or *condition*. Its peers get it when it connects, and every few seconds.
 
 The condition is sent as a map, so that later releases can add keys. Missing or invalid values are
 None. Earlier releases neither send nor get a condition, because they do not know the message.

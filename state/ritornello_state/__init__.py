@@ -4,21 +4,20 @@
 depend only on the state and the batch: there is no I/O, no clock, no randomness and no thread. So
 all nodes that apply the same log have the same state. The only dependency is msgpack.
 
-    codec, operations, results, errors   input and output
-    members                              the list of the cluster's members
-    limits, policy, transitions          the rules, as tables
-    records, tables                      the data and its indexes
+From the top layer down (`pyproject.toml` has the exact order):
+
+    loading/                             reads and checks checkpoints
+    state_machine                        applies batches
+    apply/                               applies each kind of operation
+    tables, indexes/                     all records, and their indexes
     packing                              a smaller form for sessions that wait
-    ordered, roll, expiries, shards      data structures for indexes
-    leases                               finds expired leases
-    groups                               limits and orders the sessions of each group
-    links                                finds the parents of a session
-    execution, upkeep, machine           apply operations
-    declaring                            applies the operations of workers
-    deletions                            what was deleted from the history
-    ended                                sessions for the history
-    ledger, layout, events               track changes, and write checkpoints
-    loading, preparing, damage           read and check checkpoints
+    checkpoints/                         tracks changes, and writes checkpoints
+    records, size_accounting             the data, and what it counts against the limit
+    containers/                          data structures for records and indexes
+    events, ended                        what a batch changed, and sessions for the history
+    members, levels                      the cluster's members, and what they support
+    codec, operations, results, errors   input and output
+    limits, policy, transitions          the rules, as tables
 
 Why not ...
 
@@ -28,8 +27,8 @@ Why not ...
 * ... SQLite in memory? SQLite has transactions and indexes, but each operation would need several
   statements.
 * ... copy the state for a checkpoint, or fork? A copy or a fork costs time for all sessions,
-  although only a few have changed. The ledger copies only records that change while a checkpoint is
-  written.
+  although only a few have changed. The tracker copies only records that change while a checkpoint
+  is written.
 * ... heaps of deadlines? See `ordered_ints` and `leases`.
 * ... exceptions as results? Results are stored and compared, but an exception keeps its stack
   frames in memory.

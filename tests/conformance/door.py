@@ -1,4 +1,4 @@
-"""What the doors have in common."""
+"""What the *doors* have in common: the clients through which each case is tested."""
 
 import re
 from collections.abc import Mapping

@@ -1,1 +1,1 @@
-"""Consumers, the sessions that they hold, and requests that wait for sessions."""
+"""The operators, which act for the holders of sessions, and requests that wait for sessions."""

@@ -1,4 +1,4 @@
-"""Consumers that are connected to this node: their sessions, requests and heartbeats.
+"""The operator of each connected consumer: it keeps requests in order, and renews leases.
 
 The replicated state decides who holds a session. For each consumer, this module keeps a list of the
 sessions that the consumer knows it holds. If the consumer loses a session that it did not end
@@ -109,7 +109,7 @@ class _DepartedCaller:
 
 
 class ConsumerOperator:
-    """A connection that holds sessions."""
+    """The operator of all sessions that one connection holds."""
 
     def __init__(self, name: bytes, listener: ConsumerListener, consumers: "Consumers") -> None:
         self.name = name

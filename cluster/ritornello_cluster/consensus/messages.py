@@ -115,7 +115,7 @@ class SnapshotOffer(NamedTuple):
     """The leader offers a snapshot, because its log no longer has the follower's next entry.
 
     The snapshot is the state after the entry at `snapshot_index`, and that entry's term is
-    `snapshot_term`.
+    `snapshot_term`. The offer and its chunks are Raft's InstallSnapshot (section 7).
     """
 
     term: int

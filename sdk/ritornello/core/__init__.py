@@ -2,13 +2,14 @@
 
     requests      a request, and a held session
     frames        encodes requests, and decodes answers
-    turns         the order of the requests of held sessions, so that each is done once
+    request_order the order of the requests of held sessions, so that each is done once
     leases        when leases expire, and the heartbeats that renew them
     slots         which pushed sessions a worker is working on, and which wait for that
     credit        how many sessions the server may push
-    conversation  the requests and sessions of a client or worker, which survive reconnects. It has
+    consumer      the requests and sessions of a client or worker, which survive reconnects. It has
                   no socket, thread or clock, so tests can simulate every failure
-    nodes, link   which node to connect to next; the connection itself
+    nodes         which node to connect to next
+    connection    the connection itself
     rest          requests over HTTP: lists, events, themes, the cluster
     mailbox       how calls get from one thread to another
     thread        the thread, with its event loop

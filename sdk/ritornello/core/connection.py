@@ -114,7 +114,7 @@ class Socket:
 
 
 class Connection:
-    """Keeps a conversation connected."""
+    """Keeps a consumer connected."""
 
     def __init__(self, rest: Rest) -> None:
         self._rest = rest

@@ -178,7 +178,7 @@ def _alarm() -> Iterator[None]:
 
 
 class _Replay(RunBackend):
-    """A world that ends the activation before anything is read or changed."""
+    """A backend that ends the activation before anything is read or changed."""
 
     pace = Pace(lone_timer_ms=1_000, child_ms=0, lock_ms=0, outside_ms=0)
     is_check = True

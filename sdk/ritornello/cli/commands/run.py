@@ -275,7 +275,7 @@ def _end(runs: Runs, times: int) -> None:
 
 
 def _start_witness(app: AppBase, restart: Restart) -> None:
-    """Start the witness: a process that returns this worker's runs if the worker dies."""
+    """Start the watchdog: a process that returns this worker's runs if the worker dies."""
     if sys.platform == "win32":
         return
     try:

@@ -56,7 +56,7 @@ def work_in_a_child() -> None:
 
 
 def _wait_for_orphans() -> None:
-    """Wait for the witness, which returns the runs of a dead worker.
+    """Wait for the watchdog, which returns the runs of a dead worker.
 
     All processes of a container end when its first process exits.
     """

@@ -1,4 +1,4 @@
-"""The world of a run that a worker holds in a cluster."""
+"""The backend of a run that a worker holds in a cluster."""
 
 import threading
 from collections.abc import Callable, Collection, Sequence

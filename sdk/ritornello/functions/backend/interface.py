@@ -43,7 +43,7 @@ class Hang(NamedTuple):
 
 
 class Interrupted(Exception):
-    """Raised by a world that ends the activation, as if its worker had died."""
+    """Raised by a backend that ends the activation, as if its worker had died."""
 
     def __init__(self, verdict: Store) -> None:
         super().__init__(verdict.reason)

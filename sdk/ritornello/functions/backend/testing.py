@@ -1,4 +1,4 @@
-"""The world of a run in a test, which controls the clock: see `ritornello.testing`."""
+"""The backend of a run in a test, which controls the clock: see `ritornello.testing`."""
 
 import re
 import warnings

@@ -35,7 +35,7 @@ _Fields = dict[str, Any]  # `urls`, `token`, `trust`, and the connection of each
 
 
 class Watchdog:
-    """Starts the witness process from the worker, and keeps it informed."""
+    """Starts the watchdog process from the worker, and keeps it informed."""
 
     def __init__(self, backend: "AppBackend") -> None:
         """Start the process. Raises OSError."""
