@@ -134,7 +134,7 @@ class Protocol(InspectableProtocol):
         super().__init__(
             server,
             loop=server.loop,
-            access_log=None,
+            access_log=None,  # type: ignore[arg-type]  # documented, but not annotated
             auto_decompress=False,
             keepalive_timeout=_OWNER_IDLE_S if host == OWNER else settings.idle_timeout_ms / 1000,
             lingering_time=_LINGER_S,
