@@ -218,7 +218,7 @@ class Execution(ThreadActivation):
         try:
             return await function()
         except Died:
-            self.order.stop(Died(), at_once=True)
+            self.scheduler.stop(Died(), at_once=True)
             raise
 
 
