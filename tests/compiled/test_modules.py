@@ -11,7 +11,7 @@ from tests.state.test_purity import APPLY, READ, ROOT, run
 
 pytestmark = pytest.mark.live
 
-INTERPRETED = "from ritornello_state import machine; assert machine.__file__.endswith('.py')"
+INTERPRETED = "from ritornello_state import tables; assert tables.__file__.endswith('.py')"
 
 
 @pytest.mark.parametrize("name", MODULES.read_text().split())
