@@ -102,7 +102,7 @@ class Record:
     changeable: ClassVar[tuple[str, ...]] = ()
 
     def __init__(self) -> None:
-        self.mark = 0  # the ledger's mark at the last recorded change
+        self.mark = 0  # the change tracker's mark at the last recorded change
         self.digest = 0  # the record's part of the state's last digest; 0: none
         self.captured = 0  # number of the last capture that contains the record
         self.saved = NEVER  # chunks in the last checkpoint; NEVER: the record is not in it

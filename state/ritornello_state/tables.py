@@ -616,9 +616,8 @@ class Tables:
             self.drop(session)
         else:
             if source is WAITING:
-                self.change_tracker.will_change(
-                    session
-                )  # its phase in checkpoints changes to STORED
+                # Its phase in checkpoints changes to STORED.
+                self.change_tracker.will_change(session)
             session.theme.counts[source] -= 1
             if session.theme.grouped.size:
                 self._leave_group(session)

@@ -38,9 +38,8 @@ async def test_a_worker_does_not_wait_for_a_parent_that_does_not_read(
 ) -> None:
     send = socket.socket.send
     monkeypatch.setattr(socket.socket, "send", lambda self, data, _flags=0: send(self, data))
-    monkeypatch.setattr(
-        process, "on_connected", process.on_connected
-    )  # `WorkerProcess` replaces it
+    # `WorkerProcess` replaces it.
+    monkeypatch.setattr(process, "on_connected", process.on_connected)
     worker, parent = socket.socketpair()
     with worker, parent:
         async with asyncio.timeout(10):

@@ -91,9 +91,9 @@ class Mailbox:
             self.loop.call_soon(self.run_calls, context=Context())
             self._is_woken = True
 
-    def _wake_late(self, here: asyncio.AbstractEventLoop, request_order: int) -> None:
-        if request_order and self._gathering is not None:
-            here.call_soon(self._wake_late, here, request_order - 1)
+    def _wake_late(self, here: asyncio.AbstractEventLoop, turns: int) -> None:
+        if turns and self._gathering is not None:
+            here.call_soon(self._wake_late, here, turns - 1)
             return
         self._waker = None
         if not self._is_woken:

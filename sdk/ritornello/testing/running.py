@@ -170,7 +170,7 @@ class RunningBase(Generic[A]):
         self._deaths: dict[str | None, int] = {}
         # Recorded steps, listed in the error message if no function was killed.
         self._steps: set[str] = set()
-        self._test_environment = ExitStack()
+        self._app_overrides = ExitStack()
 
         # When the test last began to wait, and how often the clock has advanced since.
         self._waits_since_s = 0.0
@@ -321,7 +321,7 @@ class RunningBase(Generic[A]):
         client._calls = _TestCalls(self._clock_driver.server)  # noqa: SLF001 - made for this block
         self._server.clock.freeze()
         self._renewed_ms = self.now_ms
-        self._test_environment.enter_context(self._app.parts.rehearsed(client, self))
+        self._app_overrides.enter_context(self._app.parts.under_test(client, self))
         self._clock_driver.apps.append(self)
         self._note_themes()
 
@@ -333,7 +333,7 @@ class RunningBase(Generic[A]):
     def _end(self) -> None:
         self._note_themes()  # the test may have defined more since `_begin`
         self._clock_driver.apps.remove(self)
-        self._test_environment.close()
+        self._app_overrides.close()
         if not self._clock_driver.apps:
             self._server.clock.go_on()
 

@@ -9,9 +9,9 @@
 * *Packing* needs the records that have not changed since a checkpoint stored them.
 * A *transaction* needs the earlier fields of the records that it changes, for a rollback.
 
-Before a record changes, its mark is compared with the ledger's. If the marks are equal, the record
-is already known as changed for all these purposes. The ledger's mark rises when a capture, a digest
-or a transaction starts. So in most cases, a change costs only this comparison.
+Before a record changes, its mark is compared with the tracker's. If the marks are equal, the record
+is already known as changed for all these purposes. The tracker's mark rises when a capture, a
+digest or a transaction starts. So in most cases, a change costs only this comparison.
 
 The state's digest is the sum of the digests of its records (a multiset hash, Bellare and Micciancio
 1997, AdHash), so only changed records are hashed again. The digest detects accidents, not attacks.
@@ -124,7 +124,7 @@ class Capture:
             self._change_tracker.restore_changes(self, pending, deleted)
 
     def clear(self) -> None:
-        """Release all records. Called by the ledger when the capture ends."""
+        """Release all records. Called by the tracker when the capture ends."""
         self.finished = True
         self._pending = []
         self._deleted = {}
@@ -365,7 +365,7 @@ class ChangeTracker:
         self._deleted = {**deleted, **self._deleted}
 
     def close(self) -> None:
-        """End an open capture. Its reference cycle would keep the ledger from being freed."""
+        """End an open capture. Its reference cycle would keep the tracker from being freed."""
         if self._capture is not None:
             self.end_capture(self._capture)
 

@@ -263,7 +263,7 @@ async def test_an_active_session_names_its_worker(
         assert (await caller.get(path)).json.get("worker") == name
 
         consumer = worker.hello["consumer"]
-        assert " " not in consumer, "the witness of a worker splits at a space"
+        assert " " not in consumer, "the watchdog of a worker splits at a space"
         (listed,) = (await caller.get(f"/v1/sessions?consumer={consumer}")).json["sessions"]
         assert listed.get("worker") == name
 

@@ -405,9 +405,8 @@ def test_a_follower_that_lacks_the_base_is_behind_after_one_more_probe() -> None
     rig = leading(recovered(3, 3, 3, base=(100, 3), commit=100))
     rig.deliver("b", AppendEntriesRejected(4, 103, 7))
     rig.sent.clear()
-    rig.deliver(
-        "b", AppendEntriesRejected(4, 104, 7)
-    )  # response to a heartbeat sent before the probe
+    # Response to a heartbeat sent before the probe.
+    rig.deliver("b", AppendEntriesRejected(4, 104, 7))
     assert rig.behind == []
     rig.sent.clear()
     rig.deliver("b", AppendEntriesRejected(4, 100, 7))
@@ -424,9 +423,8 @@ def test_an_old_conflict_at_the_new_base_causes_no_snapshot() -> None:
     rig.deliver("b", AppendEntriesRejected(4, 103, 102))
     assert rig.take(AppendEntries, "b")[-2].previous_index == 101
     rig.member.rebase(104, 4)  # the probe carries all entries up to the new base
-    rig.deliver(
-        "b", AppendEntriesRejected(4, 104, 102)
-    )  # response to a heartbeat sent before the probe
+    # Response to a heartbeat sent before the probe.
+    rig.deliver("b", AppendEntriesRejected(4, 104, 102))
     assert rig.behind == []
     rig.deliver("b", AppendEntriesAccepted(4, 104))
     assert rig.member.replication.progress["b"].next_index == 105

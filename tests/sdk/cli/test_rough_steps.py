@@ -140,7 +140,7 @@ def test_a_living_worker_keeps_its_runs_if_python_is_started_by_a_script(program
     with program.run() as process:
         assert ended(client, run).phase == "done"
         process.kill()
-        process.stdout.read()  # returns when the witness has ended too
+        process.stdout.read()  # returns when the watchdog has ended too
 
 
 @both

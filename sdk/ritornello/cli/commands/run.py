@@ -245,7 +245,7 @@ def _handle_stop_and_death(
         place.loaded(partial(take_over, app.parts), 2 * app.parts.options.close_s)
     else:
         when_told_to_end(lambda times: _end(runs, times))
-        _start_witness(app, restart)
+        _start_watchdog(app, restart)
 
 
 def _check_platform(processes: int, *, reloads: bool) -> None:
@@ -274,7 +274,7 @@ def _end(runs: Runs, times: int) -> None:
     runs.end(times)
 
 
-def _start_witness(app: AppBase, restart: Restart) -> None:
+def _start_watchdog(app: AppBase, restart: Restart) -> None:
     """Start the watchdog: a process that returns this worker's runs if the worker dies."""
     if sys.platform == "win32":
         return

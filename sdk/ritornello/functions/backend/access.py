@@ -86,7 +86,7 @@ class AppBackend:
         return self.test_environment if handled_session.get() is None else None
 
     @contextmanager
-    def rehearsed(
+    def under_test(
         self, client: ClientBase[Any], test_environment: VirtualTimeTest
     ) -> Iterator[None]:
         """Let a test run the app with another client and store."""

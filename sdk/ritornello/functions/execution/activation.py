@@ -937,9 +937,8 @@ class Activation(ABC):
         if isinstance(error, Interrupted):
             self.scheduler.stop(error.verdict)
         elif isinstance(error, NotConnected) and self.run_backend.suspended_ms > 1000 * SUSPEND_S:
-            self.scheduler.stop(
-                _WAS_SUSPENDED
-            )  # the request's idempotency key has expired meanwhile
+            # The request's idempotency key has expired meanwhile.
+            self.scheduler.stop(_WAS_SUSPENDED)
         elif isinstance(error, SystemExit):
             failure = exit_error(error)
         elif isinstance(error, KeyboardInterrupt):

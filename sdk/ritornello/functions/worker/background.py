@@ -19,7 +19,7 @@ def watched(backend: AppBackend, noun: str) -> Iterator[None]:
     """Log a failure of the worker at once, and let its runs go on if the program is killed."""
     watchdog = None
     if sys.platform != "win32" and process.on_connected is None:
-        with suppress(OSError):  # without a witness, the runs wait for their leases
+        with suppress(OSError):  # without a watchdog, the runs wait for their leases
             watchdog = Watchdog(backend)
     try:
         yield
@@ -27,7 +27,7 @@ def watched(backend: AppBackend, noun: str) -> Iterator[None]:
         log.exception("the worker of this program has failed, and takes no more %ss", noun)
         raise
     finally:
-        # After SIGTERM, the witness must return the sessions that the program itself holds.
+        # After SIGTERM, the watchdog must return the sessions that the program itself holds.
         if watchdog is not None and not sigterm.is_pending:
             process.on_connected = None
             watchdog.dismiss()

@@ -1,7 +1,7 @@
 """Stores the sessions of a worker process that died, so that other workers continue them at once.
 
 Without this, the sessions wait until their leases expire. A lost connection alone does not prove
-that a process is dead, so only the parent or the witness of the process can start this.
+that a process is dead, so only the parent or the watchdog of the process can start this.
 """
 
 import asyncio

@@ -71,7 +71,7 @@ class Presence:
         self._worker = worker
         self._handled_themes = [*handled_themes]  # earlier servers ignore them
         self.id = os.urandom(8).hex()
-        # Tells the parent or the witness of this process which record to remove after a death.
+        # Tells the parent or the watchdog of this process which record to remove after a death.
         self._report_record = partial(process.connected, next(process.links), ",".join(core.urls))
 
         self._definitions = {definition.name: definition for definition in definitions}

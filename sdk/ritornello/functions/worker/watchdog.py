@@ -2,7 +2,7 @@
 
 The cluster cannot tell a dead worker from a broken connection, but a child process can: it gets
 another parent. This file runs as a script, and imports the client only after a death, so that it
-needs little memory. It never imports the user's program. Windows has no witness.
+needs little memory. It never imports the user's program. Windows has no watchdog.
 
 The worker sends lines of JSON. Each line changes some of the `_Fields`.
 """
@@ -63,7 +63,7 @@ class Watchdog:
         self._socket.close()
 
     def _tell(self, fields: _Fields) -> None:
-        with suppress(OSError):  # the witness has gone, or does not read
+        with suppress(OSError):  # the watchdog has gone, or does not read
             self._socket.sendall(json.dumps(fields).encode() + b"\n")
 
 
