@@ -16,6 +16,7 @@ PAGES = [
     *ROOT.glob("*.md"),
     *DOCS.rglob("*.md"),
     ROOT / "llms.txt",
+    ROOT / ".ci" / "README.md",
     ROOT / "sdk" / "README.md",
     ROOT / "sdk" / "typescript" / "README.md",
     ROOT / "examples" / "webhooks" / "README.md",

@@ -23,7 +23,7 @@ from tests.sdk.functions.working import working
 
 pytestmark = pytest.mark.needs("chromium", "glewlwyd", "nginx", "oauth2-proxy")
 
-VALUES = readme.values("Company login")
+VALUES = readme.values("Single sign-on")
 # With one more, these are the most groups that Entra ID puts into a token.
 GROUPS = [str(uuid.uuid5(uuid.NAMESPACE_OID, str(one))) for one in range(199)]
 NGINX = """

@@ -131,8 +131,8 @@ def test_each_exception_has_a_reason_and_a_release() -> None:
             assert {test.split()[0] for test in tests} <= set(RELEASES)
 
 
-def test_the_manual_lists_the_same_changes() -> None:
-    page = (ROOT / "docs" / "compatibility.md").read_text(encoding="utf-8")
-    section = page.partition("\n## Changes\n")[2].partition("\n## ")[0]
+def test_the_changelog_lists_the_same_changes() -> None:
+    page = (ROOT / "CHANGELOG.md").read_text(encoding="utf-8")
+    section = "".join(re.findall(r"^### Changed\n(.*?)^###? ", page, re.MULTILINE | re.DOTALL))
     rows = re.findall(r"^\| (?!What \||--- )(.*?) \|", section, re.MULTILINE)
     assert sorted(rows) == sorted(entry["change"] for entry in exceptions()["changed"])

@@ -6,7 +6,7 @@ from helm_python.errors import HelmError
 from tests.helm.rendering import of_kind, only, render
 from tests.kubernetes import readme
 
-LOGIN = readme.values("Company login")
+LOGIN = readme.values("Single sign-on")
 
 
 def test_the_ingress_reaches_the_proxy():

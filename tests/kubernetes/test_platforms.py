@@ -82,7 +82,7 @@ def test_all_jobs_run_under_a_policy_and_none_outlives_the_release():
     with pytest.raises(CommandError, match="pre-upgrade hooks failed"):
         readme.upgrade({"jobs": refused})
     assert outcome("ritornello-members") == "Failed"
-    assert "a sidecar would keep this pod running" in readme.run("Trouble", 0)
+    assert "a sidecar would keep this pod running" in readme.run("Troubleshooting", 0)
 
     readme.upgrade({"jobs": allowed["jobs"] | {"activeDeadlineSeconds": 0}})
     readme.run("Backups", 0)

@@ -210,7 +210,7 @@ class Record(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
         return f"the message {name}" if name else "an operation of a newer release"
 
 
-# The formats that have a marker. docs/compatibility.md lists all formats.
+# The formats that have a marker. docs/formats.md lists all formats.
 TIMERS_FORMAT = 6
 TASKS_FORMAT = 9
 # The marker record of each format. In a journal, a marker has the bytes in `_MARKERS`, which

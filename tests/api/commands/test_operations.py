@@ -1,4 +1,4 @@
-"""The commands in `docs/operations.md` work as written."""
+"""The commands in `docs/operations.md` and `docs/backups.md` work as written."""
 
 import contextlib
 import os
@@ -24,6 +24,7 @@ from tests.api.commands.disks import run
 
 ROOT = Path(__file__).parents[3]
 PAGE = (ROOT / "docs" / "operations.md").read_text(encoding="utf-8")
+BACKUPS = (ROOT / "docs" / "backups.md").read_text(encoding="utf-8")
 
 _ANYTHING = "…"
 _PORTS = ("7601", "7602", "7603")
@@ -31,7 +32,7 @@ _MARK = "--- next ---"
 
 
 def blocks(language: str) -> list[str]:
-    return re.findall(rf"^```{language}\n(.*?)^```", PAGE, re.MULTILINE | re.DOTALL)
+    return re.findall(rf"^```{language}\n(.*?)^```", PAGE + BACKUPS, re.MULTILINE | re.DOTALL)
 
 
 def steps() -> list[tuple[str, str]]:

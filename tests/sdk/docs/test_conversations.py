@@ -49,7 +49,9 @@ async def test_a_skipped_message_is_copied_once_despite_a_retry(
     ritornello_server: LocalServer,
 ) -> None:
     saving = "    async with client.txn()"
-    app = await app_of("Skip a bad message", {saving: f"    assert session.attempts > 1\n{saving}"})
+    app = await app_of(
+        "Dead-letter a bad message", {saving: f"    assert session.attempts > 1\n{saving}"}
+    )
     client = app.client()
     async with ritornello_server.run(app) as running:
         for amount in (b"\xff", b"2"):

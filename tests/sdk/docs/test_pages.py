@@ -4,9 +4,9 @@ The conventions, for `docs/python/*.md` and `sdk/README.md`:
 
 - A `python` block runs in an event loop, so it can use `await` at the top level, as in
   `python -m asyncio`.
-- All pages use one server, as readers do. So each has themes of its own. Only `recipes.md` and
-  `hooks.md` start servers of the test kit.
-- On those two and `how-to.md`, each section (from one `##` to the next) runs on its own: first
+- All pages use one server, as readers do. So each has themes of its own. Only `recipes.md`,
+  `cancellation.md` and `hooks.md` start servers of the test kit.
+- On those three, `how-to.md` and `client.md`, each section (a `##` heading) runs on its own: first
   the blocks above the first section, then the section's blocks. On other pages, all blocks run
   together. Blocks that run together share one namespace.
 - A `text` block is the output of the block before it, where `…` stands for any text. Each block
@@ -47,9 +47,8 @@ ADDRESS = "http://127.0.0.1:7601"
 AWAY = "http://127.0.0.1:7602"
 SECURE = "https://orders.example.org:7601"
 NO_SERVER = "http://127.0.0.1:9"
-RECIPES = PAGES / "how-to.md"
-FUNCTION_RECIPES = PAGES / "recipes.md"
-HOOKS = PAGES / "hooks.md"
+RECIPES = (PAGES / "how-to.md", PAGES / "client.md")
+FUNCTION_RECIPES = (PAGES / "recipes.md", PAGES / "cancellation.md", PAGES / "hooks.md")
 STORIES = (ROOT / "sdk" / "README.md",)
 FOLLOWED = (
     ROOT / "README.md",
@@ -85,11 +84,11 @@ class Case:
         return "".join(block.text for block in self.blocks)
 
 
-def recipes_of(page: Path) -> Iterator[Case]:
-    before, *recipes = sections(page)
-    for section in recipes:
-        if section.blocks:
-            yield Case(section.title, (*before.blocks, *section.blocks))
+def recipes_of(pages: tuple[Path, ...]) -> Iterator[Case]:
+    for before, *recipes in map(sections, pages):
+        for section in recipes:
+            if section.blocks:
+                yield Case(section.title, (*before.blocks, *section.blocks))
 
 
 def cases() -> Iterator[Case]:
@@ -137,7 +136,7 @@ async def test_the_output_of_a_page_is_correct(
         changes[SECURE] = secured(tmp_path / "secured", servers).url
     names: dict[str, object] = {"__name__": "__main__"}
     await run(case.blocks, names, changes)
-    if isinstance(client := names["client"], ritornello.Client):
+    if isinstance(client := names.get("client"), ritornello.Client):
         await client.close()
     for path in folder.glob("*.py"):
         module = sys.modules.pop(path.stem, None)  # a block may have imported the file
@@ -146,9 +145,7 @@ async def test_the_output_of_a_page_is_correct(
 
 
 @pytest.mark.live
-@pytest.mark.parametrize(
-    "case", [*recipes_of(FUNCTION_RECIPES), *recipes_of(HOOKS)], ids=lambda case: case.title
-)
+@pytest.mark.parametrize("case", list(recipes_of(FUNCTION_RECIPES)), ids=lambda case: case.title)
 async def test_the_output_of_a_recipe_for_functions_is_correct(case: Case, shown: list) -> None:
     names: dict[str, object] = {"__name__": "__main__"}
     try:
@@ -195,7 +192,7 @@ def test_the_program_for_users_of_other_systems_runs(
 
 def test_all_blocks_have_a_known_language() -> None:
     known = {"python", "js", "text", "console", "toml", "sh", "json", "yaml"}
-    for path in (RECIPES, FUNCTION_RECIPES, HOOKS, *STORIES, *FOLLOWED):
+    for path in (*RECIPES, *FUNCTION_RECIPES, *STORIES, *FOLLOWED):
         for section in sections(path):
             for block in section.blocks:
                 assert block.language in known, block.place
