@@ -31,7 +31,7 @@ QUICK = {
     "batches_stay_in_order": 9,
     "reads_wait_for_barrier": 0,
     "disks_are_known": 98,
-    "leases_get_grace": 62,
+    "leases_get_grace": 6,
 }
 QUICK_MORE = 200
 SLOW = {
