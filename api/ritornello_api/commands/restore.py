@@ -167,6 +167,5 @@ def next_steps(directory: Path, identity: Identity, released: int) -> str:
         f"  ritornello-server serve --node-data-directory {directory} --node-id {node_id} "
         f"--node-cluster-id {cluster_id}\n"
         "for more members: start them with empty data directories and "
-        f"--node-cluster-id {cluster_id}; they copy the data\n"
-        "the new cluster waits for all nodes in node.peers, so take an old standby out of that list"
+        f"--node-cluster-id {cluster_id}; they copy the data"
     )
