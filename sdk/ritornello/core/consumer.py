@@ -56,7 +56,7 @@ _LOG_AGAIN_S = 60.0
 _FOLLOWERS_MAX = 1024  # a server's limit for waiting `follow` requests on one connection
 _WAIT_END_S = 0.2  # do not repeat an `acquire` with less time left
 
-# Called in the core's thread, or in one that calls `Intake.free_slot`. It must not block.
+# Called in the core's thread, or in the thread that calls `Intake.free_slot`. It must not block.
 OnSession = Callable[[Held, SessionView], None]
 
 

@@ -81,7 +81,8 @@ class Credit:
 
     def end(self) -> None:
         """Reset the credit, because the connection is closed."""
-        self._slots.end_loans()  # or the next connection's credit would overtake their verdicts
+        # Otherwise the next connection's credit would overtake the pending verdicts.
+        self._slots.end_loans()
         self._is_on = False
         self.is_accepted = False
         self._sent_themes = ()

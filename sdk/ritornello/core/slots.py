@@ -64,7 +64,7 @@ class Slots:
                 self.on_several_waiting()
 
     def occupy(self, held: Held) -> bool:
-        """Take a slot for work that needs no start. Returns False if none is free."""
+        """Take a slot for work that needs no start. Returns False if all slots are busy."""
         with self._lock:
             if len(self._busy) >= self._count:
                 return False

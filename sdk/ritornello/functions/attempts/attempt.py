@@ -609,8 +609,8 @@ class Attempt:
         if self.activation is not None:
             at_ms = self.activation.journal.call.at
             if ending.next is Next.RETRY and self._rounds.blocks_next(at_ms):
-                cure = "fewer attempts" if self._definition.can_undo else "give_way=True"
-                log.warning(_BLOCKS_SCHEDULE, self._definition.name, cure)
+                advice = "fewer attempts" if self._definition.can_undo else "give_way=True"
+                log.warning(_BLOCKS_SCHEDULE, self._definition.name, advice)
             await self._record_failure(self.activation, error)
         run_backend.note_failure(summary_of(error))
         if (verdict := await self._end(ending)) is not None:

@@ -64,7 +64,7 @@ def pass_on_finally(context: Context) -> None:
 
 
 def works_for_finally() -> bool:
-    """Whether the caller is in a `finally` block, or in a task of one that has not ended.
+    """Whether the caller is in a `finally` block, or in a task of a block that still runs.
 
     A task that outlives its block may loop for ever, so a cancellation must reach it.
     """

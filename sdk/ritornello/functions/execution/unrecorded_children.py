@@ -90,7 +90,7 @@ class UnrecordedChildren:
         waits_ms = (end.last_ms for end in view.history if end.cause == "requested")
         since_ms = max(waits_ms, default=view.created_ms)
         ids: dict[str, str] = {}
-        with suppress(RitornelloError):  # a run must be able to go on without a history
+        with suppress(RitornelloError):  # a run must be able to continue without a history
             routes = Routes(self._access.client, log.debug)
             runs = await list_children(routes, view.id, since_ms, function=function, ended="true")
             for run in runs:
