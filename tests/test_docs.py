@@ -64,10 +64,16 @@ def test_links_have_a_target(path: Path) -> None:
         assert not anchor or anchor in anchors(target), f"broken link to {file}#{anchor}"
 
 
-def test_the_readme_begins_with_a_handler_and_the_commands_to_run_and_test() -> None:
+def test_the_readme_begins_with_a_session_and_the_commands_to_run_and_test() -> None:
     beginning = "\n".join((ROOT / "README.md").read_text(encoding="utf-8").splitlines()[:45])
-    for text in ("@app.handler", "`make run`", "`make test`"):
+    operations = (".new(", ".append(", ".replace(", ".remove(", ".store(")
+    for text in (*operations, "`make run`", "`make test`", "pip install", " serve "):
         assert text in beginning
+
+
+def test_the_readme_shows_a_handler_before_a_function() -> None:
+    page = (ROOT / "README.md").read_text(encoding="utf-8")
+    assert page.index("@app.handler") < page.index("@app.function")
 
 
 def test_the_table_of_contents_lists_all_pages() -> None:
