@@ -27,6 +27,21 @@ def with_results(
     return driver
 
 
+def memory_of(machine) -> int:
+    """The bytes that a loaded copy of a state needs."""
+    tracemalloc.start()
+    try:
+        loaded = load(everything(machine))
+        gc.collect()
+        with_state_bytes, _ = tracemalloc.get_traced_memory()
+        # Count only what the state frees, because the interpreter's own tables can grow meanwhile.
+        del loaded
+        gc.collect()
+        return with_state_bytes - tracemalloc.get_traced_memory()[0]
+    finally:
+        tracemalloc.stop()
+
+
 def test_a_day_of_100_runs_a_second_with_keys_fits_a_node_of_5_gb() -> None:
     day_bytes = 100 * 86_400 * with_results(1, 36).machine.size_bytes
     assert day_bytes < 5e9 / 3 * STARTS_PERCENT / 100
@@ -48,18 +63,9 @@ def test_a_result_counts_about_what_it_needs(
     monkeypatch.setattr(fingerprints, "FINGERPRINT_MASK", 2**19 - 1)
     driver = with_results(4000, key_bytes, bytes(result_bytes))
     machine = load(everything(driver.machine))  # packed, so the next items have new objects
-    tracemalloc.start()
-    try:
-        loaded = load(everything(machine))
-        gc.collect()
-        with_state_bytes, _ = tracemalloc.get_traced_memory()
-        # Count only what the state frees, because the interpreter's own tables can grow meanwhile.
-        del loaded
-        gc.collect()
-        needed_bytes = with_state_bytes - tracemalloc.get_traced_memory()[0]
-    finally:
-        tracemalloc.stop()
-    assert 0.75 < needed_bytes / machine.size_bytes < 1.1
+    fixed_bytes = memory_of(with_results(1, key_bytes).machine)  # mostly the table of operations
+    needed_bytes = memory_of(machine) - fixed_bytes
+    assert 0.65 < needed_bytes / machine.size_bytes < 1.1
 
 
 @pytest.mark.parametrize("level", [LEVEL_10, LEVEL_12], ids=["10", "12"])
