@@ -73,6 +73,15 @@ async def test_a_gathered_call_is_run_although_its_caller_blocks() -> None:
     assert await asyncio.wait_for(done, 20) == 1
 
 
+async def test_a_gathered_call_of_a_thread_is_run_although_no_other_follows() -> None:
+    mailbox = Mailbox(asyncio.get_running_loop())
+    mailbox.gather()
+    for number in range(2):  # only the first call has a timer
+        done = asyncio.Future[int]()
+        await asyncio.to_thread(mailbox.post_gathered, done.set_result, number)
+        assert await asyncio.wait_for(done, 20) == number
+
+
 def test_a_mailbox_keeps_no_call_for_a_closed_loop() -> None:
     loop = asyncio.new_event_loop()
     box, made = Mailbox(loop), list[int]()

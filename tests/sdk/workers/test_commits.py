@@ -128,6 +128,23 @@ async def test_concurrent_handlers_share_their_commits(node, client, kind):
     assert commits.count <= 150  # 31 at best. The scheduler decides which verdicts share a frame
 
 
+@pytest.mark.parametrize("epoch", [1, 9], ids=["accepted", "rejected"])
+async def test_the_responses_to_a_verdict_and_its_credit_share_a_frame(node, client, epoch):
+    session = await client.new("job", after=0)
+    credit = {"op": "credit", "themes": ["job"], "count": 1}
+    async with (
+        aiohttp.ClientSession() as http,
+        http.ws_connect(f"{node.url}/v1/operate", protocols=["ritornello.json.v1"]) as socket,
+    ):
+        await socket.send_json({**credit, "seq": 1})
+        while '"epoch"' not in await socket.receive_str():
+            pass
+
+        verdict = {"op": "remove", "id": session.id, "epoch": epoch}
+        await socket.send_json([{**verdict, "seq": 2}, {**credit, "seq": 3}])
+        assert {response.get("seq") for response in await socket.receive_json()} >= {2, 3}
+
+
 async def test_an_idle_worker_gets_a_session_in_the_commit_that_creates_it(node, client):
     async def transact():
         async with client.txn() as txn:
