@@ -155,3 +155,21 @@ with app.working():
 """)
     output, _ = script.communicate(timeout=PATIENCE_S)
     assert (script.returncode, output.count("own handler")) == (0, 2), output
+
+
+def test_a_handler_that_is_set_inside_the_block_finds_the_default_action(start):
+    script = start("""
+def handle(number, frame):
+    print("own handler")
+    if callable(former):
+        former(number, frame)
+    else:
+        sys.exit(7)
+
+with app.working():
+    if signal.getsignal(signal.SIGTERM) is signal.SIG_DFL:
+        former = signal.signal(signal.SIGTERM, handle)
+    signal.raise_signal(signal.SIGTERM)
+""")
+    output, _ = script.communicate(timeout=PATIENCE_S)
+    assert (script.returncode, output.count("own handler")) == (7, 1), output

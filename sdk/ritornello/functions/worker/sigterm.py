@@ -4,6 +4,7 @@ The process still dies of the signal, so its supervisor sees the usual exit stat
 handles or ignores SIGTERM is left alone.
 """
 
+import _signal  # type: ignore[import-not-found] # unlike `signal`, it converts no handlers
 import _thread
 import os
 import signal
@@ -30,12 +31,25 @@ class _Worker(NamedTuple):
     has_ended: Callable[[], bool]
 
 
+class _HiddenHandler(int):
+    """A handler that the module `signal` reports as `SIG_DFL`, because it equals 0.
+
+    Programs install their own handler only if they find `SIG_DFL`, or decide by their handler's
+    predecessor whether to exit. Neither may depend on `working()`.
+    """
+
+    handle: Callable[..., object]
+
+    def __call__(self, *arguments: object) -> None:
+        self.handle(*arguments)
+
+
 class _Sigterm:
     """One handler for all `working` blocks of this process."""
 
     def __init__(self) -> None:
         self._workers: list[_Worker] = []
-        self._handler: object = object()
+        self._handler = _HiddenHandler(signal.SIG_DFL)
         self._received_s: float | None = None
         forks.resets.append(self._on_fork)
 
@@ -67,11 +81,12 @@ class _Sigterm:
         if sys.platform != "win32" and _has_default_action():
             with suppress(ValueError):  # only the main thread can set a handler
                 on_signal(signal.SIGTERM, self._on_signal)
-                self._handler = signal.getsignal(signal.SIGTERM)
+                self._handler.handle = _signal.getsignal(signal.SIGTERM)
+                _signal.signal(signal.SIGTERM, self._handler)
                 _block_during_forks()
 
     def _uninstall(self) -> None:
-        if signal.getsignal(signal.SIGTERM) is self._handler:
+        if _signal.getsignal(signal.SIGTERM) is self._handler:
             _restore_default_action()
 
     def _on_fork(self) -> None:
@@ -80,8 +95,6 @@ class _Sigterm:
         self._uninstall()
 
     def _on_signal(self) -> None:
-        if signal.getsignal(signal.SIGTERM) is not self._handler:
-            return  # the program's own handler has called this one, and decides when to exit
         if self._received_s is None:
             self._received_s = time.monotonic()
             # `Thread.start` blocks, which gevent forbids in a signal handler.
@@ -111,7 +124,7 @@ class _Sigterm:
 def _has_default_action() -> bool:
     if signal.getsignal(signal.SIGTERM) != signal.SIG_DFL:
         return False
-    # `getsignal` misses a handler that C code has set after Python's start.
+    # `getsignal` misses our own handler, and one that C code has set after Python's start.
     with suppress(ImportError, AttributeError):  # not each build of Python has this function
         import ctypes  # noqa: PLC0415
 
