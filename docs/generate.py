@@ -23,20 +23,21 @@ _HEAD = """\
 | stored | waits until it is due; a message does not wake it |
 | waiting | waits for a message, or until it is due; clients see `stored` |
 | ready | is due, and waits for a consumer |
-| active | is held by a consumer |
-| parked | was set aside until somebody unparks or removes it |
-| done | has finished; its result is kept for a while |
+| active | is leased to a consumer |
+| parked | is dead-lettered: it stays in its theme until it is unparked or removed |
+| done | has finished; its result is retained until it expires |
 
-The table lists all transitions. In another phase, an operation is refused as `wrong_phase`, or as
-`lease_lost` if it has an old epoch. *By* says who sends the operation: an *operator* acts for the
-holder and sends the epoch, a *producer* sends no epoch, and the *cluster* acts by itself. When a
-consumer leaves, a `Release` does the `Store` for each session that it held. If a `Send` creates a
-session, it does a `New` first.
+The table lists all state transitions. In any other phase, an operation is rejected with
+`wrong_phase`, or with `lease_lost` if its epoch (the fencing token) is outdated. *By* is the
+sender: an *operator* acts for the holder and sends the epoch, a *producer* sends no epoch, and the
+*cluster* acts automatically. When a consumer disconnects, a `Release` applies `Store` to each
+session that it held. A `Send` that creates a session applies `New` first.
 
-`Await` is a `Store` that waits for a message. `AcquireSession` takes one given session. `Claim`
-resumes a held session on a new connection.
+`Await` is a `Store` that waits for a message. `AcquireSession` acquires a specific session. `Claim`
+resumes a held session on a new connection. `Reap` requeues a *stale* session, whose lease has
+expired.
 
-`make docs` writes this page from `state/ritornello_state/transitions.py`.
+`make docs` generates this page from `state/ritornello_state/transitions.py`.
 """
 
 

@@ -9,17 +9,20 @@ _TARGET = re.compile(r"(?<=\]\()[^)]+")
 _HEAD = """\
 # Ritornello
 
-> A Raft-replicated store of sessions, with durable functions for Python on top. A function \
-continues from its last step, whatever dies meanwhile. It needs no database.
+> A Raft-replicated store of sessions: durable jobs with appendable data and an optional unique \
+key. If a worker dies, another continues from the saved progress. Durable functions (workflows) \
+for Python are built on sessions, and resume from their last step after a crash. Ritornello needs \
+no external database.
 
-To use sessions, read `python/sessions.md` and `python/how-to.md`. Other languages use `http.md` \
-or `protocol.md`.
+To use sessions, read `python/sessions.md` and `python/how-to.md`. Other languages use the REST \
+API (`http.md`) or the WebSocket API (`protocol.md`). `words.md` maps Ritornello's names to the \
+usual terms.
 
-To write a function, read `python/functions.md` first. Everything with an effect belongs in \
-`app.step(call, *args)`, because the code between steps runs again after each sleep or crash. \
-`python/replay.md` has the rules, `python/recipes.md` the common patterns, and \
+To write a function, read `python/functions.md` first. Side effects belong in `app.step(call, \
+*args)`, because the code between steps is replayed after each sleep or crash, and must be \
+deterministic. `python/replay.md` has the rules, `python/recipes.md` the common patterns, and \
 `python/reference.md` all signatures. All pages are Markdown, and links are relative to the \
-repository. A running server describes its HTTP interface at `/openapi.json`.
+repository. A running server describes its REST API at `/openapi.json`.
 
 """
 

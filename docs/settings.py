@@ -8,11 +8,11 @@ from ritornello_api.settings.table import GROUPS, TABLE, VARIABLE_PREFIX, Kind, 
 _HEAD = f"""\
 # Settings
 
-Each setting has a default, and three ways to set it. The first one wins:
+Each setting has a default. You can configure it in three ways, in order of precedence:
 
-1. a flag of `ritornello-server serve`: `--http-bind 127.0.0.1:7601`
+1. a `ritornello-server serve` flag: `--http-bind 127.0.0.1:7601`
 2. an environment variable: `{VARIABLE_PREFIX}HTTP_BIND=127.0.0.1:7601`
-3. a TOML file, whose path you give with `--config` or `{CONFIG_VARIABLE}`:
+3. a TOML file, passed with `--config` or `{CONFIG_VARIABLE}`:
 
 ```toml
 [http]
@@ -31,23 +31,22 @@ node-3 = "10.0.0.3:7600"
 ```
 
 `ritornello-server check-config` takes the same flags, variables and file. It reports errors, or
-prints all settings with their sources as a valid TOML file. The server refuses unknown groups,
+prints all settings with their sources as a valid TOML file. The server rejects unknown groups,
 settings, flags and `{VARIABLE_PREFIX}` variables, except those that Kubernetes sets for Services
-and those of the client.
+and the client's variables.
 
-| Kind | In a flag or variable | In the file |
+| Type | In a flag or variable | In the file |
 | --- | --- | --- |
 | number | `5000` or `5_000`, in the unit at the end of the setting's name | `5000` |
 | boolean | `true` or `false`; as flags `--http-insecure`, `--no-http-insecure` | `true` |
 | address | `host:port`, an IPv6 address in brackets: `[::1]:7601` | `"[::1]:7601"` |
-| peers | `node-1=host:port,node-2=host:port,...` | a table, as above, or the text |
+| peers | `node-1=host:port,node-2=host:port,...` | a table, as above, or a string |
 | list | `one,two` | `["one", "two"]` |
 | path | relative to the server's working directory; empty for none | `"path"` |
 
-Settings contain no secrets, only paths of files with secrets. Do not let other users read such a
-file.
+Settings contain no secrets, only the paths of secret files. Make those unreadable to other users.
 
-`make docs` writes this page from `api/ritornello_api/settings/table.py`.
+`make docs` generates this page from `api/ritornello_api/settings/table.py`.
 """
 
 
@@ -61,7 +60,7 @@ def _section(group: str) -> str:
         "",
         GROUPS[group],
         "",
-        "| Setting, flag and variable | Meaning | Allowed and default |",
+        "| Setting, flag and variable | Meaning | Values and default |",
         "| --- | --- | --- |",
     ]
     lines.extend(_row(one) for one in TABLE if one.group == group)

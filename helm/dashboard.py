@@ -36,7 +36,7 @@ PANELS: tuple[Panel, ...] = (
         "State size relative to its limit",
         "percentunit",
         {"{{pod}}": "ritornello_state_bytes{SELECTOR} / ritornello_state_limit_bytes{SELECTOR}"},
-        "At the limit, new sessions are refused.",
+        "At the limit, new sessions are rejected.",
     ),
     Panel("Sessions", "short", {"{{phase}}": "max by (phase) (ritornello_sessions{SELECTOR})"}),
     Panel(
@@ -70,73 +70,73 @@ PANELS: tuple[Panel, ...] = (
             'ritornello_function_attempts_total{SELECTOR,outcome=~"failed|lost|parked"}'
             "[$__rate_interval])) > 0"
         },
-        "A lost attempt has lost its worker. After a parked one, the run waits for a person.",
+        "A lost attempt has lost its worker. After a parked one, the run needs manual action.",
     ),
     Panel(
-        "Wait for a worker, 99 %",
+        "Queue latency, p99",
         "s",
         {"{{function}}": _quantile("ritornello_function_queue_seconds", "function")},
     ),
     Panel(
-        "Time on a worker, 99 %",
+        "Attempt duration, p99",
         "s",
         {"{{function}}": _quantile("ritornello_function_attempt_seconds", "function")},
         "For each attempt, once it has ended.",
     ),
     Panel(
-        "Duration of runs, 99 %",
+        "Run duration, p99",
         "s",
         {"{{function}}": _quantile("ritornello_function_run_seconds", "function")},
         "From start to end, with all waits and retries.",
     ),
     Panel(
-        "Failed attempts of tasks",
+        "Failed task attempts",
         "ops",
         {
             "{{task}}": "sum by (task) (rate("
             'ritornello_task_attempts_total{SELECTOR,outcome=~"failed|lost|parked"}'
             "[$__rate_interval])) > 0"
         },
-        "For Django's tasks.",
+        "For Django tasks.",
     ),
     Panel(
-        "Tasks on a worker, 99 %",
+        "Task attempt duration, p99",
         "s",
         {"{{task}}": _quantile("ritornello_task_attempt_seconds", "task")},
-        "For each attempt of Django's tasks.",
+        "For each attempt of a Django task.",
     ),
     Panel("Warnings", "short", {"{{code}}": "max by (code) (ritornello_warnings{SELECTOR}) > 0"}),
     Panel(
-        "Sessions taken back from lost consumers",
+        "Sessions reclaimed from lost consumers",
         "ops",
         {"{{cause}}": _rate("ritornello_reaped_sessions_total", "cause")},
     ),
     Panel("Operations", "ops", {"{{pod}}": _rate("ritornello_operations_total", "pod")}),
     Panel(
-        "Time to commit",
+        "Commit latency",
         "s",
         {
-            "{{pod}} 99 %": _quantile("ritornello_commit_seconds"),
-            "{{pod}} 50 %": _quantile("ritornello_commit_seconds", quantile=0.5),
+            "{{pod}} p99": _quantile("ritornello_commit_seconds"),
+            "{{pod}} p50": _quantile("ritornello_commit_seconds", quantile=0.5),
         },
     ),
-    Panel("fsync of the journal, 99 %", "s", {"{{pod}}": _quantile("ritornello_fsync_seconds")}),
+    Panel("Journal fsync latency, p99", "s", {"{{pod}}": _quantile("ritornello_fsync_seconds")}),
     Panel(
         "HTTP requests", "reqps", {"{{status}}": _rate("ritornello_http_requests_total", "status")}
     ),
     Panel(
-        "HTTP requests, 99 %",
+        "HTTP latency, p99",
         "s",
         {"{{method}} {{route}}": _quantile("ritornello_http_request_seconds", "method, route")},
         "Includes the time that requests wait for sessions to become due.",
     ),
     Panel(
-        "WebSocket requests, 99 %",
+        "WebSocket latency, p99",
         "s",
         {"{{op}}": _quantile("ritornello_websocket_request_seconds", "op")},
         "Includes the time that requests wait for sessions to become due.",
     ),
-    Panel("Refusals", "ops", {"{{code}}": _rate("ritornello_refusals_total", "code")}),
+    Panel("Error responses", "ops", {"{{code}}": _rate("ritornello_refusals_total", "code")}),
     Panel(
         "Connections",
         "short",
@@ -155,7 +155,7 @@ PANELS: tuple[Panel, ...] = (
     Panel("Memory", "bytes", {"{{pod}}": "process_resident_memory_bytes{SELECTOR}"}),
     Panel("CPU", "percentunit", {"{{pod}}": _rate("process_cpu_seconds_total", "pod")}),
     Panel(
-        "Event loop lag, 99 %",
+        "Event loop lag, p99",
         "s",
         {"{{pod}}": _quantile("ritornello_loop_lag_seconds")},
         "It delays all other work of the node.",

@@ -140,24 +140,26 @@ WORKER_VALUES: tuple[Value, ...] = (
         _REQUIRED,
     ),
     Value("app", "", "Your app, as in `ritornello run`: `shop:app`.", _REQUIRED),
-    Value("tokenSecret", "", "A Secret whose key `token` has the workers' token.", _REQUIRED),
-    Value("replicas", 2, "Number of pods. With `keda`, the least number.", {"minimum": 0}),
+    Value("tokenSecret", "", "A Secret whose `token` key contains the workers' token.", _REQUIRED),
+    Value("replicas", 2, "Number of pods. With `keda`, the minimum.", {"minimum": 0}),
     Value(
-        "functions", [], "Take only these handlers' themes or functions, and the `queues`.", _NAMES
+        "functions",
+        [],
+        "Process only these handlers' themes or functions, and the `queues`.",
+        _NAMES,
     ),
-    Value("queues", [], "Take only these queues of tasks, and the `functions`.", _NAMES),
+    Value("queues", [], "Process only these task queues, and the `functions`.", _NAMES),
     Value(
         "concurrency",
         10,
-        "Sessions or runs at a time, in each process. With `isolate`, it is 1.",
+        "Concurrent sessions or runs per process. With `isolate`, it is 1.",
         _COUNT,
     ),
-    Value("processes", 1, "Worker processes in each pod.", _COUNT),
+    Value("processes", 1, "Worker processes per pod.", _COUNT),
     Value(
         "isolate",
         default=False,
-        help="One session or run in each process, which is killed if it is over its time limit or "
-        "cancelled.",
+        help="One session or run per process, which is killed on timeout or cancellation.",
     ),
     Value(
         "maxRuns",
@@ -168,8 +170,8 @@ WORKER_VALUES: tuple[Value, ...] = (
     Value(
         "graceSeconds",
         30,
-        "Time for current work to finish when a pod stops. After that, other workers continue "
-        "it. Kubernetes kills the pod 15 seconds later.",
+        "Grace period for current work to finish when a pod stops. After that, other workers "
+        "continue it. Kubernetes kills the pod 15 seconds later.",
         {"minimum": 0},
     ),
     Value(
@@ -181,26 +183,26 @@ WORKER_VALUES: tuple[Value, ...] = (
     Value(
         "keda",
         {},
-        "Let KEDA set the number of pods: `{functions: [parcel], maxReplicas: 20}`. `functions` "
-        "names handlers' themes or functions.",
+        "Autoscale the pods with KEDA: `{functions: [parcel], maxReplicas: 20}`. `functions` names "
+        "handlers' themes or functions.",
         _KEDA,
     ),
-    Value("pullPolicy", "IfNotPresent", "When a machine pulls the image.", _PULL_POLICY),
-    Value("env", [], "More environment variables, in the format of Kubernetes.", _NAMED),
-    Value("envFrom", [], "Secrets and ConfigMaps with more variables.", _OBJECTS),
-    Value("volumes", [], "Volumes of the pods.", _NAMED),
-    Value("volumeMounts", [], "Mounts of these volumes.", _MOUNTS),
+    Value("pullPolicy", "IfNotPresent", "The image pull policy.", _PULL_POLICY),
+    Value("env", [], "Extra environment variables, in Kubernetes format.", _NAMED),
+    Value("envFrom", [], "Secrets and ConfigMaps with extra variables.", _OBJECTS),
+    Value("volumes", [], "Pod volumes.", _NAMED),
+    Value("volumeMounts", [], "Mounts for these volumes.", _MOUNTS),
     Value(
         "resources",
         {"requests": {"cpu": "100m", "memory": "256Mi"}},
         "CPU and memory of each pod.",
     ),
-    Value("serviceAccountName", "", "A ServiceAccount of yours. Default: none."),
+    Value("serviceAccountName", "", "An existing ServiceAccount. Default: none."),
     Value("nodeSelector", {}, "Labels of the machines that can run workers.", _STRING_MAP),
     Value("tolerations", [], "Taints that the pods tolerate.", _OBJECTS),
-    Value("affinity", {}, "Affinity of the pods. By default, they are spread over machines."),
-    Value("podAnnotations", {}, "More annotations of the pods.", _STRING_MAP),
-    Value("podLabels", {}, "More labels of the pods.", _STRING_MAP),
+    Value("affinity", {}, "Pod affinity. By default, pods are spread across machines."),
+    Value("podAnnotations", {}, "Extra annotations for the pods.", _STRING_MAP),
+    Value("podLabels", {}, "Extra labels for the pods.", _STRING_MAP),
     Value(
         "podSecurityContext",
         {"runAsNonRoot": True, "seccompProfile": {"type": "RuntimeDefault"}},
@@ -238,13 +240,13 @@ VALUES: tuple[Value, ...] = (
     Value(
         "fullnameOverride",
         "",
-        "Name of all resources of the chart. Default: derived from the release's name.",
+        "The name of the chart's resources. Default: derived from the release name.",
         {"pattern": "^([a-z]([a-z0-9-]{0,43}[a-z0-9])?)?$"},
     ),
     Value("image.repository", "ritornello", "The image's name, with its registry."),
     Value("image.tag", "", "The image's version. Default: the chart's `appVersion`."),
-    Value("image.pullPolicy", "IfNotPresent", "When a machine pulls the image.", _PULL_POLICY),
-    Value("image.pullSecrets", [], "Names of Secrets for the registry.", _STRINGS),
+    Value("image.pullPolicy", "IfNotPresent", "The image pull policy.", _PULL_POLICY),
+    Value("image.pullSecrets", [], "Names of image pull Secrets.", _STRINGS),
     Value(
         "settings",
         {
@@ -260,45 +262,43 @@ VALUES: tuple[Value, ...] = (
         "",
         "Your own Secret, with the keys `cluster-secret`, `tokens.toml`, `admin-token` and "
         "`metrics-token`. Default: the chart creates one, and keeps it as long as the volumes. "
-        "Argo CD and `helm template` need your own: see the chart's README. "
-        "You can change tokens at any time. After a change of `cluster-secret`, delete all pods at "
-        "once.",
+        "Argo CD and `helm template` need your own: see the chart's README. You can rotate tokens "
+        "at any time. After changing `cluster-secret`, delete all pods at once.",
     ),
     Value(
         "auth.tokens",
         [],
         "Tokens for your programs: `name`, `hash` and `scopes`, and optionally `themes` and "
-        "`expires`, as printed by `ritornello-server new-token`. Nodes use changes within two "
+        "`expires`, as printed by `ritornello-server new-token`. Nodes apply changes within two "
         "minutes, without a restart.",
         {"items": _TOKEN},
     ),
     Value(
         "auth.groups",
         [],
-        "Rights of people, by their groups at the provider of `settings.login`: `name` and "
+        "Single sign-on permissions, by group at the `settings.login` provider: `name` and "
         "`scopes`, and optionally `themes`.",
         {"items": _GROUP},
     ),
     Value(
         "tls.secret",
         "",
-        "A Secret with `tls.crt`, `tls.key` and `ca.crt` for clients' connections. The "
-        "certificate must have the names `NAME.NAMESPACE.svc` and `*.NAME-peers.NAMESPACE.svc`, "
-        "and `localhost` if you use `kubectl port-forward`. Without a Secret or an issuer, there "
-        "is no TLS: do that only in a network that you trust. A renewed certificate needs no "
-        "restart.",
+        "A Secret with `tls.crt`, `tls.key` and `ca.crt` for client connections. The certificate "
+        "must have the names `NAME.NAMESPACE.svc` and `*.NAME-peers.NAMESPACE.svc`, and "
+        "`localhost` if you use `kubectl port-forward`. Without a Secret or an issuer, there is no "
+        "TLS: do that only on a trusted network. A renewed certificate needs no restart.",
     ),
     Value(
         "tls.issuer",
         {},
         "The cert-manager issuer for that certificate, such as `{name: ca, kind: ClusterIssuer}`. "
-        "A role of Vault needs `require_cn=false`.",
+        "A Vault role needs `require_cn=false`.",
         _ISSUER,
     ),
     Value(
         "tls.names",
         [],
-        "More names for cert-manager's certificate, such as the name of a load balancer.",
+        "Extra names for cert-manager's certificate, such as the name of a load balancer.",
         _STRINGS,
     ),
     Value(
@@ -316,21 +316,21 @@ VALUES: tuple[Value, ...] = (
         "The type of the Service for clients.",
         {"enum": ["ClusterIP", "NodePort", "LoadBalancer"]},
     ),
-    Value("service.annotations", {}, "Annotations of that Service.", _STRING_MAP),
+    Value("service.annotations", {}, "Annotations for that Service.", _STRING_MAP),
     Value(
         "ingress.host",
         "",
         "The host name of an Ingress for the cluster. Default: no Ingress.",
         {"pattern": "^([a-z0-9*][a-z0-9.-]*)?$"},  # no `https://`, no port
     ),
-    Value("ingress.className", "", "The class of the Ingress. Default: the cluster's default."),
+    Value("ingress.className", "", "The Ingress class. Default: the cluster's default."),
     Value(
         "ingress.tlsSecret", "", "A Secret with the host's certificate. Default: the controller's."
     ),
     Value(
         "ingress.proxyPort",
         0,
-        "The HTTP port of a proxy in `extraContainers`, to which the Ingress leads. 0: none.",
+        "The HTTP port of a proxy in `extraContainers`, to which the Ingress routes. 0: none.",
         {"minimum": 0, "maximum": 65535},
     ),
     Value(
@@ -341,8 +341,8 @@ VALUES: tuple[Value, ...] = (
             "nginx.ingress.kubernetes.io/proxy-read-timeout": "3600",
             "nginx.ingress.kubernetes.io/proxy-send-timeout": "3600",
         },
-        "Annotations of the Ingress. WebSockets and event streams need long timeouts. The defaults "
-        "are for nginx, other controllers have their own annotations.",
+        "Ingress annotations. WebSockets and event streams need long timeouts. The defaults are "
+        "for nginx; other controllers have their own annotations.",
         _STRING_MAP,
     ),
     Value(
@@ -356,9 +356,9 @@ VALUES: tuple[Value, ...] = (
     Value(
         "networkPolicy.peers",
         [],
-        "More sources for the port of peers, in the same format: a standby, or its "
-        "voters. Default: only the nodes of this release. With it, the certificate of "
-        "`peerTls.issuer` also has the pods' short names.",
+        "Extra sources for the peer port, in the same format: a standby, or its voters. Default: "
+        "only the nodes of this release. With it, the certificate of `peerTls.issuer` also has the "
+        "pods' short names.",
         {"items": {"type": "object"}},
     ),
     Value(
@@ -371,19 +371,19 @@ VALUES: tuple[Value, ...] = (
     Value(
         "persistence.storageClass",
         "",
-        "The StorageClass of the volumes. Local disks are best. Default: that of the cluster.",
+        "The StorageClass of the volumes. Local disks are best. Default: the cluster's.",
     ),
     Value(
         "persistence.labels",
         {},
-        "More labels of the nodes' PersistentVolumeClaims. Like the size, they cannot change after "
-        "the installation.",
+        "Extra labels for the nodes' PersistentVolumeClaims. Like the size, they cannot change "
+        "after the installation.",
         _STRING_MAP,
     ),
     Value(
         "persistence.annotations",
         {},
-        "Annotations of these claims. They cannot change after the installation either.",
+        "Annotations for these claims. They cannot change after the installation either.",
         _STRING_MAP,
     ),
     Value(
@@ -391,21 +391,20 @@ VALUES: tuple[Value, ...] = (
         "Retain",
         "What happens to the nodes' volumes and the chart's Secret when you uninstall the release. "
         "`Delete` removes them with all data; it needs Kubernetes 1.27. If you reduce `replicas`, "
-        "volumes always stay.",
+        "volumes are always retained.",
         {"enum": ["Retain", "Delete"]},
     ),
     Value(
         "backup.schedule",
         "",
-        "When to take backups, in cron's format: `0 3 * * *` is at 3:00 each night. Default: "
-        "never.",
+        "The backup schedule, in cron format: `0 3 * * *` is at 3:00 each night. Default: never.",
     ),
     Value("backup.keep", 14, "The number of backups to keep.", {"minimum": 1}),
     Value("backup.history", default=False, help="Include the history of ended runs in backups."),
     Value(
         "backup.s3",
         "",
-        "Keep backups at `s3://BUCKET/PREFIX`, and not in a volume.",
+        "Store backups at `s3://BUCKET/PREFIX` instead of in a volume.",
         {"pattern": "^$|^ *[sS]3://[^/]"},
     ),
     Value(
@@ -417,7 +416,7 @@ VALUES: tuple[Value, ...] = (
     Value(
         "backup.existingClaim",
         "",
-        "Your own PersistentVolumeClaim for backups, best on other disks than the nodes'. Default: "
+        "Your own PersistentVolumeClaim for backups, preferably not on the nodes' disks. Default: "
         "the chart creates one, and keeps it when the release is removed.",
     ),
     Value("backup.size", "50Gi", "The size of the volume that the chart creates.", _QUANTITY),
@@ -432,8 +431,8 @@ VALUES: tuple[Value, ...] = (
     Value(
         "monitoring.enabled",
         default=False,
-        help="Create a ServiceMonitor and alerts for the Prometheus operator, and a dashboard for "
-        "Grafana.",
+        help="Create a ServiceMonitor and alerts for the Prometheus operator, and a Grafana "
+        "dashboard.",
     ),
     Value(
         "monitoring.labels",
@@ -444,28 +443,29 @@ VALUES: tuple[Value, ...] = (
     Value(
         "monitoring.thresholds",
         {},
-        "Your own thresholds for alerts, such as `{RitornelloSessionsWait: 900}`. The defaults are "
-        "in `files/alerts.yaml`. Set `RitornelloBackupMissing` to more than the seconds between "
-        "two backups.",
+        "Custom alert thresholds, such as `{RitornelloSessionsWait: 900}`. The defaults are in "
+        "`files/alerts.yaml`. Set `RitornelloBackupMissing` to more than the seconds between two "
+        "backups.",
         _THRESHOLDS,
     ),
     Value(
         "restore",
         default=False,
-        help="Let the first node of a new cluster wait for a backup, and start from it.",
+        help="Make the first node of a new cluster wait for a backup, and start from it.",
     ),
     Value("restoreFrom", "", "Start a new cluster from the backup with this `s3://` URL."),
     Value(
         "standby.voters",
         [],
-        "Make this release a standby of the cluster with these voters, each as `ID=HOST:PORT`.",
+        "Make this release a standby (an asynchronous, non-voting replica) of the cluster with "
+        "these voters, each as `ID=HOST:PORT`.",
         {"items": {"type": "string", "pattern": "^[A-Za-z0-9._-]+=[^ ,=]+:[0-9]+$"}},
     ),
     Value(
         "standby.members",
         [],
         "In the voters' release: the standbys that you have added, each as `ID=HOST:PORT`. If all "
-        "voters lose their volumes, they then wait, and begin no empty cluster.",
+        "voters lose their volumes, they then wait instead of bootstrapping an empty cluster.",
         {"items": {"type": "string", "pattern": "^[A-Za-z0-9._-]+=[^ ,=]+:[0-9]+$"}},
     ),
     Value(
@@ -477,7 +477,7 @@ VALUES: tuple[Value, ...] = (
     Value(
         "recover",
         default=False,
-        help="Make a new cluster from the volume of a standby, with the new id of "
+        help="Disaster recovery: create a new cluster from a standby's volume, with the new id in "
         "`settings.node.cluster_id`.",
     ),
     Value(
@@ -488,11 +488,9 @@ VALUES: tuple[Value, ...] = (
     Value("priorityClassName", "", "The PriorityClass of the nodes' pods."),
     Value("nodeSelector", {}, "Labels of the machines that can run nodes.", _STRING_MAP),
     Value("tolerations", [], "Taints that the pods tolerate.", {"items": {"type": "object"}}),
-    Value(
-        "affinity", {}, "Affinity of the pods. By default, they are spread over machines and zones."
-    ),
-    Value("podAnnotations", {}, "More annotations of the nodes' pods.", _STRING_MAP),
-    Value("podLabels", {}, "More labels of the nodes' pods.", _STRING_MAP),
+    Value("affinity", {}, "Pod affinity. By default, pods are spread across machines and zones."),
+    Value("podAnnotations", {}, "Extra annotations for the nodes' pods.", _STRING_MAP),
+    Value("podLabels", {}, "Extra labels for the nodes' pods.", _STRING_MAP),
     Value(
         "podSecurityContext",
         {
@@ -506,8 +504,8 @@ VALUES: tuple[Value, ...] = (
     Value(
         "extraEnv",
         [],
-        "More environment variables for the server, such as `OTEL_TRACES_SAMPLER`, in the format "
-        "of Kubernetes.",
+        "Extra environment variables for the server, such as `OTEL_TRACES_SAMPLER`, in Kubernetes "
+        "format.",
         _NAMED,
     ),
     # Templates must not need new values or their groups, so that `helm upgrade --reuse-values`
@@ -516,7 +514,7 @@ VALUES: tuple[Value, ...] = (
         "global",
         {},
         "Values for all charts of a release. `imageRegistry` is the registry of images whose name "
-        "has none, `imagePullSecrets` has more names of Secrets for registries.",
+        "has none, and `imagePullSecrets` names extra image pull Secrets.",
         _GLOBAL,
     ),
     Value(
@@ -526,13 +524,13 @@ VALUES: tuple[Value, ...] = (
         "`{secretRef: {name: tracing}}`.",
         _OBJECTS,
     ),
-    Value("extraVolumes", [], "More volumes of the nodes' pods.", _NAMED),
-    Value("extraVolumeMounts", [], "Mounts of these volumes in the server's container.", _MOUNTS),
-    Value("extraContainers", [], "More containers in the nodes' pods.", _NAMED),
+    Value("extraVolumes", [], "Extra volumes for the nodes' pods.", _NAMED),
+    Value("extraVolumeMounts", [], "Mounts for these volumes in the server's container.", _MOUNTS),
+    Value("extraContainers", [], "Sidecar containers in the nodes' pods.", _NAMED),
     Value(
         "extraInitContainers",
         [],
-        "More containers that run before the server starts, after those of the chart.",
+        "Extra init containers, which run after the chart's own.",
         _NAMED,
     ),
     Value(
@@ -546,42 +544,43 @@ VALUES: tuple[Value, ...] = (
     Value(
         "separateMachines",
         default=False,
-        help="Never run two nodes on one machine. A pod waits until there is a machine for it. "
-        "Default: the scheduler avoids it if it can.",
+        help="Never run two nodes on one machine (required anti-affinity). A pod stays pending "
+        "until a machine is available. Default: the scheduler avoids it if it can.",
     ),
     Value(
         "commonLabels",
         {},
-        "More labels of all objects and pods. The nodes' claims have `persistence.labels` instead.",
+        "Extra labels for all objects and pods. The nodes' claims have `persistence.labels` "
+        "instead.",
         _STRING_MAP,
     ),
     Value(
         "commonAnnotations",
         {},
-        "More annotations of all objects. Pods have `podAnnotations` instead, and the nodes' "
+        "Extra annotations for all objects. Pods have `podAnnotations` instead, and the nodes' "
         "claims `persistence.annotations`.",
         _STRING_MAP,
     ),
     Value(
         "jobs.podLabels",
         {},
-        "More labels of the pods that end: backups, the job for members, the workers' checks, and "
-        "`helm test`.",
+        "Extra labels for job pods: backups, the membership job, the workers' checks, and `helm "
+        "test`.",
         _STRING_MAP,
     ),
-    Value("jobs.podAnnotations", {}, "More annotations of these pods.", _STRING_MAP),
+    Value("jobs.podAnnotations", {}, "Extra annotations for these pods.", _STRING_MAP),
     Value(
         "jobs.activeDeadlineSeconds",
         0,
-        "The time after which each of these jobs fails. 0: six hours for a backup, one hour for a "
-        "check, 280 seconds for the job for members, and 300 for `helm test`.",
+        "The timeout for each of these jobs. 0: six hours for a backup, one hour for a check, 280 "
+        "seconds for the membership job, and 300 for `helm test`.",
         {"minimum": 0},
     ),
     Value(
         "jobs.deadlineSeconds",
         {},
-        "Deadlines of single jobs, such as `{members: 600}`. The keys are `backup`, `check`, "
-        "`members` and `test`. They override `jobs.activeDeadlineSeconds`, unless they are 0.",
+        "Per-job timeouts, such as `{members: 600}`. The keys are `backup`, `check`, `members` and "
+        "`test`. They override `jobs.activeDeadlineSeconds`, unless they are 0.",
         {
             "propertyNames": {"enum": ["backup", "check", "members", "test"]},
             "additionalProperties": {"type": ["integer", "null"], "minimum": 0},

@@ -81,7 +81,7 @@ def main() -> None:
 def serve(**flags: Any) -> None:  # noqa: ANN401 - a flag for each setting
     """Run a node until SIGTERM or SIGINT.
 
-    Without settings, the node is a cluster of its own, and only this machine can connect to it.
+    Without settings, this starts a single-node cluster that accepts only local connections.
     """
     settings = settings_or_exit(read_flags(flags))
     operation = settings.operation

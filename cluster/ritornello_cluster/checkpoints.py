@@ -91,15 +91,15 @@ class CheckpointSettings:
         5 * SECOND_MS,
         100,
         HOUR_MS,
-        "Time between checkpoints while data changes. A longer time means fewer "
-        "writes, but a slower start of the node.",
+        "Time between checkpoints while data changes. A longer interval means fewer writes, but "
+        "slower startup.",
     )
     log_bytes: int = bounded(
         64 * MIB,
         MIB,
         64 * GIB,
-        "When the log has this size, or a 16th of the disk if that is less, the node writes a "
-        "checkpoint at once, and no longer keeps the log for members that are down. The log is "
+        "When the log reaches this size, or a 16th of the disk if that is less, the node writes a "
+        "checkpoint immediately, and no longer keeps the log for members that are down. The log is "
         "kept in memory too.",
     )
     log_bytes_max: int = bounded(

@@ -77,8 +77,8 @@ class QueueSettings:
         3000,
         100,
         HOUR_MS,
-        "How long a batch waits for an answer before it is sent again. It should be longer than "
-        "an election.",
+        "How long a batch waits for a response before it is resent. It should be longer than an "
+        "election.",
     )
     retry_after_ms: int = 200  # the pause after `overloaded`, and after a declined batch
 

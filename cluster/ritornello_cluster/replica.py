@@ -94,15 +94,15 @@ class ReplicaSettings:
         10 * SECOND_MS,
         0,
         HOUR_MS,
-        "The minimum extra time that leases get after the leader has changed or was suspended, "
+        "The minimum grace period for leases after the leader has changed or was suspended, "
         "because heartbeats may have been missed. After a restart, a node's clients have the same "
-        "time to reconnect before the node stores their sessions.",
+        "time to reconnect before the node requeues their sessions.",
     )
     lease_grace_max_ms: int = bounded(
         MINUTE_MS,
         0,
         DAY_MS,
-        "The maximum extra time that leases get, however long the leader was suspended.",
+        "The maximum grace period for leases, however long the leader was suspended.",
     )
     stall_ms: int = 1_000  # a periodic check that is later than this counts as a stall
     # Size of uncommitted entries at which the leader declines batches.

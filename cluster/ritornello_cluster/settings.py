@@ -56,16 +56,16 @@ class NodeSettings:
         10 * SECOND_MS,
         10,
         HOUR_MS,
-        "How long the node tries an operation if the caller sets no timeout.",
+        "The timeout of an operation, unless the caller sets one.",
     )
     stop_timeout_ms: int = bounded(
         10 * SECOND_MS,
         1,
         HOUR_MS,
-        "How long a stopping node may take to hand over leadership and write a last checkpoint, "
-        "and the same again to close everything. http.drain_ms and http.leave_min_ms come "
-        "before that. So a supervisor should wait for the longer of these two, plus twice this "
-        "time, plus 10 seconds.",
+        "How long a stopping node may take to transfer leadership and write a final checkpoint, "
+        "and the same again to close everything. http.drain_ms and http.leave_min_ms come before "
+        "that. So a supervisor should wait for the longer of these two, plus twice this time, plus "
+        "10 seconds.",
     )
     # Exclude the state from Python's garbage collection (see docs/design.md). This changes the
     # collector of the whole process, so switch it off if that disturbs other code.

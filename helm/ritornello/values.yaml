@@ -5,7 +5,7 @@
 # upgrade`, not with `kubectl scale`.
 replicas: 3
 
-# Name of all resources of the chart. Default: derived from the release's name.
+# The name of the chart's resources. Default: derived from the release name.
 fullnameOverride: ""
 
 image:
@@ -13,9 +13,9 @@ image:
   repository: "ritornello"
   # The image's version. Default: the chart's `appVersion`.
   tag: ""
-  # When a machine pulls the image.
+  # The image pull policy.
   pullPolicy: "IfNotPresent"
-  # Names of Secrets for the registry.
+  # Names of image pull Secrets.
   pullSecrets: []
 
 # The server's settings, by group, as in `docs/settings.md`. The chart itself sets addresses, paths
@@ -30,27 +30,27 @@ settings:
 auth:
   # Your own Secret, with the keys `cluster-secret`, `tokens.toml`, `admin-token` and
   # `metrics-token`. Default: the chart creates one, and keeps it as long as the volumes. Argo CD
-  # and `helm template` need your own: see the chart's README. You can change tokens at any time.
-  # After a change of `cluster-secret`, delete all pods at once.
+  # and `helm template` need your own: see the chart's README. You can rotate tokens at any time.
+  # After changing `cluster-secret`, delete all pods at once.
   existingSecret: ""
   # Tokens for your programs: `name`, `hash` and `scopes`, and optionally `themes` and `expires`, as
-  # printed by `ritornello-server new-token`. Nodes use changes within two minutes, without a
+  # printed by `ritornello-server new-token`. Nodes apply changes within two minutes, without a
   # restart.
   tokens: []
-  # Rights of people, by their groups at the provider of `settings.login`: `name` and `scopes`, and
+  # Single sign-on permissions, by group at the `settings.login` provider: `name` and `scopes`, and
   # optionally `themes`.
   groups: []
 
 tls:
-  # A Secret with `tls.crt`, `tls.key` and `ca.crt` for clients' connections. The certificate must
+  # A Secret with `tls.crt`, `tls.key` and `ca.crt` for client connections. The certificate must
   # have the names `NAME.NAMESPACE.svc` and `*.NAME-peers.NAMESPACE.svc`, and `localhost` if you use
-  # `kubectl port-forward`. Without a Secret or an issuer, there is no TLS: do that only in a
-  # network that you trust. A renewed certificate needs no restart.
+  # `kubectl port-forward`. Without a Secret or an issuer, there is no TLS: do that only on a
+  # trusted network. A renewed certificate needs no restart.
   secret: ""
-  # The cert-manager issuer for that certificate, such as `{name: ca, kind: ClusterIssuer}`. A role
-  # of Vault needs `require_cn=false`.
+  # The cert-manager issuer for that certificate, such as `{name: ca, kind: ClusterIssuer}`. A Vault
+  # role needs `require_cn=false`.
   issuer: {}
-  # More names for cert-manager's certificate, such as the name of a load balancer.
+  # Extra names for cert-manager's certificate, such as the name of a load balancer.
   names: []
 
 peerTls:
@@ -64,20 +64,20 @@ peerTls:
 service:
   # The type of the Service for clients.
   type: "ClusterIP"
-  # Annotations of that Service.
+  # Annotations for that Service.
   annotations: {}
 
 ingress:
   # The host name of an Ingress for the cluster. Default: no Ingress.
   host: ""
-  # The class of the Ingress. Default: the cluster's default.
+  # The Ingress class. Default: the cluster's default.
   className: ""
   # A Secret with the host's certificate. Default: the controller's.
   tlsSecret: ""
-  # The HTTP port of a proxy in `extraContainers`, to which the Ingress leads. 0: none.
+  # The HTTP port of a proxy in `extraContainers`, to which the Ingress routes. 0: none.
   proxyPort: 0
-  # Annotations of the Ingress. WebSockets and event streams need long timeouts. The defaults are
-  # for nginx, other controllers have their own annotations.
+  # Ingress annotations. WebSockets and event streams need long timeouts. The defaults are for
+  # nginx; other controllers have their own annotations.
   annotations:
     nginx.ingress.kubernetes.io/proxy-body-size: "20m"
     nginx.ingress.kubernetes.io/proxy-buffering: "off"
@@ -88,8 +88,8 @@ networkPolicy:
   # Pods and addresses that may connect to the HTTP port, as in the `from` of a NetworkPolicy: your
   # programs, and Prometheus and the Ingress controller if you use them. Default: all.
   clients: []
-  # More sources for the port of peers, in the same format: a standby, or its voters. Default: only
-  # the nodes of this release. With it, the certificate of `peerTls.issuer` also has the pods' short
+  # Extra sources for the peer port, in the same format: a standby, or its voters. Default: only the
+  # nodes of this release. With it, the certificate of `peerTls.issuer` also has the pods' short
   # names.
   peers: []
 
@@ -97,31 +97,31 @@ persistence:
   # The size of each node's volume. It cannot change after the installation: to enlarge volumes,
   # edit their PersistentVolumeClaims.
   size: "10Gi"
-  # The StorageClass of the volumes. Local disks are best. Default: that of the cluster.
+  # The StorageClass of the volumes. Local disks are best. Default: the cluster's.
   storageClass: ""
-  # More labels of the nodes' PersistentVolumeClaims. Like the size, they cannot change after the
+  # Extra labels for the nodes' PersistentVolumeClaims. Like the size, they cannot change after the
   # installation.
   labels: {}
-  # Annotations of these claims. They cannot change after the installation either.
+  # Annotations for these claims. They cannot change after the installation either.
   annotations: {}
   # What happens to the nodes' volumes and the chart's Secret when you uninstall the release.
   # `Delete` removes them with all data; it needs Kubernetes 1.27. If you reduce `replicas`, volumes
-  # always stay.
+  # are always retained.
   whenDeleted: "Retain"
 
 backup:
-  # When to take backups, in cron's format: `0 3 * * *` is at 3:00 each night. Default: never.
+  # The backup schedule, in cron format: `0 3 * * *` is at 3:00 each night. Default: never.
   schedule: ""
   # The number of backups to keep.
   keep: 14
   # Include the history of ended runs in backups.
   history: false
-  # Keep backups at `s3://BUCKET/PREFIX`, and not in a volume.
+  # Store backups at `s3://BUCKET/PREFIX` instead of in a volume.
   s3: ""
   # A Secret with the variables for `backup.s3` and `restoreFrom`, such as `AWS_ACCESS_KEY_ID`.
   # Default: the role of `serviceAccount`.
   s3Secret: ""
-  # Your own PersistentVolumeClaim for backups, best on other disks than the nodes'. Default: the
+  # Your own PersistentVolumeClaim for backups, preferably not on the nodes' disks. Default: the
   # chart creates one, and keeps it when the release is removed.
   existingClaim: ""
   # The size of the volume that the chart creates.
@@ -133,30 +133,32 @@ backup:
   upload: {}
 
 monitoring:
-  # Create a ServiceMonitor and alerts for the Prometheus operator, and a dashboard for Grafana.
+  # Create a ServiceMonitor and alerts for the Prometheus operator, and a Grafana dashboard.
   enabled: false
   # Labels by which your Prometheus selects them, such as `release: kube-prometheus-stack`.
   labels: {}
-  # Your own thresholds for alerts, such as `{RitornelloSessionsWait: 900}`. The defaults are in
+  # Custom alert thresholds, such as `{RitornelloSessionsWait: 900}`. The defaults are in
   # `files/alerts.yaml`. Set `RitornelloBackupMissing` to more than the seconds between two backups.
   thresholds: {}
 
-# Let the first node of a new cluster wait for a backup, and start from it.
+# Make the first node of a new cluster wait for a backup, and start from it.
 restore: false
 
 # Start a new cluster from the backup with this `s3://` URL.
 restoreFrom: ""
 
 standby:
-  # Make this release a standby of the cluster with these voters, each as `ID=HOST:PORT`.
+  # Make this release a standby (an asynchronous, non-voting replica) of the cluster with these
+  # voters, each as `ID=HOST:PORT`.
   voters: []
   # In the voters' release: the standbys that you have added, each as `ID=HOST:PORT`. If all voters
-  # lose their volumes, they then wait, and begin no empty cluster.
+  # lose their volumes, they then wait instead of bootstrapping an empty cluster.
   members: []
   # The `HOST:PORT` at which the voters reach the standby. Default: the name of its pod.
   address: ""
 
-# Make a new cluster from the volume of a standby, with the new id of `settings.node.cluster_id`.
+# Disaster recovery: create a new cluster from a standby's volume, with the new id in
+# `settings.node.cluster_id`.
 recover: false
 
 # CPU and memory of each node. The whole state is in memory.
@@ -176,13 +178,13 @@ nodeSelector: {}
 # Taints that the pods tolerate.
 tolerations: []
 
-# Affinity of the pods. By default, they are spread over machines and zones.
+# Pod affinity. By default, pods are spread across machines and zones.
 affinity: {}
 
-# More annotations of the nodes' pods.
+# Extra annotations for the nodes' pods.
 podAnnotations: {}
 
-# More labels of the nodes' pods.
+# Extra labels for the nodes' pods.
 podLabels: {}
 
 # The pods' security context. On OpenShift, set `fsGroup: null`.
@@ -193,28 +195,27 @@ podSecurityContext:
   seccompProfile:
     type: "RuntimeDefault"
 
-# More environment variables for the server, such as `OTEL_TRACES_SAMPLER`, in the format of
-# Kubernetes.
+# Extra environment variables for the server, such as `OTEL_TRACES_SAMPLER`, in Kubernetes format.
 extraEnv: []
 
 # Values for all charts of a release. `imageRegistry` is the registry of images whose name has none,
-# `imagePullSecrets` has more names of Secrets for registries.
+# and `imagePullSecrets` names extra image pull Secrets.
 global: {}
 
 # Secrets and ConfigMaps whose keys become environment variables of the server, such as `{secretRef:
 # {name: tracing}}`.
 extraEnvFrom: []
 
-# More volumes of the nodes' pods.
+# Extra volumes for the nodes' pods.
 extraVolumes: []
 
-# Mounts of these volumes in the server's container.
+# Mounts for these volumes in the server's container.
 extraVolumeMounts: []
 
-# More containers in the nodes' pods.
+# Sidecar containers in the nodes' pods.
 extraContainers: []
 
-# More containers that run before the server starts, after those of the chart.
+# Extra init containers, which run after the chart's own.
 extraInitContainers: []
 
 # The ServiceAccount of nodes and backups, for example for access to object storage: `{create: true,
@@ -222,28 +223,27 @@ extraInitContainers: []
 # `automountToken: true`. Default: the namespace's, without its token.
 serviceAccount: {}
 
-# Never run two nodes on one machine. A pod waits until there is a machine for it. Default: the
-# scheduler avoids it if it can.
+# Never run two nodes on one machine (required anti-affinity). A pod stays pending until a machine
+# is available. Default: the scheduler avoids it if it can.
 separateMachines: false
 
-# More labels of all objects and pods. The nodes' claims have `persistence.labels` instead.
+# Extra labels for all objects and pods. The nodes' claims have `persistence.labels` instead.
 commonLabels: {}
 
-# More annotations of all objects. Pods have `podAnnotations` instead, and the nodes' claims
+# Extra annotations for all objects. Pods have `podAnnotations` instead, and the nodes' claims
 # `persistence.annotations`.
 commonAnnotations: {}
 
 jobs:
-  # More labels of the pods that end: backups, the job for members, the workers' checks, and `helm
-  # test`.
+  # Extra labels for job pods: backups, the membership job, the workers' checks, and `helm test`.
   podLabels: {}
-  # More annotations of these pods.
+  # Extra annotations for these pods.
   podAnnotations: {}
-  # The time after which each of these jobs fails. 0: six hours for a backup, one hour for a check,
-  # 280 seconds for the job for members, and 300 for `helm test`.
+  # The timeout for each of these jobs. 0: six hours for a backup, one hour for a check, 280 seconds
+  # for the membership job, and 300 for `helm test`.
   activeDeadlineSeconds: 0
-  # Deadlines of single jobs, such as `{members: 600}`. The keys are `backup`, `check`, `members`
-  # and `test`. They override `jobs.activeDeadlineSeconds`, unless they are 0.
+  # Per-job timeouts, such as `{members: 600}`. The keys are `backup`, `check`, `members` and
+  # `test`. They override `jobs.activeDeadlineSeconds`, unless they are 0.
   deadlineSeconds: {}
 
 # Your apps, each under a name: see "Run your workers" in the chart's README.

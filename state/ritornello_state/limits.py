@@ -147,13 +147,13 @@ class Limits:
         take less than the election timeout.""",
     )
     batch_operations: int = bounded(
-        4096, 1, 65_536, "While a node applies a batch, it answers no requests."
+        4096, 1, 65_536, "While a node applies a batch, it serves no requests."
     )
     batch_acquired: int = bounded(
         16_384,
         1,
         1_048_576,
-        """Sessions that one batch hands out or releases. This also limits how long the batch takes,
+        """Sessions that one batch delivers or releases. This also limits how long the batch takes,
         and the size of its stored results.""",
     )
     txn_operations: int = bounded(128, 1, 4096, "A transaction keeps data for its rollback.")
@@ -162,8 +162,8 @@ class Limits:
         16 * MIB,
         1,
         GIB,
-        """A session is read in one response. The limit also applies to all sessions together that
-        one Acquire hands out.""",
+        """A session is read in one response. The limit also applies to the total size of the
+        sessions that one Acquire delivers.""",
     )
     session_chunks: int = bounded(
         10_000,
@@ -191,7 +191,7 @@ class Limits:
         262_144, 1, 16_777_216, "Each consumer that holds a session is a record."
     )
     acquire_count: int = bounded(
-        1024, 1, 16_384, "Sessions that one Acquire can hand out, or one Release can store."
+        1024, 1, 16_384, "Sessions that one Acquire can deliver, or one Release can store."
     )
     acquire_themes: int = bounded(256, 1, 4096, "Themes in one Acquire.")
     proposers: int = bounded(
@@ -222,8 +222,8 @@ class Limits:
         MIB,
         1024 * GIB,
         """Data, keys, histories, idempotency keys and overheads. Above the limit, operations that
-        add data are refused, but never those that end a session. Holders have
-        headroom above it, so that a full cluster drains.""",
+        add data are rejected, but never those that end a session. Holders have headroom above it,
+        so that a full cluster drains.""",
     )
 
 
@@ -235,8 +235,8 @@ class NodeLimits:
         65_536,
         1,
         16_777_216,
-        "How many operations may wait for a batch. Further operations are refused as overloaded. "
-        "Heartbeats and operations that end a session have twice the room.",
+        "How many operations may wait for a batch. Further operations are rejected as overloaded. "
+        "Heartbeats and operations that end a session have twice the capacity.",
     )
     intake_bytes: int = bounded(
         64 * MIB, MIB, 16 * GIB, "How many bytes of operations may wait for a batch."
@@ -245,8 +245,8 @@ class NodeLimits:
         10_000,
         1,
         1_000_000,
-        "The maximum number of client connections. The server lowers it if the process may open "
-        "fewer files, and logs that at the start. /livez, /readyz and /metrics answer even at "
+        "The maximum number of client connections. The server lowers it if the file descriptor "
+        "limit is too low, and logs that at startup. /livez, /readyz and /metrics respond even at "
         "the maximum.",
     )
     websocket_frame_bytes: int = bounded(

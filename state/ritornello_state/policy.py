@@ -42,41 +42,54 @@ class Policy:
     """
 
     repeat_ms: int = bounded(
-        10 * SECOND_MS, 0, _REPEAT_MAX_MS, "Delay of a Store without repeat_after_ms."
+        10 * SECOND_MS, 0, _REPEAT_MAX_MS, "Retry delay, for a Store without repeat_after_ms."
     )
     backoff: int = bounded(
-        int(Backoff.FIXED), 0, int(max(Backoff)), "0: fixed delay; 1: doubles with each attempt."
+        int(Backoff.FIXED),
+        0,
+        int(max(Backoff)),
+        "0: fixed delay; 1: exponential backoff, which doubles with each attempt.",
     )
     repeat_cap_ms: int = bounded(
         HOUR_MS, 1, _REPEAT_MAX_MS, "Maximum delay with exponential backoff, before jitter."
     )
     jitter_permille: int = bounded(
-        100, 0, 1000, "Random part of the delay, up or down, so that sessions spread out."
+        100, 0, 1000, "Random variation of the delay, up or down, to spread out retries."
     )
     lease_ms: int = bounded(
-        30 * SECOND_MS, 100, DAY_MS, "How long an active session is kept without a heartbeat."
+        30 * SECOND_MS,
+        100,
+        DAY_MS,
+        "Visibility timeout: how long a lease lasts without a heartbeat.",
     )
     progress_ms: int = bounded(
         0, 0, 30 * DAY_MS, "Time limit without Append, Replace or Touch; 0: no limit."
     )
     max_attempts: int = bounded(
-        0, 0, 1000, "Failed attempts in a row after which a session is parked; 0: never."
+        0,
+        0,
+        1000,
+        "Consecutive failures after which a session is parked (dead-lettered); 0: never.",
     )
-    max_active: int = bounded(0, 0, 2**31 - 1, "Active sessions at a time; 0: no limit.")
+    max_active: int = bounded(0, 0, 2**31 - 1, "Maximum active sessions; 0: no limit.")
     max_sessions: int = bounded(
-        0, 0, 2**31 - 1, "Sessions in the theme that are not done; 0: no limit."
+        0, 0, 2**31 - 1, "Maximum sessions in the theme that are not done; 0: no limit."
     )
     max_active_per_group: int = bounded(
-        0, 0, 2**31 - 1, "Active sessions of each group at a time; 0: no limit.", since=4
+        0, 0, 2**31 - 1, "Maximum active sessions per group; 0: no limit.", since=4
     )
     max_starts_per_minute: int = bounded(
-        0, 0, 1_000_000, "Sessions that Acquire hands out per minute; 0: no limit.", since=4
+        0,
+        0,
+        1_000_000,
+        "Rate limit: sessions that Acquire delivers per minute; 0: no limit.",
+        since=4,
     )
     in_order: int = bounded(
         0,
         0,
         1,
-        "1: the sessions of a group go one at a time, in the order of their creation.",
+        "1: FIFO per group. Its sessions are processed one at a time, in creation order.",
         since=6,
     )
     # The value is 0, or a `History` plus 1.
@@ -88,7 +101,7 @@ class Policy:
         since=7,
     )
     take_turns: int = bounded(
-        0, 0, 1, "1: groups take turns, so that none waits behind another.", since=9
+        0, 0, 1, "1: fair scheduling, so that no group waits behind another.", since=9
     )
     keep_parked_ms: int = bounded(
         0,

@@ -72,7 +72,7 @@ class Checked(NamedTuple):
     "--token-file",
     type=_FILE,
     metavar="FILE",
-    help="A file that contains only a token, with the scope admin for all themes.",
+    help="A file that contains only a token, with the admin scope for all themes.",
 )
 @click.option(
     "--authority-file",
@@ -91,8 +91,8 @@ class Checked(NamedTuple):
 @click.option(
     "--uncommitted",
     is_flag=True,
-    help="With --data-directory: include the last entries of the journal even if they may not be "
-    "committed. Use this for a cluster of one node, because it has acknowledged these entries.",
+    help="With --data-directory: include the last write-ahead log entries even if they may not be "
+    "committed. Use this for a single-node cluster, because it has acknowledged these entries.",
 )
 @click.option(
     "--history",
@@ -110,7 +110,7 @@ class Checked(NamedTuple):
     "--keep",
     type=click.IntRange(min=1),
     metavar="N",
-    help="With S3: after a good backup, delete all but the newest N of this cluster.  "
+    help="With S3: after a successful backup, delete all but the newest N of this cluster.  "
     "[default: keep all]",
 )
 @click.option("--force", is_flag=True, help="Replace the file if it exists.")
@@ -128,11 +128,11 @@ def backup(
 ) -> None:
     """Back up a cluster to a file or to S3, as an SQLite database.
 
-    Reads any running node (--url), or the disk of a stopped node (--data-directory). Checks the
+    Reads any running node (--url), or the disk of a stopped node (--data-directory). Verifies the
     whole backup before it replaces or creates the file. Prints the ids of the secrets that its
-    sealed values need, on standard error.
+    sealed (encrypted) values need, on standard error.
 
-    S3 uses the settings of AWS, such as AWS_ACCESS_KEY_ID and AWS_ENDPOINT_URL.
+    S3 uses the standard AWS configuration, such as AWS_ACCESS_KEY_ID and AWS_ENDPOINT_URL.
     """
     if sum(option is not None for option in (url, directory, folder)) != 1:
         raise click.UsageError(

@@ -23,10 +23,10 @@ _TIMEOUT_S = 10.0
 
 
 @click.command("check-health", cls=SettingsCommand)
-@click.option("--ready", is_flag=True, help="Check that the node is ready (/readyz, not /livez).")
+@click.option("--ready", is_flag=True, help="Check readiness (/readyz), not liveness (/livez).")
 @settings_options(["http"])
 def check_health(*, ready: bool, **given: Any) -> None:  # noqa: ANN401 - a flag for each setting
-    """Check the node on this machine. Exits with status 0 if it is healthy."""
+    """Check the local node's health. Exits with status 0 if it is healthy."""
     values = read_flags(given).values
     bind = cast("Bind", values["http.bind"].value)
     addresses = [address for bound in addresses_in(bind) for address in _reachable(bound)]

@@ -31,13 +31,13 @@ def _later(ctx: click.Context, param: click.Parameter, text: str | None) -> date
 
 
 @click.command("new-token")
-@click.option("--name", required=True, help="The user of the token. This name appears in logs.")
+@click.option("--name", required=True, help="The token's user. This name appears in logs.")
 @click.option(
     "--scope",
     type=click.Choice(_SCOPES),
     default="operate",
     show_default=True,
-    help="What the token allows. Each scope includes the previous ones.",
+    help="The token's permissions. Each scope includes the previous ones.",
 )
 @click.option(
     "--theme",
@@ -54,7 +54,7 @@ def _later(ctx: click.Context, param: click.Parameter, text: str | None) -> date
 def new_token_command(
     name: str, scope: str, themes: tuple[str, ...], expires: datetime | None
 ) -> None:
-    """Make a token.
+    """Create an API token.
 
     Prints an entry for http.tokens_file to standard output: append it to the file. Prints the token
     itself to standard error. The token is not stored anywhere, and cannot be shown again.

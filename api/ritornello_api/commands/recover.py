@@ -310,7 +310,7 @@ def recover(
     target: Path | None,
     new_cluster_id: str | None,
 ) -> None:
-    """Check the data of a stopped node, and explain what is wrong with it.
+    """Check a stopped node's data, and diagnose any damage.
 
     Exits with status 0 if a node can start with the data, 3 if it cannot, 2 if there is no data or
     no permission to read it, 5 if the disk fails, and 7 if the node is running. The

@@ -79,7 +79,7 @@ def identity_or_refuse(old: str, cluster_id: str | None, node_id: str) -> Identi
     default=SETTINGS["node.id"].default,
     show_default=True,
     metavar="TEXT",
-    help="The id of the member.",
+    help="The new member's id.",
 )
 @click.option(
     "--history",
@@ -98,7 +98,7 @@ def restore(
 ) -> None:
     """Create a member of a NEW cluster from a backup, with its history if it has one.
 
-    The member cannot join the cluster of the backup. For a cluster of three, start the other two
+    The member cannot join the original cluster. For a three-node cluster, start the other two
     members with empty data directories: they copy the data from this one.
     """
     if folder is not None and directory is None:

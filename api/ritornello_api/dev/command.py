@@ -58,7 +58,7 @@ _RESET = "\033[0m"
 )
 @click.option("--chaos", is_flag=True, help="Kill or pause nodes at random, at most a minority.")
 @click.option(
-    "--seed", type=int, help="With --chaos: a seed that was printed, to repeat its failures."
+    "--seed", type=int, help="With --chaos: a previously printed seed, to reproduce its failures."
 )
 @click.argument("arguments", nargs=-1, type=click.UNPROCESSED, metavar="[-- FLAGS OF SERVE...]")
 def dev(
@@ -71,8 +71,8 @@ def dev(
 ) -> None:
     """Run a cluster on this machine, with all nodes in this terminal. Not for production.
 
-    Ctrl-C stops the cluster gracefully, a second Ctrl-C at once. Flags of `serve` after -- apply to
-    every node. The nodes ignore the environment variables of settings.
+    Ctrl-C stops the cluster gracefully, and a second Ctrl-C immediately. Any `serve` flags after --
+    apply to every node. The nodes ignore settings in environment variables.
     """
     if seed is not None and not chaos:
         raise click.UsageError("--seed requires --chaos")

@@ -30,7 +30,7 @@ class Parameter(Struct, frozen=True, kw_only=True):
 
 
 class Schedule(Struct, frozen=True, kw_only=True):
-    """When a function runs by itself. It has either `every_ms` or `cron`."""
+    """A function's schedule. It has either `every_ms` or `cron`."""
 
     every_ms: Annotated[int, Meta(ge=1, le=TIME_MAX_MS)] | None = None
     cron: _Text | None = None
@@ -44,10 +44,10 @@ class Declaration(Struct, frozen=True, kw_only=True):
 
     `attempts` is null if there is no limit. With `undo`, a cancelled run undoes its steps.
     `history` says how long the details of ended runs are kept: not at all (`summary`), for
-    `keep_ms` (`keep`), or as long as the summary (`full`). `minimal` is like `summary`,
-    but keeps only the types of errors. `schema` is a JSON Schema of the
-    arguments, for forms and checks. The runs of a `sealed` function cannot be started over HTTP.
-    The workers of a folder name the function's `file`, to warn of another script's namesake.
+    `keep_ms` (`keep`), or as long as the summary (`full`). `minimal` is like `summary`, but keeps
+    only the types of errors. `schema` is a JSON Schema of the arguments, for forms and validation.
+    The runs of a `sealed` function cannot be started over HTTP. In local mode, workers report the
+    function's `file`, to warn if another script has a function of the same name.
     """
 
     parameters: list[Parameter]

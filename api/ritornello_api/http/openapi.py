@@ -30,36 +30,36 @@ _BODY_STATUSES = (408, 413, 415, 417)
 _FULL_STATUS = 507
 
 _TAGS = {
-    "sessions": "Pieces of work: create, acquire, change and end them.",
-    "runs": "Runs of durable functions: start, read, cancel and repair them.",
-    "access": "Your rights, and how web pages sign in.",
-    "themes": "Kinds of work, and their policies.",
-    "questions": "What runs of functions ask people.",
+    "sessions": "Durable jobs with state: create, acquire, change and end them.",
+    "runs": "Runs of durable functions (workflows): start, read, cancel and repair them.",
+    "access": "Your permissions, and browser sign-in.",
+    "themes": "Queues of sessions, and their policies.",
+    "questions": "Human approval: the questions that runs ask.",
     "consumers": "Holders of sessions, and their heartbeats.",
     "events": "A stream of changes to sessions and themes.",
     "cluster": "Status, activity, limits, leadership and backups.",
     "members": "The nodes that belong to the cluster.",
     "health": "For supervisors, load balancers and Prometheus.",
-    "console": "A web page to monitor the cluster, and its files.",
+    "console": "The web UI for monitoring the cluster, and its static files.",
     "about": "This document.",
 }
 
 _ABOUT = """\
-A replicated store of sessions. A session is a piece of work that is never lost. Only one client \
-holds a session at a time. A stored session is handed out again when it is due. Any node can \
-answer any request.
+The REST API of a Raft-replicated store of sessions: durable jobs with state. One client at a time \
+leases a session. A stored session is redelivered when it is due. Any node can serve any request.
 
-**Bodies.** Send the fields of a request as JSON or msgpack. A body with any other content type is \
-the session's data itself, and the fields are in the query. In JSON, data is text (`text`), any \
-JSON value (`json`) or Base64 (`data`). Responses are JSON, or msgpack if `Accept` asks for it. \
-You can also get the data of a session as plain bytes (`application/octet-stream`).
+**Bodies.** Send request fields as JSON or msgpack. A body with any other content type is the \
+session's data itself, and the fields are in the query. In JSON, data is text (`text`), any JSON \
+value (`json`) or Base64 (`data`). Responses are JSON, or msgpack if `Accept` asks for it. You can \
+also get a session's data as raw bytes (`application/octet-stream`).
 
-**Epochs and revisions.** Send the epoch of a session that you hold in `Ritornello-Epoch`. A \
-request with an older epoch is refused (`lease_lost`). The `ETag` names the session and its \
-revision. With `If-Match`, a change is made only if the session has not changed meanwhile.
+**Epochs and revisions.** Send the epoch of a session that you hold in `Ritornello-Epoch`. It is a \
+fencing token: a request with an older epoch is rejected (`lease_lost`). The `ETag` identifies the \
+session and its revision. Use `If-Match` for optimistic concurrency: the change applies only if \
+the session has not changed meanwhile.
 
 **Errors** are problem documents (RFC 9457). `code` identifies the error. `outcome` says whether \
-the request may have been done despite the error. `retryable` says whether the same request may \
+the request may have been applied despite the error. `retryable` says whether the same request may \
 succeed later.
 
 **Keys** in a path are percent-encoded: `a/b` is `a%2Fb`. Send the keys `.` and `..` in a body, \
@@ -74,46 +74,52 @@ _MEANING = {
     406: "No format that `Accept` allows is available.",
     408: "The body did not arrive in time.",
     409: "The request conflicts with the current state.",
-    412: "The session has another revision.",
+    412: "The session has a different revision.",
     413: "The body or the operation is too large.",
     415: "The body's content type or encoding is not supported.",
     417: "The value of `Expect` is not supported.",
     422: "The request exceeds a limit, or reuses the idempotency key of another request.",
     426: "This route requires a WebSocket.",
-    429: "Too many requests. `Retry-After` says when to try again.",
+    429: "Too many requests. `Retry-After` says when to retry.",
     431: "The header is too large.",
     500: "An internal error.",
-    503: "This node cannot answer the request now. Try again later, or use another node.",
-    504: "No response in time. The request may have been done, or may still be done.",
+    503: "This node cannot serve the request now. Retry later, or use another node.",
+    504: "The request timed out. It may have been applied, or may be applied later.",
     507: "The cluster's state has reached its maximum size, or the node's disk is full.",
 }
 
 _BINARY = {"type": "string", "format": "binary"}
 _INTEGER = {"type": "integer", "format": "int64"}
 _PATH: dict[str, tuple[str, Any]] = {
-    "theme": ("The theme: a name of your choice, such as `ship`, or a number.", requests.Theme),
+    "theme": (
+        "The theme (queue): a name of your choice, such as `ship`, or a number.",
+        requests.Theme,
+    ),
     "id": ("The session's id.", requests.SessionId),
     "function": ("The name of the function.", str),
     "message": ("The name of the message, percent-encoded.", requests.ValueName),
     "worker": ("The id that the worker has chosen.", requests.ConsumerName),
     "member": ("The member's id.", str),
-    "key": ("The session's key in its theme, percent-encoded.", requests.Key),
+    "key": ("The session's deduplication key in its theme, percent-encoded.", requests.Key),
     "name": ("The consumer's name.", requests.ConsumerName),
-    "setting": ("The name of a setting of the policy.", Literal[tuple(POLICY_RANGES)]),
+    "setting": ("The name of a policy setting.", Literal[tuple(POLICY_RANGES)]),
     "question": ("The id of the question.", str),
     "folder": ("The folder of the file.", str),
     "file": ("The name of the file.", str),
 }
 _HEADERS: dict[str, tuple[str, Any]] = {
-    "Ritornello-Epoch": ("The epoch with which the caller holds the session.", requests.Epoch),
+    "Ritornello-Epoch": (
+        "The epoch (fencing token) with which the caller holds the session.",
+        requests.Epoch,
+    ),
     "If-Match": ("The `ETag` or revision that the session must still have, or `*`.", str),
     "If-None-Match": ("`ETag`s of revisions that the caller already has.", str),
     "Idempotency-Key": (
-        "For a day, a repeated request with this key is not done again, but gets the same answer.",
+        "For a day, a retry with this key is not applied again, and gets the same response.",
         requests.IdempotencyHeader,
     ),
     "Ritornello-Consumer": (
-        "A unique name of the caller, hard to guess. One heartbeat renews all its sessions.",
+        "A unique, unguessable name for the caller. One heartbeat renews all its leases.",
         requests.ConsumerName,
     ),
     "Ritornello-Timeout": (
@@ -124,14 +130,14 @@ _HEADERS: dict[str, tuple[str, Any]] = {
         "The client's trace (W3C Trace Context), which a new session keeps.",
         str,
     ),
-    "tracestate": ("Vendor-specific data of the trace.", str),
+    "tracestate": ("Vendor-specific trace data.", str),
     "Last-Event-ID": ("The id of the last event that the client received.", str),
-    "X-Request-Id": ("An id of this request, for logs. By default, the server makes an id.", str),
+    "X-Request-Id": ("A request id for logs. By default, the server generates one.", str),
 }
 _RESPONSE_HEADERS: dict[str, tuple[str, Any]] = {
     "ETag": (
         (
-            "Names a revision of a session in one format. Do not parse it. It is missing if a "
+            "Identifies a revision of a session in one format. Do not parse it. It is missing if a "
             "change by key is repeated with its idempotency key, since the key may have a new "
             "session."
         ),
@@ -149,7 +155,7 @@ _RESPONSE_HEADERS: dict[str, tuple[str, Any]] = {
         _INTEGER,
     ),
     "Ritornello-Request-Id": ("The id of this request, as in the logs.", {"type": "string"}),
-    "Retry-After": ("How long to wait before trying again, in seconds.", _INTEGER),
+    "Retry-After": ("How long to wait before retrying, in seconds.", _INTEGER),
     "Upgrade": ("The required protocol.", {"const": "websocket"}),
     "WWW-Authenticate": ("The required kind of token (RFC 6750).", {"type": "string"}),
 }
@@ -270,9 +276,9 @@ def document(routes: Sequence[Route]) -> dict[str, Any]:
                 "token": {
                     "type": "http",
                     "scheme": "bearer",
-                    "description": "Required if the server has a file of tokens. A token has one "
-                    "of the scopes read, operate and admin, each of which includes the previous "
-                    "ones. A token may be limited to some themes.",
+                    "description": "Required if the server has a tokens file. A token has one of "
+                    "the scopes read, call, operate and admin, each of which includes the "
+                    "previous ones. A token may be limited to some themes.",
                 },
                 "ticket": {
                     "type": "apiKey",
@@ -286,7 +292,7 @@ def document(routes: Sequence[Route]) -> dict[str, Any]:
                     "in": "cookie",
                     "name": COOKIE,
                     "description": "For pages of this server. `POST /v1/ticket` sets the cookie. "
-                    "Its name can end with an id of the cluster.",
+                    "Its name can end with a cluster id.",
                 },
             },
         },
@@ -324,7 +330,7 @@ def _query(route: Route) -> Iterator[Option]:
                 yield Option(field.name, type_, _QUERY_FIELD_TEXT)
 
 
-_QUERY_FIELD_TEXT = "The field of this name in the body, for requests whose body is data or empty."
+_QUERY_FIELD_TEXT = "Same as the body field, for requests whose body is raw data or empty."
 
 
 def _operation(route: Route, schemas: Schemas) -> dict[str, Any]:

@@ -22,13 +22,13 @@ _ALWAYS = _describe(
     code=(_TEXT | {"enum": sorted(STATUSES)}, "The kind of error."),
     outcome=(
         _TEXT | {"enum": ["not_applied", "unknown"]},
-        "`not_applied`: the request was not done. `unknown`: it may have been done.",
+        "`not_applied`: the request was not applied. `unknown`: it may have been applied.",
     ),
     retryable=(_FLAG, "Whether the same request may succeed later."),
-    detail=(_TEXT, "An explanation for people."),
+    detail=(_TEXT, "A human-readable explanation."),
 )
 _BY_CODE = _describe(
-    retry_after_ms=(_INTEGER | {"minimum": 0}, "When to try again."),
+    retry_after_ms=(_INTEGER | {"minimum": 0}, "How long to wait before retrying."),
     id=(_TEXT, "The session that the error is about."),
     holder=(_TEXT, "With `key_conflict`: the session that has the key."),
     phase=(
@@ -37,7 +37,7 @@ _BY_CODE = _describe(
     ),
     operation=(
         {"anyOf": [_TEXT, _INTEGER]},
-        "What was refused: a name with `wrong_phase`, a number with `unknown_operation`.",
+        "What was rejected: a name with `wrong_phase`, a number with `unknown_operation`.",
     ),
     epoch=(_INTEGER, "With `lease_lost`: the epoch in the request."),
     current_epoch=(_INTEGER, "With `lease_lost`: the session's epoch."),
@@ -47,7 +47,7 @@ _BY_CODE = _describe(
     theme=(_INTEGER, "With `name_conflict`: the theme's number."),
     name=(_TEXT, "With `name_conflict`: the name that the theme has."),
     limit=(_TEXT, "With `limit_exceeded`: the name of the limit."),
-    value=(_INTEGER, "With `limit_exceeded` and `out_of_range`: the refused value."),
+    value=(_INTEGER, "With `limit_exceeded` and `out_of_range`: the rejected value."),
     bound=(_INTEGER, "With `limit_exceeded` and `too_large`: the largest allowed value."),
     size_bytes=(_INTEGER, "With `too_large`: the size of the operation."),
     setting=(_TEXT, "With `out_of_range`: the name of the setting."),
@@ -57,9 +57,9 @@ _BY_CODE = _describe(
     waited_ms=(_INTEGER, "With `timed_out`: how long the node has waited."),
     gaps=(
         {"type": "array", "items": {"$ref": REFERENCE.format(name="Gap")}},
-        "With `run_not_found`: times for which this node may lack ended runs.",
+        "With `run_not_found`: periods for which this node may lack ended runs.",
     ),
-    reason=(_TEXT, "With `no_leader` and `stopping`: why."),
+    reason=(_TEXT, "With `no_leader` and `stopping`: the cause."),
 )
 _OF_DOCUMENT = {
     "type": _TEXT | {"format": "uri", "description": "Contains the code."},

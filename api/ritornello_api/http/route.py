@@ -32,7 +32,7 @@ class Reply:
 
     status: int
     body: Any = NO_BODY
-    text: str = "Done."
+    text: str = "Success."
     headers: tuple[str, ...] = ()
     events: tuple[tuple[str, Any], ...] = ()  # a stream's event names, with the types of their data
 
@@ -90,13 +90,13 @@ def by_key(routes: Iterable[Route]) -> list[Route]:
     return [replace(route, name=f"{route.name}_by_key") for route in routes]
 
 
-LIMIT = Option("limit", requests.PageSize, "The maximum length of the page.")
+LIMIT = Option("limit", requests.PageSize, "The maximum page size.")
 CURSOR = Option("cursor", str, "The `cursor` of the previous page.")
 PAGING = (LIMIT, CURSOR)
 CONSISTENCY = Option(
     "consistency",
     requests.Consistency,
-    "With `stale`, the node answers from its own copy, however old that is.",
+    "With `stale`, the node reads its local replica, however far that lags.",
 )
 
 # Error statuses of routes that read from the cluster, and of routes that change it.

@@ -292,7 +292,7 @@ class Remove(HolderRequest, tag="remove", kw_only=True):
 
 
 class Store(HolderRequest, tag="store", kw_only=True):
-    """Store a session for the time `repeat_after`, or with `handled` or `seen`, until a message."""
+    """Store a session for `repeat_after` or, with `handled` or `seen`, until a message arrives."""
 
     epoch: Epoch | None = None
     repeat_after: Seconds | None = None
@@ -347,7 +347,7 @@ class Store(HolderRequest, tag="store", kw_only=True):
 
 
 class Finish(HolderRequest, tag="finish", kw_only=True):
-    """End a session with a result, which is kept for the time `keep`."""
+    """End a session with a result, which is retained for `keep`."""
 
     epoch: Epoch
     data: bytes = b""
@@ -401,7 +401,7 @@ class Keyed(Struct, forbid_unknown_fields=True, kw_only=True, gc=False):
 
 
 class Link(Targeted, tag="link", kw_only=True):
-    """Keep the results of other sessions for this one, and read how far they are."""
+    """Link this session to others, to retain their results and read their status."""
 
     becomes: ClassVar[type[Operation]] = op.Link
     to: Annotated[
@@ -456,7 +456,7 @@ class SetValues(HolderRequest, tag="set_values", kw_only=True):
 
 
 class ResetFailures(HolderRequest, tag="reset_failures", kw_only=True):
-    """Count the failures of a session that you hold from 0 again."""
+    """Reset the failure count of a session that you hold to 0."""
 
     becomes: ClassVar[type[Operation]] = op.ResetFailures
     epoch: Epoch
@@ -476,7 +476,7 @@ class Touch(HolderRequest, tag="touch", kw_only=True):
 
 
 class Park(HolderRequest, tag="park", kw_only=True):
-    """Park an active session."""
+    """Park (dead-letter) an active session."""
 
     becomes: ClassVar[type[Operation]] = op.Park
     epoch: Epoch
@@ -551,7 +551,7 @@ else:
 
 
 class Txn(Request, tag="txn", kw_only=True):
-    """Do all operations, or none."""
+    """Apply all operations atomically."""
 
     becomes: ClassVar[type[Operation]] = op.Txn
     operations: Operations
@@ -645,7 +645,7 @@ class Heartbeat(Request, tag="heartbeat", kw_only=True):
 
 
 class Decline(Targeted, tag="decline", kw_only=True):
-    """Say that your code does not fit a run, and ask how many live workers may fit."""
+    """Report incompatible code for a run, and ask how many live workers may be compatible."""
 
     worker: Annotated[str, Meta(min_length=1, max_length=64)]  # the id that the worker declared
     # If the worker only lacks a patch or a step of the run, this is its name.
@@ -653,7 +653,7 @@ class Decline(Targeted, tag="decline", kw_only=True):
 
 
 class Stay(Targeted, tag="stay", kw_only=True):
-    """Say that you keep a session in memory after your next verdict."""
+    """Report that you cache a session after your next verdict."""
 
     epoch: Epoch
     seen: WholeNumber

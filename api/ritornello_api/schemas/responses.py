@@ -16,7 +16,7 @@ class _Numbered(Struct, kw_only=True):
 
 
 class CreatedAnswer(_Numbered, kw_only=True):
-    """Answer to New. Unless the caller holds the session, `epoch` is 0 and `lease_ms` is absent."""
+    """Response to New. Unless the caller holds the session, `epoch` is 0 and `lease_ms` absent."""
 
     id: str
     epoch: int
@@ -28,7 +28,7 @@ class CreatedAnswer(_Numbered, kw_only=True):
 
 
 class RevisionAnswer(_Numbered, kw_only=True):
-    """Answer to a change of a session, or to Touch."""
+    """Response to a change of a session, or to Touch."""
 
     revision: int
     dropped_messages: int | UnsetType = UNSET  # deleted with the session; no verdict covered them
@@ -37,7 +37,7 @@ class RevisionAnswer(_Numbered, kw_only=True):
 
 
 class StoredAnswer(_Numbered, kw_only=True):
-    """Answer to Store and Unpark: the session is stored until `due_ms`, or parked."""
+    """Response to Store and Unpark: the session is stored until `due_ms`, or parked."""
 
     id: str
     revision: int
@@ -46,7 +46,7 @@ class StoredAnswer(_Numbered, kw_only=True):
 
 
 class SentAnswer(_Numbered, kw_only=True):
-    """Answer to Send: the message's number, from 0, and whether Send created the session."""
+    """Response to Send: the message's number, from 0, and whether Send created the session."""
 
     id: str
     number: int
@@ -69,17 +69,17 @@ class LinkedView(Struct, kw_only=True):
 
 
 class LinkedAnswer(_Numbered, kw_only=True):
-    """Answer to Link: its sessions, in order. If their data is large, only the first ones."""
+    """Response to Link: its sessions, in order. If their data is large, only the first ones."""
 
     linked: list[LinkedView]
 
 
 class DoneAnswer(_Numbered, kw_only=True):
-    """Answer to a successful request that has no result."""
+    """Response to a successful request that has no result."""
 
 
 class OutputAnswer(_Numbered, kw_only=True):
-    """Answer to Follow: chunks of live output, and how many are missing before them."""
+    """Response to Follow: chunks of live output, and how many are missing before them."""
 
     id: str
     output: list[Any]
@@ -89,20 +89,20 @@ class OutputAnswer(_Numbered, kw_only=True):
 
 
 class HeldAnswer(_Numbered, kw_only=True):
-    """Answer to Heartbeat: how many sessions the consumer holds, and the cluster's time."""
+    """Response to Heartbeat: how many sessions the consumer holds, and the cluster's time."""
 
     held: int
     now_ms: int
 
 
 class DeclinedAnswer(_Numbered, kw_only=True):
-    """Answer to Decline."""
+    """Response to Decline."""
 
     workers: int
 
 
 class AcquiredAnswer(_Numbered, kw_only=True):
-    """Answer to Take in a transaction, without the session's data."""
+    """Response to Take in a transaction, without the session's data."""
 
     id: str
     epoch: int
@@ -169,7 +169,7 @@ class SessionAnswer(_Numbered, kw_only=True):
 
 
 class SessionsAnswer(_Numbered, kw_only=True):
-    """Sessions that were acquired; empty if no session was due in time."""
+    """Sessions that were acquired; empty if none became due before the timeout."""
 
     sessions: list[SessionView]
 
@@ -183,13 +183,13 @@ _FIELDS = {
 TxnResult = defstruct(
     "TxnResult",
     [(name, type_, UNSET) for name, type_ in _FIELDS.items()],
-    namespace={"__doc__": "The answer to one operation. Its fields depend on the operation."},
+    namespace={"__doc__": "The result of one operation. Its fields depend on the operation."},
 )
 OneResult = Annotated[Any, Meta(extra_json_schema={"$ref": "#/components/schemas/TxnResult"})]
 
 
 class TxnAnswer(_Numbered, kw_only=True):
-    """Answer to a transaction: the answers to its operations, in order."""
+    """Response to a transaction: the results of its operations, in order."""
 
     results: list[OneResult]
     note: str | UnsetType = UNSET

@@ -178,7 +178,7 @@ class Membership:
     cluster_id: str = _setting(
         Kind.TEXT,
         _NODE.cluster_id,
-        "The name of the cluster. The node refuses nodes and data of other clusters.",
+        "The name of the cluster. The node rejects peers and data from other clusters.",
         form=CLUSTER_ID,
     )
     peers: Mapping[str, Address] = _setting(
@@ -197,16 +197,16 @@ class Membership:
         default_says="this node's address in node.peers",
     )
     cluster_secret_file: Path | None = _file(
-        "A file with the secret that all nodes share, at least 16 random bytes. It encrypts "
-        "nothing, so use TLS on untrusted networks.",
+        "A file with the secret that all nodes share, at least 16 random bytes. It does not "
+        "encrypt traffic, so use TLS on untrusted networks.",
         holds_secret=True,
     )
     tls_certificate_file: Path | None = _file(
-        "A PEM file with this node's certificate for other members, and its chain. It must name "
-        "the node's id or its host in node.peers, and be valid for both servers and clients."
+        "A PEM file with this node's peer certificate and its chain. It must name the node's id or "
+        "its host in node.peers, and be valid for both servers and clients."
     )
     tls_key_file: Path | None = _file(
-        "A PEM file with the key of that certificate, without a passphrase.", holds_secret=True
+        "A PEM file with that certificate's private key, without a passphrase.", holds_secret=True
     )
     tls_authority_file: Path | None = _file(
         "A PEM file with the CA that signed the certificates of all nodes."
@@ -216,12 +216,13 @@ class Membership:
         "the node can then join the cluster and change its data."
     )
     hold_level: bool = _switch(
-        "Keep the cluster at its level after an upgrade, so that you can still roll back. One "
-        "member with this setting is enough. New features wait until you remove it."
+        "Keep the cluster at its level (feature version) after an upgrade, so that you can still "
+        "roll back. One member with this setting is enough. New features are disabled until you "
+        "remove it."
     )
     standby: bool = _switch(
-        "Join as a standby, which gets all data, never votes, and is never waited for. The "
-        "cluster remembers this until you remove the member."
+        "Join as a standby: an asynchronous, non-voting replica of all data. The cluster remembers "
+        "this until you remove the member."
     )
 
 
@@ -240,23 +241,23 @@ class HttpSettings:
         "A PEM file with the server's certificate and its chain. Changes need no restart."
     )
     tls_key_file: Path | None = _file(
-        "A PEM file with the key of that certificate, without a passphrase.", holds_secret=True
+        "A PEM file with that certificate's private key, without a passphrase.", holds_secret=True
     )
     tokens_file: Path | None = _file(
-        "A TOML file with the hashes of the clients' tokens and their rights. Without this file, "
-        "anybody who can reach the server can do everything.",
+        "A TOML file with the clients' token hashes and permissions. Without this file, anybody "
+        "who can reach the server has full access.",
         holds_secret=True,
     )
     insecure: bool = _switch(
         "Allow clients on other machines without tokens or without TLS. Use this only behind a "
-        "proxy that adds TLS, or others can read the traffic."
+        "proxy that terminates TLS, or others can read the traffic."
     )
     metrics_open: bool = _switch(
-        "Allow reading /metrics without a token on addresses that are not loopback. Otherwise, a "
-        "token with the scope read for all themes is required."
+        "Allow reading /metrics without a token on non-loopback addresses. Otherwise, a token with "
+        "the read scope for all themes is required."
     )
     cors_origins: tuple[str, ...] = _setting(
-        Kind.TEXTS, (), "Origins of web pages whose scripts may use the API.", form=_ORIGIN
+        Kind.TEXTS, (), "Origins of web pages whose scripts may call the API (CORS).", form=_ORIGIN
     )
     connections: int = bounded(*NODE_LIMIT_RANGES["connections"])
     connections_per_host: int = bounded(
@@ -284,14 +285,14 @@ class HttpSettings:
         100,
         HOUR_MS,
         "The timeout for receiving a request's body, for its operation, and for sending the "
-        "response. The wait of a long poll does not count.",
+        "response. Time spent long polling is excluded.",
     )
     idle_timeout_ms: int = bounded(
         75 * SECOND_MS,
         100,
         DAY_MS,
-        "How long an idle connection stays open between two requests. Keep it above your proxy's "
-        "idle timeout.",
+        "How long an idle keep-alive connection stays open between requests. Keep it above your "
+        "proxy's idle timeout.",
     )
     requests_per_second: int = bounded(
         0,
@@ -304,14 +305,15 @@ class HttpSettings:
         4096,
         1,
         65_536,
-        "The maximum number of unanswered requests of a WebSocket. Further ones wait unread.",
+        "The maximum number of in-flight requests per WebSocket. At the limit, the server stops "
+        "reading requests (backpressure).",
     )
     websocket_send_buffer_bytes: int = bounded(
         8 * MIB,
         64 * KIB,
         GIB,
-        "The maximum size of sessions that a client has not read yet. Above this size, the server "
-        "stops reading the client's requests.",
+        "The maximum size of the sessions buffered for a client. Above this size, the server stops "
+        "reading the client's requests.",
     )
     ping_ms: int = bounded(
         15 * SECOND_MS,
@@ -324,21 +326,21 @@ class HttpSettings:
         5 * SECOND_MS,
         0,
         HOUR_MS,
-        "How long a stopping server waits for clients to leave. Meanwhile, it still serves new "
-        "requests.",
+        "How long a graceful shutdown waits for clients to disconnect. Meanwhile, the server still "
+        "accepts new requests.",
     )
     leave_min_ms: int = bounded(
         500,
         0,
         HOUR_MS,
-        "How long a stopping server at least keeps serving while /readyz fails. Give your load "
-        "balancer time to notice that. A second signal ends the wait.",
+        "The minimum time that the server keeps serving during shutdown while /readyz fails. Allow "
+        "enough for your load balancer to notice. A second signal ends the wait.",
     )
     long_poll_max_ms: int = bounded(
         55 * SECOND_MS,
         0,
         HOUR_MS,
-        "How long a request may wait for a due session. Many proxies close silent connections "
+        "How long a long poll may wait for a due session. Many proxies close idle connections "
         "after 60 seconds.",
     )
 
@@ -350,14 +352,14 @@ class LoginSettings:
     issuer: str | None = _setting(
         Kind.TEXT,
         None,
-        "The OIDC provider whose tokens the server accepts. The groups in http.tokens_file give "
-        "people their rights. Requires the extra `login` of the package.",
+        "The OIDC provider whose tokens the server accepts. The groups in http.tokens_file define "
+        "users' permissions. Requires the package's `login` extra.",
         form=Form(_URL.pattern, "an address such as https://login.example.org/realms/staff"),
     )
     audiences: tuple[str, ...] = _setting(
         Kind.TEXTS,
         (),
-        "A token must be for one of these, usually the client id at the provider.",
+        "The accepted token audiences, usually the client id at the provider.",
         form=_WORD,
     )
     header: str | None = _setting(
@@ -369,13 +371,13 @@ class LoginSettings:
     name_claim: str = _setting(
         Kind.TEXT,
         "email",
-        "The claim that names a person. People must not be able to choose it.",
+        "The claim that identifies a user. Users must not be able to choose it.",
         form=_WORD,
     )
     groups_claim: str = _setting(
         Kind.TEXT,
         "groups",
-        "The claim with a person's groups, or its path: realm_access.roles.",
+        "The claim with a user's groups, or its path: realm_access.roles.",
         form=_WORD,
     )
     authority_file: Path | None = _file(
@@ -390,20 +392,20 @@ class OperationSettings:
     log_level: str = _setting(
         Kind.CHOICE,
         "info",
-        "The lowest level of messages that are logged.",
+        "The minimum severity of logged messages.",
         choices=("debug", "info", "warning", "error"),
     )
     log_format: str = _setting(
         Kind.CHOICE,
         "auto",
-        "Text for people, or one JSON object per line. With auto, only a terminal gets text.",
+        "Human-readable text, or one JSON object per line. With auto, only a terminal gets text.",
         choices=("auto", "console", "json"),
     )
     ready_lag_entries: int = bounded(
         1000,
         0,
         100_000_000,
-        "With more unapplied committed entries than this, /readyz fails.",
+        "The maximum lag of a ready node. If more committed entries are unapplied, /readyz fails.",
     )
     error_budget_ms: int = bounded(
         5 * MINUTE_MS,
@@ -416,8 +418,8 @@ class OperationSettings:
         100,
         1,
         1_000_000_000,
-        "The minimum number of timeouts in a row before the node exits, so that a few timeouts do "
-        "not stop an idle node.",
+        "The minimum number of consecutive timeouts before the node exits, so that a few timeouts "
+        "do not stop an idle node.",
     )
     events_history: int = bounded(
         100_000,
@@ -429,7 +431,8 @@ class OperationSettings:
     tracing: str = _setting(
         Kind.CHOICE,
         "off",
-        "Whether to send traces, with OTLP over HTTP. Requires the extra `otel` of the package.",
+        "Whether to export OpenTelemetry traces, with OTLP over HTTP. Requires the package's "
+        "`otel` extra.",
         choices=("off", "otlp"),
     )
     tracing_endpoint: str = _setting(
@@ -445,16 +448,16 @@ class OperationSettings:
 
 # The groups, with a description.
 GROUPS: Mapping[str, str] = {
-    "node": "The node's name, its data and the other members.",
-    "journal": "The log on disk.",
+    "node": "The node's identity, data directory and peers.",
+    "journal": "The Raft write-ahead log.",
     "checkpoint": "The state on disk, written in the background.",
     "history": "Ended runs on disk. Each node has its own history.db.",
     "consensus": "Leader election. Use the same values on all nodes, except while you change them.",
-    "queue": "Operations that wait for a batch.",
+    "queue": "Operations waiting to be batched (group commit).",
     "reaper": "Due sessions and expired leases.",
-    "http": "The HTTP and WebSocket interface.",
-    "login": "Access for people, with the tokens of an OIDC provider.",
-    "operation": "Logs, traces, and when a node exits because of errors.",
+    "http": "The REST and WebSocket APIs.",
+    "login": "Single sign-on with an OIDC provider.",
+    "operation": "Logging, tracing, and the error budget.",
 }
 
 

@@ -268,34 +268,34 @@ METRICS: tuple[Declared, ...] = (
     ),
     _gauge(
         "ready",
-        "Whether the node should get requests (0 or 1), as /readyz says.",
+        "Whether the node is ready for requests (0 or 1), as reported by /readyz.",
         lambda r: not r.front.health.ready(),
     ),
     _gauge(
         "draining",
-        "Whether the node is about to stop (0 or 1).",
+        "Whether the node is draining before shutdown (0 or 1).",
         lambda r: r.front.health.is_draining,
     ),
     _gauge(
         "warnings{code}",
-        "Warnings in the list of this node, by code: see docs/operations.md.",
+        "Active warnings on this node, by code: see docs/operations.md.",
         lambda r: r.front.warnings.counts,
     ),
     _histogram(
         "loop_lag_seconds",
-        f"Delay of a timer of {LAG_PERIOD_S * 1000:.0f} ms in the event loop; every request is "
-        f"delayed by about as much.",
+        f"Event-loop lag, measured with a {LAG_PERIOD_S * 1000:.0f} ms timer. It adds about as "
+        f"much latency to every request.",
         lambda r: r.metrics.loop_lag.late_s,
     ),
     _counter(
         "log_lines_dropped_total",
-        "Lines that the node could not write to its log, including lines of the audit log.",
+        "Log lines that the node could not write, including audit log lines.",
         lambda _: logs.dropped_lines(),
     ),
     _counter("stalls_total", "How often the whole node was blocked for more than a second."),
     _gauge(
         "clock_offset_seconds",
-        "How far this node's clock is ahead of the median of the members' clocks.",
+        "Clock skew: how far this node's clock is ahead of the median of the members' clocks.",
     ),
     _counter(
         "clock_steps_total",
@@ -306,7 +306,7 @@ METRICS: tuple[Declared, ...] = (
     _gauge("is_leader", "Whether this node is the leader (0 or 1)."),
     _gauge("has_leader", "Whether this node knows a leader (0 or 1)."),
     _gauge("term", "The Raft term."),
-    _counter("leader_changes_total", "Changes of the leader that this node has seen."),
+    _counter("leader_changes_total", "Leader changes that this node has seen."),
     _counter("elections_total", "Elections that this node has started."),
     _gauge("committed_index", "Index of the last committed log entry on this node's disk."),
     _gauge("applied_index", "Index of the last log entry that this node has applied."),
@@ -318,13 +318,12 @@ METRICS: tuple[Declared, ...] = (
     _gauge("log_bytes", "Memory used by the Raft log."),
     _gauge(
         "members{role}",
-        "Members of the cluster as this node knows them, by role (voter, learner, standby).",
+        "Cluster members known to this node, by role (voter, learner, standby).",
         lambda r: {"learner": 0, "standby": 0, "voter": 0, **r.node.members},
     ),
     _gauge(
         "cluster_level",
-        "Level of features that the cluster uses. Nodes that do not support this level cannot "
-        "join.",
+        "The cluster's level (feature version). Nodes that do not support it cannot join.",
         lambda r: r.node.level,
     ),
     _gauge(
@@ -339,12 +338,13 @@ METRICS: tuple[Declared, ...] = (
     ),
     _gauge(
         "standby_lag_seconds{peer}",
-        "How long a standby has lacked a committed entry; only on the leader, since it leads.",
+        "Replication lag: how long a standby has lacked a committed entry. Only the leader reports "
+        "it, counting from its election at the earliest.",
         lambda r: r.node.standby_lag_s,
     ),
     _gauge(
         "peer_buffered_bytes{peer}",
-        "Bytes that wait to be sent to another member.",
+        "Bytes waiting to be sent to another member.",
         _of_peers("buffered_bytes"),
     ),
     _counter(
@@ -359,14 +359,14 @@ METRICS: tuple[Declared, ...] = (
     ),
     _counter(
         "transport_events_total{event}",
-        "Other events on connections between nodes, such as dials, refusals and losses.",
+        "Other events on connections between nodes, such as dials, rejections and disconnects.",
         lambda r: {
             name: value for name, value in r.node.transport.items() if name not in _WITH_OWN_METRIC
         },
     ),
     # The double queue
-    _gauge("intake_operations", "Operations that wait for a batch."),
-    _gauge("intake_bytes", "Bytes of the operations that wait for a batch."),
+    _gauge("intake_operations", "Operations waiting for a batch."),
+    _gauge("intake_bytes", "Bytes of the operations waiting for a batch."),
     _gauge("intake_oldest_seconds", "How long the oldest waiting operation has waited."),
     _gauge(
         "unanswered_batches",
@@ -375,32 +375,32 @@ METRICS: tuple[Declared, ...] = (
     _counter("batches_total", "Batches that this node has created."),
     _counter(
         "operations_total",
-        "Operations in this node's batches, including operations of the node itself.",
+        "Operations in this node's batches, including internal ones.",
     ),
     _counter(
         "answered_operations_total",
-        "Operations whose batch was applied, including operations that were refused.",
+        "Operations whose batch was applied, including rejected ones.",
         lambda r: r.node.answered,
     ),
     _counter(
         "failed_operations_total{code}",
         "Operations that failed in the node, by error code. Operations that the state machine "
-        "refuses are not included; see ritornello_refusals_total.",
+        "rejects are not included; see ritornello_refusals_total.",
         lambda r: r.node.failed,
     ),
-    _counter("reads_total", "Linearizable reads that were answered."),
-    _counter("resent_batches_total", "Batches that were sent again.", lambda r: r.node.resends),
+    _counter("reads_total", "Linearizable reads served."),
+    _counter("resent_batches_total", "Batches that were resent.", lambda r: r.node.resends),
     _counter(
         "retries_total",
         "Deprecated: the same as ritornello_resent_batches_total.",
         lambda r: r.node.resends,
     ),
-    _histogram("commit_seconds", "Time from first sending a batch of this node to its commit."),
-    _histogram("apply_seconds", "Time to apply one committed batch and answer its operations."),
+    _histogram("commit_seconds", "Commit latency of this node's batches, from the first send."),
+    _histogram("apply_seconds", "Time to apply one committed batch and return its results."),
     _histogram("batch_operations", "Operations per batch of this node."),
     _histogram("batch_bytes", "Bytes per batch of this node."),
     # The disk
-    _histogram("fsync_seconds", "Duration of each fsync of the journal."),
+    _histogram("fsync_seconds", "Latency of each fsync of the journal (the write-ahead log)."),
     _gauge("journal_bytes", "Disk space of the journal, including spare segments."),
     _gauge("journal_segments", "Segment files that hold the log, without spare ones."),
     _counter("journal_written_bytes_total", "Bytes written to the journal, including padding."),
@@ -436,31 +436,33 @@ METRICS: tuple[Declared, ...] = (
     _gauge("history_runs", "Ended runs and rounds in history.db.", lambda r: r.history.rows),
     _gauge(
         "history_queued_bytes",
-        "Ended runs that are not written yet. Above 32 MiB they are dropped, which makes a gap.",
+        "Ended runs that are not written yet. Above 32 MiB they are dropped, which leaves a gap.",
         lambda r: r.history.queued_bytes,
     ),
     _gauge(
         "history_gaps",
-        "Times from which this node may lack ended runs. It copies them from its peers.",
+        "Periods for which this node may lack ended runs. It backfills them from its peers.",
         lambda r: len(r.history.gaps),
     ),
     _gauge("has_erased_data", "1 from an erasure until this node has rewritten its files."),
     # The state
     _gauge("state_bytes", "Size of the state, to compare with ritornello_state_limit_bytes."),
-    _gauge("state_limit_bytes", "The size of the state above which new data is refused."),
+    _gauge("state_limit_bytes", "The state size above which new data is rejected."),
     _gauge(
         "state_evictable_bytes",
-        "Results that have lost their key to a `start`. They are not in ritornello_state_bytes.",
+        "Size of the results that lost their key to a `start`, excluded from "
+        "ritornello_state_bytes.",
         _evictable_bytes,
     ),
     _counter(
         "results_evicted_total",
-        "Such results that were evicted before their `keep` was over. Each node counts them.",
+        "Results that lost their key to a `start`, and were evicted before their `keep` expired. "
+        "Each node counts them.",
         lambda r: r.front.evictions.counts.total(),
     ),
     _counter(
         "messages_dropped_total",
-        "Messages that ended with their session, not covered by a verdict. Each node counts them.",
+        "Messages dropped with their session, not covered by a verdict. Each node counts them.",
         lambda r: r.front.dropped_messages.count,
     ),
     _gauge(
@@ -479,14 +481,20 @@ METRICS: tuple[Declared, ...] = (
         "Sessions of a theme that are not due yet.",
         _of_themes("stored"),
     ),
-    _gauge("theme_ready_sessions{theme}", "Sessions of a theme that are due.", _of_themes("ready")),
+    _gauge(
+        "theme_ready_sessions{theme}",
+        "Sessions of a theme that are due (its backlog).",
+        _of_themes("ready"),
+    ),
     _gauge(
         "theme_active_sessions{theme}",
-        "Sessions of a theme that a consumer holds.",
+        "Sessions of a theme that are leased to a consumer.",
         _of_themes("active"),
     ),
     _gauge(
-        "theme_parked_sessions{theme}", "Sessions of a theme that are parked.", _of_themes("parked")
+        "theme_parked_sessions{theme}",
+        "Sessions of a theme that are parked (dead-lettered).",
+        _of_themes("parked"),
     ),
     _gauge("theme_paused{theme}", "Whether a theme is paused (0 or 1).", _of_themes("paused")),
     _gauge(
@@ -502,7 +510,7 @@ METRICS: tuple[Declared, ...] = (
     ),
     _counter(
         "reaped_sessions_total{cause}",
-        "Sessions that this node took back from consumers, by cause: stale (the lease expired; "
+        "Sessions that this node reclaimed from consumers, by cause: stale (the lease expired; "
         "only the leader counts these), disconnected (a consumer of this node held the session "
         "when the node last stopped).",
         lambda r: r.node.reaped,
@@ -519,7 +527,7 @@ METRICS: tuple[Declared, ...] = (
     ),
     _counter(
         "function_runs_total{function,outcome}",
-        "Ended runs, by the phase that they ended in. A parked run has not ended.",
+        "Ended runs, by final phase. A parked run has not ended.",
         lambda r: {
             (function, outcome): count
             for function, meter in r.functions.items()
@@ -528,7 +536,7 @@ METRICS: tuple[Declared, ...] = (
     ),
     _histogram(
         "function_queue_seconds{function}",
-        "Time from when a run was due until a worker took it.",
+        "Queue latency: the time from when a run was due until a worker acquired it.",
         lambda r: {name: meter.queue_s for name, meter in r.functions.items()},
     ),
     _histogram(
@@ -538,12 +546,12 @@ METRICS: tuple[Declared, ...] = (
     ),
     _histogram(
         "function_run_seconds{function}",
-        "Time from the start of a run to its end, with all waits and retries.",
+        "End-to-end duration of a run, including all waits and retries.",
         lambda r: {name: meter.run_s for name, meter in r.functions.items()},
     ),
     _counter(
         "task_attempts_total{function,task,outcome}",
-        "Like function_attempts_total, for each of Django's tasks.",
+        "Like function_attempts_total, per Django task.",
         lambda r: {
             (*labels, outcome): count
             for labels, meter in r.metrics.functions.tasks.items()
@@ -552,12 +560,12 @@ METRICS: tuple[Declared, ...] = (
     ),
     _histogram(
         "task_queue_seconds{function,task}",
-        "Like function_queue_seconds, for each of Django's tasks.",
+        "Like function_queue_seconds, per Django task.",
         lambda r: {labels: meter.queue_s for labels, meter in r.metrics.functions.tasks.items()},
     ),
     _histogram(
         "task_attempt_seconds{function,task}",
-        "Like function_attempt_seconds, for each of Django's tasks.",
+        "Like function_attempt_seconds, per Django task.",
         lambda r: {labels: meter.attempt_s for labels, meter in r.metrics.functions.tasks.items()},
     ),
     # The front end
@@ -578,7 +586,7 @@ METRICS: tuple[Declared, ...] = (
     ),
     _gauge(
         "waiters",
-        "Requests and connections that wait for sessions to become due.",
+        "Requests and connections waiting for sessions to become due.",
         lambda r: len(r.front.waiters),
     ),
     _counter(
@@ -593,7 +601,7 @@ METRICS: tuple[Declared, ...] = (
     ),
     _gauge(
         "error_budget_failures",
-        "Operations in a row that timed out while the node seemed ready.",
+        "Consecutive operations that timed out while the node seemed ready.",
         lambda r: r.front.consumers.budget.failures,
     ),
     _gauge(
@@ -618,7 +626,7 @@ METRICS: tuple[Declared, ...] = (
     ),
     _histogram(
         "http_request_seconds{route,method}",
-        "Duration of requests, including the wait for sessions.",
+        "Request latency, including the wait for sessions.",
         lambda r: r.metrics.http.seconds,
     ),
     _counter(
@@ -632,13 +640,13 @@ METRICS: tuple[Declared, ...] = (
     ),
     _counter(
         "websocket_requests_total{op}",
-        "Requests over WebSockets by operation; other means invalid.",
+        "WebSocket requests by operation; other means invalid.",
         lambda r: {op_name(kind): count for kind, count in r.front.websockets.requests.items()},
     ),
     _histogram(
         "websocket_request_seconds{op}",
-        "Duration of requests over WebSockets, including the wait for sessions. Estimated from a "
-        "sample for connections with many requests in flight.",
+        "WebSocket request latency, including the wait for sessions. Estimated from a sample for "
+        "connections with many requests in flight.",
         _durations,
     ),
     _counter(
@@ -653,7 +661,7 @@ METRICS: tuple[Declared, ...] = (
     ),
     _counter(
         "websocket_closed_total{code}",
-        "WebSockets that have ended, by closing code; other means an invalid code.",
+        "Closed WebSockets, by close code; other means an invalid code.",
         _closings,
     ),
     _counter(
@@ -664,7 +672,7 @@ METRICS: tuple[Declared, ...] = (
     # Files
     _counter(
         "file_reloads_total{files}",
-        "Changed files that were loaded: tokens, tls, peer_tls.",
+        "Changed files that were reloaded: tokens, tls, peer_tls.",
         _reloads("reloads", "tls_reloads"),
     ),
     _counter(

@@ -82,7 +82,7 @@ _FILES = {
 
 
 class ClusterWarning(Struct, frozen=True):
-    """Something that needs attention. `text` and `help` are for people, and can change.
+    """Something that needs attention. `text` and `help` are human-readable, and can change.
 
     Commands in `help` are between backticks.
     """

@@ -59,28 +59,28 @@ class ConsensusSettings:
         500,
         50,
         10 * MINUTE_MS,
-        "The minimum time that a follower waits for a silent leader before it starts an election. "
-        "It should be longer than pauses of a node and delays of the network.",
+        "The minimum time that a follower waits for an unresponsive leader before it starts an "
+        "election. It should exceed process pauses and network latency.",
     )
     election_timeout_max_ms: int = bounded(
         1000,
         50,
         10 * MINUTE_MS,
-        "The maximum time that a follower waits for its leader. Each wait is random between "
+        "The maximum time that a follower waits for its leader. Each timeout is randomised between "
         "the minimum and the maximum, so that elections rarely start at the same moment.",
     )
     quorum_timeout_ms: int = bounded(
         1000,
         50,
         10 * MINUTE_MS,
-        "How long a leader stays leader without contact to a majority.",
+        "How long a leader can be out of contact with a quorum before it steps down.",
     )
     disk_timeout_ms: int = bounded(
         3000,
         100,
         10 * MINUTE_MS,
-        "How long a leader waits for its disk before another node takes over. It should be much "
-        "longer than a write takes on a busy disk.",
+        "How long a leader waits for its disk before another node takes over. It should be well "
+        "above the write latency of a busy disk.",
     )
     message_bytes: int = MIB  # limit for the entries in one message; one entry may be larger
     window_bytes: int = 16 * MIB  # limit for the entries in flight to one follower

@@ -51,7 +51,7 @@ class HistorySettings:
         30 * DAY_MS,
         HOUR_MS,
         3650 * DAY_MS,
-        "How long the summary of an ended run is kept. Use the same value on all nodes.",
+        "The retention period for summaries of ended runs. Use the same value on all nodes.",
     )
     size_bytes: int = bounded(
         0,

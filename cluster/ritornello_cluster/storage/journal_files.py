@@ -87,8 +87,8 @@ class JournalSettings:
         64 * MIB,
         MIB,
         GIB,
-        "Largest size of a journal file, or a 64th of the disk if that is less. The files start at "
-        "1 MiB and grow with the load. The node keeps a few files ready.",
+        "The maximum size of a log segment, capped at a 64th of the disk. Segments start at 1 MiB "
+        "and grow with the load. The node preallocates a few.",
         PAGE_BYTES,
     )
     # This limit is far above any batch, so that only a defect can reach it.

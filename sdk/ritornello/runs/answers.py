@@ -23,7 +23,7 @@ NO_VALUE: Raw = UNSET  # type: ignore[assignment] # msgspec allows no union with
 
 
 class Gap(Struct, kw_only=True):
-    """A time for which this node may lack ended runs, because it has missed or dropped them."""
+    """A period for which this node may lack ended runs, because it has missed or dropped them."""
 
     from_ms: int
     to_ms: int
@@ -56,7 +56,7 @@ def summed(parts: Iterable[Unsearched]) -> list[Unsearched]:
 
 
 class StepQuestion(Struct, kw_only=True):
-    """A question to people, and its answer if it has one."""
+    """A question for human input, and its answer if it has one."""
 
     id: str
     text: str
@@ -109,12 +109,12 @@ class Run(Struct, kw_only=True):
     """A run, or one round of a schedule or of a run that restarts.
 
     It has ended if it has `ended_ms`. Only a run that has returned has a `result`, or a
-    `result_reference` for a large one. `failures` counts those in a row while the run is open, and
-    then all. `step` has run since `step_ms`. Lists leave out the fields from `has_details` on,
-    except short arguments. Only they have `call`, a text for people such as `invoice(541)`. With
-    `gaps`, the details or a newer run may be missing at this node. `warnings` name likely mistakes
-    in the function's code. `cancelled_by` is the name of a token or person. `held_back` names the
-    pause or limit that keeps a ready run waiting.
+    `result_reference` for a large one. `failures` counts consecutive failures while the run is
+    open, and all failures once it has ended. `step` has run since `step_ms`. Lists omit the fields
+    from `has_details` on, except short arguments. Only lists have `call`, a human-readable string
+    such as `invoice(541)`. With `gaps`, the details or a newer run may be missing at this node.
+    `warnings` name likely mistakes in the function's code. `cancelled_by` is the name of a token or
+    person. `held_back` names the pause or limit that keeps a ready run waiting.
     """
 
     id: str

@@ -10,12 +10,12 @@ export interface Problem {
   [field: string]: unknown;
 }
 
-/** The server has refused a request, or no node has answered in time. */
+/** The server rejected a request, or no node responded in time. */
 export class RitornelloError extends Error {
   override name = "RitornelloError";
   /** One of the server's codes, or `deadline_exceeded`, `server_too_old` or `bad_answer`. */
   readonly code: string;
-  /** With `unknown`, the request may have been done. */
+  /** With `unknown`, the request may have been applied. */
   readonly outcome: Problem["outcome"];
 
   constructor(readonly problem: Problem) {

@@ -18,16 +18,16 @@ const ACTION_PAGE = 200;
 const warned = new Set<string>();
 
 export interface ListOptions extends CallOptions {
-  /** Gets the times for which the node lacks ended runs. By default, a warning is logged. */
+  /** Called with the periods for which the node lacks ended runs. Default: a logged warning. */
   onGaps?: (gaps: types.Gap[]) => void;
-  /** Gets the runs that were not searched for `argument`, at the end. Default: a warning. */
+  /** Called at the end with the runs not searched for `argument`. Default: a warning. */
   onUnsearched?: (unsearched: types.Unsearched[]) => void;
 }
 
 export interface ActionOptions extends CallOptions {
-  /** Change at most this many runs in a second. */
+  /** Rate limit: change at most this many runs per second. */
   perSecond?: number;
-  /** Gets the sums so far, after each page. */
+  /** Called with the running totals after each page. */
   onProgress?: (sums: types.RunChanges) => void;
 }
 
@@ -38,7 +38,7 @@ export class Client {
     this.#nodes = new Nodes(options);
   }
 
-  /** Start a run. If a run of the function has the `key`, return that run instead. */
+  /** Start a run. If one of the function's runs has the deduplication `key`, return that one. */
   async start<Result = unknown>(
     name: string,
     fields: types.StartFields = {},
@@ -73,7 +73,7 @@ export class Client {
     return this.run<Result>((await this.#nodes.call<types.RunStatus>(path, options)).id);
   }
 
-  /** Open runs, or with `ended: true` ended ones, the newest first. `limit` is for each page. */
+  /** List open runs, or ended ones with `ended: true`, newest first. `limit` is the page size. */
   async *runs(filter: types.RunFilter = {}, options: ListOptions = {}) {
     const { onGaps = warn, onUnsearched = warnUnsearched, signal } = options;
     const unsearched: types.Unsearched[] = [];
@@ -96,8 +96,8 @@ export class Client {
   }
 
   /**
-   * Apply an action to all runs that pass a filter. A `dry_run` only says what would happen. With
-   * the `id` of its answer, you can repeat the call after an interruption: no run changes twice.
+   * Apply an action to all runs that match a filter. A `dry_run` only reports what would happen.
+   * With the `id` from its response, you can retry after an interruption: no run changes twice.
    */
   async changeRuns(
     filter: Omit<types.RunFilter, "argument">,
@@ -138,14 +138,14 @@ export class Client {
     for await (const page of found) yield* page.functions;
   }
 
-  /** Answer a question of a run. Only the first answer counts. */
+  /** Answer a run's question. Only the first answer counts. */
   async answer(question: string, choice: string, options: CallOptions = {}): Promise<void> {
     const path = `/v1/questions/${segment(question)}/answer`;
     await this.#nodes.call(path, { ...options, body: { choice } });
   }
 }
 
-/** A run of a function. `Result` is what you expect; it is not checked. */
+/** A run of a function. `Result` is the expected result type; it is not validated. */
 class Run<Result = unknown> {
   readonly #nodes: Nodes;
   readonly #path: string;
@@ -158,7 +158,7 @@ class Run<Result = unknown> {
     this.#path = `/v1/runs/${segment(id)}`;
   }
 
-  /** What the run does now, or how it has ended. */
+  /** The run's current status, or its outcome. */
   status(options: CallOptions = {}): Promise<types.RunStatus> {
     return this.#nodes.call(this.#path, options);
   }
@@ -189,7 +189,7 @@ class Run<Result = unknown> {
     await this.#nodes.call(`${this.#path}/messages/${segment(name)}`, { ...options, body: value });
   }
 
-  /** Cancel the run. `undoes` says whether it first undoes its steps, and `left` what stays behind. */
+  /** Cancel the run. `undoes` says if it runs undo steps first; `left` is what it leaves behind. */
   async cancel(fields: types.CancelFields = {}, options: ChangeOptions = {}) {
     const ask = { ...options, body: fields };
     const answer = await this.#nodes.call<Answer<"runs_cancel">>(`${this.#path}/cancel`, ask);
@@ -200,17 +200,17 @@ class Run<Result = unknown> {
     return answer;
   }
 
-  /** Let a parked run continue. */
+  /** Resume a parked (dead-lettered) run. */
   unpark(options: ChangeOptions = {}): Promise<types.RunStatus> {
     return this.#nodes.call(`${this.#path}/unpark`, { ...options, body: {} });
   }
 
-  /** Let the run continue now, if it is planned, failing or asleep. */
+  /** Make a planned, failing or sleeping run due now. */
   bringForward(options: ChangeOptions = {}): Promise<types.RunStatus> {
     return this.#nodes.call(`${this.#path}/bring_forward`, { ...options, body: {} });
   }
 
-  /** Keep the first `to` entries of `steps`, or those before the step with this name, and go on. */
+  /** Keep the first `to` entries of `steps`, or those before the named step, and resume. */
   rewind(to: number | string, options: ChangeOptions = {}): Promise<types.RunStatus> {
     const body = typeof to === "string" ? { step: to } : { to };
     return this.#nodes.call(`${this.#path}/rewind`, { ...options, body });
@@ -221,7 +221,7 @@ class Run<Result = unknown> {
     await this.#nodes.call(this.#path, { ...options, method: "DELETE" });
   }
 
-  /** Erase the run with all its descendants. Open runs end at once, without undo steps. */
+  /** Erase the run with all its descendants. Open runs end immediately, without undo steps. */
   erase(options: CallOptions = {}): Promise<types.RunChanges> {
     return this.#nodes.call(`${this.#path}/erase`, { ...options, body: {} });
   }
@@ -232,7 +232,7 @@ class Run<Result = unknown> {
     for await (const page of found) yield* page.steps;
   }
 
-  /** The questions that wait for an answer. */
+  /** The run's unanswered questions. */
   async *questions(options: CallOptions = {}): AsyncGenerator<types.Question> {
     const ask = { ...options, query: { session: this.id } };
     const found = pages<Answer<"questions_show_all">>(this.#nodes, "/v1/questions", ask);

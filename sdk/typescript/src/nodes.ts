@@ -10,21 +10,21 @@ const TIMER_MAX_MS = 2 ** 31 - 1; // a longer timer would fire at once
 const NO_ROUTE = ["not_found", "method_not_allowed"];
 
 export interface ClientOptions {
-  /** The addresses of the nodes: a list, or a text with commas between them. */
+  /** The node URLs, as an array or a comma-separated string. */
   urls: string | readonly string[];
-  /** A function is called for each request, so that the token can change. */
+  /** The API token. Pass a function to rotate it: it is called for each request. */
   token?: string | (() => string | Promise<string>);
-  /** The time limit of each request, with its retries. 30 seconds by default. */
+  /** The timeout for each request, including retries. 30 seconds by default. */
   timeoutMs?: number;
 }
 
 export interface CallOptions {
-  /** Stops the call, which then throws the signal's reason. A change may still be done. */
+  /** Aborts the call, which then throws the signal's reason. A change may still be applied. */
   signal?: AbortSignal;
 }
 
 export interface ChangeOptions extends CallOptions {
-  /** Calls with the same key are done only once. By default, each call has a random key. */
+  /** Calls with the same key are applied only once. By default, each call has a random key. */
   idempotencyKey?: string;
 }
 

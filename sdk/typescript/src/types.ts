@@ -5,7 +5,7 @@ import type { operations } from "./openapi.js";
 type Json<Message> = Message extends { content: { "application/json": infer Body } } ? Body : never;
 type Body<Id extends keyof operations> = NonNullable<Json<operations[Id]["requestBody"]>>;
 
-/** The answer of a route, by its `operationId`. */
+/** A route's response body, by its `operationId`. */
 export type Answer<Id extends keyof operations> = operations[Id]["responses"] extends {
   200: infer Response;
 }

@@ -537,7 +537,7 @@ def table() -> str:
         labels = ", ".join(f"`{label}`" for label in one.labels)
         lines.append(f"| `{one.name}` | {labels} | {one.help} |")
     names = ", ".join(f"`{name}`" for name in internal)
-    lines += ["", f"These show the inner work of a node: {names}."]
+    lines += ["", f"These describe a node's internals: {names}."]
     return "\n".join(lines)
 
 

@@ -19,15 +19,15 @@ _TASK_FIELDS = ("begun_attempts", "ended_attempts", "failed_attempts", "waited_m
 
 
 class Series(Struct, kw_only=True):
-    """One value for each step, oldest first; null for steps that the answering node missed.
+    """One value for each interval, oldest first; null for intervals that this node missed.
 
     `ready`, `active` and fields with `now` in their names are the number of sessions at the end of
-    the step. `requests`, `p50_ms` and `p99_ms` are the number of requests to the answering node,
-    and their duration without long polls. All other fields count events in the whole cluster.
+    the interval. `requests`, `p50_ms` and `p99_ms` are the number of requests to this node, and
+    their latency, excluding long polls. All other fields count events in the whole cluster.
 
-    Fields with `attempts` in their names count only runs of functions. `waited_ms` is the time that
-    all begun attempts had waited for a worker, and `worked_ms` the time of all ended attempts.
-    For a `task`, all other fields have only nulls.
+    Fields with `attempts` in their names count only runs of functions. `waited_ms` is the total
+    time that started attempts waited for a worker, and `worked_ms` the total duration of ended
+    attempts. For a `task`, all other fields have only nulls.
 
     If a single theme was requested, `requests`, `p50_ms`, `p99_ms` and `operations` are missing.
     `operations` is also missing if the token is limited to some themes.
@@ -57,7 +57,7 @@ class Series(Struct, kw_only=True):
 
 
 class ActivityAnswer(Struct, kw_only=True):
-    """The activity of the last hour, which the answering node has counted since its start."""
+    """The activity of the last hour, as counted by this node since it started."""
 
     node: str
     step_s: int
@@ -66,7 +66,7 @@ class ActivityAnswer(Struct, kw_only=True):
 
 
 async def show_activity(call: Call) -> web.Response:
-    """Read the activity of the last hour, in steps of 10 seconds."""
+    """Read the activity of the last hour, in intervals of 10 seconds."""
     front = call.front
     principal = call.principal
     options = call.options("theme", "task")

@@ -18,12 +18,12 @@ class HealthAnswer(Struct, kw_only=True, omit_defaults=True):
 
 
 async def live(call: Call) -> web.Response:
-    """Check whether this process works, regardless of the cluster."""
+    """Check liveness: whether this process works, regardless of the cluster."""
     return _answer(call, call.front.health.live())
 
 
 async def ready(call: Call) -> web.Response:
-    """Check whether this node is ready for requests."""
+    """Check readiness: whether this node can serve requests."""
     # Send only the codes of the warnings, because this request needs no token.
     return _answer(call, call.front.health.ready(), call.front.warnings.lasting)
 

@@ -15,7 +15,7 @@ from ritornello_cluster.network.errors import SecurityError
 
 
 class ListedMember(Struct, kw_only=True):
-    """A member, as the answering node sees it."""
+    """A member, as seen by this node."""
 
     id: str
     address: str  # empty if only the member's own settings have its address
@@ -53,7 +53,7 @@ class MemberFields(Struct, kw_only=True, forbid_unknown_fields=True):
 
 
 async def show_all(call: Call) -> web.Response:
-    """List the members of the cluster, as the answering node sees them."""
+    """List the members of the cluster, as seen by this node."""
     # Unlike other reads, this one is stale by default: operators need it most during an outage.
     if "consistency" in call.options("consistency"):
         await call.catch_up_unless_stale()
@@ -63,7 +63,7 @@ async def show_all(call: Call) -> web.Response:
 async def put(call: Call) -> web.Response:
     """Add a member, or change its address.
 
-    A new member gets a vote once it has caught up, unless it has `node.standby`.
+    A new member becomes a voter once it has caught up, unless it has `node.standby`.
     """
     call.principal.require_all_themes()
     node_id = call.parameters["id"]
@@ -90,7 +90,7 @@ async def put(call: Call) -> web.Response:
 async def remove(call: Call) -> web.Response:
     """Remove a member.
 
-    The member's process exits, and can return with its data only if the member is added again.
+    The member's process exits, and can rejoin with its data only if the member is added again.
     """
     call.principal.require_all_themes()
     is_forced = flag_in(await call.no_body("force"), "force") or False

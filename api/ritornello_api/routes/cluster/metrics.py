@@ -9,7 +9,7 @@ from ritornello_api.telemetry.metrics import CONTENT_TYPE
 
 
 async def show(call: Call) -> web.Response:
-    """Read all metrics of this node, in the text format of Prometheus."""
+    """Read all metrics of this node, in Prometheus text format."""
     await call.no_body()
     metrics = call.front.metrics
     if not metrics.is_open:

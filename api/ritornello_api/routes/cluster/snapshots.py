@@ -61,7 +61,7 @@ async def download(call: Call) -> web.StreamResponse:
 async def download_history(call: Call) -> web.Response:
     """Download a page of the history, for `ritornello-server backup --history`.
 
-    The page has the newest rows between two places in the log. Only that command can read it.
+    The page has the newest rows between two log positions. Only that command can read it.
     """
     options = call.options("start", "stop")
     call.principal.require_all_themes()
@@ -80,7 +80,7 @@ async def download_history(call: Call) -> web.Response:
 
 
 async def report_backup(call: Call) -> web.Response:
-    """Report that a backup was just stored and checked. This ends the warning `backup_old`."""
+    """Report that a backup was just stored and verified. This clears the `backup_old` warning."""
     await call.no_body()
     call.principal.require_all_themes()
     call.front.warnings.last_backup.learn(wall_ms())

@@ -12,7 +12,7 @@ from ritornello_api.telemetry.warnings import ClusterWarning
 
 
 class MemberAnswer(Struct, kw_only=True):
-    """A member, as the answering node sees it."""
+    """A member, as seen by this node."""
 
     node: str
     is_leader: bool
@@ -20,7 +20,7 @@ class MemberAnswer(Struct, kw_only=True):
 
 
 class ClusterAnswer(Struct, kw_only=True):
-    """The cluster, as the answering node sees it."""
+    """The cluster, as seen by this node."""
 
     node: str
     version: str  # release of the answering node
@@ -58,7 +58,7 @@ class TransferFields(Struct, kw_only=True, forbid_unknown_fields=True):
 
 
 async def show(call: Call) -> web.Response:
-    """Read the status of the cluster, as the answering node sees it."""
+    """Read the status of the cluster, as seen by this node."""
     call.options()
     front = call.front
     status = front.gateway.status()

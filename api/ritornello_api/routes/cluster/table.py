@@ -136,7 +136,7 @@ CLUSTER_ROUTES = (
             Option(
                 "force",
                 bool,
-                "Remove the member even if too few other members are running for a majority.",
+                "Remove the member even if too few other members are running for a quorum.",
             ),
         ),
         replies=(Reply(200, members.MembersAnswer, "The remaining members."),),
@@ -152,7 +152,7 @@ HEALTH_ROUTES = (
         "health_show",
         metrics.show,
         None,  # the handler requires the scope read, unless the server listens on loopback
-        replies=(Reply(200, str, "The metrics, in the text format of Prometheus."),),
+        replies=(Reply(200, str, "The metrics, in Prometheus text format."),),
         problems=(401,),
         gives=("text/plain",),
     ),

@@ -48,8 +48,8 @@ class SessionCounts(Struct, kw_only=True):
 class ScheduleView(Struct, kw_only=True):
     """The schedule of a function.
 
-    `schedule` is null if it is no longer declared. `id` is that of its run, and null while it is
-    off. `at_ms` is the planned time of the next or the present round. It is `failing` from a
+    `schedule` is null if it is no longer declared. `id` is its run's id, or null while it is
+    disabled. `at_ms` is the planned time of the next or current round. It is `failing` from a
     failure until a success.
     """
 
@@ -62,7 +62,7 @@ class ScheduleView(Struct, kw_only=True):
 
 
 class DeclarationView(Struct, kw_only=True):
-    """One version of a function. The newest one with a worker decides, or the last that did."""
+    """One version of a function. The newest with a worker applies, or else the last that did."""
 
     hash: str
     first_ms: int
@@ -72,11 +72,11 @@ class DeclarationView(Struct, kw_only=True):
 
 
 class FunctionAnswer(Struct, kw_only=True):
-    """A function, with its deciding declaration.
+    """A function, with its effective declaration.
 
-    `history` follows the theme's policy, or else the declaration. Lists have no `declarations`, no
-    `workers` and no schemas. `declarations` are newest first, and `workers` are the first 100.
-    A queue of Django has `tasks`: the task paths that this node has seen since its start.
+    `history` follows the theme's policy, or else the declaration. Lists omit `declarations`,
+    `workers` and schemas. `declarations` are newest first, and `workers` are the first 100. A
+    Django queue has `tasks`: the task paths that this node has seen since its start.
     """
 
     name: str
@@ -205,7 +205,7 @@ async def show(call: Call) -> web.Response:
 async def forget(call: Call) -> web.Response:
     """Forget the declarations of a function without workers, such as a renamed function.
 
-    Its runs and their history stay.
+    Its runs and their history are kept.
     """
     await call.no_body()
     await call.catch_up()

@@ -60,9 +60,9 @@ class RenewFields(Struct, kw_only=True):
 class PlanView(Struct, kw_only=True):
     """The schedule of the newest live declaration that has one, and the state of its session.
 
-    `at_ms` and `begun` are about the planned run, or about the removed run. A schedule
-    that a `worker` has removed should be restored. After a `cancel` it stays off. `changed` says
-    that this request has changed the schedule.
+    `at_ms` and `begun` are about the planned run, or about the removed run. A schedule that a
+    `worker` has removed should be restored. After a `cancel` it stays disabled. `changed` says that
+    this request has changed the schedule.
     """
 
     schedule: Schedule
@@ -76,7 +76,7 @@ class PlanView(Struct, kw_only=True):
 
 
 class RenewedAnswer(Struct, kw_only=True):
-    """Renew after `renew_ms`. `schedules` has those of the worker's functions, by name."""
+    """Renew after `renew_ms`. `schedules` has the worker's schedules, by function name."""
 
     now_ms: int
     renew_ms: int
@@ -85,7 +85,7 @@ class RenewedAnswer(Struct, kw_only=True):
 
 
 class LeftAnswer(Struct):
-    """The worker is gone."""
+    """The worker is no longer registered."""
 
 
 class WorkerView(Struct, kw_only=True):
@@ -150,9 +150,9 @@ async def _require_level(call: Call) -> None:
 
 
 async def declare(call: Call) -> web.Response:
-    """Add a worker with its functions, or replace it.
+    """Register a worker with its functions, or replace it.
 
-    The worker chooses its id, and renews its record from then on.
+    The worker chooses its id, and renews its registration from then on.
     """
     worker_id = _worker_id(call)
     fields = await call.fields(WorkerFields)
@@ -213,9 +213,9 @@ async def declare(call: Call) -> web.Response:
 
 
 async def renew(call: Call) -> web.Response:
-    """Say that a worker lives, and get the schedules of its functions.
+    """Send a worker's heartbeat, and get its functions' schedules.
 
-    A worker expires after 90 seconds without this. It must then declare its functions again.
+    A worker expires after 90 seconds without a heartbeat. It must then declare its functions again.
     """
     worker_id = _worker_id(call)
     fields = await call.fields(RenewFields)
@@ -272,7 +272,7 @@ def _answer_renewal(
 
 
 async def leave(call: Call) -> web.Response:
-    """Remove a worker that stops. It is no error if it is gone."""
+    """Deregister a stopping worker. This succeeds even if it is not registered."""
     worker_id = _worker_id(call)
     await call.no_body()
     await _require_level(call)

@@ -58,10 +58,10 @@ _REMEMBERED_S = 7 * 86_400  # the longest time for which an idempotency key can 
 
 
 async def act(call: Call) -> web.Response:
-    """Apply an action, such as `unpark` or `erase`, to one page of the runs that pass a filter.
+    """Apply an action, such as `unpark` or `erase`, to one page of the runs that match a filter.
 
-    Begin with a `dry_run`, which changes nothing and gives you an `id`. Send that id with each
-    later request. A request that you repeat with the same id changes no run twice.
+    Begin with a `dry_run`, which changes nothing and returns an `id`. Send that id with each later
+    request. Retrying with the same id never changes a run twice.
     """
     if "argument" in call.query:
         raise bad_request(NO_ACTION_BY_ARGUMENT)

@@ -53,8 +53,8 @@ Plan = Callable[[OpenRun], list[Operation]]
 async def cancel(call: Call) -> web.Response:
     """Cancel a run.
 
-    If its function can undo its steps, the run is asked to, and ends when it has. Otherwise it ends
-    at once.
+    If its function has undo steps (compensation), the run is asked to execute them, and then ends.
+    Otherwise it ends immediately.
     """
     target = target_of(call)
     fields = await fields_of(call, CancelFields)
@@ -138,8 +138,8 @@ async def wake_cancelled(
 async def rewind(call: Call) -> web.Response:
     """Rewind a run to an earlier step.
 
-    The run forgets all later entries of its timeline, and continues at once. If a worker has the
-    run, the worker is told to stop.
+    The run discards all later timeline entries, and resumes immediately. If a worker holds the run,
+    the worker is told to stop.
     """
     fields = await fields_of(call, RewindFields)
     to = fields.step if fields.to is None else fields.to
@@ -166,13 +166,13 @@ async def forget(call: Call) -> web.Response:
 
 
 async def unpark(call: Call) -> web.Response:
-    """Let a parked run continue."""
+    """Resume a parked run."""
     fields = await fields_of(call, NoFields)
     return await _repair(call, "unpark", target_of(call), fields, repairs.unpark)
 
 
 async def bring_forward(call: Call) -> web.Response:
-    """Let a run continue now, if it is planned, failing or asleep.
+    """Make a planned, failing or sleeping run due now.
 
     This ends the `app.sleep` that would end first.
     """
@@ -187,7 +187,7 @@ async def bring_forward(call: Call) -> web.Response:
 async def run_now(call: Call) -> web.Response:
     """Start the planned run of a schedule now.
 
-    It is refused once that run has begun.
+    The request is rejected once that run has started.
     """
     target = theme_of(call, call.parameters["function"]), SCHEDULE_KEY
     fields = await fields_of(call, NoFields)

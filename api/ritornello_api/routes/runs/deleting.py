@@ -73,7 +73,7 @@ def _kept_steps(call: Call, function: str, id: str) -> list[int]:
 async def delete_history(call: Call) -> web.Response:
     """Delete a run from the history of all nodes, with all its rounds so far.
 
-    A result that is still kept stays. If several ended runs have had a key, delete each one by its
+    A retained result is not deleted. If several ended runs have had a key, delete each one by its
     id.
     """
     await call.no_body()

@@ -40,7 +40,7 @@ Runs = dict[int, _Run]  # by id
 async def erase(call: Call) -> web.Response:
     """Erase a run, open or ended, with all its descendants.
 
-    Open runs end at once, without undo steps. A repeated request succeeds, with a `count` of 0.
+    Open runs end immediately, without undo steps. A repeated request succeeds, with a `count` of 0.
     """
     await fields_of(call, NoFields)
     await call.catch_up()

@@ -90,8 +90,8 @@ class Filters:
 async def show_all(call: Call) -> web.Response:
     """List the open runs, or the ended ones.
 
-    Open runs are sorted by id, and ended ones by their end, both newest first. Runs have their
-    arguments, unless these are long, sealed, or no longer kept.
+    Open runs are sorted by id, and ended ones by when they ended, both newest first. Runs include
+    their arguments, unless these are long, sealed, or no longer kept.
     """
     options = call.options(*READ_FILTERS, "limit", "cursor")
     is_ended = bool(flag_in(options, "ended"))

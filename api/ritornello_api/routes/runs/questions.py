@@ -47,14 +47,14 @@ class ChoiceFields(Struct, kw_only=True, forbid_unknown_fields=True):
 
 
 class ChoiceAnswer(Struct, kw_only=True):
-    """The answer that counts, and the name of the token or person that gave it."""
+    """The accepted answer, and the name of the token or person that gave it."""
 
     choice: str
     by: str
 
 
 async def show_all(call: Call) -> web.Response:
-    """List the open questions, those of the oldest runs first."""
+    """List the open questions, oldest run first."""
     query = call.options("theme", "session", "limit", "cursor")
     limit = number_in(query, "limit", _PAGE, 1, _PAGE_MAX)
     theme = call.front.names.number(query["theme"]) if "theme" in query else None

@@ -31,7 +31,7 @@ class StartFields(Struct, kw_only=True, forbid_unknown_fields=True):
     """The arguments of a run, and how to start it.
 
     If a run has the `key`, or its result is still kept, you get that run. `after` delays the start.
-    `wait` is how long to wait for the end. With `check` false, any arguments are accepted.
+    `wait` is how long to wait for the run to end. With `check` false, any arguments are accepted.
     """
 
     args: list[Raw] = []
@@ -45,7 +45,7 @@ class StartFields(Struct, kw_only=True, forbid_unknown_fields=True):
 
 
 class CancelFields(Struct, kw_only=True, forbid_unknown_fields=True):
-    """`undo` asks the run to undo its steps, and `force` ends it at once.
+    """`undo` asks the run to undo its steps, and `force` ends it immediately.
 
     By default, the function's declarations decide.
     """
@@ -63,7 +63,7 @@ class RewindFields(Struct, kw_only=True, forbid_unknown_fields=True):
 
 
 class ForgetFields(Struct, kw_only=True, forbid_unknown_fields=True):
-    """The number of the `message`. A parked run stays parked, unless you say `unpark`."""
+    """The number of the `message`. A parked run stays parked, unless you set `unpark`."""
 
     message: requests.WholeNumber | None = None
     unpark: bool = False
@@ -75,8 +75,8 @@ class ActionFields(CancelFields, kw_only=True, omit_defaults=True):
 
     `bring_forward` retries failing runs. It ends sleeps and delays only if the filter has that
     `phase`. `start_again` starts a new run with the arguments, key and group of an ended one.
-    `erase` needs the scope `admin`. It takes open and ended runs, with their descendants.
-    `shorten_keep` needs it too. It gives the results of a `function` a shorter `keep_ms`.
+    `erase` applies to open and ended runs, with their descendants. `shorten_keep` reduces the
+    retention of the results of a `function` to `keep_ms`. These two require the `admin` scope.
     """
 
     action: RunAction

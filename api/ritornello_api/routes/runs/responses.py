@@ -6,7 +6,7 @@ from ritornello_runs.answers import Gap, Number, Run, Step, Text, Unsearched
 
 
 class StartedRun(Run, kw_only=True):
-    """The run that a start has created, or that had the key already.
+    """The new run, or the existing run with that key.
 
     If no worker has `declared` the function, its name and the arguments were not checked.
     `cancelled` is true if the run with the key was cancelled, so that the work may not be done.
@@ -21,8 +21,8 @@ class StartedRun(Run, kw_only=True):
 class RunsAnswer(Struct, kw_only=True):
     """A page of runs, newest first. Only the last page has no `cursor`; others may be empty.
 
-    A gap that ends at `kept_since_ms` stays: those runs were dropped. `unsearched` counts only the
-    runs between this page's cursors, so add it up over all pages.
+    A gap that ends at `kept_since_ms` is permanent: those runs were dropped. `unsearched` counts
+    only the runs between this page's cursors, so add it up over all pages.
     """
 
     runs: list[Run]
@@ -53,8 +53,8 @@ class RunSentAnswer(Struct, kw_only=True):
 class RunCancelledAnswer(Struct, kw_only=True):
     """If the run `undoes` its steps, it is still open. A repeated request may get no `id`.
 
-    `left` tells people what a removed run leaves behind: a skipped clean-up, and children that go
-    on. A repeated request does not get it.
+    `left` describes what a removed run leaves behind: skipped cleanup, and children that keep
+    running. The response to a repeated request omits it.
     """
 
     id: Text = UNSET
@@ -69,7 +69,7 @@ class RunDeletedAnswer(Struct, kw_only=True):
 
 
 class StatsBucket(Struct, kw_only=True):
-    """The runs that ended in a span of time, how many had a failure, and their durations."""
+    """The runs that ended in a time bucket, how many had a failure, and their durations."""
 
     from_ms: int
     runs: int

@@ -20,8 +20,8 @@ PAGE_MAX = 1000
 async def show(call: Call) -> web.Response:
     """Read a run.
 
-    With `wait`, first waits until the run has ended or is parked. If the time runs out, the answer
-    is the open run, so look at its `phase`. The answer to a wait may lack the arguments.
+    With `wait`, first waits until the run has ended or is parked. On timeout, the response is the
+    open run, so check its `phase`. After a wait, the response may omit the arguments.
     """
     options = call.options("wait", "end")
     run = await _find(call, options)

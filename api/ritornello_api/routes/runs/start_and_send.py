@@ -47,7 +47,7 @@ _RESERVED = "ritornello."
 async def start(call: Call) -> web.Response:
     """Start a run.
 
-    The names, the number and the types of the arguments must fit a declaration of the function.
+    The arguments' names, number and types must match one of the function's declarations.
     """
     function = call.parameters["function"]
     theme = theme_of(call, function)
@@ -168,8 +168,8 @@ async def send(call: Call) -> web.Response:
     """Send a message to a run.
 
     The body is the message. The function gets JSON as a value, and other data as text or bytes. An
-    empty body is `true`. As `text/plain`, a number, `true`, `false` and `null` are text,
-    unless the function asks for a type that text does not fit.
+    empty body is `true`. As `text/plain`, a number, `true`, `false` and `null` are text, unless the
+    function expects a type that is incompatible with text.
     """
     call.options()
     target = target_of(call)

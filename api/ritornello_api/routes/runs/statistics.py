@@ -20,7 +20,8 @@ _STEPS_MS = tuple(SLOT_MS * slots for slots in (1, 2, 3, 6, 12, 24, 36, 48, 72, 
 async def stats(call: Call) -> web.Response:
     """Count the ended runs of a function over time, with their failures and durations.
 
-    Buckets begin at round times in UTC, so the first and the last can reach beyond your times.
+    Buckets begin at round times in UTC, so the first and the last can extend beyond the requested
+    period.
     """
     options = call.options("since", "until", "buckets")
     theme = theme_of(call, call.parameters["function"])

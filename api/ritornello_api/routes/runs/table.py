@@ -43,7 +43,7 @@ _TIME = "`90m`, `1d`, `yesterday`, or a date such as `2030-01-31 09:00`, by defa
 
 _END = Option("end", str, "The `end` of an earlier round.")
 _FILTERS = (
-    Option("ended", bool, "The ended runs, not the open ones."),
+    Option("ended", bool, "Ended runs instead of open ones."),
     Option("id", str, "Only the run with this id."),
     Option("function", str, "Only runs of this function."),
     Option("key", str, "Only runs with this key."),
@@ -51,8 +51,8 @@ _FILTERS = (
     Option(
         "search",
         str,
-        "Only runs with this id, key or group. For open runs, a part of the key or the group "
-        "is enough, in any case.",
+        "Only runs with this id, key or group. For open runs, a case-insensitive substring of the "
+        "key or group is enough.",
     ),
     Option("parent", str, "Only runs that the run with this id has started."),
     Option("phase", RunPhase, "Only runs in this phase."),
@@ -61,14 +61,14 @@ _FILTERS = (
     Option("until", str, "Only runs that have ended, or else begun, before then."),
     Option("cause", str, "Only runs with this cause, as in counts, or this type of error."),
     Option("step", str, "Only open runs that have failed in this step."),
-    Option("reason", str, "Only open runs whose last reason has this text, in any case."),
-    Option("older_than", Duration, "Only open runs that have not changed for this time."),
+    Option("reason", str, "Only open runs whose last reason contains this text. Ignores case."),
+    Option("older_than", Duration, "Only open runs that have not changed for this long."),
 )
 _ARGUMENT = Option(
     "argument",
     str,
-    "Only runs with this whole text, number or key in their arguments, at any depth. The answer "
-    "counts the runs that stay `unsearched`. It cannot be combined with `search`.",
+    "Only runs with this whole text, number or key in their arguments, at any depth. The response "
+    "counts the runs that remain `unsearched`. It cannot be combined with `search`.",
 )
 _RUN = Reply(200, Run, "The run.")
 
@@ -101,7 +101,7 @@ def _of_a_run(path: str) -> tuple[Route, ...]:
             "runs_show",
             show.show,
             _RUN,
-            Option("wait", Duration, "How long to wait for the end: `20` seconds, `1m`."),
+            Option("wait", Duration, "How long to wait for the run to end: `20` seconds, `1m`."),
             _END,
         ),
         _get(
@@ -215,7 +215,7 @@ RUN_ROUTES = (
         Reply(200, responses.StatsAnswer, "The counts."),
         Option("since", str, f"By default, a week before `until`: {_TIME}"),
         Option("until", str, "By default, now."),
-        Option("buckets", PageSize, "About how many spans of time to count. Default: 48."),
+        Option("buckets", PageSize, "The approximate number of time buckets. Default: 48."),
     ),
 )
 
@@ -237,7 +237,7 @@ QUESTION_ROUTES = (
         questions.answer,
         Scope.OPERATE,
         fields=questions.ChoiceFields,
-        replies=(Reply(200, questions.ChoiceAnswer, "Your answer counts."),),
+        replies=(Reply(200, questions.ChoiceAnswer, "Your answer was accepted."),),
         problems=(404, 409, *WRITE_PROBLEMS, 507),
     ),
 )

@@ -13,7 +13,7 @@ from ritornello_state.operations import Heartbeat
 
 
 async def heartbeat(call: Call) -> web.Response:
-    """Renew the leases of all sessions of a consumer, and get their number."""
+    """Renew all of a consumer's leases, and get their count."""
     name = consumer_name(call.parameters["name"])
     await call.no_body()
     held = await call.submit(encode(Heartbeat(name)), is_ending=True)

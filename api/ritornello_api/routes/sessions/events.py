@@ -56,7 +56,7 @@ class EventData(Struct, kw_only=True):
 
 
 class PlaceData(Struct, kw_only=True):
-    """The data of `resync` and `draining`: the stream continues after this index of the log."""
+    """The data of `resync` and `draining`: the stream resumes after this log index."""
 
     log_index: int
 
@@ -66,7 +66,7 @@ EVENTS = (*((name, EventData) for name in _KINDS), ("resync", PlaceData), ("drai
 
 
 async def follow(call: Call) -> web.StreamResponse:
-    """Follow the events of sessions and themes, from a place in the log or from now on."""
+    """Stream session and theme events, from a log position or from now on."""
     front = call.front
     options = call.options(*_OPTIONS)
     text = options.get("theme")

@@ -38,7 +38,7 @@ class SessionListAnswer(Struct, kw_only=True):
 async def show_all(call: Call) -> web.Response:
     """List the sessions of a theme.
 
-    A session that exists while all pages are read is on exactly one page.
+    A session that exists throughout pagination appears on exactly one page.
     """
     options = call.options(*_OPTIONS)
     theme = call.allowed_theme()

@@ -19,7 +19,7 @@ _UPGRADE = {
 
 
 async def operate(call: Call) -> web.StreamResponse:
-    """Work on sessions over a WebSocket; see docs/protocol.md."""
+    """Process sessions over a WebSocket; see docs/protocol.md."""
     front = call.front
     call.options()
     if front.health.is_draining:

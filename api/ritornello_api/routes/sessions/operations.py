@@ -47,7 +47,7 @@ async def create(call: Call) -> web.Response:
 async def acquire(call: Call) -> web.Response:
     """Acquire due sessions.
 
-    With `wait`, waits for the first session.
+    With `wait`, long-polls for the first session.
     """
     request = await call.body(requests.Acquire)
     call.principal.require_themes(*request.themes)
@@ -73,7 +73,7 @@ async def acquire(call: Call) -> web.Response:
 
 
 async def take(call: Call) -> web.Response:
-    """Acquire a certain session, even if it is not due."""
+    """Acquire a specific session, even if it is not due."""
     target = call.target
     request = await call.body(requests.Take)
     await call.authorize(target)
@@ -197,11 +197,11 @@ def _change(kind: type[requests.Targeted], description: str) -> Handler:
     return change
 
 
-remove = _change(requests.Remove, "Remove a session, and free its key.")
+remove = _change(requests.Remove, "Remove (acknowledge) a session, and free its key.")
 append = _change(requests.Append, "Append a chunk to a session.")
 replace = _change(requests.Replace, "Replace all chunks of a session with one.")
-store = _change(requests.Store, "Store a session until it is due again.")
-finish = _change(requests.Finish, "Finish a session with a result, which is kept for a while.")
+store = _change(requests.Store, "Store (reschedule) a session until it is due again.")
+finish = _change(requests.Finish, "Finish a session with a result, which is retained for `keep`.")
 send = _change(
     requests.Send,
     "Send a message to a session.\nWith `start`, creates the session if it does not exist.",
@@ -212,22 +212,24 @@ publish = _change(
 set_values = _change(requests.SetValues, "Set or delete named values of a session, for a repair.")
 reset_failures = _change(
     requests.ResetFailures,
-    "Count the failures of an active session from 0 again, because its work has made progress.",
+    "Reset an active session's failure count to 0, because it has made progress.",
 )
 touch = _change(
     requests.Touch,
     "Renew the lease of a session, and report progress.\n"
     "The consumer in `Ritornello-Consumer` becomes the holder.",
 )
-park = _change(requests.Park, "Park an active session until it is unparked or removed.")
+park = _change(
+    requests.Park, "Park (dead-letter) an active session until it is unparked or removed."
+)
 unpark = _change(requests.Unpark, "Make a parked session due now.")
 
 
 async def link(call: Call) -> web.Response:
-    """Keep the results of other sessions for a session, and read how far they are.
+    """Link a session to others, to retain their results and read their status.
 
-    The results stay until the session ends, or its data is replaced. With `notice`, it gets the
-    message `ritornello.ended` when one of the others ends.
+    The results are retained until the session ends, or its data is replaced. With `notice`, it gets
+    the message `ritornello.ended` when one of the others ends.
     """
     target = call.target
     request = await call.body(requests.Link)
@@ -236,7 +238,7 @@ async def link(call: Call) -> web.Response:
 
 
 async def transact(call: Call) -> web.Response:
-    """Do several operations: either all or none of them."""
+    """Apply several operations atomically, as a transaction."""
     call.options()
     request = await call.body(requests.Txn)
     call.trace(operation for operation in request.operations if isinstance(operation, requests.New))

@@ -29,7 +29,7 @@ _END_ID = re.compile(r"(.*)\.(done|parked|removed)")
 
 
 async def output(call: Call) -> web.StreamResponse:
-    """Follow the live output of a session, until it is done, parked or removed."""
+    """Stream a session's live output, until it is done, parked or removed."""
     options = call.options("from")
     # A client that reconnects repeats its first query, and adds the header `Last-Event-ID`.
     last_event_id = call.request.headers.get("Last-Event-ID")

@@ -68,12 +68,12 @@ _LISTING = (
     Option(
         "older_than",
         requests.Duration,
-        "Only sessions that have not changed for this time: `5m`, `3d`.",
+        "Only sessions that have not changed for this long: `5m`, `3d`.",
     ),
     Option(
         "sort",
         listing.SessionOrder,
-        "`newest`: sessions that were created last first, in all themes together.",
+        "`newest`: most recently created first, across all themes.",
     ),
     *PAGING,
     CONSISTENCY,
@@ -117,12 +117,12 @@ def _of_a_session(path: str) -> list[Route]:
                 Option(
                     "messages_from",
                     requests.WholeNumber,
-                    "Read no chunks, and only the messages from this number on.",
+                    "Omit chunks, and return only the messages from this number on.",
                 ),
                 Option(
                     "value",
                     requests.ValueName,
-                    "Read no chunks and no messages, but the published value with this name.",
+                    "Omit chunks and messages, and return the published value with this name.",
                 ),
             ),
             headers=("If-None-Match",),
@@ -264,7 +264,7 @@ SESSION_ROUTES = (
         headers=("Ritornello-Consumer",),
         replies=(
             Reply(200, SessionsAnswer, "The acquired sessions."),
-            Reply(204, text="No session was due in time."),
+            Reply(204, text="No session became due before the timeout."),
         ),
         problems=(*WRITE_PROBLEMS, 507),
         gives=SESSION,
@@ -278,7 +278,7 @@ SESSION_ROUTES = (
         Scope.OPERATE,
         asks=requests.Txn,
         headers=("Ritornello-Consumer",),
-        replies=(Reply(200, TxnAnswer, "All operations were done."),),
+        replies=(Reply(200, TxnAnswer, "All operations were applied."),),
         problems=_STORING,
     ),
 )
@@ -358,8 +358,8 @@ EVENT_ROUTES = (
         Option(
             "from",
             str,
-            "Start after the event with this id, or after this index of the log. By default, "
-            "only new events are sent.",
+            "Start after the event with this id, or after this log index. By default, only new "
+            "events are sent.",
         ),
         Option("theme", str, "Only events of these themes: `ship,invoice`."),
         Option("kind", str, "Only events of these kinds: `created,removed`."),

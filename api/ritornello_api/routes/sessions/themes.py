@@ -40,7 +40,7 @@ PolicyView: Any = defstruct(
     "PolicyView",
     [(name, _TYPES.get(name, int)) for name in POLICY_RANGES],
     namespace={
-        "__doc__": "The policy of a theme for its sessions. 0 means that there is no limit."
+        "__doc__": "A theme's policy for retries, leases and limits. A limit of 0 means no limit."
     },
 )
 
@@ -55,11 +55,10 @@ class ThemeAnswer(Struct, kw_only=True):
     """A theme, with the number of its sessions in each phase.
 
     `oldest_due_ms` is the earliest due time of the theme's ready sessions. `ended_last_minute` and
-    `failed_last_minute` are counted by the answering node, and are null if it did not count this
-    theme.
+    `failed_last_minute` are counted by this node, and are null if it did not count this theme.
 
-    `defaults` are the settings that workers have brought, and `manual` names the settings that an
-    operator has set. `policy` has the values that count.
+    `defaults` are the settings that workers have declared, and `manual` names those that an
+    administrator has set. `policy` has the effective values.
     """
 
     theme: int
@@ -174,7 +173,7 @@ async def set_policy(call: Call) -> web.Response:
 
 
 async def reset_policy(call: Call) -> web.Response:
-    """Let a setting of a theme's policy follow its default again."""
+    """Reset a policy setting to its default."""
     theme = call.allowed_theme()
     await call.no_body()
     setting = call.parameters["setting"]
@@ -184,9 +183,9 @@ async def reset_policy(call: Call) -> web.Response:
 
 
 async def set_defaults(call: Call) -> web.Response:
-    """Replace the defaults of a theme's policy. Workers send those in their code.
+    """Replace the defaults of a theme's policy. Workers send the values from their code.
 
-    Settings that an operator has set keep their values.
+    Settings that an administrator has set keep their values.
     """
     theme = call.allowed_theme()
     settings = _with_numbers(settings_in(await call.fields(PolicyFields)))
@@ -202,7 +201,7 @@ async def set_defaults(call: Call) -> web.Response:
 
 
 async def pause(call: Call) -> web.Response:
-    """Pause a theme: its sessions are not handed out until you resume it."""
+    """Pause a theme: its sessions are not delivered until you resume it."""
     theme = call.allowed_theme()
     await call.no_body()
     return await _change(call, theme, Pause(theme))

@@ -114,7 +114,7 @@ async def sign_out(call: Call) -> web.Response:
 
 
 async def me(call: Call) -> web.Response:
-    """Read your name and rights.
+    """Read your name and permissions.
 
     Also works without a token.
     """

@@ -42,12 +42,12 @@ _HEADERS = {
 
 
 async def page(call: Call) -> web.Response:
-    """Open the console, a web page to monitor the cluster."""
+    """Open the console, a web UI for monitoring the cluster."""
     return _answer(call, _PAGE)
 
 
 async def file(call: Call) -> web.Response:
-    """Send one of the console's files."""
+    """Get one of the console's static files."""
     return _answer(call, f"{call.parameters['folder']}/{call.parameters['file']}")
 
 

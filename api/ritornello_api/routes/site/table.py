@@ -23,7 +23,7 @@ ACCESS_ROUTES = (
         "access_me",
         access.me,
         None,  # callers without a token learn here whether a token is required
-        replies=(Reply(200, access.MeAnswer, "Your name and rights."),),
+        replies=(Reply(200, access.MeAnswer, "Your name and permissions."),),
         problems=(401,),
     ),
     Route(
