@@ -22,7 +22,7 @@ async def test_unknown_addresses_and_blocked_storage(page: "Page", running: Runn
     for place in ("nonsense", "constructor", "themes/ship/nonsense", "events/1"):
         await page.goto(f"{running.url}/#/{place}")
         await expect(page.get_by_text("There is no such page")).to_be_visible()
-    await page.get_by_role("link", name="Show the first page").click()
+    await page.get_by_role("link", name="Go to the overview").click()
     await expect(page.get_by_role("heading", name="All is well")).to_be_visible()
     await page.get_by_label("Exact times").check()
     await expect(page.get_by_label("Exact times")).to_be_checked()

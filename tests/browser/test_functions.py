@@ -50,7 +50,7 @@ async def test_three_clicks_lead_to_the_traceback_of_last_night(
         schedule = page.get_by_role("region", name="Schedule")
         await schedule.get_by_role("button", name="Run now").click()
         await expect(schedule.get_by_role("link", name="failed")).to_be_visible()
-        await expect(page.get_by_text("schedule fails")).to_be_visible()
+        await expect(page.get_by_text("schedule failing")).to_be_visible()
         await expect(schedule.locator(".mono")).to_have_text("ValueError: <b>no</b> rows")
 
     await page.goto(running.url)
@@ -89,8 +89,8 @@ async def test_a_form_starts_a_run_that_the_history_keeps(
         await dialog.get_by_label("code").fill("1234")
         await dialog.get_by_label("order").fill("12345678901234567890")
         await dialog.get_by_label("speed").select_option("fast")
-        await dialog.get_by_label("Key of the run").fill("a/b?c")
-        await dialog.get_by_label("Group of the run").fill("acme")
+        await dialog.get_by_label("Run key").fill("a/b?c")
+        await dialog.get_by_label("Run group").fill("acme")
         await dialog.get_by_role("button", name="Start").click()
         result = '[ "1234", 12345678901234567890, "fast" ]'
         await expect(page.get_by_label("Result")).to_have_text(result)
@@ -141,7 +141,7 @@ async def test_a_narrow_token_can_start_an_undeclared_function(
         await expect(page.get_by_text("No function is declared")).to_be_visible()
         await page.goto(f"{running.url}/#/functions/ship")
         await page.get_by_role("button", name="Start a run…").click()
-        await page.get_by_label("Key of the run").fill("order-1")
+        await page.get_by_label("Run key").fill("order-1")
         await page.get_by_role("dialog").get_by_role("button", name="Start").click()
         await expect(page.locator(".why")).to_contain_text("Are its workers running?")
         await expect(page.get_by_role("main").get_by_role("button")).to_have_text(
@@ -174,7 +174,7 @@ async def test_below_level_7_runs_and_results_are_shown(tmp_path: Path, page: "P
             await expect(page.get_by_text("No worker has declared this function")).to_be_visible()
             await expect(page.get_by_label("Ended runs")).to_contain_text("keeps no history")
             row = page.get_by_label("Open runs").get_by_role("row").last
-            await expect(row).to_contain_text("Sleeps, and continues in 3 days")
+            await expect(row).to_contain_text("Sleeping, and resumes in 3 days")
             end = row.locator(".key > :last-child")
             await expect(end).to_contain_text("-17")
             await expect(end).to_be_in_viewport(ratio=0.99)

@@ -50,7 +50,7 @@ async def test_the_first_page_leads_to_a_bad_message(
         await expect(page.get_by_role("region", name="Workers")).to_contain_text("cart")
         await page.get_by_role("link", name="See why").click()
         await expect(page.get_by_text("number 0, arrived")).to_be_visible()
-        await expect(page.get_by_text("Skip a bad message")).to_be_visible()
+        await expect(page.get_by_text("Dead-letter a bad message")).to_be_visible()
 
     other = App(running.url)
 
@@ -72,9 +72,9 @@ async def test_a_quiet_session_from_its_wait_to_its_history(
     await session.store()
 
     await page.goto(f"{running.url}/#/themes/cart/keys/ada")
-    await expect(page.get_by_text("Waits for a message.")).to_be_visible()
-    await expect(page.get_by_text("Turns")).to_be_visible()
-    await confirm(page, "Bring forward", "a turn without messages")
+    await expect(page.get_by_text("Waiting for a message.")).to_be_visible()
+    await expect(page.get_by_text("Deliveries")).to_be_visible()
+    await confirm(page, "Bring forward", "delivered without messages")
     assert (await client.get(session.id)).phase == "ready"
     await expect(page.get_by_text("ready", exact=True)).to_be_visible()
     await confirm(page, "Park", "keeps its data")

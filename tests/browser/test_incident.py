@@ -115,15 +115,15 @@ async def test_a_paced_rewind_can_be_stopped_and_continued(shop: Shop, page: "Pa
     for step, text in (("typo", "20 skipped: the run has no step typo"), ("reserve", "(20)")):
         await page.keyboard.press("Escape")
         await page.get_by_role("button", name="Rewind these 20").click()
-        await dialog.get_by_label("Name of the step").fill(step)
+        await dialog.get_by_label("Step name").fill(step)
         await page.keyboard.press("Enter")
         await expect(dialog).to_contain_text(text)
-    await dialog.get_by_label("Pace").select_option("1")
+    await dialog.get_by_label("Rate").select_option("1")
     await dialog.get_by_role("button", name="Rewind 20").click()
     await dialog.get_by_role("button", name="Stop").click()
     await expect(dialog.get_by_role("heading")).to_have_text("Stopped")
     assert len(shop.reserved) < 40
-    await dialog.get_by_label("Pace").select_option("0")
+    await dialog.get_by_label("Rate").select_option("0")
     await dialog.get_by_role("button", name="Continue").click()
     await expect(dialog).to_contain_text("20 of 20 rewound")
     # The first ones were parked again meanwhile, and are not rewound twice.
@@ -231,11 +231,11 @@ async def test_a_task_without_code_is_not_for_later(page, running, app):
 
     await page.goto(f"{running.url}/#/functions")
     rows = page.get_by_role("table").first.locator("tbody tr")
-    await expect(rows.last).to_contain_text("1 without a worker that fits")
+    await expect(rows.last).to_contain_text("1 without a compatible worker")
     await expect(rows.locator("td:nth-of-type(4)")).to_have_text(["1", "1"])
     await expect(rows.locator("td:nth-of-type(2)")).to_have_text(["1", "1"])
     await page.goto(running.url)
-    await expect(page.get_by_text("1 due, 0 with workers, 1 for later")).to_be_visible()
+    await expect(page.get_by_text("1 due, 0 active, 1 for later")).to_be_visible()
 
 
 async def test_tasks_go_by_their_names(page: "Page", running: Running, app: ritornello.App) -> None:

@@ -48,7 +48,7 @@ async def test_a_question_has_buttons_and_output_is_live(
 
         await (await app.opened()).set_policy("refund", max_active=5)
         await page.goto(f"{running.url}/#/themes/refund")
-        await expect(page.get_by_text("set by hand; the code has 25")).to_be_visible()
+        await expect(page.get_by_text("set manually; the code has 25")).to_be_visible()
         await page.get_by_role("button", name="Undo").click()
         await expect(page.get_by_text("25 from the code")).to_be_visible()
 

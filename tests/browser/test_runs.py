@@ -49,7 +49,7 @@ async def test_a_wrong_message_can_be_replaced(
         await received.get_by_role("button", name="Forget").click()
         await page.get_by_role("dialog").get_by_role("button", name="Forget").click()
         await expect(received).to_be_hidden()
-        await expect(page.locator(".why")).to_have_text("Waits for the message paid.")
+        await expect(page.locator(".why")).to_have_text("Waiting for the message paid.")
 
         await page.get_by_role("button", name="Send paid…").click()
         dialog = page.get_by_role("dialog")
@@ -91,12 +91,12 @@ async def test_rewinding_a_hanging_run_starts_no_other_run_twice(
         await ship.start(key="order-1")
         await page.goto(f"{running.url}/#/themes/ship/keys/order-1")
         await expect(page.get_by_text("pack.start")).to_be_visible()
-        await expect(page.get_by_text("Busy with the step do")).to_be_visible()
+        await expect(page.get_by_text("Running the step do")).to_be_visible()
         await page.locator(".waterfall summary").first.click()
         await page.get_by_role("button", name="Rewind to step 1").click()
         dialog = page.get_by_role("dialog")
         await expect(dialog.get_by_text("Its worker is told to stop")).to_be_visible()
-        await expect(dialog.get_by_text("Done again: do.")).to_be_visible()
+        await expect(dialog.get_by_text("Executed again: do.")).to_be_visible()
         await expect(dialog.get_by_text("None is started twice")).to_be_visible()
         await expect(dialog.get_by_text("If their arguments change")).to_be_visible()
         await dialog.get_by_role("button", name="Rewind").click()
@@ -126,12 +126,12 @@ async def test_a_parent_shows_what_it_waits_for(
         parent = await order.start(key="order-1")
         await page.goto(f"{running.url}/#/themes/order/keys/order-1")
         why = page.locator(".why")
-        await expect(why).to_contain_text("Waits for <run box-1 of pack>, and continues in 1 h")
+        await expect(why).to_contain_text("Waiting for <run box-1 of pack>, and resumes in 1 h")
         call = 'pack("<i>tea</i>", 12345678901234567890) box-1'
         await expect(page.locator(".child .what")).to_have_text(f"{call}waiting")
 
         await pack.send("box-1", "packed")
-        await expect(why).to_have_text("Waits for the message paid or withdrawn.")
+        await expect(why).to_have_text("Waiting for the message paid or withdrawn.")
         await expect(page.get_by_text("ritornello.ended")).to_be_hidden()
         await page.get_by_role("button", name="Send paid or withdrawn…").click()
         dialog = page.get_by_role("dialog")
@@ -145,7 +145,7 @@ async def test_a_parent_shows_what_it_waits_for(
                 f"{call}returned",
                 "pack.result",
                 "Received the message withdrawn",
-                "Waits for the message called",
+                "Waiting for the message called",
             ]
         )
         await page.get_by_role("link", name="box-1").click()

@@ -29,13 +29,13 @@ async def test_the_page_says_that_a_session_waits_for_its_group(
         await caller.new(7, query=f"?key=order-{number}&group=acme&repeat_after=0")
     await caller.post("/v1/acquire?themes=7")
     await page.goto(f"{running.url}/#/themes/7/keys/order-1")
-    await expect(page.get_by_text("It waits for others of its group acme")).to_be_visible()
+    await expect(page.get_by_text("It is waiting for others in its group acme")).to_be_visible()
 
     # A rate limit that is not reached holds nothing back.
     await caller.patch("/v1/themes/8/policy", json={"max_starts_per_minute": 1})
     await caller.new(8, query="?key=free&repeat_after=0")
     await page.goto(f"{running.url}/#/themes/8/keys/free")
-    await expect(page.get_by_text("No worker takes work from")).to_be_visible()
+    await expect(page.get_by_text("No worker is consuming from")).to_be_visible()
 
 
 async def test_the_page_shows_an_error_that_the_function_caught(

@@ -67,7 +67,7 @@ class Console:
 
     def _names(self) -> list[str]:
         words = (one.locator(".what").inner_text().split()[-1] for one in self._lines())
-        return ["sleep" if one == "Sleeps" else one for one in words]
+        return ["sleep" if one == "Sleeping" else one for one in words]
 
     def steps(self, run: Run) -> list[str]:
         self._open_run(run)

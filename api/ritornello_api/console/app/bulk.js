@@ -91,7 +91,7 @@ export function Bulk({ act: { verb, text, done, isDangerous, word, missing }, no
         })}
         ${isAsking && Object.keys(sum.effects ?? {}).some((what) => REPEATS.test(what)) && html`<li>${OTHER_ARGUMENTS}</li>`}
         ${Object.entries(sum.skipped ?? {}).map(([why, times]) => html`<li><b>${number(times)} skipped:</b> ${why}</li>`)}
-        ${Boolean(sum.gaps?.length) && html`<li>This node may lack some ended runs. Those are left out.</li>`}
+        ${Boolean(sum.gaps?.length) && html`<li>This node may lack some ended runs. Those are skipped.</li>`}
       </ul>
     </div>
     ${isAsking && children}
@@ -105,14 +105,14 @@ export function Bulk({ act: { verb, text, done, isDangerous, word, missing }, no
     ${error && html`<${Failure} error=${error} />`}
     ${
       mayBegin &&
-      html`<label><span>Pace</span>
+      html`<label><span>Rate</span>
         <select value=${pace} onChange=${(event) => setPace(Number(event.target.value))}>
           <option value="0">as fast as possible</option>
           ${PACES.map((one) => html`<option value=${one}>${number(one)} per second</option>`)}
         </select>
       </label>`
     }
-    ${step === "changing" && html`<p class="note">If you close this page, it stops.</p>`}
+    ${step === "changing" && html`<p class="note">Closing this page stops the action.</p>`}
     <div class="buttons">
       ${
         step === "changing"

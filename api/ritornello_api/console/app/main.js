@@ -82,7 +82,7 @@ function Lost() {
   const since = useStore(lostSince);
   return html`<div class="lost" role="status">${
     since > 0 &&
-    html`<p>The node has not answered since ${timeOfDay(since)}. This page continues when it is back.</p>`
+    html`<p>The node has not responded since ${timeOfDay(since)}. This page reconnects automatically.</p>`
   }</div>`;
 }
 

@@ -97,7 +97,7 @@ export function Empty({ title, children }) {
 export function NoPage() {
   return html`<${Empty} title="There is no such page">
     <p>No page has the address <code>${location.hash}</code>.</p>
-    <p><a href="#/">Show the first page</a></p>
+    <p><a href="#/">Go to the overview</a></p>
   <//>`;
 }
 

@@ -9,7 +9,7 @@ const STARTS = /\.start(_many)?$/;
 const ASKS = /\.(get|result|value)$|^(as_completed|app\.results)$/;
 
 export const OTHER_ARGUMENTS =
-  "If their arguments change, as by a new app.uuid(), steps get another key, and starts and messages are repeated.";
+  "If their arguments change, for example with a new app.uuid(), steps get a different key, and starts and messages are repeated.";
 
 /** @param {Api.Step[]} dropped */
 export function consequences(dropped) {
@@ -21,13 +21,13 @@ export function consequences(dropped) {
   const missed = waits.filter((one) => one.message === undefined);
   const sleeps = dropped.filter((one) => one.kind === "sleep").length;
   return [
-    repeated.length && `Done again: ${namesOf(repeated)}. Their effects must be safe to repeat.`,
+    repeated.length && `Executed again: ${namesOf(repeated)}. Their side effects must be idempotent.`,
     starts.length &&
       "Runs that it has started continue. None is started twice while its result is kept.",
     steps.length && OTHER_ARGUMENTS,
     received.length && `Received again: ${namesOf(received)}.`,
     missed.length && `Awaited again: ${namesOf(missed)}.`,
-    sleeps && `${sleeps === 1 ? "A sleep begins" : `${number(sleeps)} sleeps begin`} anew.`,
+    sleeps && `${sleeps === 1 ? "A sleep restarts" : `${number(sleeps)} sleeps restart`}.`,
   ].filter(Boolean);
 }
 

@@ -1,37 +1,37 @@
 // Texts for phases and causes, and formats for numbers and lists.
 
 export const PHASES = {
-  ready: "due, and waits for a worker",
-  active: "a worker is working on it",
-  stored: "waits for its time, or for a message",
-  parked: "set aside until somebody unparks it",
+  ready: "due, and waiting for a worker",
+  active: "leased to a worker",
+  stored: "scheduled for later, or waiting for a message",
+  parked: "dead-lettered until it is unparked",
   done: "finished, and its result is kept",
 };
 
 export const OPEN_PHASES = {
   planned: "has not started yet",
-  ready: "waits for a worker",
-  running: "a worker is busy with it",
-  sleeping: "continues at a set time",
-  waiting: "waits for a message or for other runs",
+  ready: "waiting for a worker",
+  running: "running on a worker",
+  sleeping: "suspended until a set time",
+  waiting: "waiting for a message or for other runs",
   failing: "has failed, and will be retried",
-  parked: "has stopped until somebody unparks it",
+  parked: "dead-lettered until it is unparked",
 };
 
 export const ENDED_PHASES = {
   returned: "has a result",
   failed: "a scheduled run that has given up",
   cancelled: "was cancelled or removed",
-  restarted: "has gone on with new arguments",
-  skipped: "a scheduled run that was left out",
-  unknown: "its worker did not say how it has ended",
+  restarted: "continued with new arguments",
+  skipped: "a scheduled run that was skipped",
+  unknown: "its worker did not report its outcome",
 };
 
 export const RUN_PHASES = { ...OPEN_PHASES, ...ENDED_PHASES };
 
 export const CAUSES = {
   failed: "Failed",
-  requested: "Stored for later",
+  requested: "Rescheduled",
   disconnected: "Its worker was lost",
   shutdown: "Its worker shut down",
   stale: "Its worker stopped responding",
@@ -105,10 +105,10 @@ export function waitsForMessage(session) {
 // would suggest failures.
 /** @param {Api.SessionView[]} sessions */
 export const attemptsTitle = (sessions) =>
-  sessions.some(({ history }) => history.some(({ cause }) => cause === "requested")) ? "Turns" : "Attempts";
+  sessions.some(({ history }) => history.some(({ cause }) => cause === "requested")) ? "Deliveries" : "Attempts";
 
-export const EMPTY_TURN =
-  "A session that waits for a message gets a turn without messages. Its handler may take that for a timeout, and remove the session.";
+export const EMPTY_DELIVERY =
+  "A session waiting for a message is delivered without messages. Its handler may mistake that for a timeout, and remove the session.";
 
 // The reason of a history entry.
 /** @param {Api.CauseView | undefined} cause */

@@ -95,7 +95,7 @@ function Delete({ run, reload }) {
 function Erase({ run, reload }) {
   return html`<${Confirm} kind="danger" verb="Erase" done="Erased" after=${reload}
     question=${`Erase ${nameOf(run)}?`}
-    text="This erases the run with all its rounds and descendants, also from the files of the nodes. Open runs end at once, without undo steps. It cannot be undone."
+    text="This erases the run with all its rounds and descendants, including from the nodes' files. Open runs end immediately, without undo steps. It cannot be undone."
     act=${() => change("POST", path`v1/runs/${run.id}/erase`)}>Erase the run…<//>`;
 }
 
@@ -121,13 +121,13 @@ function Cancel({ run, close, after }) {
       !declared
         ? `No worker has declared ${run.function}, so the cluster does not know whether it undoes its steps.`
         : undoes
-          ? "The function is told, and undoes its steps before it ends."
-          : "The run ends at once. What its steps have done stays."
-    }${isSchedule && " The schedule comes back when a worker that has it starts, as in the next deployment. To keep it off, pause the function instead."}</p>`}<//>
+          ? "The function is notified, and undoes its steps before it ends."
+          : "The run ends immediately. Its completed steps are not undone."
+    }${isSchedule && " The schedule is restored when a worker that declares it starts, as in the next deployment. To keep it off, pause the function instead."}</p>`}<//>
     <div class="buttons">
       <button type="button" onClick=${close}>Keep it</button>
       ${live.value && button({}, "Cancel the run")}
-      ${live.value === null && [button({ undo: true }, "Let it undo"), button({ force: true }, "End it at once")]}
+      ${live.value === null && [button({ undo: true }, "Run undo steps"), button({ force: true }, "End immediately")]}
     </div>
   <//>`;
 }
@@ -137,7 +137,7 @@ export function Rewind({ run, reload, to }) {
   const place = to ? `step ${to}` : "the start";
   return html`<${Repair} run=${run} reload=${reload} action="rewind" fields=${{ to }}
     question=${`Rewind to ${place}?`} verb="Rewind" done=${`Rewound to ${place}`}
-    text=${`The run forgets everything after ${place}, and continues from there at once.`}
+    text=${`The run forgets everything after ${place}, and resumes from there immediately.`}
     dropped=${() => readSteps(run, to)}>Rewind to ${place}…<//>`;
 }
 

@@ -32,7 +32,7 @@ export function EndedSession({ run: session, reload }) {
   const rows = [
     ["Id", html`<span class="mono">${id}</span>`],
     ["Created", html`<${Time} ms=${session.created_ms} />`],
-    ["Took", tookOf(session)],
+    ["Duration", tookOf(session)],
     ["Group", session.group],
     ["Last error", session.error],
   ];
@@ -59,7 +59,7 @@ export function EndedSession({ run: session, reload }) {
           text="This deletes the session from the history, on all nodes. It cannot be undone."
           act=${() => change("DELETE", path`v1/runs/${id}`)}>Delete…<//>
         <${Confirm} kind="danger" question=${`Erase ${title}?`} verb="Erase" done="Erased" after=${reload}
-          text="This erases the session with its descendants, also from the files of the nodes. It cannot be undone."
+          text="This erases the session with its descendants, including from the nodes' files. It cannot be undone."
           act=${() => change("POST", path`v1/runs/${id}/erase`)}>Erase…<//>
       <//>`
     }`;

@@ -15,7 +15,7 @@ const RETRY_MS = 1000;
 
 const KINDS = {
   created: "created",
-  acquired: "taken by a worker",
+  acquired: "acquired by a worker",
   appended: "progress saved",
   replaced: "data replaced",
   stored: "stored for later",
@@ -23,7 +23,7 @@ const KINDS = {
   parked: "parked",
   done: "done",
   removed: "removed",
-  message: "got a message",
+  message: "received a message",
   published: "published a value",
   policy_changed: "policy changed",
 };
@@ -47,7 +47,7 @@ export default function Events() {
         <${Field} value=${query.theme} placeholder="all"
           onChange=${(event) => change("theme", event.target.value)} />
       </label>
-      <label><span>What</span>
+      <label><span>Event</span>
         <select onChange=${(event) => change("kind", event.target.value)}>
           <option value="">everything</option>
           ${Object.entries(KINDS).map(
@@ -61,7 +61,7 @@ export default function Events() {
     ${
       events.length
         ? html`<div class="scroll"><table class="events">
-          <thead><tr><th>Time</th><th class="wide">Theme</th><th>Session</th><th>What</th></tr></thead>
+          <thead><tr><th>Time</th><th class="wide">Theme</th><th>Session</th><th>Event</th></tr></thead>
           <tbody>${events.map((one) => html`<${Row} key=${one.place} one=${one} />`)}</tbody>
         </table></div>`
         : !error &&

@@ -21,7 +21,7 @@ const ROUNDS = 30;
 const BUCKETS = { "1h": 12, "1d": 48, "7d": 56, "30d": 60 };
 const HISTORIES = {
   off: "none",
-  minimal: "summaries without the texts of errors",
+  minimal: "summaries without error messages",
   summary: "summaries only",
   keep: "details for as long as results",
   full: "details for as long as summaries",
@@ -167,7 +167,7 @@ function Plots({ value: { buckets, bucket_ms } }) {
         line("all", "runs", "line-1", runs),
         line("ended after a failure", "failed", "line-4", sum((one) => one.failed)),
       ]} />
-    <${Plot} title="From start to end, with waits" times=${times} show=${duration} barS=${bucket_ms / 1000} lines=${[
+    <${Plot} title="Run duration, including waits" times=${times} show=${duration} barS=${bucket_ms / 1000} lines=${[
       line("longest", "max_ms", "line-3", Math.max(0, ...buckets.map((one) => one.max_ms ?? 0))),
       line("mean", "mean_ms", "line-1", sum((one) => (one.mean_ms ?? 0) * one.runs) / (runs || 1)),
     ]} />`;
@@ -189,8 +189,8 @@ function Declaration({ of: { name, declaration, declarations = [], history, task
       ${!tasks && html`<pre>${signature(name, declaration)}</pre>`}
       <${Facts} kind="policy" rows=${[
         ["Failures until parked", tasks ? "set by each task" : attempts ? number(attempts) : "no limit"],
-        ["When cancelled", undo ? "undoes its steps" : "ends at once"],
-        ["Results are kept for", duration(keep_ms)],
+        ["When cancelled", undo ? "undoes its steps" : "ends immediately"],
+        ["Result retention", duration(keep_ms)],
         ["History", HISTORIES[history] ?? history],
       ]} />
       ${

@@ -30,9 +30,9 @@ export function Doing({ run }) {
   const since = run.step_ms && ` for ${duration(Math.max(now() - run.step_ms, 0))}`;
   const says = {
     planned: () => html`Starts${due}`,
-    ready: () => (run.held_back ? "Held back" : "Waits for a worker"),
-    running: () => (run.step ? html`Busy with the step <b>${run.step}</b>${since}` : "A worker is busy with it"),
-    sleeping: () => html`Sleeps, and continues${due}`,
+    ready: () => (run.held_back ? "Held back" : "Waiting for a worker"),
+    running: () => (run.step ? html`Running the step <b>${run.step}</b>${since}` : "Running on a worker"),
+    sleeping: () => html`Sleeping, and resumes${due}`,
     waiting: () => html`<${Waits} run=${run} />`,
     failing: () => html`Retries${due},${after}`,
     parked: () => `Parked${after}`,
@@ -54,8 +54,8 @@ function Waits({ run }) {
     run.awaits && html`for <b>${run.awaits}</b>`,
     run.waits_at && html`at <b>${run.waits_at}</b>`,
   ].filter(Boolean);
-  return html`Waits ${parts.length ? parts.map((one, at) => [at > 0 && " and ", one]) : "for another run"}${
-    run.due_ms && html`, and continues <${Time} ms=${run.due_ms} /> at the latest`
+  return html`Waiting ${parts.length ? parts.map((one, at) => [at > 0 && " and ", one]) : "for another run"}${
+    run.due_ms && html`, and resumes <${Time} ms=${run.due_ms} /> at the latest`
   }`;
 }
 
@@ -69,7 +69,7 @@ export function RunTable({ runs }) {
           <th class="name">Run</th>
           <th class="state">Phase</th>
           <th class="wide">Status</th>
-          ${areEnded && html`<th class="took right wide">Took</th>`}
+          ${areEnded && html`<th class="took right wide">Duration</th>`}
           <th class="when right wide">${areEnded ? "Ended" : "Changed"}</th>
         </tr>
       </thead>

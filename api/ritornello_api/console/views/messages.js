@@ -12,8 +12,8 @@ export function Messages({ messages, isFailing }) {
     <h2>Messages</h2>
     ${
       isFailing &&
-      html`<p class="note">Each retry gets these messages again. If one of them causes the failure, let the
-        ${" "}handler catch its error inside the loop: see “Skip a bad message” in the manual.</p>`
+      html`<p class="note">These messages are redelivered on each retry. If one of them causes the failure, let the
+        ${" "}handler catch its error inside the loop: see “Dead-letter a bad message” in the manual.</p>`
     }
     <ol class="steps">
       ${messages.map(
@@ -38,7 +38,7 @@ export function Send({ to, awaited = "", isRun = true, send, close }) {
   const mistake = mistakeIn(text);
   const isWarned = mistake && warned === text;
   return html`<${Dialog} title=${`Send a message to ${to}`} close=${close}>
-    <p class="note">If it waits for a message${isRun && " with this name"}, it continues at once.</p>
+    <p class="note">If it is waiting for a message${isRun && " with this name"}, it resumes immediately.</p>
     <label>Name <input autofocus=${!awaited} value=${name} placeholder="paid"
       onInput=${(event) => setName(event.target.value)} /></label>
     <label>Content

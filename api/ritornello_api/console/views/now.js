@@ -96,7 +96,7 @@ function openWork(themes, rows) {
   const others = open(themes) - runs;
   if (!runs && !others) return ", no open work";
   const kinds = [runs && count(runs, "open run"), others && count(others, runs ? "other session" : "open session")];
-  const phases = Object.entries({ ready: "due", active: "with workers", stored: "for later", parked: "parked" });
+  const phases = Object.entries({ ready: "due", active: "active", stored: "for later", parked: "parked" });
   const counts = withHandedBack(Object.fromEntries(phases.map(([phase]) => [phase, sum(themes, phase)])), rows);
   const parts = phases.map(([phase, words]) => `${number(counts[phase])} ${words}`);
   return `, ${listed(kinds.filter(Boolean))}: ${parts.join(", ")}`;
@@ -136,8 +136,8 @@ const olderRelease = ({ node }) => ({
   code: "",
   level: "warn",
   node,
-  text: `${node} has an earlier release, which sends no warnings`,
-  help: "Open the console of a node that is upgraded.",
+  text: `${node} runs an earlier release, which sends no warnings`,
+  help: "Open the console of an upgraded node.",
   since_ms: Date.now(),
 });
 
@@ -237,12 +237,12 @@ function Plots({ value, theme, task, isFunction }) {
       { name: "running", values: series.active, colour: "line-2" },
       { name: "parked", values: series.parked_now, colour: "line-3", isFilled: true },
     ]} />`}
-    <${Plot} title="Mean attempt" times=${times} show=${duration} lines=${[
+    <${Plot} title="Mean time per attempt" times=${times} show=${duration} lines=${[
       { name: "in the queue", ...mean(series.waited_ms, series.begun_attempts), colour: "line-1" },
       { name: "working", ...mean(series.worked_ms, series.ended_attempts), colour: "line-2" },
     ]} />`;
   const ofSessions = () => html`
-    <${Plot} title="Work" times=${times} show=${perSecond} lines=${[
+    <${Plot} title="Throughput" times=${times} show=${perSecond} lines=${[
       { name: "new", values: rate("created"), colour: "line-1" },
       {
         name: "finished",
@@ -255,23 +255,23 @@ function Plots({ value, theme, task, isFunction }) {
       { name: "failed", values: rate("failed"), colour: "line-3", isFilled: true },
       { name: "parked", values: rate("parked"), colour: "line-4" },
     ]} />
-    <${Plot} title="Waiting" times=${times} show=${whole} isWhole lines=${[
+    <${Plot} title="Backlog" times=${times} show=${whole} isWhole lines=${[
       { name: "due", values: series.ready, colour: "line-1", isFilled: true },
-      { name: "with workers", values: series.active, colour: "line-2" },
+      { name: "active", values: series.active, colour: "line-2" },
     ]} />`;
   return html`${isFunction ? ofFunctions() : ofSessions()}
     ${
       !theme &&
-      html`<${Plot} title="Response time" times=${times} show=${duration} lines=${[
+      html`<${Plot} title="Latency" times=${times} show=${duration} lines=${[
         { name: "median", values: series.p50_ms, colour: "line-1", spansGaps: true },
-        { name: "slowest 1%", values: series.p99_ms, colour: "line-4", spansGaps: true },
+        { name: "p99", values: series.p99_ms, colour: "line-4", spansGaps: true },
       ]} />`
     }`;
 }
 
 /** @param {Api.ListedMember} member */
 function roleOf(member) {
-  if (!member.connected) return "no answer";
+  if (!member.connected) return "unreachable";
   if (member.standby) return "standby";
   if (member.role === "learner") return "catching up";
   return member.leader ? "leader" : "follower";
@@ -282,10 +282,10 @@ function Members({ members, cluster }) {
   const has = (name) => members.some((one) => one[name] !== undefined && one[name] !== null);
   const columns = /** @type {[string, keyof Api.ListedMember, (one: any) => any][]} */ ([
     ["Version", "version", (one) => one.version],
-    ["Behind", "lag", (one) => (one.lag ? number(one.lag) : "–")],
+    ["Lag", "lag", (one) => (one.lag ? number(one.lag) : "–")],
     ["Disk free", "disk_free_bytes", (one) => bytes(one.disk_free_bytes)],
     ["Data", "state_bytes", (one) => bytes(one.state_bytes)],
-    ["Clock off by", "clock_off_ms", (one) => duration(Math.abs(one.clock_off_ms))],
+    ["Clock skew", "clock_off_ms", (one) => duration(Math.abs(one.clock_off_ms))],
     ["Started", "started_ms", (one) => html`<${Time} ms=${one.started_ms} />`],
   ]).filter(([, name]) => has(name));
   return html`<section>
@@ -305,8 +305,8 @@ function Members({ members, cluster }) {
             (one) => html`<tr key=${one.id}>
               <th scope="row">
                 <${Mark} level=${one.connected ? "ok" : "bad"}
-                  label=${one.connected ? "Connected" : "No answer"} />
-                ${one.id}${one.id === cluster.node && html` <span class="note">this one</span>`}
+                  label=${one.connected ? "Connected" : "Unreachable"} />
+                ${one.id}${one.id === cluster.node && html` <span class="note">this node</span>`}
               </th>
               <td data-title="Role">${roleOf(one)}</td>
               ${columns.map(

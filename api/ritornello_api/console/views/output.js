@@ -56,7 +56,7 @@ function useOutput(id, isParked) {
     const hear = (frame) => {
       mine.place = frame.id ?? mine.place;
       mine.text = added(mine.text, frame);
-      if (mine.text.length > 2 * KEPT) mine.text = `[earlier output is cut]\n${mine.text.slice(-KEPT)}`;
+      if (mine.text.length > 2 * KEPT) mine.text = `[earlier output truncated]\n${mine.text.slice(-KEPT)}`;
       hasEnded ||= frame.event === "ended";
     };
     const listen = async () => {

@@ -9,27 +9,27 @@ import { count, number } from "../app/words.js";
 
 // Titles of the fields. A field without a title is shown with its name and the server's description.
 const TITLES = {
-  repeat_ms: "Pause after a failure",
-  backoff: "Further pauses",
-  repeat_cap_ms: "Longest pause",
-  jitter_permille: "Vary pauses by",
+  repeat_ms: "Retry delay",
+  backoff: "Backoff",
+  repeat_cap_ms: "Maximum delay",
+  jitter_permille: "Jitter",
   max_attempts: "Failures until parked",
-  lease_ms: "Worker lost without heartbeat for",
-  progress_ms: "Worker stuck without progress for",
-  max_active: "Active sessions at a time",
-  max_sessions: "Sessions in total",
-  max_active_per_group: "Active sessions per group",
+  lease_ms: "Lease (visibility timeout)",
+  progress_ms: "Progress timeout",
+  max_active: "Concurrency limit",
+  max_sessions: "Maximum sessions",
+  max_active_per_group: "Concurrency per group",
   max_starts_per_minute: "Starts per minute",
-  in_order: "Each group in order (0 or 1)",
-  take_turns: "Groups take turns (0 or 1)",
+  in_order: "FIFO per group (0 or 1)",
+  take_turns: "Fair scheduling (0 or 1)",
   keep_parked_ms: "Remove parked sessions after",
   history: "History of ended sessions",
 };
-const CHOICES = { fixed: "stay the same", exponential: "double each time" };
+const CHOICES = { fixed: "fixed delay", exponential: "exponential (doubling)" };
 const ORDER = Object.keys(TITLES);
 const NONE = "no limit"; // shown for the value 0
 const SHOWN = 6; // number of attempts in the preview
-const STEADY = 50; // after so many failures, pauses no longer grow
+const STEADY = 50; // after so many failures, delays no longer grow
 
 // How to show, edit and parse a field, which depends on the unit or prefix in its name.
 function kindOf(name) {
@@ -73,7 +73,7 @@ function source(theme, name, inCode, isManual, reload) {
   if (inCode === undefined) return null;
   if (!isManual) return html`<small>from the code</small>`;
   const reset = () => change("DELETE", path`v1/themes/${theme}/policy/${name}`);
-  return html`<small>set by hand; the code has ${kindOf(name).show(inCode)}</small>
+  return html`<small>set manually; the code has ${kindOf(name).show(inCode)}</small>
     ${may("admin") && html`<${Act} act=${reset} done="Policy saved" after=${reload}>Undo<//>`}`;
 }
 
@@ -204,7 +204,7 @@ function Preview({ policy, attempts }) {
       attempts === undefined &&
       !hasNoFunctions.value &&
       html`<p class="note">A durable function also has a limit in its code, <code>attempts</code>.
-        ${" "}The lower limit counts.</p>`
+        ${" "}The lower limit applies.</p>`
     }
   </div>`;
 }

@@ -16,7 +16,7 @@ export function Queue({ theme, group, heldBack }) {
   if (!value) return null;
   const link = html`<a href=${href(["themes", theme])}>${theme}</a>`;
   const { policy } = value;
-  if (heldBack === "paused") return html`No worker gets it, because ${link} is paused.`;
+  if (heldBack === "paused") return html`It is not delivered, because ${link} is paused.`;
   if (heldBack === "max_active") return html`${link} is held back. Its policy allows ${policy.max_active} active at a time.`;
   if (heldBack === "max_starts_per_minute") {
     return html`${link} is held back. Its policy allows ${count(policy.max_starts_per_minute, "start")} per minute.`;
@@ -24,17 +24,17 @@ export function Queue({ theme, group, heldBack }) {
   if (heldBack === "group") {
     const most = policy.max_active_per_group;
     if (policy.in_order) {
-      return html`It waits for earlier ones of its group <b>${group}</b>: the policy of
-        ${" "}${link} lets them go one at a time.`;
+      return html`It is waiting for earlier work in its group <b>${group}</b>: the policy of
+        ${" "}${link} is FIFO per group.`;
     }
-    if (!most) return html`Its group <b>${group}</b> is paused, until the one that has paused it is due.`;
-    return html`It waits for others of its group <b>${group}</b>: they have paused the group, or
+    if (!most) return html`Its group <b>${group}</b> is paused, until the session that paused it is due.`;
+    return html`It is waiting for others in its group <b>${group}</b>: they have paused the group, or
       ${" "}reached the limit of ${link}, which allows ${most} active at a time in each group.`;
   }
   if (value.active || workers) {
     const busy = value.is_function ? href(["runs"], { phase: "running" }) : href(["sessions"], { phase: "active" });
-    return html`Its queue has a length of ${number(value.ready)}.
+    return html`Its queue length is ${number(value.ready)}.
       ${" "}<a href=${busy}>Show what keeps the workers busy</a>`;
   }
-  return html`No worker takes work from ${link}. Are its workers running?`;
+  return html`No worker is consuming from ${link}. Are its workers running?`;
 }

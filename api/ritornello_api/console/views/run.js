@@ -121,7 +121,7 @@ function Details({ run }) {
       run.planned_ms
         ? ["Planned for", html`<${Time} ms=${run.planned_ms} />`]
         : ["Created", html`<${Time} ms=${run.created_ms} />`],
-      ["Took", tookOf(run)],
+      ["Duration", tookOf(run)],
       ["Worker", run.worker],
       ["Cancelled by", run.cancelled_by],
       ["Unknown records", run.unknown_records && `${number(run.unknown_records)}, so it cannot be repaired here`],

@@ -69,7 +69,7 @@ function All({ query }) {
     }
     ${
       query.search &&
-      html`<p class="note">Arguments, and the keys and groups of ended runs, are found only as a whole.
+      html`<p class="note">Arguments, and the keys and groups of ended runs, must match in full.
         ${" "}<a href=${href(["sessions"], { key_part: query.search })}>Search all stored data</a></p>`
     }`;
 }

@@ -18,10 +18,10 @@ const MISSING = "the run has ended, or no longer passes the filter";
 const ACTS = {
   unpark: { verb: "Unpark", done: "unparked", missing: MISSING, text: "They continue where they stopped. If the cause is not fixed, they fail again." },
   bring_forward: { verb: "Bring forward", done: "brought forward", missing: MISSING, text: "They continue now instead of later." },
-  rewind: { verb: "Rewind", done: "rewound", missing: MISSING, text: "They forget that step and all later ones, and continue at once.", isDangerous: true },
-  cancel: { verb: "Cancel", done: "cancelled", missing: MISSING, text: "A function with undo steps does them first. Cancelled runs cannot be resumed.", isDangerous: true },
+  rewind: { verb: "Rewind", done: "rewound", missing: MISSING, text: "They forget that step and all later ones, and resume immediately.", isDangerous: true },
+  cancel: { verb: "Cancel", done: "cancelled", missing: MISSING, text: "A function with undo steps runs them first. Cancelled runs cannot be resumed.", isDangerous: true },
   start_again: { verb: "Start again", done: "started again", text: "Each gets a new run with the same arguments." },
-  erase: { verb: "Erase", done: "erased", text: "They are erased with all their descendants, also from the files of the nodes. It cannot be undone.", isDangerous: true, word: "erase" },
+  erase: { verb: "Erase", done: "erased", text: "They are erased with all their descendants, including from the nodes' files. It cannot be undone.", isDangerous: true, word: "erase" },
 };
 
 // The total and the counts by cause. Without `query`, nothing is counted.
@@ -98,7 +98,7 @@ const useExample = (id) => useLive(async () => (id ? (await findRun(path`v1/runs
 // A search for `customer-7` also finds `customer-70`, so it must not choose the runs to change.
 function Exactly({ query: { search, ...query } }) {
   const link = (name) => html`<a href=${href(["runs"], { ...query, [name]: search })}>${name}</a>`;
-  return html`<p class="note">To change runs together, choose exactly this ${link("key")} or ${link("group")}.</p>`;
+  return html`<p class="note">For bulk actions, choose exactly this ${link("key")} or ${link("group")}.</p>`;
 }
 
 // A button for each of the `offered` actions that has runs to change.
@@ -136,7 +136,7 @@ function Actions({ query, counted: { total, counts, is_complete }, offered, afte
 function WhichStep({ choose, close }) {
   const [step, setStep] = useState("");
   return html`<${Dialog} title="Rewind to before which step?" close=${close}>
-    <label><span>Name of the step</span>
+    <label><span>Step name</span>
       <input autofocus spellcheck="false" onInput=${(event) => setStep(event.target.value.trim())} />
     </label>
     <div class="buttons">

@@ -11,7 +11,7 @@ import { useStore } from "../app/store.js";
 import { durationAdvice, exact, now, parseDuration } from "../app/time.js";
 import {
   CAUSES,
-  EMPTY_TURN,
+  EMPTY_DELIVERY,
   TROUBLE,
   attemptsTitle,
   bytes,
@@ -29,7 +29,7 @@ import { Output } from "./output.js";
 import { Queue } from "./queue.js";
 import { Run, pauseFor } from "./run.js";
 
-const TAKEN = "This takes the session from its worker, whose code may go on, but can save nothing more.";
+const TAKEN = "This takes the session from its worker, whose code may keep running, but can no longer save progress.";
 
 // A change of an active session needs its holder's epoch.
 /** @param {Api.SessionView} session */
@@ -125,7 +125,7 @@ function Found({ session, isRun, reload }) {
 /** @param {{ session: Api.SessionView, isRun: boolean, reload: () => void }} props */
 function Remove({ session, isRun, reload }) {
   const name = titleOf(session);
-  const undo = " The run skips its undo steps. To let it undo, choose Show the run, and cancel it.";
+  const undo = " The run skips its undo steps. To run them, choose Show the run, and cancel it.";
   const query = { epoch: heldEpoch(session) };
   return html`<${Final}>
     <${Confirm} kind="danger" question=${`Remove ${name}?`} verb="Remove"
@@ -161,8 +161,8 @@ function Why({ session }) {
       heldBack=${session.held_back} />`,
     stored: () =>
       waitsForMessage(session)
-        ? "Waits for a message."
-        : html`${times ? "Is retried" : "Due"} ${due}${times ? `, after ${count(times, "failure")}` : ""}.`,
+        ? "Waiting for a message."
+        : html`${times ? "Retries" : "Due"} ${due}${times ? `, after ${count(times, "failure")}` : ""}.`,
     active: () => html`${session.worker ? html`The worker <b>${session.worker}</b>` : "A worker"} is working on it. The last progress was <${Time}
         ms=${session.updated_ms} />. If the worker
       stops responding, another one gets it <${Time} ms=${session.deadline_ms} />.`,
@@ -215,7 +215,7 @@ function Actions({ session, isRun, reload }) {
       phase === "active" &&
       html`<${Confirm}
       question=${`Take ${name} from its worker?`} verb="Take it"
-      text="Another worker gets it at once, and continues from the saved progress. Do this if its worker hangs."
+      text="Another worker gets it immediately, and continues from the saved progress. Do this if its worker hangs."
       act=${() =>
         change("POST", path`v1/sessions/${id}/store`, {
           json: { epoch: session.epoch, repeat_after: 0, reason: "taken from its worker by hand" },
@@ -256,7 +256,7 @@ function BringForward({ session, reload }) {
   };
   if (lastCause(session)?.cause !== "requested") return html`<${Act} kind="primary" ...${action}>Bring forward<//>`;
   return html`<${Confirm} kind="" question=${`Bring ${name} forward?`} verb="Bring forward" ...${action}
-    text=${html`<p class="warning">${EMPTY_TURN}</p>`}>Bring forward…<//>`;
+    text=${html`<p class="warning">${EMPTY_DELIVERY}</p>`}>Bring forward…<//>`;
 }
 
 /** @param {{ session: Api.SessionView, close: () => void }} props */

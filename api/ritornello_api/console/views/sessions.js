@@ -8,7 +8,7 @@ import { Command, Empty, Failure, Field, Final, Key, Loaded, NoPage, Phase, Time
 import { href, refine, route } from "../app/routing.js";
 import { readRuns } from "../app/runs.js";
 import { useStore } from "../app/store.js";
-import { EMPTY_TURN, PHASES, attemptsTitle, isOfBroker, lastCause, reasonOf, themeOf, titleOf } from "../app/words.js";
+import { EMPTY_DELIVERY, PHASES, attemptsTitle, isOfBroker, lastCause, reasonOf, themeOf, titleOf } from "../app/words.js";
 import { ListedCall, mayBeTask } from "./celery.js";
 import { RunTable, WithArgument } from "./lists.js";
 import { Session } from "./session.js";
@@ -129,7 +129,7 @@ function ChangeAll({ act, query, close }) {
     return { count, skipped, cursor: from + size < counted.length && from + size };
   }
   return html`<${Bulk} act=${act} noun="session" page=${page} close=${close}>
-    ${act === ACTS.now && html`<p class="warning">${EMPTY_TURN}</p>`}
+    ${act === ACTS.now && html`<p class="warning">${EMPTY_DELIVERY}</p>`}
     ${act === ACTS.remove && query.phase !== "done" && html`<${NoUndo} query=${query} />`}
   <//>`;
 }
@@ -152,7 +152,7 @@ async function changeTogether(operations) {
 function NoUndo({ query: { theme, phase, key_prefix, group, reason, older_than } }) {
   if (key_prefix) return html`<p class="warning">Runs of functions among them skip their undo steps.</p>`;
   const runs = { function: theme, phase: phase !== "stored" && phase, group, reason, older_than, ended: "false" };
-  return html`<p class="warning">Runs of functions among them skip their undo steps. To let them undo,
+  return html`<p class="warning">Runs of functions among them skip their undo steps. To run those steps,
     ${" "}<a href=${href(["runs"], runs)}>cancel them under Runs</a>.</p>`;
 }
 

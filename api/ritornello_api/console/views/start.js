@@ -79,7 +79,7 @@ export function Start({ name, declaration, close }) {
       (one) => html`<${Parameter} key=${one.name} one=${one} ...${formOf(one, schema)}
         mistake=${mistakes.get(one.name)} set=${(text) => setTexts(new Map(texts).set(one.name, text))} />`,
     )}
-    <div class="filters">${option("key", "Key of the run")}${option("group", "Group of the run")}</div>
+    <div class="filters">${option("key", "Run key")}${option("group", "Run group")}</div>
     <pre class="box call" aria-label="Call">${callText(name, call, written)}</pre>
     <div class="buttons">
       <button type="button" onClick=${close}>Cancel</button>

@@ -26,7 +26,7 @@ export function State({ of: { declaration, paused, worker_count, schedule } }) {
   return html`${declaration.sealed && html`<span class="phase">sealed</span> `}${
     paused && html`<${Phase} name="paused" /> `
   }${!worker_count && html`<span class="phase idle">no worker</span> `}${
-    schedule?.failing && html`<span class="phase failed">schedule fails</span>`
+    schedule?.failing && html`<span class="phase failed">schedule failing</span>`
   }`;
 }
 
@@ -101,7 +101,7 @@ function Tasks({ queue, seen, value }) {
       <th scope="row">
         <a href=${href(["runs"], query)}>${task.split(/(?<=\.)/).map((part) => html`${part}<wbr />`)}</a>
         ${failing > 0 && html` <span class="phase failing">${number(failing)} failing</span>`}
-        ${handedBack > 0 && html` <span class="phase idle">${number(handedBack)} without a worker that fits</span>`}
+        ${handedBack > 0 && html` <span class="phase idle">${number(handedBack)} without a compatible worker</span>`}
       </th>
       <${Counts} query=${query} counts=${value && withHandedBack({ parked, ready, active, stored: all - parked - ready - active }, own)} />
       <td class="wide" colspan="2"></td>

@@ -25,7 +25,7 @@ export function State({ theme }) {
   const mayWait = active || policy.max_starts_per_minute;
   if (!oldest_due_ms || mayWait || now() - oldest_due_ms <= IDLE_MS) return null;
   return html`<span class="phase idle"
-    title="Sessions have been due for a minute, and no worker takes them">no worker</span>`;
+    title="Sessions have been due for a minute, and no worker has acquired them">no worker</span>`;
 }
 
 export function Theme({ name }) {
@@ -55,7 +55,7 @@ function Found({ name, theme, reload }) {
       ${
         theme.oldest_due_ms &&
         now() - theme.oldest_due_ms > WAITS_MS &&
-        html`<p class="note">The oldest session that waits for a worker was due
+        html`<p class="note">The oldest session waiting for a worker was due
           ${" "}<${Time} ms=${theme.oldest_due_ms} />.</p>`
       }
       <ul class="counts">

@@ -40,7 +40,7 @@ function All({ sort }) {
   return html`<section>
     <div class="bar">
       <h1>Themes</h1>
-      <${Choice} label="First" chosen=${sort} choose=${(one) => refine(["themes"], { sort: one })}
+      <${Choice} label="Sort by" chosen=${sort} choose=${(one) => refine(["themes"], { sort: one })}
         choices=${[
           ["parked", "Most parked"],
           ["waiting", "Most waiting"],
@@ -59,7 +59,7 @@ function All({ sort }) {
               disabled=${limit.current >= 1000}>Show more</button></p>`
           }`
         : html`<${Empty} title="There are no themes yet">
-            <p>A theme is a kind of work. It appears with its first session:</p>
+            <p>A theme is a queue of sessions. It appears with its first session:</p>
             <${Command} text="ritornello new ship --key order-1 --data 'ship it'" />
           <//>`}<//>
   </section>`;
@@ -72,7 +72,7 @@ const COLUMNS = [
   ["Parked", "parked", whole, true],
   ["Due", "ready", whole, true],
   ["Oldest due", "oldest_due_ms", (ms) => ms && html`<${Time} ms=${ms} />`, true],
-  ["With workers", "active", whole, false],
+  ["Active", "active", whole, false],
   ["For later", "stored", whole, false],
   ["Ended / min", "ended_last_minute", whole, false],
   ["Failed / min", "failed_last_minute", whole, false],

@@ -75,7 +75,7 @@ function Pages({ run, reload }) {
     </div>`
   }
     <${Loaded} live=${live}>${(page) => html`<${Lines} run=${run} reload=${reload} ...${page}
-      empty=${hasEnded(run) ? "It had no steps." : "No step is done yet."} />`}<//>`;
+      empty=${hasEnded(run) ? "It had no steps." : "No step has completed yet."} />`}<//>`;
 }
 
 /** @param {Props & { text: string, only: string }} props */
@@ -197,13 +197,13 @@ function titleOfStep({ kind, name, label, is_over, error, message, question }) {
     if (question) return html`Asked <span class="note">${question.text}</span>`;
     return html`<b>${name}</b>${label && ` ${label}`}`;
   }
-  if (kind === "sleep") return is_over ? "Slept" : "Sleeps";
+  if (kind === "sleep") return is_over ? "Slept" : "Sleeping";
   if (kind === "patch") return html`Uses the new code <b>${name}</b>`;
   if (kind !== "message") return "Unknown entry, from a newer release";
   if (question?.by) return html`<b>${question.by}</b> has answered <b>${question.choice}</b>`;
   const what = question ? "an answer" : html`the message <b>${name}</b>`;
-  if (!is_over || error) return html`${error ? "Waited" : "Waits"} for ${what}`;
-  if (message === undefined) return html`Waited in vain for ${what}`;
+  if (!is_over || error) return html`${error ? "Waited" : "Waiting"} for ${what}`;
+  if (message === undefined) return html`Stopped waiting for ${what}`;
   return question ? "Closed without a valid answer" : html`Received ${what}`;
 }
 

@@ -39,8 +39,8 @@ export function Workers({ workers, of }) {
       : workers.some(functionCount) && ["Functions", (one) => number(functionCount(one))],
     !of && workers.some((one) => themesOf(one).length) && ["Themes", (one) => some(themesOf(one))],
     ["Release", (one) => one.release],
-    ["Busy when seen", (one) => `${number(one.active)} of ${number(one.slots)}`],
-    ["Seen", (one) => html`<${Time} ms=${one.seen_ms} />`],
+    ["Slots in use", (one) => `${number(one.active)} of ${number(one.slots)}`],
+    ["Last seen", (one) => html`<${Time} ms=${one.seen_ms} />`],
   ].filter(Boolean));
   return html`<div class="scroll">
     <table class="nodes">
