@@ -7,11 +7,12 @@ from dataclasses import replace
 from docs.interface import MODULES, Member, Thing, module_doc, things
 
 _HEAD = (
-    "# Reference of the Python client\n\n"
-    "New to Ritornello? Start with the [tutorial](functions.md).\n\n"
-    "Declarations leave out `self` and what a class inherits from another one on this page. "
+    "# Python client reference\n\n"
+    "New to Ritornello? Start with the [sessions tutorial](sessions.md), or the one on "
+    "[durable functions](functions.md). The [glossary](../words.md) explains the terms.\n\n"
+    "Declarations omit `self`, and members inherited from another class on this page. "
     "`# read` marks read-only attributes. "
-    "`make docs` writes this page from the docstrings of `sdk/ritornello`.\n"
+    "`make docs` generates this page from the docstrings of `sdk/ritornello`.\n"
 )
 
 _SYNC = "ritornello.sync"
@@ -20,7 +21,7 @@ _SEE = {
     "`await`. `new`, `acquire`, `take` and `resume` return the session itself, not an `Opening`. A "
     "worker has a thread for each active session. A thread cannot be cancelled, so if its session "
     "is lost, the next operation on the session raises `LeaseLost`.",
-    "ritornello.testing": "[testing.md](testing.md) shows how to use it.",
+    "ritornello.testing": "See the [testing guide](testing.md) for examples.",
 }
 
 # The options of `App.function` by subject, in the order of the page.
@@ -84,7 +85,7 @@ def _contents() -> str:
     lines = ["| Module | Content |", "| --- | --- |"]
     for module in MODULES:
         links = [f"[{one.name}](#{_anchor(module, one.name)})" for one in _described(module)]
-        content = ", ".join(links) or "the same, without asyncio"
+        content = ", ".join(links) or "the same API, without asyncio"
         lines.append(f"| [{module}](#{module.replace('.', '')}) | {content} |")
     return "\n".join(lines) + "\n"
 

@@ -1,4 +1,4 @@
-"""The client of Ritornello: sessions, and the durable functions that are built on them.
+"""The Ritornello client: sessions, and the durable functions that are built on them.
 
 An `App` runs session handlers and functions. A `Client` works on sessions, which are durable jobs
 that are redelivered until they are done:

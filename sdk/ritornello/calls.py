@@ -313,18 +313,19 @@ class Operations(LazyBase):
         """Delete a session.
 
         After `Session.receive`, a later message without `start` aborts the transaction. If you let
-        `TxnAborted` pass, the session is due at once with all its messages, without a failure.
+        `TxnAborted` propagate, the session is due immediately with all its messages, without a
+        failure.
         """
         self._add("remove", session, {})
 
     def store(
         self, session: HeldSession | Target, after: Seconds | None = None, *, reason: str = ""
     ) -> None:
-        """Store a session, so that it comes back later."""
+        """Reschedule a session for later redelivery."""
         self._add("store", session, build.store({}, after, "requested", reason))
 
     def park(self, session: HeldSession, reason: str = "") -> None:
-        """Park a session."""
+        """Park (dead-letter) a session."""
         self._add("park", session, {"reason": build.reason_of(reason)})
 
     def unpark(self, target: Target) -> None:

@@ -99,7 +99,7 @@ class ClientBase(Generic[S]):
         tls: ssl.SSLContext | None = None,
         options: Options | None = None,
     ) -> None:
-        """`urls` are the addresses of the nodes. Name all nodes, in case one fails.
+        """`urls` are the nodes' addresses. List all nodes, so that the client can fail over.
 
         Without `urls`, the client uses the environment variables `RITORNELLO_URL` and
         `RITORNELLO_TOKEN`, or else the server on this machine. `token` is a bearer token, or a
@@ -328,8 +328,8 @@ class ClientBase(Generic[S]):
 class Client(ClientBase[Session]):
     """A connection to the cluster.
 
-    The client connects at the first call. It closes at the end of an `async with` block, or else at
-    the end of the program. You can use a client in any event loop, and after a fork. If the
+    The client connects on the first call. It closes at the end of an `async with` block, or else
+    when the program exits. You can use a client in any event loop, and after a fork. If the
     connection is lost, the client reconnects and keeps your sessions.
 
     Every call takes a `timeout` in seconds, which includes retries. Calls raise `RitornelloError`,
@@ -345,7 +345,7 @@ class Client(ClientBase[Session]):
         await self.close()
 
     async def close(self) -> None:
-        """Finish open calls, store the sessions that are still held, and disconnect."""
+        """Finish pending calls, store the sessions that are still held, and disconnect."""
         core = self._open_core
         if core is None:
             return
@@ -405,16 +405,16 @@ class Client(ClientBase[Session]):
     ) -> Opening[Session] | Coroutine[Any, Any, Created]:
         """Create a session and hold it. If `after` is given, store it for a worker instead.
 
-        `theme` is the kind of work, such as `"ship"`. `data` is the first chunk, if it is not
-        empty. Sessions with a lower `priority` (0 to 65535, 128 by default) are handed out first.
-        `on_conflict` says what to do if another session of the theme has the key: `reject` raises
-        `KeyConflict`, `return_existing` returns that session, and `bring_forward` appends the data
-        to it and makes it due now. `trace` is stored with the session; the default is the result
-        of `Options.trace`. The theme's policy can limit how many sessions of a `group`, such as
-        those of a customer, are active at a time.
+        `theme` is the session's queue, such as `"ship"`. `data` is the first chunk, if it is not
+        empty. Sessions with a lower `priority` (0 to 65535, 128 by default) are delivered first.
+        `key` is a deduplication key, and `on_conflict` decides what happens if another session of
+        the theme has it: `reject` raises `KeyConflict`, `return_existing` returns that session, and
+        `bring_forward` appends the data to it and makes it due now. `trace` is stored with the
+        session; the default is the result of `Options.trace`. The theme's policy can limit how many
+        sessions of a `group`, such as those of a customer, are active at a time.
 
         Calls with the same `idempotency_key` within 24 hours create only one session. These calls
-        must have the same arguments. So `after` cannot be a date: the time until then would differ
+        must have the same arguments, so `after` cannot be a date: the time until then would differ
         between calls.
         """
         fields = build.new(
@@ -439,7 +439,7 @@ class Client(ClientBase[Session]):
         wait: Seconds = 0,
         timeout: Seconds | None = None,
     ) -> Opening[Session | None]:
-        """Take a due session. Returns None if no session becomes due within `wait` seconds."""
+        """Lease a due session. Returns None if no session becomes due within `wait` seconds."""
 
         async def begin() -> Session | None:
             sessions = await self._request_sessions(self._calls.acquire(themes, 1, wait, timeout))
@@ -455,15 +455,15 @@ class Client(ClientBase[Session]):
         wait: Seconds = 0,
         timeout: Seconds | None = None,
     ) -> builtins.list[Session]:
-        """Take up to `count` due sessions. Waits up to `wait` seconds for the first session."""
+        """Lease up to `count` due sessions. Waits up to `wait` seconds for the first session."""
         return await self._request_sessions(self._calls.acquire(themes, count, wait, timeout))
 
     def take(self, target: Target, *, timeout: Seconds | None = None) -> Opening[Session]:
-        """Take one session, even if it is not due. The session must not be active or parked."""
+        """Lease a specific session, even if it is not due. It must not be active or parked."""
         return Opening("take", lambda: self._request_session(self._calls.take(target, timeout)))
 
     def resume(self, id: str, epoch: int, *, timeout: Seconds | None = None) -> Opening[Session]:
-        """Continue with a session that you hold, for example after a restart of your program."""
+        """Resume a session that you hold, for example after your program restarts."""
         return Opening("resume", lambda: self._resume(id, epoch, timeout))
 
     # Sessions that you do not hold
@@ -476,10 +476,10 @@ class Client(ClientBase[Session]):
         wait: Seconds = 0,
         timeout: Seconds | None = None,
     ) -> SessionView:
-        """Read a session. `stale` is faster, but may miss the latest changes.
+        """Read a session. A `stale` read is faster, but may miss the latest changes.
 
-        With `wait`, the call returns when the session is done, parked or gone, or after that many
-        seconds (at most 50).
+        With `wait`, the call returns when the session is done, parked or removed, or after that
+        many seconds (at most 50).
         """
         request = self._calls.get(target, stale=stale, timeout=timeout, wait=wait)
         return session_of(await self.front.ask(request))
@@ -488,7 +488,7 @@ class Client(ClientBase[Session]):
         """Yield the live output of a session, until it is done, parked or removed.
 
         Each chunk is a plain JSON value. The output begins with the node's oldest chunk. Where
-        chunks are missing, you get a `Missed` instead. The output continues at another node if the
+        chunks are missing, you get a `Missed` instead. The output resumes on another node if the
         connection is lost. With `ended`, the last item is an `Ended`.
         """
         cursor: str | None = None
@@ -557,7 +557,7 @@ class Client(ClientBase[Session]):
         idempotency_key: str | None = None,
         timeout: Seconds | None = None,
     ) -> Stored:
-        """Change when a session that nobody holds is due."""
+        """Reschedule a session that nobody holds."""
         fields = build.store(build.named("store", target, if_revision), after, "requested", reason)
         return stored_of(await self.front.ask(self._calls.once(fields, idempotency_key, timeout)))
 
@@ -569,7 +569,7 @@ class Client(ClientBase[Session]):
         idempotency_key: str | None = None,
         timeout: Seconds | None = None,
     ) -> Stored:
-        """Make a parked session due now, and set its attempts to 0."""
+        """Make a parked session due now, and reset its attempt count to 0."""
         fields = build.named("unpark", target, if_revision)
         return stored_of(await self.front.ask(self._calls.once(fields, idempotency_key, timeout)))
 
@@ -580,7 +580,7 @@ class Client(ClientBase[Session]):
         where: Callable[[SessionView], bool] | None = None,
         progress: Callable[[int], object] | None = None,
     ) -> int:
-        """Make all parked sessions of a theme due now, as `unpark` does. Returns how many.
+        """Make all parked sessions of a theme due now, as `unpark` does. Returns the count.
 
         `where` returns True for the sessions to change. `progress` is called repeatedly with the
         number of changed sessions.
@@ -609,15 +609,15 @@ class Client(ClientBase[Session]):
     ) -> int:
         """Send a message to a session. You need not hold the session. Returns the message's number.
 
-        The first message of a session has the number 0. If the session does not exist or is done,
-        `start` creates a new session: it is due now, with `start` as its data. That also happens
-        if the session's holder ends it without having got this message.
+        A session's messages are numbered from 0. If the session does not exist or is done, `start`
+        creates a new session: it is due now, with `start` as its data. That also happens if the
+        session's holder ends it without having received this message.
         """
         fields = build.send(target, name, data, start)
         return (await self.front.ask(self._calls.once(fields, idempotency_key, timeout))).number
 
     def txn(self, *, idempotency_key: str | None = None, timeout: Seconds | None = None) -> "Txn":
-        """A transaction. Its operations are done at the end of the block: either all, or none."""
+        """Begin a transaction. Its operations are committed atomically at the end of the block."""
         return Txn(lambda: self.front, self._calls, idempotency_key, timeout)
 
     async def list(
@@ -634,13 +634,13 @@ class Client(ClientBase[Session]):
         stale: bool = False,
         timeout: Seconds | None = None,
     ) -> AsyncIterator[SessionView]:
-        """The sessions of a theme or of all themes, without their data, in the order of their ids.
+        """Yield the sessions of one theme or of all themes, without their data, ordered by id.
 
         `key_part` selects sessions whose key contains this text, and `reason` those whose last
         reason in the history does. Both ignore case. `older_than` selects sessions that have not
         changed for this time, such as "5m".
 
-        The list is read in pages. A session that exists during the whole call appears exactly once.
+        The list is paginated. A session that exists during the whole call appears exactly once.
         """
         ask = rest.sessions(
             theme,
@@ -662,7 +662,7 @@ class Client(ClientBase[Session]):
     async def questions(
         self, theme: Theme | None = None, *, timeout: Seconds | None = None
     ) -> builtins.list[Question]:
-        """The open questions of one function, or of all: see `App.ask`."""
+        """Return the open questions of one function, or of all: see `App.ask`."""
         query = {} if theme is None else {"theme": str(build.theme_of(theme))}
         pages = self.pages(Ask("GET", "/v1/questions", query), QuestionPage, timeout)
         return [question async for page in pages for question in page.questions]
@@ -675,12 +675,12 @@ class Client(ClientBase[Session]):
     # Themes
 
     async def themes(self, *, timeout: Seconds | None = None) -> builtins.list[ThemeView]:
-        """All themes that have sessions or their own policy."""
+        """Return all themes that have sessions or their own policy."""
         pages = self.pages(rest.THEMES, ThemePage, timeout)
         return [theme async for page in pages for theme in page.themes]
 
     async def theme(self, theme: Theme, *, timeout: Seconds | None = None) -> ThemeView:
-        """A theme: its policy, and the number of sessions in each phase."""
+        """A theme's policy, and its session count in each phase."""
         return await self._rest(rest.of_theme("GET", theme), ThemeView, timeout)
 
     async def set_policy(
@@ -700,16 +700,16 @@ class Client(ClientBase[Session]):
     async def reset_policy(
         self, theme: Theme, setting: str, *, timeout: Seconds | None = None
     ) -> ThemeView:
-        """Undo `set_policy` for one setting: it gets the value in the code, or its default."""
+        """Undo `set_policy` for one setting: revert to the value in the code, or its default."""
         ask = rest.of_theme("DELETE", theme, f"/policy/{quote(setting, safe='')}")
         return await self._rest(ask, ThemeView, timeout)
 
     async def pause_theme(self, theme: Theme, *, timeout: Seconds | None = None) -> ThemeView:
-        """Stop handing out sessions of a theme until `resume_theme`."""
+        """Pause the delivery of a theme's sessions until `resume_theme`."""
         return await self._rest(rest.of_theme("POST", theme, "/pause"), ThemeView, timeout)
 
     async def resume_theme(self, theme: Theme, *, timeout: Seconds | None = None) -> ThemeView:
-        """Hand out sessions of a theme again."""
+        """Resume the delivery of a theme's sessions."""
         return await self._rest(rest.of_theme("POST", theme, "/resume"), ThemeView, timeout)
 
     # The cluster
@@ -721,13 +721,13 @@ class Client(ClientBase[Session]):
         kinds: Iterable[str] = (),
         after: str | int | None = None,
     ) -> AsyncIterator[Event]:
-        """An endless stream of events of sessions and themes.
+        """Stream session and theme events indefinitely.
 
         The first connection must succeed within `Options.timeout_s`. If the connection is lost
-        later, the stream continues at any node, however long reconnecting takes.
+        later, the stream resumes on any node, however long reconnecting takes.
 
-        `after` is the `place` of the last event that you have seen, or a log index. An event of the
-        kind `resync` means that events are missing, so read the current state again.
+        `after` is the cursor (`place`) of the last event that you have seen, or a log index. A
+        `resync` event means that events are missing, so read the current state again.
         """
         query = {} if themes is None else {"theme": ",".join(map(str, build.themes_of(themes)))}
         if kind_filter := ",".join(kinds):
@@ -745,7 +745,7 @@ class Client(ClientBase[Session]):
             core.post_if_open(EventStream.end, stream)
 
     async def cluster(self, *, timeout: Seconds | None = None) -> ClusterView:
-        """The cluster, as seen by the node that answers."""
+        """The cluster, as seen by the responding node."""
         return await self._rest(Ask("GET", "/v1/cluster"), ClusterView, timeout)
 
     async def transfer(self, to: str = "", *, timeout: Seconds | None = None) -> Transferred:
@@ -755,7 +755,7 @@ class Client(ClientBase[Session]):
         return await self._rest(ask, Transferred, timeout)
 
     async def members(self, *, timeout: Seconds | None = None) -> builtins.list[MemberView]:
-        """The members of the cluster, as seen by the node that answers."""
+        """The members of the cluster, as seen by the responding node."""
         return list((await self._rest(Ask("GET", "/v1/members"), MemberList, timeout)).members)
 
     async def add_member(
@@ -767,7 +767,7 @@ class Client(ClientBase[Session]):
     ) -> MemberView:
         """Add a node to the cluster, or change the address that other nodes connect to.
 
-        The node gets its vote when it runs and has caught up: see `members`.
+        The node becomes a voter once it is running and has caught up: see `members`.
         """
         ask = Ask("PUT", rest.member_path(node_id), fields={"address": address})
         return await self._rest(ask, MemberView, timeout)
@@ -781,7 +781,7 @@ class Client(ClientBase[Session]):
     ) -> None:
         """Remove a node from the cluster. Its server stops.
 
-        Raises `MembersError` if the cluster would have no majority afterwards. `force` removes the
+        Raises `MembersError` if the cluster would be left without a quorum. `force` removes the
         node anyway.
         """
         ask = Ask("DELETE", rest.member_path(node_id), {"force": "true"} if force else None)
@@ -789,7 +789,7 @@ class Client(ClientBase[Session]):
 
 
 class Txn(Operations):
-    """Operations that are committed together at the end of the block, unless it raises an error.
+    """Operations that are committed atomically at the end of the block, unless it raises.
 
     Afterwards, `results` has the result of each operation, in order.
     """
@@ -803,5 +803,5 @@ class Txn(Operations):
             await self.commit()
 
     async def commit(self) -> tuple[Created | Stored | int, ...]:
-        """Do all operations now. If one fails, raises `TxnAborted`, and no operation is done."""
+        """Commit all operations now. If one fails, none is applied, and `TxnAborted` is raised."""
         return await self._commit()

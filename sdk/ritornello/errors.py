@@ -1,7 +1,7 @@
-"""All errors, as one tree below `RitornelloError`.
+"""The exception hierarchy, rooted at `RitornelloError`.
 
     RitornelloError
-        RequestError            the cluster refused a request
+        RequestError            the cluster rejected a request
             BadRequest              the request is invalid
             Unauthenticated         the token is missing, unknown or expired
             Forbidden               the token does not allow this
@@ -16,23 +16,23 @@
             UnseenMessages          the session has messages that its holder has not seen
             Skipped                 an earlier operation on the same session failed
             LimitExceeded           a limit of the session, its theme or the cluster
-            MembersError            the cluster's members cannot be changed like this
+            MembersError            the membership change is not possible
             QuestionClosed          the question can no longer be answered
             Overloaded              too many requests are waiting
             Unavailable             the node is stopping, or has an internal error
-        DeadlineExceeded        no answer in time
+        DeadlineExceeded        no response in time
         NotConnected            no node can be reached, or the connection was lost
         FolderError             the folder cannot be used, or its server cannot start
         ClientClosed            the client was closed
-        ProtocolError           the answer does not follow the protocol
+        ProtocolError           the response violates the protocol
         RunParked               a run of a function is parked, and has no result
         InvalidMessage          a message to a run does not have the expected type
         LargeValueMissing       a large value cannot be read from its store
         SecretMissing           a value is sealed, and the app lacks its secret
-        SealBroken              a sealed value is damaged
-        StepFailed              a step of a function has failed as often as it may
+        SealBroken              a sealed value is corrupt
+        StepFailed              a step has exhausted its attempts
 
-Each error has a stable `code`. Its `outcome` says whether the request was done, and `retryable`
+Each error has a stable `code`. Its `outcome` says whether the request was applied, and `retryable`
 whether the same request may succeed later. The client has already retried such requests until the
 call's deadline.
 """
@@ -51,10 +51,10 @@ _BY_CODE: dict[str, type["RequestError"]] = {}
 
 
 class Outcome(StrEnum):
-    """Whether a failed request was done."""
+    """Whether a failed request was applied."""
 
-    NOT_APPLIED = "not_applied"  # the request was not done, and never will be
-    UNKNOWN = "unknown"  # the request may have been done, or may still be done
+    NOT_APPLIED = "not_applied"  # the request was not applied, and never will be
+    UNKNOWN = "unknown"  # the request may have been applied, or may still be
 
 
 class RitornelloError(Exception):
@@ -80,7 +80,7 @@ class RitornelloError(Exception):
 
 
 class RequestError(RitornelloError):
-    """The cluster refused a request. `fields` has all fields of the answer."""
+    """The cluster rejected a request. `fields` contains all fields of the response."""
 
     def __init_subclass__(cls, *, codes: tuple[str, ...] = ()) -> None:
         super().__init_subclass__()
@@ -169,7 +169,7 @@ RunNotFound.__name__ = SessionNotFound.__name__
 class LeaseLost(RequestError, codes=("lease_lost",)):
     """You no longer hold the session: its lease expired, or another client took or ended it.
 
-    With the outcome `unknown`, your own verdict may have ended the session, but the answer was
+    With the outcome `unknown`, your own verdict may have ended the session, but the response was
     lost.
     """
 
@@ -202,7 +202,7 @@ class WrongPhase(RequestError, codes=("wrong_phase", "run_ended", "run_begun")):
 
 
 class RevisionMismatch(RequestError, codes=("revision_mismatch",)):
-    """The session has changed: its revision is `current`."""
+    """An optimistic concurrency check failed: the session's revision is now `current`."""
 
     @property
     def current(self) -> int | None:
@@ -227,7 +227,7 @@ class IdempotencyMismatch(RequestError, codes=("idempotency_mismatch",)):
 
 
 class TxnAborted(RequestError, codes=("txn_aborted",)):
-    """An operation of a transaction failed, so no operation was done."""
+    """An operation of a transaction failed, so no operation was applied."""
 
     @property
     def position(self) -> int | None:
@@ -246,7 +246,7 @@ class UnseenMessages(RequestError, codes=("unseen_messages",)):
 
 
 class Skipped(RequestError, codes=("skipped",)):
-    """An earlier operation on the same session failed, so this operation was not done."""
+    """An earlier operation on the same session failed, so this operation was not applied."""
 
 
 class LimitExceeded(RequestError, codes=("limit_exceeded",)):
@@ -268,11 +268,11 @@ class LimitExceeded(RequestError, codes=("limit_exceeded",)):
 
 
 class MembersError(RequestError, codes=("member_not_found", "member_change_refused")):
-    """The cluster's members cannot be changed like this."""
+    """The requested membership change is not possible."""
 
 
 class QuestionClosed(RequestError, codes=("question_closed", "question_not_found")):
-    """The question has another answer, its time is over, or its run has ended."""
+    """The question already has a different answer, has timed out, or its run has ended."""
 
 
 class Overloaded(RequestError, codes=("overloaded", "rate_limited", "too_many_connections")):
@@ -295,11 +295,11 @@ class Unavailable(
         "stale_term",
     ),
 ):
-    """The node is stopping, cannot reach a majority, or has an internal error."""
+    """The node is stopping, cannot reach a quorum, or has an internal error."""
 
 
 class DeadlineExceeded(RitornelloError, TimeoutError):
-    """There was no answer before the call's deadline."""
+    """No response arrived before the call's deadline."""
 
     code = "deadline_exceeded"
 
@@ -308,7 +308,7 @@ class DeadlineExceeded(RitornelloError, TimeoutError):
 
 
 class NotConnected(RitornelloError, ConnectionError):
-    """No node can be reached, or the connection broke before the answer came."""
+    """No node can be reached, or the connection broke before the response arrived."""
 
     code = "not_connected"
 
@@ -329,7 +329,7 @@ class ClientClosed(RitornelloError):
 
 
 class ProtocolError(RitornelloError):
-    """The answer does not follow the protocol, or is a redirect.
+    """The response violates the protocol, or is a redirect.
 
     Perhaps the server is not Ritornello.
     """
@@ -338,10 +338,10 @@ class ProtocolError(RitornelloError):
 
 
 class RunParked(RitornelloError):
-    """A run of a function is parked, and has no result until somebody unparks it.
+    """A run is parked (dead-lettered), and has no result until it is unparked.
 
     If an error was the cause, `error_type` is the name of its class, and `error_text` the first
-    line of its text. Otherwise, `error_type` is empty, and `error_text` is the reason.
+    line of its message. Otherwise, `error_type` is empty, and `error_text` is the reason.
     """
 
     code = "run_parked"
@@ -352,7 +352,7 @@ class RunParked(RitornelloError):
 class InvalidMessage(RitornelloError):
     """A message does not have the type that `App.receive` was given. The run has received it.
 
-    `name` and `number` are the message's. The function can catch this error.
+    `name` and `number` identify the message. The function can catch this error.
     """
 
     code = "invalid_message"
@@ -367,20 +367,20 @@ class LargeValueMissing(RitornelloError):
 
 
 class SecretMissing(RitornelloError):
-    """The app lacks the secret with this `secret_id`, or has no secret to seal a value with."""
+    """The app lacks the secret with this `secret_id`, or has no secret to encrypt a value with."""
 
     code = "secret_missing"
     secret_id = ""
 
 
 class SealBroken(RitornelloError):
-    """A sealed value is damaged, or belongs to another function."""
+    """A sealed (encrypted) value is corrupt, or belongs to another function."""
 
     code = "seal_broken"
 
 
 class StepFailed(RitornelloError):
-    """A step has failed as often as its option `attempts` allows. The function can catch this."""
+    """A step has exhausted its `attempts`. The function can catch this."""
 
     code = "step_failed"
 

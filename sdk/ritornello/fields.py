@@ -13,11 +13,11 @@ from ritornello.models import Trace
 from ritornello.names import theme_number
 from ritornello.times import seconds_of as seconds_of  # noqa: PLC0414 - exported
 
-Data = bytes | bytearray | memoryview | str  # text is stored as UTF-8
-Seconds = float | timedelta | datetime | str  # 90, "1h30m", or a date with a time zone
-Theme = int | str  # a name such as "ship", or a number
-Target = str | tuple[Theme, str]  # an id, or a theme and a key
-OnConflict = Literal["reject", "return_existing", "bring_forward"]  # see `Client.new`
+Data = bytes | bytearray | memoryview | str  # Strings are stored as UTF-8.
+Seconds = float | timedelta | datetime | str  # For example 90, "1h30m", or an aware datetime.
+Theme = int | str  # A queue: a name such as "ship", or a number.
+Target = str | tuple[Theme, str]  # A session id, or a theme and a key.
+OnConflict = Literal["reject", "return_existing", "bring_forward"]  # See `Client.new`.
 StoreCause = Literal["requested", "failed", "shutdown"]  # `shutdown` does not count as an attempt
 Fields = dict[str, Any]
 

@@ -39,7 +39,7 @@ Call = TypeVar("Call", bound=Callable[..., Any])
 
 
 class TooManyFailures(RitornelloError):
-    """The worker stopped because too many sessions failed in a row."""
+    """The worker stopped because too many consecutive sessions failed."""
 
     code = "too_many_failures"
 
@@ -50,13 +50,13 @@ class _DifferentSessions(int):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class WorkerOptions:
-    """Options of a worker. All times are in seconds.
+    """Worker options. All times are in seconds.
 
     By default, a worker stops after 100 different sessions have failed in a row. If you set
     `failures_max`, each failed attempt counts.
     """
 
-    concurrency: int = 10  # sessions at a time
+    concurrency: int = 10  # concurrent sessions
     grace_s: float = 30.0  # when the worker stops, handlers that take longer are cancelled
     handler_timeout_s: float | None = None  # time limit for a session
     progress_s: float | None = None  # maximum time between two operations on a session
@@ -90,7 +90,7 @@ class Handled:
     theme_name: str = ""
 
 
-Hook = Callable[[Handled], None]  # called after each session
+Hook = Callable[[Handled], None]  # A callback after each handled session.
 
 
 class WorkerBase(Generic[Handle, Around]):

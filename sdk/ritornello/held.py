@@ -136,7 +136,7 @@ class HeldSession:
 
     @property
     def epoch(self) -> int:
-        """A number that rises each time the session is handed out, and proves that you hold it."""
+        """A fencing token that increases with each delivery, and proves that you hold the lease."""
         return self.core_held.epoch
 
     @property
@@ -146,7 +146,7 @@ class HeldSession:
 
     @property
     def attempts(self) -> int:
-        """How often the session has been handed out, including this time."""
+        """The number of deliveries, including this one."""
         return self.view.attempts
 
     @property
@@ -175,17 +175,17 @@ class HeldSession:
 
     @property
     def messages(self) -> tuple[SessionMessage, ...]:
-        """The messages that the session had when you got it. They stay: see `receive`."""
+        """The session's messages at delivery. Reading them does not consume them: see `receive`."""
         return self.inbox.read()
 
     def receive(self) -> tuple[SessionMessage, ...]:
-        """Return the messages that came with the session, and let your verdict delete them.
+        """Return the messages delivered with the session, and let your verdict delete them.
 
-        A later message gets its own turn. It wakes a stored session, whatever `after` says. If you
-        remove or finish the session, a later message with `start` begins a new one. Any other
-        keeps the session open, and makes it due at once.
+        A later message gets its own delivery. It wakes a stored session, regardless of `after`. If
+        you remove or finish the session, a later message with `start` begins a new one. Any other
+        keeps the session open, and makes it due immediately.
 
-        The messages come again after an exception, `Park`, or a `Store` with `cause` or
+        The messages are redelivered after an exception, `Park`, or a `Store` with `cause` or
         `pause_group`. The call does not wait, and always returns the same messages. It raises
         `BadRequest` if the cluster is below level 12.
         """
@@ -202,7 +202,7 @@ class HeldSession:
 
     @property
     def lease_remaining(self) -> float:
-        """The seconds for which you certainly hold the session, even without another heartbeat.
+        """The seconds for which your lease is guaranteed, even without another heartbeat.
 
         0 when the lease has expired.
         """

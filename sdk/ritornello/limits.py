@@ -50,12 +50,12 @@ REMEMBER_MAX_S = 7 * 86_400.0  # the cluster's limit
 REASON_CHARS = 256
 COUNT_MAX = 16_384
 
-Preference = Literal["any", "leader", "nearest"]  # the node to connect to
+Preference = Literal["any", "leader", "nearest"]  # Which node to connect to.
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Options:
-    """Options of a client. All times are in seconds."""
+    """Client options. All times are in seconds."""
 
     timeout_s: float = TIMEOUT_S  # default timeout of calls
     connect_s: float = 5.0  # timeout for connecting to a node, including the WebSocket handshake

@@ -1,10 +1,10 @@
-"""Logging: say which session or run has written a line.
+"""Logging: tag each log record with its session or run.
 
     handler.addFilter(logs.RunFilter())                    # for `logging`
     structlog.configure(processors=[logs.add_run, ...])    # for structlog
 
 In a function, both add the fields `run_function`, `run_id`, `run_key`, `run_attempt` and
-`run_step`. In the handler of an app, they add `session_theme`, `session_id`, `session_key` and
+`run_step`. In an app's handler, they add `session_theme`, `session_id`, `session_key` and
 `session_attempt`. The app needs no hooks for this.
 """
 
@@ -22,9 +22,9 @@ _SESSION_NAMES = ("session_theme", "session_id", "session_key", "session_attempt
 
 
 def fields() -> dict[str, str | int]:
-    """Return the fields of the caller's run or session. Empty outside of functions and handlers.
+    """Return the fields of the caller's run or session. Empty outside functions and handlers.
 
-    A field for the key is missing without a key, and `run_step` outside of a step.
+    The key field is omitted if there is no key, and `run_step` is omitted outside a step.
     """
     attempt = attempting.get()
     if attempt is None:
@@ -52,9 +52,9 @@ def label() -> str:
 class RunFilter(logging.Filter):
     """Adds the fields to each record of a handler, and drops no record.
 
-    Missing fields of runs are None. In a format, `%(run)s` is like `session order-1 of parcel` or
-    `run order-1 of ship, step pack`, or else `-`. Add the filter to a `QueueHandler` itself,
-    because the handlers of its listener work in another thread.
+    Missing run fields are None. In a format string, `%(run)s` looks like
+    `session order-1 of parcel` or `run order-1 of ship, step pack`, or else `-`. Add the filter to
+    a `QueueHandler` itself, because its listener's handlers run in another thread.
     """
 
     def filter(self, record: logging.LogRecord) -> bool:
@@ -65,5 +65,5 @@ class RunFilter(logging.Filter):
 
 
 def add_run(_logger: object, _method: str, event: MutableMapping[str, Any]) -> dict[str, Any]:
-    """A processor for structlog that adds the fields."""
+    """A structlog processor that adds the fields."""
     return {**fields(), **event}

@@ -10,13 +10,13 @@ from typing import Any, Literal, TypedDict
 import msgspec
 from msgspec import Struct
 
-Phase = Literal["stored", "ready", "active", "parked", "done"]  # of a session
+Phase = Literal["stored", "ready", "active", "parked", "done"]  # A session's phase.
 
 _UNTAKEN_S = 60.0  # if sessions are due for a shorter time, workers may just be restarting
 
 
 class Cause(Struct, frozen=True, kw_only=True):
-    """Why a session stopped being active. `times` counts equal causes in a row.
+    """Why a session stopped being active. `times` counts consecutive identical causes.
 
     `cause` is one of `requested`, `failed`, `disconnected`, `shutdown`, `stale`, `parked`.
     """
@@ -48,7 +48,7 @@ class SessionMessage(Struct, frozen=True, kw_only=True):
 
 
 class SessionView(Struct, frozen=True, kw_only=True):
-    """A session at the time when it was read. Sessions in lists have no chunks."""
+    """A snapshot of a session. Sessions in lists have no chunks."""
 
     id: str
     theme: int
@@ -105,7 +105,7 @@ def json_of(chunks: Iterable[bytes]) -> list[Any]:
 
 
 class Created(Struct, frozen=True, kw_only=True):
-    """The result of `new`. If `created` is False, the session existed already."""
+    """The result of `new`. If `created` is False, the session already existed."""
 
     id: str
     epoch: int  # 0 if you do not hold the session
@@ -123,25 +123,25 @@ class Stored(Struct, frozen=True, kw_only=True):
 
 
 class Policy(Struct, frozen=True, kw_only=True):
-    """The rules of a theme for its sessions. A limit of 0 means no limit.
+    """A theme's settings for retries, leases and limits. A limit of 0 means unlimited.
 
-    A session that is stored without a time comes back after `repeat_ms`. If `backoff` is
-    `exponential`, as it is by default for themes with a name, the time doubles with each attempt,
-    up to `repeat_cap_ms`. `jitter_permille` varies this time at random, so that not all sessions
-    come back at once.
+    A session that is stored without a delay is redelivered after `repeat_ms`. If `backoff` is
+    `exponential`, the default for named themes, the delay doubles with each attempt, up to
+    `repeat_cap_ms`. `jitter_permille` adds random jitter, so that retries do not all coincide.
 
-    A holder loses its session after `lease_ms` without a heartbeat, or after `progress_ms` without
-    an operation on it. After `max_attempts` failures in a row the session is parked. `max_active`
-    limits the active sessions of the theme, and `max_sessions` all sessions that are not done.
+    `lease_ms` is the visibility timeout: a holder loses its session after that long without a
+    heartbeat, or after `progress_ms` without an operation on it. After `max_attempts` consecutive
+    failures, the session is parked (dead-lettered). `max_active` limits the active sessions of the
+    theme, and `max_sessions` all sessions that are not done.
 
-    `max_active_per_group` limits the active sessions of each group. `max_starts_per_minute` limits
-    how many sessions are handed out, and spreads them evenly. With `in_order=1`, only the oldest
-    unfinished session of each group is handed out. With `take_turns=1`, groups take turns. A
-    session that has been parked for `keep_parked_ms` is removed.
+    `max_active_per_group` limits the active sessions of each group. `max_starts_per_minute`
+    rate-limits deliveries, and spreads them evenly. `in_order=1` enables FIFO per group: only each
+    group's oldest unfinished session is delivered. `take_turns=1` enables fair scheduling between
+    groups. A session that has been parked for `keep_parked_ms` is removed.
 
-    `history` says what the history keeps of ended sessions: nothing (`off`), a `summary`, also the
-    details for as long as the result (`keep`), or for as long as the summary (`full`). With `auto`,
-    a function's declaration decides, and other themes have no history.
+    `history` selects what is retained about ended sessions: nothing (`off`), a `summary`, or the
+    details too. Details are retained as long as the result (`keep`), or as long as the summary
+    (`full`). With `auto`, a function's declaration decides, and other themes have no history.
     """
 
     repeat_ms: int
@@ -162,10 +162,10 @@ class Policy(Struct, frozen=True, kw_only=True):
 
 
 class ThemeView(Struct, frozen=True, kw_only=True):
-    """A theme: its policy, and the number of sessions in each phase.
+    """A theme's policy, and its session count in each phase.
 
-    `defaults` has the settings from the code of workers. `manual` names the settings that an
-    operator has set. `policy` has the values in effect.
+    `defaults` contains the settings from the workers' code. `manual` lists the settings that an
+    administrator has overridden. `policy` contains the effective values.
     """
 
     theme: int
@@ -193,7 +193,7 @@ class ThemeView(Struct, frozen=True, kw_only=True):
 
 
 class Member(Struct, frozen=True, kw_only=True):
-    """A member of the cluster, as seen by the node that answered."""
+    """A member of the cluster, as seen by the responding node."""
 
     node: str
     is_leader: bool
@@ -203,7 +203,7 @@ class Member(Struct, frozen=True, kw_only=True):
 class ClusterWarning(Struct, frozen=True, kw_only=True):
     """Something in the cluster that needs attention, and what to do.
 
-    `docs/operations.md` lists the codes. `text` and `help` are for people, and can change.
+    `docs/operations.md` lists the codes. `text` and `help` are human-readable, and may change.
     """
 
     code: str
@@ -217,7 +217,7 @@ class ClusterWarning(Struct, frozen=True, kw_only=True):
 
 
 class ClusterView(Struct, frozen=True, kw_only=True):
-    """The cluster, as seen by the node that answered."""
+    """The cluster, as seen by the responding node."""
 
     node: str
     version: str = ""  # the node's version; older servers do not send this and the next two fields
@@ -226,7 +226,7 @@ class ClusterView(Struct, frozen=True, kw_only=True):
     leader: str | None
     term: int
     is_ready: bool
-    problem: str = ""  # why the node refuses requests; older servers do not send this
+    problem: str = ""  # why the node rejects requests; older servers do not send this
     committed_index: int
     applied_index: int
     checkpoint_index: int
@@ -242,11 +242,11 @@ class ClusterView(Struct, frozen=True, kw_only=True):
 
 
 class MemberView(Struct, frozen=True, kw_only=True):
-    """A member of the cluster, as seen by the node that answered."""
+    """A member of the cluster, as seen by the responding node."""
 
     id: str
     address: str  # address for other members
-    role: Literal["voter", "learner"]  # a learner gets its vote when it has caught up
+    role: Literal["voter", "learner"]  # a learner becomes a voter once it has caught up
     leader: bool
     connected: bool
     log_index: int | None  # end of its log; only the leader knows it for other members
@@ -254,13 +254,13 @@ class MemberView(Struct, frozen=True, kw_only=True):
     version: str | None = None
     started_ms: int | None = None
     is_ready: bool | None = None
-    problem: str | None = None  # why the member refuses requests
+    problem: str | None = None  # why the member rejects requests
     lag: int | None = None  # log entries that the member has not applied yet
     clock_off_ms: int | None = None  # how far its clock is ahead of the median of all members
     disk_free_bytes: int | None = None
     disk_bytes: int | None = None
     state_bytes: int | None = None
-    standby: bool = False  # a learner that never gets a vote
+    standby: bool = False  # a learner that never becomes a voter
 
 
 class MemberList(Struct, frozen=True, kw_only=True):
@@ -270,14 +270,14 @@ class MemberList(Struct, frozen=True, kw_only=True):
 
 
 class Transferred(Struct, frozen=True, kw_only=True):
-    """Whether the transfer succeeded, and which node leads now."""
+    """Whether the transfer succeeded, and which node is now the leader."""
 
     transferred: bool
     leader: str | None
 
 
 class Event(Struct, frozen=True, kw_only=True):
-    """An event of a session or theme. To continue a stream after it, pass its `place` as `after`.
+    """A session or theme event. To resume a stream after it, pass its `place` as `after`.
 
     The kind `resync` means that events are missing: read the current state, and continue.
     """
@@ -313,9 +313,9 @@ class QuestionPage(Struct, frozen=True, kw_only=True):
 
 
 class Missed(Struct, frozen=True):
-    """Stands for chunks of live output that the reader did not get.
+    """A placeholder for chunks of live output that the reader missed.
 
-    `count` is None if their number is unknown, as after the death of a worker. Then it may be 0.
+    `count` is None if their number is unknown, as after a worker crash. Then it may be 0.
     """
 
     count: int | None
@@ -327,7 +327,7 @@ class Missed(Struct, frozen=True):
 
 
 class Ended(Struct, frozen=True):
-    """Says why no more live output follows.
+    """The reason why a live output stream ended.
 
     `how` is "done", "parked" or "removed". A run that has returned is done, unless it has `keep=0`.
     Such a run is removed, and so is a cancelled one.
@@ -340,7 +340,7 @@ class Ended(Struct, frozen=True):
 
 
 class PolicyChanges(TypedDict, total=False):
-    """The settings of a policy to change, see `Policy`."""
+    """The policy settings to change: see `Policy`."""
 
     repeat_ms: int
     backoff: Literal["fixed", "exponential"]

@@ -11,13 +11,13 @@ For a `Worker`:
     worker.middleware(otel.traced)        # of ritornello.sync: otel.traced_sync
 
 A run or session keeps the trace context of its creator (W3C Trace Context). Each attempt is a span
-in a trace of its own, with a link to that context, so you can find all attempts from the creator's
+in its own trace, with a link to that context, so you can find all attempts from the creator's
 trace. In a handler, the attempt's span is current, so calls and new sessions belong to it.
 
-Names and attributes follow OpenTelemetry's conventions for messaging. Spans contain no data.
-They show only the type of an error, because its text may contain data.
+Names and attributes follow OpenTelemetry's messaging conventions. Spans contain no data. They show
+only an error's type, because its message may contain data.
 
-Install the extra `ritornello[otel]`. Your program configures sampling and export, as usual with
+Install the `ritornello[otel]` extra. Your program configures sampling and export, as usual with
 OpenTelemetry.
 """
 
@@ -45,11 +45,11 @@ _BAGGAGE_CHARS = 8192  # the limit of W3C Baggage
 
 
 class Tracing(Hooks):
-    """Hooks that make a span for each attempt of a session or run, and for each try of a step.
+    """Hooks that create a span for each attempt of a session, run or step.
 
-    The spans are called like `process ship` and `step charge`. A step that returns its recorded
-    result has no span. Attributes name the run's id, key and group, and the step. The baggage
-    of a start is current in the run's function and steps.
+    Spans have names such as `process ship` and `step charge`. A step that returns its recorded
+    result has no span. Attributes name the run's id, key and group, and the step. The starter's
+    baggage is propagated to the run's function and steps.
 
     A handler's span is linked to the span in which `App.client` has created its session.
     """
@@ -113,7 +113,7 @@ def current() -> Trace | None:
 async def traced(
     session: Session, handle: Callable[[Session], Awaitable[Verdict | None]]
 ) -> Verdict | None:
-    """Middleware of a `ritornello.Worker`: a span around the handler."""
+    """Middleware for a `ritornello.Worker`: a span around the handler."""
     with _span(session) as span:
         return _record_verdict(span, await handle(session))
 
@@ -121,7 +121,7 @@ async def traced(
 def traced_sync(
     session: SyncSession, handle: Callable[[SyncSession], Verdict | None]
 ) -> Verdict | None:
-    """Middleware of a `ritornello.sync.Worker`: a span around the handler."""
+    """Middleware for a `ritornello.sync.Worker`: a span around the handler."""
     with _span(session) as span:
         return _record_verdict(span, handle(session))
 

@@ -6,9 +6,9 @@
     async def support(question: str) -> str:
         return (await agent.run(question)).output
 
-Outside of a run, and inside a step, the agent works as usual.
+Outside a run, and inside a step, the agent works as usual.
 
-Install the extra `ritornello[pydantic-ai]`.
+Install the `ritornello[pydantic-ai]` extra.
 """
 
 from collections import Counter
@@ -142,10 +142,10 @@ _ENGINE = DurabilityEngineSpec(
 
 
 class Durability(BaseDurabilityCapability[D]):
-    """A capability that makes the model requests and tool calls of an agent steps of the run.
+    """A capability that turns an agent's model requests and tool calls into steps of the run.
 
-    The agent needs a `name`. With `emit_text`, the model's text goes to `App.emit` while the model
-    writes it. With `emit_text="parts"`, each chunk is a dict: its `text` belongs at the `offset` of
+    The agent needs a `name`. With `emit_text`, the model's text is streamed to `App.emit` as it is
+    generated. With `emit_text="parts"`, each chunk is a dict: its `text` belongs at the `offset` of
     a `response`. `models` names further models, which `agent.run(model=...)` can choose.
     """
 

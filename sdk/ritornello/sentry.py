@@ -3,7 +3,7 @@
     sentry_sdk.init(dsn)
     app = ritornello.App(hooks=[sentry.Reporting()])
 
-Install the extra `ritornello[sentry]`.
+Install the `ritornello[sentry]` extra.
 """
 
 import logging
@@ -34,11 +34,11 @@ _ENDINGS = "ritornello.functions", Attempt.__module__.rpartition(".")[2]
 class Reporting(Hooks):
     """Hooks that report failed attempts, and parked sessions and runs, to Sentry.
 
-    The user, tags and breadcrumbs of an attempt never reach another run. Events have the tags
+    The user, tags and breadcrumbs of an attempt never leak into another run. Events have the tags
     `run_function`, `run_id`, `run_key`, `run_attempt` and `run_step`, and belong to the trace in
     which the run was started. A sleep, `Later`, and errors that the function catches send nothing.
 
-    Events of handlers have `session_theme`, `session_id`, `session_key` and `session_attempt`.
+    Handler events have `session_theme`, `session_id`, `session_key` and `session_attempt`.
     """
 
     def carry(self) -> Mapping[str, str]:

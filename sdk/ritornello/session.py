@@ -22,9 +22,9 @@ class Session(HeldSession):
 
     Use it as a context manager, so that the session always ends. Without a verdict, the session is
     stored, with a warning, and parked the third time in a row. After an exception, the session is
-    stored with the cause `failed` and the type of the error as reason, but never the text, which
+    stored with the cause `failed` and the error's type as the reason, but never its message, which
     may contain data. If the task is cancelled, the session is stored with the cause `shutdown`, and
-    the attempt is not counted. If the lease is lost, the `with` block is cancelled at once, and
+    the attempt is not counted. If the lease is lost, the `with` block is cancelled immediately, and
     `LeaseLost` is raised.
 
     Every operation takes a `timeout` in seconds, which includes retries, and raises
@@ -62,16 +62,17 @@ class Session(HeldSession):
         await self._ask(self._request({"op": "touch"}, timeout))
 
     async def reset_failures(self, *, timeout: Seconds | None = None) -> None:
-        """Forget the failures of earlier attempts, because this one has made progress.
+        """Reset the failure count, because this attempt has made progress.
 
-        The backoff, and the count for the theme's `max_attempts`, begin again.
+        This resets the backoff, and the count towards the theme's `max_attempts`.
         """
         await self._ask(self._request({"op": "reset_failures"}, timeout))
 
     async def remove(self, *, timeout: Seconds | None = None) -> None:
-        """Verdict: the work is done. Deletes the session.
+        """Verdict: acknowledge the work as done, and delete the session.
 
-        After `receive`, a later message without `start` keeps the session open for another turn.
+        After `receive`, a later message without `start` keeps the session open for another
+        delivery.
         """
         await self._end(self._verdict_request(Remove(), timeout))
 
@@ -83,7 +84,7 @@ class Session(HeldSession):
         reason: str = "",
         timeout: Seconds | None = None,
     ) -> Stored:
-        """Verdict: make the session due again after the time in `after`.
+        """Verdict: reschedule the session, with the delay or due time in `after`.
 
         Without `after`, the theme's policy decides when. `cause` is `requested`, `failed` or
         `shutdown`. The history keeps the cause and the reason.
@@ -97,7 +98,7 @@ class Session(HeldSession):
         )
 
     async def park(self, reason: str = "", *, timeout: Seconds | None = None) -> None:
-        """Verdict: set the session aside with its data until somebody unparks or removes it."""
+        """Verdict: dead-letter the session. It keeps its data until it is unparked or removed."""
         await self._end(self._verdict_request(Park(reason), timeout))
 
     # The `async with` block

@@ -1,4 +1,4 @@
-"""Durable functions with SQLAlchemy. Install it with the extra `sqlalchemy`.
+"""Durable functions with SQLAlchemy. Install it with the `sqlalchemy` extra.
 
     outbox = ritornello.sqlalchemy.Outbox(app, engine, Base.metadata)
 
@@ -50,7 +50,7 @@ _TEST_ADVICE = (
 
 
 class Outbox:
-    """Starts runs of an app's functions if and only if a transaction commits."""
+    """A transactional outbox: starts an app's runs if and only if a transaction commits."""
 
     def __init__(self, app: AppBase, engine: Engine | AsyncEngine, metadata: sql.MetaData) -> None:
         """Adds the table `ritornello_outbox` to `metadata`, for Alembic and `create_all`.
@@ -98,7 +98,7 @@ class Outbox:
         *args: P.args,
         **kwargs: P.kwargs,
     ) -> None:
-        """The same as `start_on_commit`, for a session or connection of asyncio."""
+        """The same as `start_on_commit`, for an asyncio session or connection."""
         owner: object = session() if isinstance(session, async_scoped_session) else session
         if not isinstance(owner, AsyncSession | AsyncConnection):
             raise TypeError(
@@ -109,7 +109,7 @@ class Outbox:
         await owner.run_sync(self._add, row_of(self._app, function, args, kwargs))
 
     def close(self) -> None:
-        """Close the outbox's own connection now, instead of after some idle seconds."""
+        """Close the outbox's own connection now, instead of after its idle timeout."""
         self._relay_scheduler.stop()
 
     def _add(self, session: Session | Connection, row: Row) -> None:
@@ -334,7 +334,7 @@ class TransactionGuard(Hooks):
 
     @contextmanager
     def attempt(self, run: CurrentRun) -> Iterator[None]:  # noqa: ARG002
-        """Notes the transactions that the function begins."""
+        """Tracks the transactions that the function begins."""
         _in_run.set([])  # each attempt has its own context
         yield
 

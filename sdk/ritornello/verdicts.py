@@ -7,15 +7,15 @@ from ritornello.fields import Data, Seconds, StoreCause
 
 @dataclass(frozen=True, slots=True)
 class Remove:
-    """Verdict: the work is done. Deletes the session."""
+    """Verdict: acknowledge the work as done, and delete the session."""
 
 
 @dataclass(frozen=True, slots=True)
 class Finish:
     """Verdict: the work is done, and has a result.
 
-    For the time in `keep`, the session keeps its key, and the result is its only chunk. Without
-    `keep`, no client gets the result, not even one that waits.
+    For the retention period `keep`, the session keeps its key, and the result is its only chunk.
+    Without `keep`, no client gets the result, not even one that waits.
     """
 
     result: Data = b""
@@ -26,10 +26,10 @@ class Finish:
 
 @dataclass(frozen=True, slots=True)
 class Store:
-    """Verdict: make the session due again after the time in `after`.
+    """Verdict: reschedule the session, with the delay or due time in `after`.
 
     Without `after` and `seen`, the theme's policy decides when. With `pause_group`, no session of
-    the same group is handed out until this one is due.
+    the same group is delivered until this one is due.
 
     After `Session.receive`, the session also wakes for its next message, unless the cause is
     `failed` or `shutdown`. Handlers without `receive` can ask for that with `seen`: the number of
@@ -45,7 +45,7 @@ class Store:
 
 @dataclass(unsafe_hash=True)
 class Park(Exception):
-    """Verdict: set the session aside with its data until somebody unparks or removes it.
+    """Verdict: dead-letter the session. It keeps its data until it is unparked or removed.
 
     Handlers can return or raise a `Park`. Durable functions must raise it.
     """

@@ -38,8 +38,8 @@ from ritornello.session import Session
 from ritornello.signals import on_signals
 from ritornello.verdicts import Park, Verdict
 
-Handle = Callable[[Session], Awaitable[Verdict | None]]  # processes a session
-Middleware = Callable[[Session, Handle], Awaitable[Verdict | None]]  # wraps a handler
+Handle = Callable[[Session], Awaitable[Verdict | None]]  # A session handler.
+Middleware = Callable[[Session, Handle], Awaitable[Verdict | None]]  # Wraps a handler.
 
 H = TypeVar("H", bound=Handle)
 
@@ -48,7 +48,7 @@ _CANCEL_S = 1.0  # a run counts as hung if it still runs this long after its tim
 
 @runtime_checkable
 class Handler(Protocol):
-    """A handler as a class, for the sessions of its `themes`."""
+    """A class-based handler for the sessions of its `themes`."""
 
     @property
     def themes(self) -> Iterable[Theme]:
@@ -59,7 +59,7 @@ class Handler(Protocol):
 
 
 class Worker(WorkerBase[Handle, Middleware]):
-    """Calls handlers for due sessions, several at a time, over the worker's own connection."""
+    """Calls handlers for due sessions concurrently, over the worker's own connection."""
 
     _is_async = True
 
@@ -79,11 +79,11 @@ class Worker(WorkerBase[Handle, Middleware]):
     # Handlers
 
     def handler(self, *themes: Theme) -> Callable[[H], H]:
-        """Decorator: let a function process the sessions of these themes."""
+        """Decorator: register a function as the handler for these themes."""
         return self._handler_decorator(themes)
 
     def add(self, handler: Handler) -> None:
-        """Let an object process the sessions of its `themes`."""
+        """Register an object as the handler for its `themes`."""
         self._add(handler.themes, handler.handle, "`handle`")
 
     # Running
@@ -108,9 +108,9 @@ class Worker(WorkerBase[Handle, Middleware]):
             raise self._error
 
     def stop(self) -> None:
-        """Accept no more sessions, and end when the current ones are done.
+        """Stop accepting sessions, and exit when the current ones are done.
 
-        Runs of functions leave the worker after their steps in progress.
+        Runs of durable functions are suspended once their current steps finish.
         """
         self.is_stopping = True
         self._stopping.set()

@@ -30,18 +30,18 @@ def pytest_addoption(parser: "pytest.Parser") -> None:
     parser.getgroup("ritornello").addoption(
         "--ritornello-kill",
         action="store_true",
-        help="kill durable functions after each step, to test that they continue",
+        help="kill durable functions after each step, to test that they resume",
     )
     parser.getgroup("ritornello").addoption(
         "--ritornello-strict",
         action="store_true",
-        help="fail a test if a durable function gets a warning about its replay",
+        help="fail a test if a durable function triggers a determinism (replay) warning",
     )
 
 
 @pytest.fixture
 def ritornello_server(request: "pytest.FixtureRequest") -> "Iterator[LocalServer]":
-    """A new in-memory server for each test, with a clock that you can move, and faults.
+    """A new in-memory server for each test, with a controllable clock and fault injection.
 
     `run(app)` runs the handlers and functions of your app. `client()` and `sync_client()` create
     clients.
@@ -67,7 +67,7 @@ def ritornello_server(request: "pytest.FixtureRequest") -> "Iterator[LocalServer
 def ritornello_sync_client(
     ritornello_server: "LocalServer",
 ) -> "Iterator[ritornello.sync.Client]":
-    """A client of `ritornello_server`, for tests without an event loop.
+    """A client for `ritornello_server`, for tests without an event loop.
 
     Create work with `new("ship", "1 Main Street", after=0)`.
     """

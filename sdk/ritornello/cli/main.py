@@ -116,32 +116,36 @@ class Command(click.Group):
     "urls",
     multiple=True,
     envvar="RITORNELLO_URL",
-    help="A node, or several with commas between them. [env: RITORNELLO_URL]",
+    help="Node URLs, separated by commas. [env: RITORNELLO_URL]",
 )
-@click.option("--folder", type=click.Path(file_okay=False), help="The folder of `App(folder=...)`.")
+@click.option(
+    "--folder",
+    type=click.Path(file_okay=False),
+    help="Local mode: the folder of `App(folder=...)`.",
+)
 @click.option("-c", "--context", help="A saved cluster: see `ritornello context`.")
 @click.option(
     "--token-file",
     type=click.Path(dir_okay=False),
-    help="A file that contains a token. Or put the token itself into RITORNELLO_TOKEN.",
+    help="A file that contains a token. Alternatively, set RITORNELLO_TOKEN to the token.",
 )
 @click.option(
     "--ca-file",
     type=click.Path(dir_okay=False),
-    help="Certificates to trust instead of the system's. [env: RITORNELLO_CA_FILE]",
+    help="CA certificates to trust instead of the system's. [env: RITORNELLO_CA_FILE]",
 )
 @click.option(
     "--timeout",
     "timeout_s",
     type=Seconds(min=0, min_open=True),
     default=10.0,
-    help="Time limit of each call, including retries.",
+    help="Timeout for each call, including retries.",
 )
 @click.option("--json", "is_json", is_flag=True, help="Print JSON, one object per line.")
 @click.version_option(package_name="ritornello", prog_name="ritornello")
 @click.pass_context
 def ritornello(ctx: click.Context, /, urls: tuple[str, ...], **options: Any) -> None:  # noqa: ANN401 - click's
-    """Inspect a Ritornello cluster, and work on its sessions.
+    """Manage a Ritornello cluster, its sessions (durable jobs) and its workers.
 
     \b
     Examples:
@@ -160,16 +164,16 @@ def ritornello(ctx: click.Context, /, urls: tuple[str, ...], **options: Any) -> 
     \b
     Exit status:
       0    success
-      1    refused by the cluster, an internal error, a run has ended without
+      1    rejected by the cluster, an internal error, a run ended without
            a result, or `check` found a run that cannot continue
       2    invalid arguments, or an invalid contexts file
       3    no such session, run or function
-      4    not possible now: key in use, other phase or revision, lease lost,
-           or a refused change of members
-      5    no node answered in time, or `status` found no leader
+      4    conflict: key in use, wrong phase or revision, lease lost,
+           or a rejected membership change
+      5    no node responded in time, or `status` found no leader
       6    unknown token, or missing permission
-      130  interrupted; `run` and `work`: before all was finished
-      141  `work` stopped because nobody reads its output
+      130  interrupted; `run` and `work`: before all work had finished
+      141  `work` stopped because its output pipe was closed
     """
     is_from_variable = ctx.get_parameter_source("urls") is ParameterSource.ENVIRONMENT
     if options["context"] is not None and is_from_variable:

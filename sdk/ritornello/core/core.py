@@ -34,7 +34,7 @@ from ritornello.limits import Options
 
 T = TypeVar("T")
 
-Token = str | Callable[[], str | None] | None  # or a function that returns the current token
+Token = str | Callable[[], str | None] | None  # A bearer token, or a function that returns it.
 
 # A worker's record in the cluster is reported like a connection, because a death must end both.
 # Its name is this prefix and the worker's id.

@@ -98,7 +98,7 @@ class Request:
 
     @property
     def may_be_done(self) -> bool:
-        """Whether an unanswered request may have been done, or may still be done."""
+        """Whether an unanswered request may have been applied, or may still be."""
         return self.is_sent or self.doubts > 0
 
     @property

@@ -6,8 +6,8 @@
     @app.function
     def ship(order_id: int) -> None: ...
 
-`app` is a `ritornello.sync.App`, made from the setting `RITORNELLO`. The module `durable` of each
-installed app is imported when Django starts. `manage.py ritornello run` starts a worker.
+`app` is a `ritornello.sync.App`, configured by the `RITORNELLO` setting. Each installed app's
+`durable` module is imported when Django starts. `manage.py ritornello run` starts a worker.
 """
 
 from typing import TYPE_CHECKING
@@ -18,7 +18,7 @@ from ritornello.sync import App
 
 __all__ = ["Outbox", "app", "start_on_commit"]
 
-app: App  # the project's app
+app: App  # The project's app.
 
 if not TYPE_CHECKING:  # a type checker would accept any name
 

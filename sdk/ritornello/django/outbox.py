@@ -40,7 +40,7 @@ def start_on_commit(function: Startable[P], /, *args: P.args, **kwargs: P.kwargs
             start_on_commit(ship.options(key=f"order-{order.pk}"), order.pk)
 
     This writes a row, and does not wait for the cluster. Without a transaction, the row is
-    committed at once. If several databases have an open transaction, use `Outbox`.
+    committed immediately. If several databases have an open transaction, use `Outbox`.
     """
     alias = _alias_in_use()
     check_place()
@@ -54,7 +54,7 @@ def start_on_commit(function: Startable[P], /, *args: P.args, **kwargs: P.kwargs
 
 
 class Outbox:
-    """The outbox in one of the databases of `RITORNELLO["OUTBOXES"]`."""
+    """The transactional outbox in one of the databases of `RITORNELLO["OUTBOXES"]`."""
 
     def __init__(self, using: str = DEFAULT_DB_ALIAS) -> None:
         self._alias = using

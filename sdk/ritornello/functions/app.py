@@ -76,10 +76,11 @@ class App(AppBase):
 
         run = await ship.start(order, key="order-1")
 
-    A run continues until its function returns. If the worker dies, or the function raises an error,
-    the function runs again from the top. Completed steps are not repeated: they return their
-    recorded results. So between its steps, a function must have no side effects, and must depend
-    only on its arguments and on the results of its steps.
+    A durable function is a workflow, and a run is one call of it. A run continues until its
+    function returns. If the worker dies or the function raises an error, the run is replayed: the
+    function runs again from the top, and completed steps return their recorded results without
+    being repeated. The code between steps must therefore be deterministic: it must have no side
+    effects, and depend only on the arguments and step results.
     """
 
     is_async = True  # Not for users
@@ -99,10 +100,11 @@ class App(AppBase):
     step = Step()  # `await app.step(charge, order)`
 
     def sleep(self, time: Seconds) -> Coroutine[Any, Any, None]:
-        """Sleep for some seconds, for a time such as `"1h30m"`, or until a date with a time zone.
+        """Sleep for a number of seconds, a duration like `"1h30m"`, or until an aware datetime.
 
-        The run needs no worker while it sleeps. After a sleep of more than a second, the function
-        runs again from the top, and completed steps return their recorded results.
+        This is a durable timer: the run needs no worker while it sleeps. After a sleep of more than
+        a second, the function is replayed from the top, and completed steps return their recorded
+        results.
         """
         task = current.get()
         if task is None:
@@ -124,8 +126,9 @@ class App(AppBase):
         sends messages.
 
         With a list of names, returns a `Message`: the oldest with one of these names. The data is
-        plain JSON values, or else of the `type`. A dict gives each name a type of its own. If the
-        data does not fit, the message counts as received, and `InvalidMessage` is raised.
+        decoded as `type`, or by default as plain JSON values. A dict maps each name to its own
+        type. If the data does not match the type, the message counts as received, and
+        `InvalidMessage` is raised.
         """
         task = current.get()
         if task is None:
@@ -137,7 +140,7 @@ class App(AppBase):
 
         It replaces an earlier value with this name, and is kept as long as the run or its result.
         Readers get plain JSON values. In a function, this is a step. A step can call it too.
-        Outside of a run, it does nothing.
+        Outside a run, it does nothing.
         """
         check_value_name(name)
         data = write_plain(value, f"the value {name}")
@@ -159,23 +162,23 @@ class App(AppBase):
     def now(self) -> Coroutine[Any, Any, datetime]:
         """Return the cluster's time, in UTC. In a function, this is a step.
 
-        So each replay gets the same time. Outside of a run, it is the time of this machine. In a
+        Each replay therefore gets the same time. Outside a run, it is this machine's time. In a
         test, it is always the time of the test's clock.
         """
         return _call_as_step("app.now", self._cluster_time)
 
     def uuid(self) -> Coroutine[Any, Any, UUID]:
-        """Return a random UUID. In a function, this is a step, so each replay gets the same."""
+        """Return a random UUID. In a function, this is a step, so replays get the same value."""
         return _call_as_step("app.uuid", uuid4)
 
     def random(self) -> Coroutine[Any, Any, float]:
-        """Like `random.random`. In a function, this is a step, so each replay gets the same."""
+        """Like `random.random`. In a function, this is a step, so replays get the same value."""
         return _call_as_step("app.random", random)
 
     def ask(
         self, text: str, choices: Iterable[str] = ("yes", "no"), timeout: Seconds | None = None
     ) -> Coroutine[Any, Any, str | None]:
-        """Ask people a question, and return the choice in the first answer.
+        """Ask a human a question, such as an approval, and return the first answer's choice.
 
         Returns None after the `timeout`. The run needs no worker while it waits. The console shows
         the question with a button for each choice; programs use `Client.questions` and
@@ -192,9 +195,9 @@ class App(AppBase):
         runs: Iterable[Run[R]],
         timeout: Seconds | None = None,
     ) -> AsyncIterator[Run[R]]:
-        """Yield each run as soon as it has ended. The runs can be of different functions.
+        """Yield each run as soon as it has ended. The runs can belong to different functions.
 
-        The `result` method of a yielded run returns or raises at once. Raises `DeadlineExceeded` if
+        A yielded run's `result` method returns or raises immediately. Raises `DeadlineExceeded` if
         not all runs end within `timeout`.
         """
         ends = Ends(self.parts, runs, timeout)
@@ -206,9 +209,9 @@ class App(AppBase):
     ) -> Coroutine[Any, Any, list[R | RunParked | SessionNotFound]]:
         """Wait until all runs have ended, and return the result of each, in the order of `runs`.
 
-        In place of a result is the error that `Run.result` would raise, if the run is parked or
-        gone. Raises `DeadlineExceeded` if not all runs end within `timeout`. In a function, this
-        needs one record for each 1,000 runs, so use it for large fan-outs.
+        If a run is parked or no longer exists, its entry is the error that `Run.result` would
+        raise. Raises `DeadlineExceeded` if not all runs end within `timeout`. In a function, this
+        needs one record per 1,000 runs, so use it for large fan-outs.
         """
         task = current.get()
         results = results_of(self.parts, [*runs], timeout)
@@ -217,13 +220,13 @@ class App(AppBase):
     async def runs(
         self, function: str | None = None, **filters: Unpack[RunFilter]
     ) -> AsyncIterator[RunSummary]:
-        """Yield the open runs and then the ended ones, each with the newest first.
+        """Yield open runs, then ended runs, each newest first.
 
             async for one in app.runs("ship", failed=True, since="1d"):
                 print(one.key, one.summary)
 
-        Without a `function`, these are the runs of all functions in the cluster. `RunFilter` has
-        the filters. A warning is logged if the history does not cover the whole period. Another one
+        Without a `function`, this covers all functions in the cluster. See `RunFilter` for the
+        filters. A warning is logged if the history does not cover the whole period. Another one
         follows the last page if some runs could not be searched for an `argument`.
         """
         async for summary in list_runs(Routes(self._access.client), function, filters):
@@ -236,7 +239,7 @@ class App(AppBase):
         by: Literal["cause", "group"] = "cause",
         **filters: Unpack[RunFilter],
     ) -> RunCounts:
-        """Count the open runs by cause or by group. The filters can ask for ended runs instead."""
+        """Count the open runs by cause or by group. The filters can select ended runs instead."""
         query = checked_queries(function, filters)[0] | {"by": by}
         return await Routes(self._access.client).get("/v1/run_counts", RunCounts, query)
 
@@ -254,14 +257,14 @@ class App(AppBase):
         progress: Callable[[RunChanges], object] | None = None,
         **filters: Unpack[RunFilter],
     ) -> RunChanges:
-        """Unpark, bring forward, cancel, rewind, start again or erase the runs of a filter.
+        """Unpark, bring forward, cancel, rewind, start again or erase all matching runs.
 
-        A `dry_run` only says what would happen. Pass the `id` of its answer to leave out the runs
-        that have changed since. With that id, you can also repeat the call after an interruption.
-        `to` is as in `Run.rewind`, and `force` as in `Run.cancel`. `progress` gets the sums so far.
-        The action `shorten_keep` gives the existing results of a function a shorter `keep`.
+        A `dry_run` only reports what would happen. Pass the `id` of its result to skip runs that
+        have changed since. With that id, you can also repeat the call after an interruption. `to`
+        is as in `Run.rewind`, and `force` as in `Run.cancel`. `progress` is called with the running
+        totals. The action `shorten_keep` gives the existing results of a function a shorter `keep`.
 
-        A filter that is None selects all runs, so `erase` refuses it.
+        A filter that is None selects all runs, so `erase` rejects it.
         """
         if "argument" in filters:
             raise ValueError(NO_ACTION_BY_ARGUMENT)
@@ -282,10 +285,10 @@ class App(AppBase):
         return changes
 
     async def clean_large_values(self, keep: Seconds = "7d") -> Cleaned:
-        """Clean up this app's unused large values. A value is used while a run or result has it.
+        """Garbage-collect this app's large values that no run or result references.
 
-        The first call that finds a value unused only sets it aside. A call after the time in `keep`
-        deletes it. So choose a time that is longer than you keep backups of the cluster.
+        The first call that finds a value unused only sets it aside. A later call deletes it once
+        `keep` has passed, so choose a `keep` longer than the retention of your cluster backups.
         """
         keep_s = duration_of(keep, "keep")
         client = self._access.client
@@ -308,7 +311,7 @@ class App(AppBase):
 
     @asynccontextmanager
     async def working(self, concurrency: int | None = None) -> AsyncIterator[None]:
-        """Run a worker during an `async with` block. Its end waits for work in progress."""
+        """Run a worker during an `async with` block. On exit, wait for work in progress."""
         worker = self.worker(concurrency, background.OPTIONS)
 
         async def work() -> None:
@@ -329,8 +332,8 @@ class App(AppBase):
     def client(self) -> Client:
         """Return a client for the app's cluster. You can create it at the top of a module.
 
-        It shares the app's connections, so it follows `ritornello --url` and the server of a test.
-        It needs no `close`, and a `with` block leaves the connections open. In a durable function,
+        It shares the app's connections, so it follows `ritornello --url` and a test's server. It
+        needs no `close`, and a `with` block leaves the connections open. In a durable function,
         write with it only inside steps.
         """
         return AppClient(self.parts)
@@ -400,7 +403,7 @@ async def _wait_for_choice(
 
 
 class FunctionWorker(WorkerShell[App]):
-    """Executes the handlers and functions of an app, several at a time."""
+    """Executes an app's handlers and functions concurrently."""
 
     async def run(self, *, handle_signals: bool = False) -> None:
         """Work until `stop` is called, or the task is cancelled. Raises `RitornelloError`.

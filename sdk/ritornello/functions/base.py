@@ -73,23 +73,26 @@ class AppBase:
         Without `urls`, the app uses the environment variables `RITORNELLO_URL` and
         `RITORNELLO_TOKEN`, or else the server on this machine.
 
-        With `folder` in place of `urls`, the app keeps its data there, and starts a server for it
-        when it needs one. All programs that name the folder share that server.
+        `folder` instead of `urls` selects local mode: the app stores its data in that folder, and
+        starts a server on demand. All programs that use the folder share that server.
 
         `large_values` is a folder, or `s3://bucket/prefix`, for arguments, results and messages
         that are too large for the cluster. Without `urls`, the default is the environment variable
         `RITORNELLO_LARGE_VALUES`. Each cluster needs its own.
 
-        `secrets` open the values of `sealed` functions, and the first one seals new runs. The
-        default is the environment variable `RITORNELLO_SECRETS`. With `sealed`, all functions are
-        sealed, except those with `sealed=False`.
+        `secrets` are the keys for client-side encryption. They decrypt the values of `sealed`
+        functions, and the first one encrypts new runs. The default is the environment variable
+        `RITORNELLO_SECRETS`. With `sealed`, all functions are sealed, except those with
+        `sealed=False`.
 
-        `hooks` run around workers, handlers, attempts and steps, the first outermost.
+        `hooks` wrap workers, handlers, attempts and steps. The first hook is the outermost.
 
-        With `thread_steps`, `async def` functions do their `def` steps in threads, so that these
-        block no other run. This is off by default in `ritornello.App`, and on in `sync.App`.
+        With `thread_steps`, `async def` functions execute their `def` steps in threads, so that
+        they do not block other runs. This is off by default in `ritornello.App`, and on in
+        `sync.App`.
 
-        The `guard` warns of code that looks durable, but is not. `False` turns it off.
+        `guard` enables the determinism checks, which warn about code that looks durable but is not.
+        `False` disables them.
         """
         if folder is not None:
             urls = folder_url(folder, urls, token, tls)
@@ -127,7 +130,7 @@ class AppBase:
         return datetime.fromtimestamp(clock.now_ms / 1000, UTC)
 
     def add_hooks(self, hooks: Hooks) -> None:
-        """Add hooks inside the earlier hooks of the app. Do this before a worker starts."""
+        """Add hooks, nested inside the app's existing ones. Call this before a worker starts."""
         check_hooks(hooks, has_handlers=bool(self.parts.handlers))
         if hooks not in self.hooks:
             self.hooks.append(hooks)
@@ -150,7 +153,7 @@ class AppBase:
 
     @asynccontextmanager
     async def lifespan(self, _web: object, /) -> AsyncIterator[None]:
-        """Let a web application be its own worker: `FastAPI(lifespan=app.lifespan)`."""
+        """Embed a worker in a web application: `FastAPI(lifespan=app.lifespan)`."""
         async with self.aio.working():
             yield
 
@@ -160,7 +163,7 @@ class AppBase:
             if app.patched("fraud-check"):
                 await app.step(check, order)
 
-        Use this method to change a function that has open runs. Within a run, `patched` always
+        Use this method to version a function that has open runs. Within a run, `patched` always
         returns the same value for a name.
         """
         caller = current_step.get() or current.get()
@@ -169,11 +172,11 @@ class AppBase:
         return caller is None or caller.activation.scheduler.patched(name)
 
     def emit(self, chunk: Any) -> None:  # noqa: ANN401 - any value
-        """Send live output to everybody who follows the run: see `Run.follow`.
+        """Stream live output to the run's followers: see `Run.follow`.
 
         Call this in a function or in one of its steps. It does not wait. A chunk is any value with
-        up to 64 KiB of JSON. Output is not stored, and a step that is done again emits again.
-        Outside of a run, nothing is sent.
+        up to 64 KiB of JSON. Output is not stored, and a repeated step emits again. Outside a run,
+        nothing is sent.
         """
         sized_chunk = chunk_of(chunk)
         caller = current_step.get() or current.get()
@@ -186,9 +189,9 @@ class AppBase:
     def restart(self, *args: Any, **kwargs: Any) -> NoReturn:  # noqa: ANN401 - any arguments
         """Restart the current run with these arguments. Does not return.
 
-        The run forgets its steps. So a function can run for ever, although the number of steps of a
-        run is limited. The run keeps its key, and the messages that it has not received.
-        Steps in `finally` blocks are done first.
+        The recorded steps are discarded, so a function can run indefinitely despite the limit on
+        steps per run. The run keeps its key, and the messages that it has not received. Steps in
+        `finally` blocks execute first.
         """
         task = current.get()
         if task is None:
@@ -198,7 +201,7 @@ class AppBase:
     def handler(
         self, *themes: Theme, timeout: Seconds | None = None, **policy: Unpack[PolicyChanges]
     ) -> Callable[[H], H]:
-        """Decorator: let an `async def`, or in `sync.App` a `def`, handle sessions of these themes.
+        """Decorator: register a handler for these themes (`async def`, or `def` in `sync.App`).
 
             @app.handler("ship", timeout="5m", max_attempts=20)
             async def ship(session: ritornello.Session) -> ritornello.Verdict:
@@ -206,10 +209,10 @@ class AppBase:
                 return ritornello.Remove()
 
         The handler returns a verdict. If it raises an error, or takes longer than `timeout`, the
-        attempt fails, and the session is retried. Without `max_attempts`, retries never end.
+        attempt fails, and the session is retried. Without `max_attempts`, retries are unlimited.
 
-        The other options are the settings of a `Policy`. A worker sends them to the cluster when it
-        starts, as the defaults of the themes. Values from `Client.set_policy` override them.
+        The other options are the settings of a `Policy`. A worker sends them to the cluster at
+        startup, as the themes' defaults. Values from `Client.set_policy` override them.
         """
         if any(map(callable, themes)):
             raise TypeError('name the theme of the handler, as in @app.handler("ship")')
@@ -241,43 +244,44 @@ class AppBase:
             )
 
     def function(self, call: Callable[..., Any] | None = None, /, **options: Any) -> Any:  # noqa: ANN401
-        """Decorator: make a function durable: an `async def`, or in `sync.App` a `def`.
+        """Decorator: define a durable function from an `async def`, or a `def` in `sync.App`.
 
-        **Everyday.** `name` names the function in the cluster, by default as in your code. After
-        `attempts` failures in a row, a run is parked. An attempt fails if it stays on its worker
-        for longer than `timeout`. `keep` is how long the result and the key of a run are kept.
+        **Everyday.** `name` is the function's name in the cluster (default: its Python name). A run
+        is parked (dead-lettered) after `attempts` consecutive failures. An attempt fails if it
+        spends longer than `timeout` on its worker. `keep` is the retention period (TTL) of a run's
+        result and key.
 
-        **Failures.** A failed run is retried after a `pause` of 10 seconds, which doubles each
-        time, up to `pause_max`, an hour. `final` names the types of errors that retries cannot fix.
-        If a step raises such an error, the function can catch it and continue. If the function
-        itself raises such an error, the run is parked at once.
+        **Failures.** Retries use exponential backoff: the delay starts at `pause` (default: 10
+        seconds), and doubles up to `pause_max` (default: an hour). `final` lists the non-retryable
+        error types. If a step raises one, the function can catch it and continue. If the function
+        itself raises one, the run is parked immediately.
 
-        `on_give_up` is a function of the app. It is started once with a `GivenUp` each time that a
-        worker parks a run, or gives up a scheduled one. A run that has been parked for
-        `keep_parked` ends as failed, without undoing its steps.
+        `on_give_up` is a function of the app. It is started once with a `GivenUp` whenever a worker
+        parks a run, or gives up a scheduled one. A run that has been parked for `keep_parked` ends
+        as failed, without undoing its steps.
 
         **Schedules.** With `every` (`"10m"`) or `cron` (`"0 6 * * mon-fri"`), the function also
         runs on a schedule, one run at a time. `zone` is the time zone of `cron`, by default UTC. If
-        runs were missed because there was no worker, `missed="once"` makes up for them with a
-        single run, and `"skip"` drops them. With `give_way`, a failing run is retried only until
-        the next time.
+        runs were missed because there was no worker, `missed="once"` catches up with a single run,
+        and `"skip"` drops them. With `give_way`, a failing run is retried only until the next
+        scheduled time.
 
-        **Limits and order.** `max_active`, `max_active_per_group` and `max_starts_per_minute` limit
-        the runs over all workers. A worker brings these limits and the pauses to the cluster when
-        it starts. What an operator sets by hand wins. With `take_turns`, no `group` waits behind
-        all runs of another. With `in_order`, the runs of each `group` go one at a time, in the
-        order of their starts.
+        **Limits and order.** `max_active`, `max_active_per_group` and `max_starts_per_minute` are
+        concurrency and rate limits across all workers. A worker sends these limits and the retry
+        delays to the cluster at startup. An administrator's settings override them. `take_turns`
+        enables fair scheduling: no `group` waits behind all runs of another. `in_order` enables
+        FIFO per `group`: its runs execute one at a time, in the order in which they were started.
 
-        **Cancellation.** With `undo`, the function gets `Cancelled` if its run is cancelled.
-        `cancel_children` does the same, and first cancels the runs that the run has started.
-        `cancel_descendants` also cancels their children, and so on. A run that has not ended by its
-        `deadline` gets `Cancelled`, and is then parked. With `in_order`, it is removed instead,
-        because it would block its group.
+        **Cancellation.** With `undo`, the function gets `Cancelled` if its run is cancelled, so
+        that it can compensate for its steps, as in a saga. `cancel_children` does the same, and
+        first cancels the run's children. `cancel_descendants` also cancels their children, and so
+        on. A run that has not ended by its `deadline` gets `Cancelled`, and is then parked. With
+        `in_order`, it is removed instead, because it would block its group.
 
-        **Stored data.** The cluster's history has a summary of each run that has ended. It keeps
-        the arguments, steps and result for `keep`. `history="summary"` leaves out these details.
-        `"full"` keeps them as long as the summary. `"minimal"` leaves out the details, and the
-        texts of errors. With `keep_steps`, a run's steps are kept with its result, for `Run.steps`.
+        **Stored data.** The cluster's history has a summary of each ended run. It keeps the
+        arguments, steps and result for `keep`. `history="summary"` omits these details. `"full"`
+        keeps them as long as the summary. `"minimal"` omits both the details and error messages.
+        With `keep_steps`, a run's steps are kept with its result, for `Run.steps`.
 
         With `sealed`, nodes get the values and errors of new runs only in encrypted form. The
         default is the app's `sealed`.

@@ -20,7 +20,7 @@ CONTEXT_BYTES = 16_384
 
 
 class Hooks:
-    """Subclass this to run your own code around workers, handlers, attempts and steps.
+    """Middleware: subclass this to run your own code around workers, handlers, attempts and steps.
 
         class Tenants(ritornello.Hooks):
             def carry(self):
@@ -34,33 +34,34 @@ class Hooks:
         app = ritornello.App(hooks=[Tenants()])
 
     The same hooks work for `def` and `async def` functions. A hook cannot swallow an error. An
-    error at the end of a hook is only logged, except in `handling`.
+    error that a hook raises on exit is only logged, except in `handling`.
     """
 
     def carry(self) -> Mapping[str, str]:
-        """Return texts that a new run gets as `CurrentRun.context`. Called where it is started.
+        """Return strings to propagate to a new run's `CurrentRun.context`.
+
+        Called where the run is started.
 
         All hooks together can carry 16 KiB of JSON. With more, or after an error, no run starts.
         """
         return {}
 
     def attempt(self, run: "CurrentRun") -> AbstractContextManager[object]:  # noqa: ARG002
-        """Return a context manager for each time that a worker runs the function from the top.
+        """Return a context manager that wraps each execution of the function, including replays.
 
-        The function and its steps see the context variables that it sets, and other runs do not.
-        It gets the error of a failed attempt, which is `TimeoutError` after the function's
-        `timeout`, or if a scheduled run is given up. It gets `Park` if the run is parked for
-        another reason.
-        A sleep, `Later`, a cancellation, and a worker that stops or loses the run are no errors.
-        If it raises an error at its beginning, the attempt fails with that error.
+        The function and its steps see the context variables that it sets, and other runs do not. It
+        gets the error of a failed attempt, which is `TimeoutError` after the function's `timeout`,
+        or if a scheduled run is given up. It gets `Park` if the run is parked for another reason. A
+        sleep, `Later`, a cancellation, and a worker that stops or loses the run are not errors. If
+        the hook raises an error on entry, the attempt fails with that error.
         """
         return nullcontext()
 
     def step(self, run: "CurrentRun", name: str) -> AbstractContextManager[object]:  # noqa: ARG002
-        """Return a context manager for each try of a step, in the thread that does the step.
+        """Return a context manager for each attempt of a step, in the thread that executes it.
 
-        A step that returns its recorded result calls no hook. If the hook raises an error at its
-        beginning, the step is not done, and fails with that error. `Park` parks the run.
+        A step that returns its recorded result calls no hook. If the hook raises an error on entry,
+        the step is not executed, and fails with that error. `Park` parks the run.
         """
         return nullcontext()
 
@@ -69,16 +70,16 @@ class Hooks:
 
         The handler sees the context variables that it sets. It gets the handler's error,
         `TimeoutError` after the `timeout`, `TypeError` without a verdict, and a `Park` that is
-        raised or returned. A `Store` is no error, whatever its cause. If the worker stops or loses
-        the session, it gets `asyncio.CancelledError` or `LeaseLost`.
+        raised or returned. A `Store` is not an error, whatever its cause. If the worker stops or
+        loses the session, it gets `asyncio.CancelledError` or `LeaseLost`.
 
-        At its end, `session.verdict` has the verdict. A returned verdict is sent only afterwards,
-        so an error of the hook fails the attempt, also at its end.
+        On exit, `session.verdict` contains the verdict. A returned verdict is sent only afterwards,
+        so an error in the hook fails the attempt, even on exit.
         """
         return nullcontext()
 
     def worker(self) -> AbstractContextManager[object]:
-        """Return a context manager for the life of a worker, in the worker's own process."""
+        """Return a context manager for a worker's lifetime, in the worker's own process."""
         return nullcontext()
 
     def _trace_for_new_session(self) -> Trace | None:

@@ -87,16 +87,17 @@ class StepBase:
         thread: bool | None = None,
         always: bool = False,
     ) -> Self:
-        """Give a step a name or a thread, or limit how often and how long it is tried.
+        """Set a step's name, retries or timeout, or run it in a thread.
 
-        The `name` must be unique in its run. The run recognises the step by its name alone. So you
+        The `name` must be unique in its run. The run recognises the step by its name alone, so you
         can move the step in the code, or call such steps in any order, as in a loop over a set:
 
             for customer in customers:
                 await app.step.options(name=f"charge {customer}")(charge, customer)
 
-        With `attempts`, a failed step is repeated after a `pause`, which doubles each time, up to a
-        minute. After the last attempt, the step raises `StepFailed`, which the function can catch:
+        With `attempts`, a failed step is retried with exponential backoff: the delay starts at
+        `pause`, and doubles up to a minute. After the last attempt, the step raises `StepFailed`,
+        which the function can catch:
 
             try:
                 await app.step.options(attempts=5)(charge, order)
@@ -104,18 +105,19 @@ class StepBase:
                 await app.step(refund, order)
 
         The run stays on its worker meanwhile. If the worker stops or dies, the next one continues
-        the count. A call that is cut off does not count, so even `attempts=1` can call twice.
+        the count. An interrupted call does not count, so even `attempts=1` can call twice.
 
         `timeout` ends an attempt of an `async def` with a `TimeoutError`. For a `def`, it needs
         `ritornello run --isolate`, which kills the process. If the function is called directly,
-        without a run, only `timeout` and `thread` count.
+        without a run, only `timeout` and `thread` apply.
 
-        In an `async def` function, `thread=True` does a `def` step in a thread, so that it blocks
-        no other run. `False` does it on the event loop. The default is the app's `thread_steps`.
+        In an `async def` function, `thread=True` executes a `def` step in a thread, so that it does
+        not block other runs. `False` executes it on the event loop. The default is the app's
+        `thread_steps`.
 
-        With `always`, the step is done even if the run is cancelled. Use it for a clean-up in
-        `__exit__` or `__aexit__`: if the block has had no error, the step would raise `Cancelled`.
-        A step in `finally` needs it only if the worker lacks the source file.
+        With `always`, the step executes even if the run is cancelled. Use it for cleanup in
+        `__exit__` or `__aexit__`: after a block without an error, the step would otherwise raise
+        `Cancelled`. A step in `finally` needs it only if the worker lacks the source file.
         """
         try:
             _check_options(name, attempts)
@@ -152,7 +154,7 @@ class Step(StepBase):
         If the worker dies before the result is recorded, the function is called again. If the
         function raises an error, the run fails, and the next attempt calls the function again,
         unless the error is `final`: see `App.function`. The result gets the type of the function's
-        return annotation. To run several steps at a time, use `asyncio.gather` or a task group.
+        return annotation. To run steps concurrently, use `asyncio.gather` or a task group.
         """
         work = bind_call(call, *args, **kwargs)
         task = current.get()

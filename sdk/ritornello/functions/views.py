@@ -16,7 +16,7 @@ _REASON_CHARS = 100
 
 
 class GivenUp(Struct, frozen=True):
-    """A run that has given up. The function in `on_give_up` gets this as its argument."""
+    """A run that is no longer retried. The `on_give_up` function gets this as its argument."""
 
     function: str
     id: str
@@ -25,7 +25,7 @@ class GivenUp(Struct, frozen=True):
     error_type: str = ""  # the name of the error's class; empty if no error was the cause
     error_text: str = ""  # the first line of the error, or else the reason; up to 256 characters
     step: str = ""  # the failed step, unless its error is final or a `Park`
-    failures: int = 0  # in a row
+    failures: int = 0  # consecutive
 
 
 class StepView(Struct, frozen=True, kw_only=True):
@@ -52,43 +52,43 @@ class StepView(Struct, frozen=True, kw_only=True):
     error: str = ""  # type and text
     until_ms: int | None = None  # end of the sleep or of the wait for a message
     message: int | None = None  # number of the received message
-    is_left_out: bool = False  # whether `keep_steps` had no room for `value`
+    is_left_out: bool = False  # whether `keep_steps` omitted `value` for lack of space
     cluster: str = ""  # its addresses, if the step uses runs of another cluster
 
 
 class RunView(Struct, frozen=True, kw_only=True):
-    """The state of a run at the time when it was read.
+    """A snapshot of a run's state.
 
     | Phase | The run |
     | --- | --- |
     | `planned` | has not started yet, because of `after` or a schedule |
     | `ready` | waits for a worker |
-    | `running` | is on a worker |
+    | `running` | is executing on a worker |
     | `sleeping` | is in an `app.sleep` |
     | `waiting` | is in an `app.receive`, or waits for other runs |
     | `failing` | has failed, and will be retried |
-    | `parked` | has stopped until somebody unparks, rewinds or cancels it |
+    | `parked` | has stopped until it is unparked, rewound or cancelled |
     | `returned` | has a result |
     | `cancelled` | has ended without one |
     | `restarted`, `failed`, `skipped` | is an earlier round of a restarted or scheduled run |
-    | `unknown` | is such a round, whose worker has not said how it ended |
+    | `unknown` | is such a round, whose worker has not reported how it ended |
     """
 
     id: str
     key: str | None
     phase: RunPhase
-    summary: str  # the state in words
+    summary: str  # human-readable state
     last: StepView | None = None  # the last completed entry of the timeline
     step: str = ""  # the current step, if it takes longer than 5 s
     waits_for: tuple[StepView, ...] = ()  # sleeps and messages
     due_ms: int | None = None  # when the run continues, unless a message comes first
-    failures: int = 0  # in a row; all of them once the run has ended
+    failures: int = 0  # consecutive; the total once the run has ended
     error: str = ""  # type and text of the last failure
     trace: str = ""  # traceback of that error
     failed_step: str = ""  # the step that raised the error, if any
     worker: str = ""  # the current or last worker, as far as known
     messages: tuple[SessionMessage, ...] = ()  # not received yet
-    warnings: tuple[str, ...] = ()  # of variables that have another value in a replay
+    warnings: tuple[str, ...] = ()  # about variables whose values differ in a replay
     cancelled_by: str = ""  # the name of a token or person
     held_back: str = ""  # if ready: paused, group, max_active, max_starts_per_minute, or empty
 

@@ -163,12 +163,12 @@ class Run(Struct, kw_only=True):
 class RunCount(Struct, gc=False):
     """The runs of a function whose cause or group is `value`. It is empty if they have none.
 
-    `example` is the id of one of them. `error` and `step` are those of its last failure.
-    Django's tasks are counted apart, and `task` is then their path and group.
-    `first_failure_ms` is the minute since which the first of them has failed with its present
-    error. It is 0 if no run has failed, and for ended runs. `handed_back` counts the runs that
-    workers have left to others, and that are not due again yet. Their phase is `ready`, but the
-    count `ready` has only the others.
+    `example` is the id of one of them. `error` and `step` are those of its last failure. Django
+    tasks are counted separately, and `task` is then their path and group. `first_failure_ms` is the
+    minute since which the first of them has been failing with its current error. It is 0 if no run
+    has failed, and for ended runs. `handed_back` counts the runs that workers have released to
+    other workers, and that are not due again yet. Their phase is `ready`, but the `ready` count
+    excludes them.
     """
 
     function: str
@@ -187,7 +187,7 @@ class RunCount(Struct, gc=False):
 
 
 class RunCounts(Struct, omit_defaults=True):
-    """How many runs pass a filter, and the 1,000 largest counts, largest first.
+    """The number of runs that match a filter, and the 1,000 largest counts, largest first.
 
     The node stops after ten seconds. Then `is_complete` is false, and there are more runs. With
     the filter `argument`, there may be more among the `unsearched` ones.
@@ -201,10 +201,10 @@ class RunCounts(Struct, omit_defaults=True):
 
 
 class RunChanges(Struct):
-    """What an action has done, or would do: it has `found` runs, and changed `count` of them.
+    """The result of a bulk action or dry run: it `found` runs, and changed `count` of them.
 
-    `skipped` counts the others by reason. `effects` counts what follows, such as steps that are
-    done again. With a `cursor`, more runs may pass the filter.
+    `skipped` counts the others by reason. `effects` counts the consequences, such as repeated
+    steps. If `cursor` is set, more runs may match the filter.
     """
 
     id: str
@@ -218,7 +218,7 @@ class RunChanges(Struct):
     def add(
         self, count: int = 0, skipped: dict[str, int] | None = None, effects: Effects | None = None
     ) -> None:
-        """Add the numbers of further runs."""
+        """Add the counts of further runs."""
         self.count += count
         sums = [
             (self.effects.setdefault(effect, {}), counts)

@@ -65,10 +65,11 @@ class App(AppBase):
 
         run = ship.start(order, key="order-1")
 
-    A run continues until its function returns. If the worker dies, or the function raises an error,
-    the function runs again from the top. Completed steps are not repeated: they return their
-    recorded results. So between its steps, a function must have no side effects, and must depend
-    only on its arguments and on the results of its steps.
+    A durable function is a workflow, and a run is one call of it. A run continues until its
+    function returns. If the worker dies or the function raises an error, the run is replayed: the
+    function runs again from the top, and completed steps return their recorded results without
+    being repeated. The code between steps must therefore be deterministic: it must have no side
+    effects, and depend only on the arguments and step results.
 
     Threads can share an app, and you can use it after a fork.
     """
@@ -106,9 +107,9 @@ class App(AppBase):
     def as_completed(
         self, runs: Iterable[Run[R]], timeout: Seconds | None = None
     ) -> Iterator[Run[R]]:
-        """Yield each run as soon as it has ended. The runs can be of different functions.
+        """Yield each run as soon as it has ended. The runs can belong to different functions.
 
-        The `result` method of a yielded run returns or raises at once. Raises `DeadlineExceeded` if
+        A yielded run's `result` method returns or raises immediately. Raises `DeadlineExceeded` if
         not all runs end within `timeout`.
         """
         check_style(current.get(), "app", "as_completed")
@@ -121,9 +122,9 @@ class App(AppBase):
     ) -> list[R | RunParked | SessionNotFound]:
         """Wait until all runs have ended, and return the result of each, in the order of `runs`.
 
-        In place of a result is the error that `Run.result` would raise, if the run is parked or
-        gone. Raises `DeadlineExceeded` if not all runs end within `timeout`. In a function, this
-        needs one record for each 1,000 runs, so use it for large fan-outs.
+        If a run is parked or no longer exists, its entry is the error that `Run.result` would
+        raise. Raises `DeadlineExceeded` if not all runs end within `timeout`. In a function, this
+        needs one record per 1,000 runs, so use it for large fan-outs.
         """
         check_style(current.get(), "app", "results")
         return run(results_of(self.parts, [*runs], timeout))
@@ -139,7 +140,7 @@ class App(AppBase):
 
     @contextmanager
     def working(self, concurrency: int | None = None) -> Iterator[None]:
-        """Run a worker during a `with` block. Its end waits for work in progress."""
+        """Run a worker during a `with` block. On exit, wait for work in progress."""
         worker = self.worker(concurrency, background.OPTIONS)
         errors: list[BaseException] = []
 
@@ -168,8 +169,8 @@ class App(AppBase):
     def client(self) -> Client:
         """Return a client for the app's cluster. You can create it at the top of a module.
 
-        It shares the app's connections, so it follows `ritornello --url` and the server of a test.
-        It needs no `close`, and a `with` block leaves the connections open. In a durable function,
+        It shares the app's connections, so it follows `ritornello --url` and a test's server. It
+        needs no `close`, and a `with` block leaves the connections open. In a durable function,
         write with it only inside steps.
         """
         return AppClient(self.parts)
@@ -180,7 +181,7 @@ class App(AppBase):
 
 
 class FunctionWorker(WorkerShell[App]):
-    """Executes the handlers and functions of an app, several at a time."""
+    """Executes an app's handlers and functions concurrently."""
 
     def run(self, *, handle_signals: bool = False) -> None:
         """Work until `stop` is called. Raises `RitornelloError`.

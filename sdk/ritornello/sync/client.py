@@ -18,9 +18,9 @@ from ritornello.sync.session import Session
 class Client(ClientBase[Session]):
     """A connection to the cluster.
 
-    The client connects at the first call. It closes at the end of a `with` block, or else at the
-    end of the program. Threads can share a client, and you can use it after a fork. If the
-    connection is lost, the client reconnects and keeps your sessions.
+    The client connects on the first call. It closes at the end of a `with` block, or else when the
+    program exits. Threads can share a client, and you can use it after a fork. If the connection is
+    lost, the client reconnects and keeps your sessions.
 
     Every call takes a `timeout` in seconds, which includes retries. Calls raise `RitornelloError`,
     or ValueError and TypeError for invalid arguments.
@@ -36,7 +36,7 @@ class Client(ClientBase[Session]):
         self.close()
 
     def close(self) -> None:
-        """Finish open calls, store the sessions that are still held, and disconnect."""
+        """Finish pending calls, store the sessions that are still held, and disconnect."""
         core = self._open_core
         if core is None:
             return
@@ -117,7 +117,7 @@ class Client(ClientBase[Session]):
         wait: Seconds = 0,
         timeout: Seconds | None = None,
     ) -> Session | None:
-        """Take a due session. Returns None if no session becomes due within `wait` seconds."""
+        """Lease a due session. Returns None if no session becomes due within `wait` seconds."""
         sessions = run(self._request_sessions(self._calls.acquire(themes, 1, wait, timeout)))
         return sessions[0] if sessions else None
 
@@ -129,15 +129,15 @@ class Client(ClientBase[Session]):
         wait: Seconds = 0,
         timeout: Seconds | None = None,
     ) -> builtins.list[Session]:
-        """Take up to `count` due sessions. Waits up to `wait` seconds for the first session."""
+        """Lease up to `count` due sessions. Waits up to `wait` seconds for the first session."""
         return run(self._request_sessions(self._calls.acquire(themes, count, wait, timeout)))
 
     def take(self, target: Target, *, timeout: Seconds | None = None) -> Session:
-        """Take one session, even if it is not due. The session must not be active or parked."""
+        """Lease a specific session, even if it is not due. It must not be active or parked."""
         return run(self._request_session(self._calls.take(target, timeout)))
 
     def resume(self, id: str, epoch: int, *, timeout: Seconds | None = None) -> Session:
-        """Continue with a session that you hold, for example after a restart of your program."""
+        """Resume a session that you hold, for example after your program restarts."""
         return run(self._resume(id, epoch, timeout))
 
     # Sessions that you do not hold
@@ -153,7 +153,7 @@ class Client(ClientBase[Session]):
     remove_parked = blocking(waiting.Client.remove_parked)
 
     def txn(self, *, idempotency_key: str | None = None, timeout: Seconds | None = None) -> "Txn":
-        """A transaction. Its operations are done at the end of the block: either all, or none."""
+        """Begin a transaction. Its operations are committed atomically at the end of the block."""
         return Txn(lambda: self.front, self._calls, idempotency_key, timeout)
 
     list = iterating(waiting.Client.list)
@@ -184,7 +184,7 @@ class Client(ClientBase[Session]):
 
 
 class Txn(Operations):
-    """Operations that are committed together at the end of the block, unless it raises an error.
+    """Operations that are committed atomically at the end of the block, unless it raises.
 
     Afterwards, `results` has the result of each operation, in order.
     """

@@ -82,8 +82,8 @@ class Function(FunctionBase, StartBase[P, Run[R]], Generic[P, R]):
         """Call the function like any other: no run starts, and no server is needed.
 
         If a run's own code calls it, its steps and sleeps belong to that run. Elsewhere, they are
-        not recorded. The guard warns of such a call in a step. Outside of tests, it also warns in
-        `app.working()` or `app.lifespan`, where `start` is easy to forget.
+        not recorded. The determinism checks warn about such a call in a step. Outside tests, they
+        also warn in `app.working()` or `app.lifespan`, where `start` is easy to forget.
         """
         self._check_direct_call()
         with within(current.get()):  # so that `check_thread` accepts this thread
@@ -111,7 +111,7 @@ class Function(FunctionBase, StartBase[P, Run[R]], Generic[P, R]):
         priority: int | None = None,
         group: str | None = None,
     ) -> Starter[P, R]:
-        """Give the options of `start` separately, so that type checkers check all arguments.
+        """Pass the options of `start` separately, so that type checkers check all arguments.
 
             run = ship.options(key="order-1", after="1h").start(order)
 

@@ -37,7 +37,7 @@ class MixedWorker(ritornello.worker.Worker):
         self._serving: asyncio.Task[None]
 
     def stop(self) -> None:
-        """Accept no more sessions, and end when the current ones are done. Thread-safe."""
+        """Stop accepting sessions, and exit when the current ones are done. Thread-safe."""
         self.is_stopping = True
         self.threads.is_stopping = True
         with suppress(RuntimeError):  # the loop is closed

@@ -13,7 +13,7 @@ class Session(HeldSession):
 
     Use it as a context manager, so that the session always ends. Without a verdict, the session is
     stored, with a warning, and parked the third time in a row. After an exception, the session is
-    stored with the cause `failed` and the type of the error as reason, but never the text, which
+    stored with the cause `failed` and the error's type as the reason, but never its message, which
     may contain data. After KeyboardInterrupt and SystemExit, the session is stored with the cause
     `shutdown`, and the attempt is not counted. If the lease is lost, `is_lost` is true at once, and
     the next operation or the end of the block raises `LeaseLost`.

@@ -40,8 +40,8 @@ from ritornello.verdicts import Park, Verdict
 
 _log = logging.getLogger("ritornello.worker")
 
-Handle = Callable[[Session], Verdict | None]  # processes a session
-Middleware = Callable[[Session, Handle], Verdict | None]  # wraps a handler
+Handle = Callable[[Session], Verdict | None]  # A session handler.
+Middleware = Callable[[Session, Handle], Verdict | None]  # Wraps a handler.
 
 H = TypeVar("H", bound=Handle)
 
@@ -52,7 +52,7 @@ _FRAMES_SHOWN = 8
 
 @runtime_checkable
 class Handler(Protocol):
-    """A handler as a class, for the sessions of its `themes`."""
+    """A class-based handler for the sessions of its `themes`."""
 
     @property
     def themes(self) -> Iterable[Theme]:
@@ -63,7 +63,7 @@ class Handler(Protocol):
 
 
 class Worker(WorkerBase[Handle, Middleware]):
-    """Calls handlers for due sessions, several at a time, over the worker's own connection."""
+    """Calls handlers for due sessions concurrently, over the worker's own connection."""
 
     _is_async = False
 
@@ -90,11 +90,11 @@ class Worker(WorkerBase[Handle, Middleware]):
     # Handlers
 
     def handler(self, *themes: Theme) -> Callable[[H], H]:
-        """Decorator: let a function process the sessions of these themes."""
+        """Decorator: register a function as the handler for these themes."""
         return self._handler_decorator(themes)
 
     def add(self, handler: Handler) -> None:
-        """Let an object process the sessions of its `themes`."""
+        """Register an object as the handler for its `themes`."""
         self._add(handler.themes, handler.handle, "`handle`")
 
     # Start and stop
@@ -114,7 +114,7 @@ class Worker(WorkerBase[Handle, Middleware]):
             raise self._error
 
     def stop(self) -> None:
-        """Stop taking sessions, and end when the current ones are done."""
+        """Stop accepting sessions, and exit when the current ones are done."""
         self.is_stopping = True
         self._calls.put(None)
 

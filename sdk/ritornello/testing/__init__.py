@@ -1,6 +1,6 @@
-"""Tools to test your programs: an in-memory server, a clock that you can move, and faults.
+"""Testing tools: an in-memory server, a controllable clock, and fault injection.
 
-    def test_it_comes_back(ritornello_server):
+    def test_delayed_delivery(ritornello_server):
         with ritornello_server.sync_client() as client:
             client.new("remind", "bill 1", after="1h")
             ritornello_server.clock.advance("1h")
@@ -9,7 +9,7 @@
                 session.remove()
 
 With pytest, use the fixtures `ritornello_server`, `ritornello_sync_client` and
-`ritornello_cluster`. The package `ritornello-server` must be installed.
+`ritornello_cluster`. The `ritornello-server` package must be installed.
 """
 
 from ritornello.testing.cluster import Cluster, NodeFailed

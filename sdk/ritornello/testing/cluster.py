@@ -73,7 +73,7 @@ class NodeFailed(Exception):
 class Cluster:
     """A cluster of real server processes. Nodes are numbered from 0.
 
-    Raises `ServerMissing` if the package `ritornello-server` is not installed, and `NodeFailed` if
+    Raises `ServerMissing` if the `ritornello-server` package is not installed, and `NodeFailed` if
     a node does not start.
     """
 
@@ -210,17 +210,17 @@ class Cluster:
         raise NodeFailed("the cluster has no leader; is a majority of the nodes running?")
 
     def client(self, options: Options | None = None) -> Client:
-        """Create a client of all nodes, for `async with`."""
+        """Create a client for all nodes, for `async with`."""
         return Client(self.urls, options=options or _OPTIONS)
 
     def sync_client(self, options: Options | None = None) -> SyncClient:
-        """Create a client of all nodes, for `with`."""
+        """Create a client for all nodes, for `with`."""
         return SyncClient(self.urls, options=options or _OPTIONS)
 
     # Failures of nodes
 
     def kill(self, number: int) -> None:
-        """Kill a node. Its data stays."""
+        """Kill a node. Its data is kept."""
         self._run(partial(self._cluster.kill, self._running(number)))
 
     def stop_node(self, number: int) -> int:
@@ -240,7 +240,7 @@ class Cluster:
         self._cluster.resume(self._running(number))
 
     def restart(self, number: int) -> None:
-        """Start a node again with its data. A running node is killed first."""
+        """Restart a node with its data. A running node is killed first."""
 
         async def restart() -> None:
             name = self._name(number)

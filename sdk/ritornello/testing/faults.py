@@ -36,7 +36,7 @@ REFUSE = "refuse"
 
 
 class Fault:
-    """A fault, which ends after a number of answers, or at the end of its `with` block."""
+    """An injected fault. It ends after a number of responses, or with its `with` block."""
 
     def __init__(
         self,
@@ -96,11 +96,11 @@ class Fault:
 
 
 class Faults:
-    """The current faults between clients and servers. Any thread can use this object.
+    """Injects faults between clients and servers. This object is thread-safe.
 
     `of` selects operations by their names in docs/protocol.md (`"append"`, or several), or pushes
     (`"session"`, `"lease_lost"`). Over HTTP the name is the last part of the path, or `new`, `get`,
-    `remove`. Without `of`, a fault affects the next answers to your own calls.
+    `remove`. Without `of`, a fault affects the next responses to your own calls.
 
     In a function, `"new"` also selects the `txn` that starts one child, and `"get"` the `link`
     that reads children.
@@ -114,22 +114,22 @@ class Faults:
         self._has_hung = False  # whether an answer was withheld, and its connection is still open
 
     def drop(self, answers: int = 1, *, of: str | Iterable[str] | None = None) -> Fault:
-        """Do the operation, but break the connection before the answer.
+        """Apply the operation, but break the connection before the response.
 
         Everything else in flight on that connection is lost, too.
         """
         return self._begin(Fault(self, DROP, answers=answers, of=of))
 
     def withhold(self, answers: int = 1, *, of: str | Iterable[str] | None = None) -> Fault:
-        """Lose an answer, but keep the connection open, as with a server that hangs.
+        """Drop a response, but keep the connection open, as with a server that hangs.
 
         The connection breaks when the fault ends, so that clients can find out whether the
-        operation was done.
+        operation was applied.
         """
         return self._begin(Fault(self, WITHHOLD, answers=answers, of=of))
 
     def duplicate(self, answers: int = 1, *, of: str | Iterable[str] | None = None) -> Fault:
-        """Send an answer twice. This works only over WebSockets, and not for pushes.
+        """Send a response twice. This works only over WebSockets, and not for pushes.
 
         Raises ValueError if `of` names a push.
         """
@@ -141,14 +141,14 @@ class Faults:
     def delay(
         self, seconds: float, answers: int | None = None, *, of: str | Iterable[str] | None = None
     ) -> Fault:
-        """Delay answers, and everything after them on the same connection.
+        """Delay responses, and everything after them on the same connection.
 
-        Without `answers`, all answers are delayed until the fault ends.
+        Without `answers`, all responses are delayed until the fault ends.
         """
         return self._begin(Fault(self, DELAY, answers=answers, of=of, seconds=seconds))
 
     def refuse(self) -> Fault:
-        """Break new connections at once until the fault ends. Open connections stay."""
+        """Drop new connections immediately until the fault ends. Open connections are kept."""
         return self._begin(Fault(self, REFUSE, answers=None, of=()))
 
     def cut(self) -> None:

@@ -10,7 +10,7 @@ GROUP = "ritornello.testing"
 
 
 class ServerMissing(Exception):
-    """The package `ritornello-server` is not installed, or this is Windows."""
+    """The `ritornello-server` package is not installed, or this is Windows."""
 
     def __init__(self) -> None:
         problem = (

@@ -44,7 +44,7 @@ class MemoryServer(Protocol):
 
 
 class Clock:
-    """The clock of the cluster. The clock runs normally until you move or freeze it.
+    """The cluster's clock. It runs normally until you move or freeze it.
 
     You can call all methods from any thread, and in tests with an event loop.
     """
@@ -66,8 +66,8 @@ class Clock:
 
         Sessions become due, leases expire, and idempotency keys expire. Connected clients keep
         their sessions, as if they had sent heartbeats. With `heartbeats=False`, clients lose their
-        sessions. In both cases, sessions held over HTTP are lost when their lease expires, and the
-        limit `progress_ms` of a theme applies.
+        sessions. In both cases, sessions held over HTTP are lost when their lease expires, and a
+        theme's `progress_ms` limit applies.
 
         When `advance` returns, the server has processed everything. Clients notice the changes a
         moment later, so wait for the result that you expect, for example with `acquire(...,
@@ -81,7 +81,7 @@ class Clock:
         self._run(partial(_done, self._server.freeze))
 
     def go_on(self) -> None:
-        """Let the clock run again."""
+        """Unfreeze the clock."""
         self._run(partial(_done, self._server.go_on))
 
 
@@ -91,8 +91,8 @@ class LocalServer:
         with LocalServer() as server:
             with server.sync_client() as client: ...
 
-    With `kill_functions`, durable functions die after each step: see `RunningApp.kill`. Raises
-    `ServerMissing` if the package `ritornello-server` is not installed.
+    With `kill_functions`, durable functions are killed after each step: see `RunningApp.kill`.
+    Raises `ServerMissing` if the `ritornello-server` package is not installed.
     """
 
     def __init__(self, *, kill_functions: bool = False) -> None:
@@ -195,9 +195,9 @@ class LocalServer:
     ) -> RunningApp | RunningSyncApp:
         """Run an app's worker during an `async with` block, or `with` for a sync app.
 
-        The block runs code of both styles. Pass `app.aio` or `app.sync` to get the style of
-        your test. In the block, the app uses this server, and the clock stands still. Time passes
-        only when the test calls `advance`, or waits for the `result` of a run.
+        The block runs both sync and async code. Pass `app.aio` or `app.sync` to get the style of
+        your test. In the block, the app uses this server, and the clock is frozen. Time passes only
+        when the test calls `advance`, or waits for the `result` of a run.
 
         With `schedules=False`, nothing runs on a schedule. A list of functions and Django tasks
         keeps only their schedules.
@@ -221,11 +221,11 @@ class LocalServer:
         ]
 
     def client(self, options: Options | None = None) -> Client:
-        """Create a client of this server, for `async with`."""
+        """Create a client for this server, for `async with`."""
         return Client(self.url, options=options or _OPTIONS)
 
     def sync_client(self, options: Options | None = None) -> SyncClient:
-        """Create a client of this server, for `with`."""
+        """Create a client for this server, for `with`."""
         return SyncClient(self.url, options=options or _OPTIONS)
 
 

@@ -180,10 +180,10 @@ class RunningBase(Generic[A]):
     def kill(self, after: str | None = None) -> None:
         """From now on, kill functions after the step `after`, or after every step.
 
-        A function dies as soon as the result of the step is recorded. Then the function starts
-        again at once, as on another worker. Without `after`, functions also die after each sleep
-        and message. If no function has died by the end of the `with` block, the block raises
-        AssertionError.
+        A function is killed as soon as the step's result is recorded. It is then replayed
+        immediately, as if on another worker. Without `after`, functions are also killed after each
+        sleep and message. If no function was killed by the end of the `with` block, the block
+        raises AssertionError.
         """
         if self._app.parts.noun == "session":
             raise TypeError(
@@ -355,7 +355,7 @@ class RunningBase(Generic[A]):
 
 
 class RunningApp(RunningBase[App]):
-    """A `ritornello.App` that runs in a test; `LocalServer.run` makes it."""
+    """A `ritornello.App` that runs in a test; `LocalServer.run` creates it."""
 
     if not TYPE_CHECKING:
 
@@ -403,7 +403,7 @@ class RunningApp(RunningBase[App]):
             self._end()
 
     async def advance(self, time: Seconds | None = None) -> None:
-        """Let time pass, and execute each session or run at the time when it becomes due.
+        """Advance the clock, and execute each session or run when it becomes due.
 
         Without `time`, advance to the next time at which one is due. With 0, only execute those
         that are due now. Returns when all have ended, sleep, or wait for a message.
@@ -412,7 +412,7 @@ class RunningApp(RunningBase[App]):
 
 
 class RunningSyncApp(RunningBase[ritornello.sync.App]):
-    """A `ritornello.sync.App` that runs in a test; `LocalServer.run` makes it."""
+    """A `ritornello.sync.App` that runs in a test; `LocalServer.run` creates it."""
 
     if not TYPE_CHECKING:
 
@@ -469,7 +469,7 @@ class RunningSyncApp(RunningBase[ritornello.sync.App]):
             self._end()
 
     def advance(self, time: Seconds | None = None) -> None:
-        """Let time pass, and execute each session or run at the time when it becomes due.
+        """Advance the clock, and execute each session or run when it becomes due.
 
         Without `time`, advance to the next time at which one is due. With 0, only execute those
         that are due now. Returns when all have ended, sleep, or wait for a message.

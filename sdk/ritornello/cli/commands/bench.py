@@ -66,7 +66,7 @@ class Figures(msgspec.Struct, frozen=True, kw_only=True):
 )
 @click.pass_obj
 def bench(global_options: GlobalOptions, /, *, counts: tuple[int, ...], **options: Any) -> None:  # noqa: ANN401 - click's
-    """Measure how many sessions per second the cluster handles.
+    """Measure the cluster's throughput in sessions per second.
 
     Each session is created, appended to twice, and removed. If you stop the command, it removes its
     sessions first.

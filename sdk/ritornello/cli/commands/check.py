@@ -60,14 +60,14 @@ class Checked(msgspec.Struct, frozen=True, kw_only=True):
     "--most",
     type=click.IntRange(min=1),
     default=1000,
-    help="Check at most this number of runs of each function or task, the newest first.",
+    help="Maximum number of runs to check per function or task, newest first.",
 )
 @click.option(
     "--secrets",
     "only_secrets",
     is_flag=True,
-    help="Check instead that no run, result or row of an outbox needs a secret that the app lacks. "
-    "Reads all of them, whatever --most is.",
+    help="Check instead that no run, result or outbox row needs a secret that the app lacks. "
+    "Reads all of them, regardless of --most.",
 )
 @click.pass_obj
 def check(
@@ -78,10 +78,10 @@ def check(
     most: int,
     only_secrets: bool,
 ) -> int:
-    """Check whether open runs can continue with the current code.
+    """Check that open runs are compatible with the current code.
 
-    Each function is called with the recorded results of its run, up to the first new step. No step
-    is done, and nothing changes in the cluster. MODULE contains the app, and APP is its name, as in
+    Each run is replayed from its recorded results, up to the first new step. No step is executed,
+    and nothing changes in the cluster. MODULE contains the app, and APP is its name, as in
     `ritornello run`.
 
     Handlers are not checked. The exit status is 1 if a run cannot continue.

@@ -13,7 +13,7 @@ VARIABLE = "_RITORNELLO_COMPLETE"  # the environment variable that click expects
 @click.argument("shell", type=click.Choice(SHELLS))
 @click.pass_context
 def completion(ctx: click.Context, shell: str) -> None:
-    """Print the completion script of a shell.
+    """Print a shell completion script.
 
     \b
     Examples:

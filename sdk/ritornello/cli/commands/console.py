@@ -15,7 +15,9 @@ from ritornello.sync import Client
 @click.command()
 @with_client
 def console(client: Client, *, is_json: bool) -> None:
-    """Open the console of a folder, and keep its server running until Ctrl-C.
+    """Open the web console in local mode.
+
+    The folder's server keeps running until Ctrl-C.
 
     \b
     Example:

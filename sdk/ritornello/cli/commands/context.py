@@ -11,7 +11,7 @@ from ritornello.core.nodes import node_urls
 
 @click.group()
 def context() -> None:
-    """Save clusters under names, for -c NAME.
+    """Manage saved cluster connections, for -c NAME.
 
     \b
     Examples:
@@ -45,9 +45,9 @@ def list_contexts(global_options: GlobalOptions) -> None:
 
 @context.command("set")
 @click.argument("name", callback=utf8)
-@click.option("--url", "urls", multiple=True, required=True, help="A node. Can be repeated.")
+@click.option("--url", "urls", multiple=True, required=True, help="A node's URL. Can be repeated.")
 @click.option("--token-file", callback=utf8, help="A file that contains the token.")
-@click.option("--ca-file", callback=utf8, help="Certificates to trust instead of the system's.")
+@click.option("--ca-file", callback=utf8, help="CA certificates to trust instead of the system's.")
 @click.pass_obj
 def set_context(
     global_options: GlobalOptions,
@@ -76,7 +76,7 @@ def set_context(
 @click.argument("name")
 @click.pass_obj
 def use(global_options: GlobalOptions, name: str) -> None:
-    """Choose the cluster for commands without -c.
+    """Set the default cluster for commands without -c.
 
     \b
     Example:

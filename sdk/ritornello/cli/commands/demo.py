@@ -37,7 +37,7 @@ Start a server and a worker. Then start runs from any program, with ship.start(.
 
 @click.command()
 def demo() -> None:
-    """See how a run survives the death of its worker.
+    """See how a run survives a worker crash.
 
     Starts a server and two workers on this machine for a few seconds, and then removes their data.
 

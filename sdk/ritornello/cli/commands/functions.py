@@ -20,7 +20,10 @@ _STARS = {"args": "*", "kwargs": "**"}
 @click.argument("name", metavar="[FUNCTION]", required=False, callback=function_name)
 @with_routes
 def functions(routes: Routes, *, name: str | None, is_json: bool) -> None:
-    """List the functions that workers have declared, or show one with its parameters and workers.
+    """List the declared durable functions, or show one.
+
+    Workers declare their functions (workflows). A single function is shown with its parameters and
+    workers.
 
     \b
     Examples:

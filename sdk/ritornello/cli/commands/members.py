@@ -24,7 +24,7 @@ _COLUMNS = ("node", "address", "role", "", "connected", "log index")
 @click.group(invoke_without_command=True)
 @click.pass_context
 def members(ctx: click.Context) -> None:
-    """List the members of the cluster, add one, or remove one.
+    """List, add or remove cluster members.
 
     \b
     Examples:
@@ -39,7 +39,7 @@ def members(ctx: click.Context) -> None:
 @members.command("list")
 @with_client
 def list_members(client: Client, *, is_json: bool) -> None:
-    """List the members, as the node that answers sees them.
+    """List the members, as seen by the responding node.
 
     \b
     Example:
@@ -55,11 +55,11 @@ def list_members(client: Client, *, is_json: bool) -> None:
     "--wait/--no-wait",
     "waits",
     default=True,
-    help="Wait until the node runs, has caught up and has its vote, or is a standby.",
+    help="Wait until the node is running, has caught up and is a voter, or is a standby.",
 )
 @click.pass_obj
 def add(global_options: GlobalOptions, *, node_id: str, address: str, waits: bool) -> None:
-    """Add a node, or change the ADDRESS where the other members find it.
+    """Add a node, or change its peer ADDRESS.
 
     ADDRESS is the node's `node.bind`, not its HTTP address. Start the node with an empty data
     directory, or with the data that it had in this cluster.
@@ -181,14 +181,14 @@ def _progress(member: MemberView, all_members: Collection[MemberView]) -> str:
 @click.option(
     "--force",
     is_flag=True,
-    help="Remove the member even if too few others can be reached. The cluster then refuses "
-    "changes until more members are back. If the other members are lost for good, "
+    help="Remove the member even if too few others are reachable for a quorum. The cluster then "
+    "rejects writes until more members return. If the other members are permanently lost, "
     "you must restore the cluster, and may lose data.",
 )
 @click.option("--yes", "is_sure", is_flag=True, help="Do not ask for confirmation.")
 @with_client
 def remove(client: Client, *, node_id: str, force: bool, is_sure: bool, is_json: bool) -> None:
-    """Remove a node. The node's server stops, and can join again if you add the node again.
+    """Remove a node. The node's server stops, and can rejoin if you add it again.
 
     On a terminal, the command asks for confirmation.
 

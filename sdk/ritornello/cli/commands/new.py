@@ -13,21 +13,21 @@ from ritornello.sync import Client
 
 @click.command()
 @click.argument("theme", type=THEME)
-@click.option("--key", callback=utf8, help="A key that is unique in the theme.")
+@click.option("--key", callback=utf8, help="A deduplication key, unique in the theme.")
 @click.option("--data", help="The session's data, as text.")
 @click.option(
     "--file",
     type=click.Path(exists=True, dir_okay=False, allow_dash=True),
     help="A file with the session's data; - is standard input.",
 )
-@click.option("--after", type=Seconds(min=0), default=0.0, help="Time until the session is due.")
+@click.option("--after", type=Seconds(min=0), default=0.0, help="Delay until the session is due.")
 @click.option(
     "--priority",
     type=click.IntRange(0, 65_535),
-    help="Sessions with lower numbers are handed out first.  [default: 128]",
+    help="Sessions with lower numbers are delivered first.  [default: 128]",
 )
 @click.option(
-    "--group", callback=utf8, help="The policy can limit a group with max_active_per_group."
+    "--group", callback=utf8, help="The session's group, for limits such as max_active_per_group."
 )
 @click.option(
     "--on-conflict",
@@ -48,7 +48,8 @@ def new(
 ) -> None:
     """Create a session of THEME that is due now or later.
 
-    THEME is the kind of work: a name of your choice, such as `ship`, or a number.
+    A session is a durable job, and THEME is its queue: a name of your choice, such as `ship`, or a
+    number.
 
     \b
     Examples:

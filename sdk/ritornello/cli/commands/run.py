@@ -56,20 +56,20 @@ class Processes(click.IntRange):
     "functions",
     metavar="NAME",
     multiple=True,
-    help="Take only the work of this theme or function. Can be repeated.",
+    help="Process only this theme or function. Can be repeated.",
 )
 @click.option(
     "--queue",
     "queues",
     metavar="NAME",
     multiple=True,
-    help="Take only the tasks of this queue. Can be repeated, and adds to --function.",
+    help="Process only this queue's tasks. Can be repeated, and adds to --function.",
 )
 @click.option(
     "--concurrency",
     type=click.IntRange(min=1, max=COUNT_MAX),
     default=10,
-    help="Sessions or runs at a time, in each process.",
+    help="Concurrent sessions or runs per process.",
 )
 @click.option(
     "--processes",
@@ -81,19 +81,19 @@ class Processes(click.IntRange):
     "--isolate",
     "isolates",
     is_flag=True,
-    help="One session or run in each process. Kill it at its time limit, or if it is removed.",
+    help="Execute one session or run per process, and kill it on timeout or removal.",
 )
 @click.option(
     "--max-runs",
     "runs_max",
     type=click.IntRange(min=1),
-    help="With --isolate: replace a process after this number of sessions or runs.",
+    help="With --isolate: replace a process after this many sessions or runs.",
 )
 @click.option(
     "--reload",
     "reloads",
     is_flag=True,
-    help="Restart when a source file changes. Unfinished work is returned.",
+    help="Restart when a source file changes. Unfinished work is requeued.",
 )
 @grace
 @health_bind
@@ -112,15 +112,16 @@ def run(
     grace_s: float,
     health_bind: Address | None,
 ) -> int:
-    """Run the handlers and durable functions of an app, until Ctrl-C.
+    """Run a worker for an app's handlers and durable functions.
 
     MODULE is looked up in the working directory first. If it has several apps, APP is the name of
     the `ritornello.App`. The options before `run` select the cluster, unless the app names one.
 
-    On Ctrl-C, SIGTERM or when the terminal closes, the current sessions and runs finish. A second
-    signal returns unfinished ones: another worker continues them at once, and no attempt is
-    counted. A third signal ends the command at once, and they count as failed. The exit status is 0
-    if all have finished, and 130 if not. The command exits at most 10 s after --grace.
+    Ctrl-C, SIGTERM or closing the terminal starts a graceful shutdown: the current sessions and
+    runs finish. A second signal requeues unfinished ones without counting an attempt, and another
+    worker resumes them immediately. A third signal exits immediately, and they count as failed. The
+    exit status is 0 if all have finished, and 130 if not. The command exits at most 10 s after
+    --grace.
 
     \b
     Examples:

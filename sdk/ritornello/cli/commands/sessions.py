@@ -56,7 +56,7 @@ _SHOWN_BYTES = 200  # chunks and messages are cut to this size in a table
 _COLUMNS = ("id", "theme", "key", "phase", "attempts", "due", "size", "last cause")
 
 _force = click.option(
-    "--force", "is_forced", is_flag=True, help="If a worker holds the session, take it away."
+    "--force", "is_forced", is_flag=True, help="If a worker holds the session, revoke its lease."
 )
 
 
@@ -329,7 +329,7 @@ def send(
 
 @sessions.command()
 @click.argument("session", callback=utf8)
-@click.option("--after", type=Seconds(min=0), default=0.0, help="Time from now.")
+@click.option("--after", type=Seconds(min=0), default=0.0, help="Delay until the session is due.")
 @click.option("--reason", callback=utf8, help="A reason, for the history.")
 @_force
 @with_client
@@ -342,7 +342,7 @@ def store(
     is_forced: bool,
     is_json: bool,
 ) -> None:
-    """Change the time at which a session is due.
+    """Reschedule a session: change its due time.
 
     Without --force, this fails while a worker holds the session.
 
@@ -373,7 +373,7 @@ def store(
 def park(
     client: Client, *, session: str, reason: str | None, is_forced: bool, is_json: bool
 ) -> None:
-    """Set a session aside until it is unparked.
+    """Park (dead-letter) a session until it is unparked.
 
     Without --force, this fails while a worker holds the session.
 
@@ -441,7 +441,9 @@ def unpark(
     is_sure: bool,
     is_json: bool,
 ) -> None:
-    """Make a parked session, or all parked ones of a theme, due now, with 0 attempts.
+    """Requeue a parked session, or all those of a theme.
+
+    They become due now, and their attempt count is reset to 0.
 
     \b
     Examples:

@@ -21,15 +21,15 @@ _IDLE_S = 0.3  # pause between the two checks for workers
 @click.command()
 @with_client
 def status(client: Client, *, is_json: bool) -> None:
-    """Show the leader, the number of sessions, and the condition of each member.
+    """Show the leader, the session count and each member's health.
 
-    For each member, the command shows the version, how many log entries are missing, the free disk
-    space, and how far the clock is ahead of the others. In a terminal, and with --json, it also
-    shows the cluster's random id. In a terminal, it lists the workers of apps too.
+    For each member, the command shows the version, the replication lag in log entries, the free
+    disk space, and the clock skew (how far it is ahead of the others). In a terminal, and with
+    --json, it also shows the cluster's random id. In a terminal, it lists the workers of apps too.
 
-    Standard error shows what needs attention, since when, and what to do.
+    Warnings go to standard error. They say what needs attention, since when, and what to do.
 
-    The exit status is 5 if the node that answers knows no leader.
+    The exit status is 5 if the responding node knows no leader.
 
     \b
     Examples:

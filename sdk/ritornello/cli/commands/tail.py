@@ -14,8 +14,8 @@ from ritornello.sync import Client
 @click.option(
     "--kind", "kinds", multiple=True, help="Only events of this kind, such as created or removed."
 )
-@click.option("--after", help="Continue after this position. 0 begins with the oldest known event.")
-@click.option("--count", type=click.IntRange(min=1), help="Stop after this number of events.")
+@click.option("--after", help="Resume after this position. 0 begins with the oldest known event.")
+@click.option("--count", type=click.IntRange(min=1), help="Stop after this many events.")
 @with_client
 def tail(
     client: Client,
@@ -26,10 +26,11 @@ def tail(
     count: int | None,
     is_json: bool,
 ) -> None:
-    """Print the events of sessions and themes, until Ctrl-C.
+    """Stream session and theme events until Ctrl-C.
 
-    The first column is the event's position: --after continues from there. An event `resync` means
-    that the events up to its position are gone, for example because the node has restarted.
+    The first column is the event's position, a cursor from which --after resumes. A `resync` event
+    means that the events up to its position are no longer available, for example because the node
+    has restarted.
 
     \b
     Examples:

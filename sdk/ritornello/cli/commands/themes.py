@@ -18,7 +18,7 @@ _DEFAULT = "default"  # the value that resets a setting
 @click.group(invoke_without_command=True)
 @click.pass_context
 def themes(ctx: click.Context) -> None:
-    """List themes, show one, or change it.
+    """List, show or configure themes (queues).
 
     \b
     Examples:
@@ -82,7 +82,7 @@ def list_themes(client: Client, *, is_json: bool) -> None:
 @click.argument("theme", type=THEME)
 @with_client
 def show(client: Client, *, theme: int, is_json: bool) -> None:
-    """Show the policy of a theme, and its number of sessions in each phase.
+    """Show a theme's policy, and its session count in each phase.
 
     \b
     Example:
@@ -101,7 +101,7 @@ def show(client: Client, *, theme: int, is_json: bool) -> None:
 def policy(client: Client, *, theme: int, settings: tuple[str, ...], is_json: bool) -> None:
     """Show a theme's policy, or change settings such as max_attempts=5 or repeat_ms=1m.
 
-    Your settings win over those in the code of a function. The value `default` undoes yours.
+    These settings override those in the workers' code. The value `default` removes an override.
 
     \b
     Examples:
@@ -174,7 +174,7 @@ def _setting(text: str) -> tuple[str, int | str]:
 @click.argument("theme", type=THEME)
 @with_client
 def pause(client: Client, *, theme: int, is_json: bool) -> None:
-    """Stop handing out the sessions of a theme.
+    """Pause the delivery of a theme's sessions.
 
     \b
     Example:
@@ -187,7 +187,7 @@ def pause(client: Client, *, theme: int, is_json: bool) -> None:
 @click.argument("theme", type=THEME)
 @with_client
 def resume(client: Client, *, theme: int, is_json: bool) -> None:
-    """Hand out sessions of a theme again.
+    """Resume the delivery of a theme's sessions.
 
     \b
     Example:

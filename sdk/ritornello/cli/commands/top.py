@@ -19,13 +19,13 @@ _WARNINGS_MAX = 5  # so that the themes still fit on the screen
 
 
 @click.command()
-@click.option(
-    "--every", "every_s", type=Seconds(min=0.05), default=1.0, help="Time between two updates."
-)
-@click.option("--count", type=click.IntRange(min=1), help="Stop after this number of updates.")
+@click.option("--every", "every_s", type=Seconds(min=0.05), default=1.0, help="Refresh interval.")
+@click.option("--count", type=click.IntRange(min=1), help="Stop after this many updates.")
 @with_client
 def top(client: Client, *, every_s: float, count: int | None, is_json: bool) -> None:
-    """Keep showing the cluster, its most urgent warnings and its themes, until Ctrl-C.
+    """Watch the cluster, its most urgent warnings and its themes.
+
+    The display refreshes until Ctrl-C.
 
     \b
     Examples:

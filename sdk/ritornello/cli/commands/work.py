@@ -59,17 +59,19 @@ _ADVICE = (
 @click.command(context_settings={"ignore_unknown_options": True})
 @click.argument("theme", type=THEME)
 @click.argument("command", nargs=-1, required=True, type=click.UNPROCESSED)
-@click.option("--concurrency", type=click.IntRange(min=1), default=1, help="Sessions at a time.")
+@click.option(
+    "--concurrency", type=click.IntRange(min=1), default=1, help="Number of concurrent sessions."
+)
 @click.option(
     "--count",
     type=click.IntRange(min=1),
-    help="Stop after this number of sessions. Running commands still finish.",
+    help="Stop after this many sessions. Running commands still finish.",
 )
 @click.option(
     "--handler-timeout",
     "timeout_s",
     type=Seconds(min=0, min_open=True),
-    help="Time limit for a session. Then the command is stopped, and the session comes back.",
+    help="Timeout per session, after which the command is stopped and the session is retried.",
 )
 @click.option(
     "--messages",
@@ -97,26 +99,25 @@ def work(
     \b
     COMMAND gets the session's data on standard input. The command's standard output is appended to
     the session, unless it has more than 1 MiB. The exit status decides what happens:
-      0      it is removed: the work is done
-      75     it is stored, and comes back as its theme's policy says
-      100    it is parked
+      0      the session is removed (acknowledged): the work is done
+      75     it is stored, and redelivered according to its theme's policy
+      100    it is parked (dead-lettered)
       other  it is stored as failed
     COMMAND also gets the variables RITORNELLO_SESSION, RITORNELLO_THEME (a number),
     RITORNELLO_THEME_NAME, RITORNELLO_KEY, RITORNELLO_EPOCH and RITORNELLO_ATTEMPTS.
 
-    With --messages, RITORNELLO_MESSAGES names a file with a line of JSON for each message: its
-    number, name, at_ms, data in Base64, and text if the data is UTF-8. Status 0 and 75 delete these
+    With --messages, RITORNELLO_MESSAGES names a file with one JSON line per message: its number,
+    name, at_ms, data in Base64, and text if the data is UTF-8. Status 0 and 75 delete these
     messages, and after 75 the session waits for its next message. After any other status, they are
     redelivered. Without --messages, status 0 drops the session's messages, with a warning.
 
-    If the session is lost, or exceeds its time limit, the command and its child processes get
-    SIGTERM, and SIGKILL after 3 s. On Ctrl-C, SIGTERM or when the terminal closes, running commands
-    finish. A second signal stops the commands, and their sessions come back at once, without
-    counting an attempt.
+    If the session loses its lease or exceeds its time limit, the command and its child processes
+    get SIGTERM, and SIGKILL after 3 s. On Ctrl-C, SIGTERM or when the terminal closes, running
+    commands finish. A second signal stops the commands, and requeues their sessions immediately,
+    without counting an attempt.
 
-    For each session, a line with the result is printed. If nobody reads these lines, `work` stops
-    with status 141. `work` ends with status 5 if no node answers at the start. Later, it
-    reconnects.
+    `work` prints one result line per session, and exits with status 141 if its output pipe is
+    closed. It exits with status 5 if no node responds at startup. After startup, it reconnects.
 
     \b
     Examples:

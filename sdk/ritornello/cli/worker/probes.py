@@ -51,7 +51,8 @@ health_bind = click.option(
     "--health-bind",
     metavar="ADDRESS",
     callback=_address,
-    help="Answer GET /livez and /readyz at HOST:PORT. [::]:PORT or PORT: at all addresses.",
+    help="Serve the health checks GET /livez and /readyz on HOST:PORT. "
+    "[::]:PORT or PORT listens on all addresses.",
 )
 
 

@@ -21,7 +21,7 @@ grace = click.option(
     "grace_s",
     type=Seconds(min=0),
     default=30.0,
-    help="Time for current work to finish after Ctrl-C or SIGTERM.",
+    help="Grace period for current work to finish after Ctrl-C or SIGTERM.",
 )
 
 _WRITE_S = 1.0  # how long `tell` waits for the reader

@@ -42,10 +42,10 @@ T = TypeVar("T")
 
 
 class Cleaned(NamedTuple):
-    """The result of `App.clean_large_values`, as numbers of values."""
+    """The result of `App.clean_large_values`, as counts of values."""
 
     used: int
-    unused: int  # a later clean-up deletes them
+    unused: int  # a later cleanup deletes them
     deleted: int
 
 

@@ -70,8 +70,8 @@ class Function(FunctionBase, StartBase[P, Coroutine[Any, Any, Run[R]]], Generic[
         """Call the function like any other: no run starts, and no server is needed.
 
         If a run's own code calls it, its steps and sleeps belong to that run. Elsewhere, they are
-        not recorded. The guard warns of such a call in a step. Outside of tests, it also warns in
-        `app.working()` or `app.lifespan`, where `start` is easy to forget.
+        not recorded. The determinism checks warn about such a call in a step. Outside tests, they
+        also warn in `app.working()` or `app.lifespan`, where `start` is easy to forget.
         """
         self._check_direct_call()
         coroutine: Coroutine[Any, Any, R] = self.__wrapped__(*args, **kwargs)
@@ -100,7 +100,7 @@ class Function(FunctionBase, StartBase[P, Coroutine[Any, Any, Run[R]]], Generic[
         priority: int | None = None,
         group: str | None = None,
     ) -> Starter[P, R]:
-        """Give the options of `start` separately, so that type checkers check all arguments.
+        """Pass the options of `start` separately, so that type checkers check all arguments.
 
             run = await ship.options(key="order-1", after="1h").start(order)
 
@@ -117,9 +117,9 @@ class Function(FunctionBase, StartBase[P, Coroutine[Any, Any, Run[R]]], Generic[
         priority: int | None = None,
         group: str | Callable[..., str | None] | None = None,
     ) -> list[Run[R]]:
-        """Start many runs at once: thousands in a second or two.
+        """Start runs in bulk: thousands in a second or two.
 
-        `calls` has a tuple of arguments for each run, by key: `{"order-1": (order,)}`. For runs
+        `calls` maps each run's key to a tuple of arguments: `{"order-1": (order,)}`. For runs
         without keys, pass a list of tuples. `group` can be a function that gets the arguments of a
         run, and returns its group: `group=lambda order: order.customer`. The other arguments are
         the same as in `start`. After an error, some runs may have started. With keys, it is safe to
@@ -151,8 +151,8 @@ class Function(FunctionBase, StartBase[P, Coroutine[Any, Any, Run[R]]], Generic[
     ) -> Run[R]:
         """Find a run by its key, or by its `id`. Raises `RunNotFound` if it is missing.
 
-        It finds open runs, and those whose result is kept. With `ended`, it also looks in the
-        history, which has cancelled runs too.
+        It finds open runs, and those whose result is kept. With `ended`, it also searches the
+        history, which includes cancelled runs.
         """
         if (key is None) == (id is None):
             raise TypeError("name a run either by its key or by its id")
@@ -204,7 +204,7 @@ class Function(FunctionBase, StartBase[P, Coroutine[Any, Any, Run[R]]], Generic[
     async def cancel_all(
         self, progress: Callable[[int], object] | None = None, *, force: bool = False
     ) -> int:
-        """Cancel all runs of this function. Returns their number.
+        """Cancel all runs of this function. Returns the count.
 
         `progress` is called repeatedly with the number of cancelled runs. Results of finished runs,
         and the function's schedule, are kept. `force` is the same as in `Run.cancel`.
@@ -260,12 +260,12 @@ class Function(FunctionBase, StartBase[P, Coroutine[Any, Any, Run[R]]], Generic[
         If there is no such run, or it has returned, a new run is started with the arguments in
         `start`. Without `start`, `RunNotFound` or `WrongPhase` is raised.
 
-        A message with `start` also begins the next run if it comes after the function's last wait,
-        such as during its last step. The earlier run's result stays under its id. Other messages
-        that a run has not received are dropped when it ends, with a warning.
+        A message with `start` also begins the next run if it arrives after the function's last
+        wait, such as during its last step. The earlier run's result remains available under its id.
+        Other messages that a run has not received are dropped when it ends, with a warning.
 
         Calls with the same `idempotency_key` within 24 hours send only one message. Use this key
-        for webhooks, which may arrive twice. Another message with that key raises
+        for webhooks, which may arrive twice. A different message with that key raises
         `IdempotencyMismatch`. A run that such a call starts gets no context from `Hooks.carry`.
         """
         definition = self._definition

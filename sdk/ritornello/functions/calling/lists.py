@@ -14,19 +14,19 @@ from ritornello.times import warn_if_months
 
 
 class RunFilter(TypedDict, total=False):
-    """Selects runs. A run must pass all filters that you give.
+    """Selects runs. A run must match all given filters.
 
     With `ended`, you get only ended runs, or only open ones. `failed` selects the runs that have
     had a failure. `parent` is the id of the run that has started them. `since` and `until` are
-    dates with a time zone, or times ago, such as `"2h"` or `"yesterday"`. An ended run counts with
-    its end. An open one counts from its start to its last change.
+    aware datetimes or relative times, such as `"2h"` or `"yesterday"`. An ended run matches by its
+    end time, and an open one by the period from its start to its last change.
 
-    `cause` is a cause from `App.count_runs`, or only the type of an error. Three filters are only
-    for open runs: the `step` that has failed, a part of the last `reason`, and `older_than`, the
-    time for which a run has not changed.
+    `cause` is a cause from `App.count_runs`, or just an error type. Three filters apply only to
+    open runs: the failed `step`, a substring of the last `reason`, and `older_than`, the time for
+    which a run has not changed.
 
-    `argument` is a whole text, number or key in the arguments, at any depth. Only lists and counts
-    take it.
+    `argument` matches a whole string, number or key in the arguments, at any depth. Only lists and
+    counts accept it.
     """
 
     ended: bool | None
@@ -47,7 +47,7 @@ class RunFilter(TypedDict, total=False):
 class RunSummary(Struct, frozen=True, kw_only=True):
     """A run in a list, with fields as in `RunView`. `Function.get` finds the run by its `id`.
 
-    `call` is a text for people, such as `invoice(541)`. Servers up to 0.7.0 leave it empty.
+    `call` is a human-readable string, such as `invoice(541)`. Servers up to 0.7.0 leave it empty.
     """
 
     id: str

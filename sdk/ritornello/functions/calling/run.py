@@ -411,7 +411,7 @@ class Run(RunBase, Generic[R]):
 
     @must_await
     async def result(self, timeout: Seconds | None = None) -> R:
-        """Wait for the return value of the function. Raises `DeadlineExceeded` after `timeout`.
+        """Wait for the function's return value. Raises `DeadlineExceeded` after `timeout`.
 
         Raises `RunParked` if the run is parked, and `RunNotFound` if it was cancelled or its
         result has expired. A function can catch these errors. It needs no worker while it waits.
@@ -431,7 +431,7 @@ class Run(RunBase, Generic[R]):
         """Wait until the run has published a value with `App.publish`, and return its newest one.
 
         Returns None after the `timeout`, and if the run has returned without this value. With
-        `timeout=0`, the call only looks. Otherwise, it raises the same errors as `result`.
+        `timeout=0`, the call does not wait. Otherwise, it raises the same errors as `result`.
         """
         check_value_name(name)
         task = current.get()
@@ -473,16 +473,17 @@ class Run(RunBase, Generic[R]):
 
         A function with `undo=True` is only asked to stop: it finishes its current step, and then
         gets `Cancelled`. Use `result` to wait for the end. If the run has returned, `WrongPhase` is
-        raised, and the result is kept. With `force`, the run ends at once, and undoes nothing.
+        raised, and the result is kept. With `force`, the run ends immediately, and undoes nothing.
 
         It is enough that the workers' code has `undo=True`. If this program's copy lacks it, the
         result of a run that has returned is deleted.
 
-        In a function, it is no error if the run has returned or is gone. The result of a child is
-        kept, unless you pass `force`, or until the function starts another run with its key.
+        In a function, it is not an error if the run has returned or no longer exists. A child's
+        result is kept, unless you pass `force`, or until the function starts another run with its
+        key.
 
-        Unless you pass `force`, a warning names a deleted result, a skipped clean-up, and children
-        that go on.
+        Unless you pass `force`, a warning reports a deleted result, a skipped cleanup, and children
+        that keep running.
         """
         task = current.get()
         harmless = () if task is None else (SessionNotFound,)  # a step may be repeated
@@ -539,7 +540,7 @@ class Run(RunBase, Generic[R]):
     async def status(self) -> RunView:
         """Read the state of the run: its phase, what it waits for, and its last error.
 
-        A run that has ended comes from the history. Raises `RunNotFound` if that does not have it.
+        An ended run is read from the history. Raises `RunNotFound` if it is not there.
         """
 
         async def read() -> RunView:
@@ -570,16 +571,16 @@ class Run(RunBase, Generic[R]):
 
     @must_await
     async def rewind(self, to: int | str) -> None:
-        """Forget everything after entry `to` of the timeline, and continue from there at once.
+        """Discard everything after timeline entry `to`, and resume from there immediately.
 
         With `to=0`, the run starts from the top. With the name of a step, it continues before that
         step. If a worker has the run, the worker is told to stop. A parked run is unparked.
 
-        The steps after `to` are done again, with the same `step_key` unless their arguments differ.
-        Messages that were received after `to` are received again. Runs that the function has
-        started, and messages that it has sent, are not started or sent again, as long as the
+        The steps after `to` are executed again, with the same `step_key` unless their arguments
+        differ. Messages that were received after `to` are received again. Runs that the function
+        has started, and messages that it has sent, are not started or sent again, as long as the
         cluster remembers them, and their arguments are the same. A rewound `app.uuid()` gives a new
-        id, which counts as another argument.
+        id, which counts as a different argument.
 
         Raises ValueError if there is no such entry, and `WrongPhase` if the run has returned.
         """
@@ -599,12 +600,12 @@ class Run(RunBase, Generic[R]):
 
     @must_await
     async def unpark(self) -> None:
-        """Let a parked run continue. Raises `WrongPhase` for any other run."""
+        """Resume a parked run. Raises `WrongPhase` for any other run."""
         await self._post("unpark")
 
     @must_await
     async def bring_forward(self) -> None:
-        """Let the run continue now, if it is planned, failing or asleep.
+        """Resume the run now, if it is planned, failing or sleeping.
 
         This ends the `app.sleep` that would end first. Raises `WrongPhase` for any other run.
         """
@@ -612,9 +613,9 @@ class Run(RunBase, Generic[R]):
 
     @must_await
     async def delete(self) -> None:
-        """Delete a run that has ended, with its result and its history. This frees its key.
+        """Delete an ended run, with its result and history. This frees its key.
 
-        Raises `WrongPhase` if the run is open: cancel it first. The token needs the scope `admin`.
+        Raises `WrongPhase` if the run is open: cancel it first. The token needs the `admin` scope.
         """
         harmless = () if current.get() is None else (SessionNotFound,)  # a step may be repeated
 
@@ -626,10 +627,10 @@ class Run(RunBase, Generic[R]):
 
     @must_await
     async def erase(self) -> None:
-        """Erase the run with all its descendants, also from the files of the nodes.
+        """Erase the run with all its descendants, even from the nodes' files.
 
-        Django's tasks that it has enqueued are no descendants, so they stay.
-        Open runs end at once, without undo steps. The token needs the scope `admin`.
+        Django tasks that it enqueued are not descendants, so they are not erased. Open runs end
+        immediately, without undo steps. The token needs the `admin` scope.
         """
         await self._change("erase", lambda: Routes(self.access.client).erase(self.id))
 

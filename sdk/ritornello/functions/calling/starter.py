@@ -183,10 +183,11 @@ class StartBase(Generic[P, T]):
 
         If there is already a run with this `key`, or its result is still kept, returns that run.
         Its `created` is then False. `after`, `priority` and `group` are the same as in
-        `Client.new`. Raises TypeError if the arguments do not fit the function.
+        `Client.new`. Raises TypeError if the arguments do not match the function's signature.
 
-        If the run with this key was cancelled and still undoes its steps, a call outside of a
-        function waits up to five seconds for its end. If the key stays taken, a warning is logged.
+        If the run with this key was cancelled and is still undoing its steps, a call outside a
+        function waits up to five seconds for it to end. If the key is still in use, a warning is
+        logged.
 
         Type checkers check the function's arguments only in calls without these options. Use
         `options` to have both.

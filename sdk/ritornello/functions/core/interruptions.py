@@ -17,14 +17,14 @@ _UNREACHABLE_S = 5
 
 
 class Later(Exception):
-    """Raise this in a step or function to continue later. It does not count as a failure.
+    """Raise this in a step or function to retry later. It does not count as a failure.
 
         if response.status_code == 429:
             raise ritornello.Later(response.headers["Retry-After"], group=True)
 
-    `after` is a time such as `"5m"`, or a value of the header `Retry-After`. The step is then done
-    again. With `group=True`, no other run of the same function and group begins or continues until
-    then. Runs that are on a worker are not interrupted.
+    `after` is a duration such as `"5m"`, or the value of a `Retry-After` header. The step is then
+    retried. With `group=True`, no other run of the same function and group begins or continues
+    until then. Runs that are already executing are not interrupted.
     """
 
     def __init__(self, after: Seconds, reason: str = "", *, group: bool = False) -> None:
@@ -53,7 +53,7 @@ class Unreachable(Later):
 class Cancelled(BaseException):
     """The run was cancelled. Only functions with `undo=True` get this exception.
 
-    The options `cancel_children` and `deadline` also lead to it. It is raised instead of the next
+    The `cancel_children` and `deadline` options also enable it. It is raised instead of the next
     step, sleep or wait. Undo the earlier steps in an `except` block, where steps work as usual.
     Like `asyncio.CancelledError`, this is not an `Exception`.
     """

@@ -37,7 +37,7 @@ class CurrentRun:
 
     @property
     def context(self) -> Mapping[str, str]:
-        """What `Hooks.carry` has returned where the run was started. It stays after a restart."""
+        """What `Hooks.carry` returned when the run was started. It survives a restart."""
         return MappingProxyType(self._activation.journal.call.context)
 
     @property
@@ -54,7 +54,7 @@ class CurrentRun:
 
     @property
     def attempt(self) -> int:
-        """1, plus the number of failures in a row. It changes, so let only steps depend on it."""
+        """The number of consecutive failures plus 1. It varies, so only steps may depend on it."""
         return self._activation.run_backend.failures
 
     @property
@@ -65,10 +65,10 @@ class CurrentRun:
 
     @property
     def scheduled(self) -> datetime | None:
-        """The time for which a schedule has planned this run, in UTC. None for other runs.
+        """This run's scheduled time, in UTC. None for unscheduled runs.
 
         If times were missed, it is the latest one with `cron`, and the moment of the catch-up with
-        `every`. For a run that somebody has brought forward, it is the moment of that request.
+        `every`. For a run that was brought forward, it is the moment of that request.
         """
         at_ms = self._activation.journal.call.at
         return None if at_ms is None else datetime.fromtimestamp(at_ms / 1000, UTC)
@@ -77,7 +77,7 @@ class CurrentRun:
     def is_cancelled(self) -> bool:
         """Whether the run was cancelled, or has passed its deadline. Use this only in steps.
 
-        A long step can look from time to time, and return early.
+        A long step can poll it, and return early.
         """
         activation = self._activation
         loss = activation.run_backend.loss
@@ -90,7 +90,7 @@ class CurrentRun:
 
 
 def current_run() -> CurrentRun:
-    """Return the run that the caller belongs to. Raises RuntimeError outside of a run."""
+    """Return the run that the caller belongs to. Raises RuntimeError outside a run."""
     caller = current_step.get() or current.get()
     if caller is None:
         raise RuntimeError("current_run() works only in a run: start one with `start`")
@@ -104,8 +104,8 @@ def step_key() -> str:
     worker dies after the charge, but before the result is recorded.
 
     The key belongs to the run. If a backup or a standby lacks a run, and you or its parent start it
-    again, its steps get other keys. To be safe from that too, use an id of your own, such as the
-    order's.
+    again, its steps get different keys. To cover that case too, use your own id, such as the order
+    id.
     """
     work = current_step.get()
     if work is None:

@@ -156,7 +156,7 @@ class WorkerShell(Generic[A]):
             send_limits_again(self._client, definition, lambda: self._is_stopped)
 
     def stop(self) -> None:
-        """Take no more work, and end when the current calls return, fail or sleep."""
+        """Stop accepting work, and exit when the current calls return, fail or sleep."""
         self._is_stopped = True
         if self._worker is not None:
             self._worker.stop()

@@ -33,16 +33,19 @@ DONE = {
 of_many = together(
     click.option("--function", callback=function_name, help="All runs of this function."),
     click.option(
-        "--parked", metavar="FUNCTION", callback=function_name, help="All its parked runs."
+        "--parked",
+        metavar="FUNCTION",
+        callback=function_name,
+        help="All parked runs of this function.",
     ),
     with_filters,
-    click.option("--dry-run", is_flag=True, help="Only say what would happen."),
+    click.option("--dry-run", is_flag=True, help="Show the effects without changing anything."),
     click.option(
         "--per-second",
         type=click.FloatRange(0, min_open=True),
-        help="Change at most this many runs in a second.",
+        help="Rate limit: change at most this many runs per second.",
     ),
-    click.option("--resume", metavar="ID", help="Continue an action that was interrupted."),
+    click.option("--resume", metavar="ID", help="Resume an interrupted action."),
     click.option("--yes", "is_sure", is_flag=True, help="Do not ask for confirmation."),
 )
 

@@ -62,19 +62,25 @@ def own_secrets() -> Secrets:
     "keywords",
     metavar="NAME=VALUE",
     multiple=True,
-    help="An argument by name. Can be repeated.",
+    help="A keyword argument. Can be repeated.",
 )
-@click.option("--key", callback=utf8, help="If a run of the function has this key, start none.")
-@click.option("--group", callback=utf8, help="The group of the run, such as a customer.")
+@click.option(
+    "--key",
+    callback=utf8,
+    help="A deduplication key: start nothing if a run of the function has it.",
+)
+@click.option("--group", callback=utf8, help="The run's group, such as a customer.")
 @click.option("--priority", type=click.IntRange(0, 65_535), help="Lower numbers run first.")
-@click.option("--after", type=Seconds(min=0), help="Time until the run begins, or a date.")
+@click.option("--after", type=Seconds(min=0), help="Delay until the run begins, or a date.")
 @click.option(
     "--wait",
     "wait_s",
     type=Seconds(min=0),
     help="Wait this long for the result, and print it like `runs result`.",
 )
-@click.option("--no-check", is_flag=True, help="Start even if the arguments fit no worker.")
+@click.option(
+    "--no-check", is_flag=True, help="Start even if the arguments match no worker's signature."
+)
 @with_routes
 def start(
     routes: Routes,
@@ -89,8 +95,8 @@ def start(
 ) -> None:
     """Start a run of FUNCTION, and print its id.
 
-    A value is read as JSON if it is JSON, and otherwise as text. For a parameter of the type `str`,
-    a value such as 12345 stays text. Put -- before values that begin with a dash.
+    Values are parsed as JSON if possible, and otherwise read as text. For a `str` parameter, a
+    value such as 12345 stays text. Put -- before values that begin with a dash.
 
     \b
     Examples:
@@ -155,7 +161,7 @@ def result(
 ) -> None:
     """Wait until a run has returned, and print its result.
 
-    Text is printed as it is, and other values as JSON. With --json, the whole run is printed, also
+    Text is printed unchanged, and other values as JSON. With --json, the whole run is printed, even
     if it has no result. The exit status is 4 if the run is parked or still open, and 1 if it has
     ended without a result.
 
@@ -225,8 +231,8 @@ def send(
 ) -> None:
     """Send a message to a run, for its `app.receive(NAME)`.
 
-    The value is read as JSON if it is JSON, and otherwise as text. Without a value, it is true.
-    Broken JSON is refused.
+    The value is parsed as JSON if possible, and otherwise read as text. It defaults to true.
+    Malformed JSON is rejected.
 
     \b
     Examples:

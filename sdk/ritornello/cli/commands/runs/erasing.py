@@ -22,10 +22,10 @@ _STAYS = (
 @of_many
 @with_routes
 def erase(routes: Routes, *, name: str | None, is_json: bool, **options: Any) -> None:  # noqa: ANN401
-    """Erase runs with all their descendants, also from the files of the nodes.
+    """Erase runs and their descendants, even from the nodes' files.
 
-    FUNCTION/KEY means all runs that have had the key. Open runs end at once, without undo steps.
-    The command first shows the effects. On a terminal, it asks for confirmation.
+    FUNCTION/KEY means all runs that have had the key. Open runs end immediately, without undo
+    steps. The command first shows the effects. On a terminal, it asks for confirmation.
 
     \b
     Examples:

@@ -42,9 +42,7 @@ _with_common_filters = together(
     click.option("--phase", type=click.Choice(get_args(RunPhase))),
     click.option("--key", callback=utf8, help="Only runs with this key."),
     click.option("--group", callback=utf8, help="Only runs of this group."),
-    click.option(
-        "--parent", metavar="ID", callback=utf8, help="Only runs that this run has started."
-    ),
+    click.option("--parent", metavar="ID", callback=utf8, help="Only children of this run."),
     click.option(
         "--since",
         metavar="TIME",
@@ -53,9 +51,12 @@ _with_common_filters = together(
         "yesterday, or '2030-01-31 14:00'. Days and times are in UTC, unless they have an offset.",
     ),
     click.option(
-        "--until", metavar="TIME", callback=utf8, help="Like --since, for the latest time."
+        "--until",
+        metavar="TIME",
+        callback=utf8,
+        help="The end of the period, in the format of --since.",
     ),
-    click.option("--cause", callback=utf8, help="Only runs with this cause, or type of error."),
+    click.option("--cause", callback=utf8, help="Only runs with this cause or error type."),
     click.option("--step", callback=utf8, help="Only open runs that have failed in this step."),
     click.option("--reason", callback=utf8, help="Only if the last reason contains this text."),
     click.option(
@@ -82,7 +83,7 @@ _with_read_filters = together(
         "--argument",
         metavar="VALUE",
         callback=utf8,
-        help="Only runs with this whole text, number or key in their arguments.",
+        help="Only runs with this whole string, number or key in their arguments.",
     ),
     _with_common_filters,
 )
@@ -120,7 +121,7 @@ def list_runs(
     is_json: bool,
     **filters: str | None,
 ) -> None:
-    """List the open runs, and then the ended ones, each with the newest first.
+    """List open runs, then ended runs, each newest first.
 
     \b
     Examples:
@@ -145,7 +146,7 @@ def list_runs(
 @_with_read_filters
 @with_routes
 def count(routes: Routes, *, by: str, ended: bool, is_json: bool, **filters: str | None) -> None:
-    """Count runs by the cause of their last failure, with the largest first.
+    """Count runs by their last failure's cause, largest count first.
 
     \b
     Example:

@@ -41,7 +41,7 @@ _OLD_SERVER_OPTIONS = {"parked", "reason", "older_than", "is_sure"}
 @click.command()
 @click.argument("name", metavar="[RUN]", required=False, callback=utf8)
 @click.option("--to", type=click.IntRange(min=0), help="The last step to keep; 0 for none.")
-@click.option("--before", callback=utf8, metavar="STEP", help="The first step to forget, by name.")
+@click.option("--before", callback=utf8, metavar="STEP", help="The first step to discard, by name.")
 @of_many
 @with_routes
 def rewind(
@@ -55,8 +55,8 @@ def rewind(
 ) -> None:
     """Rewind a run, or many runs, to an earlier step.
 
-    A run forgets the later steps, and continues at once. The command first shows the effects. On a
-    terminal, the command asks for confirmation.
+    The later steps are discarded, and the run resumes immediately. The command first shows the
+    effects. On a terminal, it asks for confirmation.
 
     \b
     Examples:
@@ -87,7 +87,7 @@ def rewind(
 @click.command()
 @click.argument("name", metavar="RUN", callback=utf8)
 @click.argument("message", type=click.IntRange(min=0))
-@click.option("--unpark", is_flag=True, help="If the run is parked, let it continue.")
+@click.option("--unpark", is_flag=True, help="If the run is parked, resume it.")
 @with_routes
 def forget(routes: Routes, *, name: str, message: int, unpark: bool, is_json: bool) -> None:
     """Drop an unwanted message by its number. A run that has received the message is rewound.
@@ -106,7 +106,7 @@ def forget(routes: Routes, *, name: str, message: int, unpark: bool, is_json: bo
 @of_many
 @with_routes
 def unpark(routes: Routes, *, name: str | None, is_json: bool, **options: object) -> None:
-    """Let a parked run continue, or many of them.
+    """Resume one or more parked (dead-lettered) runs.
 
     \b
     Examples:
@@ -126,7 +126,7 @@ def unpark(routes: Routes, *, name: str | None, is_json: bool, **options: object
 @of_many
 @with_routes
 def bring_forward(routes: Routes, *, name: str | None, is_json: bool, **options: object) -> None:
-    """Let a run continue now, if it is planned, failing or asleep.
+    """Resume a planned, failing or sleeping run now.
 
     With a filter, it changes only failing runs, unless you name another --phase.
 
@@ -148,7 +148,9 @@ def bring_forward(routes: Routes, *, name: str | None, is_json: bool, **options:
 @of_many
 @with_routes
 def start_again(routes: Routes, *, name: str | None, is_json: bool, **options: object) -> None:
-    """Start a new run with the arguments of an ended one, or do so for many. Never twice.
+    """Start new runs with the arguments of ended ones.
+
+    Repeating the command does not start a run twice.
 
     \b
     Example:
@@ -166,13 +168,13 @@ def start_again(routes: Routes, *, name: str | None, is_json: bool, **options: o
 @click.command()
 @click.argument("name", metavar="[RUN]", required=False, callback=utf8)
 @click.option("--undo", is_flag=True, help="Ask the run to undo its steps.")
-@click.option("--force", is_flag=True, help="Remove the run at once, without its undo steps.")
+@click.option("--force", is_flag=True, help="Remove the run immediately, without its undo steps.")
 @of_many
 @with_routes
 def cancel(
     routes: Routes, *, name: str | None, undo: bool, force: bool, is_json: bool, **options: object
 ) -> None:
-    """Cancel a run, or many. If its function has `undo`, a run first undoes its steps.
+    """Cancel one or more runs. With `undo`, a function first undoes its steps (compensation).
 
     If no worker has declared the function, choose --undo or --force. On a terminal, the command
     asks for confirmation.
@@ -228,7 +230,7 @@ def _scheduled_function(routes: Routes, id: str) -> str | None:
 @click.option("--yes", "is_sure", is_flag=True, help="Do not ask for confirmation.")
 @with_routes
 def delete(routes: Routes, *, name: str, is_sure: bool, is_json: bool) -> None:
-    """Delete a run that has ended, with its result and its history.
+    """Delete an ended run, with its result and history.
 
     On a terminal, the command asks for confirmation.
 
@@ -318,15 +320,16 @@ def _change_parked(
 @click.command("shorten-keep")
 @click.argument("function", callback=function_name)
 @click.argument("keep")
-@click.option("--dry-run", is_flag=True, help="Only say what would happen.")
-@click.option("--resume", metavar="ID", help="Continue an action that was interrupted.")
+@click.option("--dry-run", is_flag=True, help="Show the effects without changing anything.")
+@click.option("--resume", metavar="ID", help="Resume an interrupted action.")
 @click.option("--yes", "is_sure", is_flag=True, help="Do not ask for confirmation.")
 @with_routes
 def shorten_keep(routes: Routes, *, keep: str, **options: Any) -> None:  # noqa: ANN401
-    """Let the existing results of a function expire KEEP after their end, to free memory.
+    """Shorten the retention of a function's existing results.
 
-    A start with the key of an expired result runs the function again. Parents keep the results
-    that they need. The command first shows the effects. On a terminal, it asks for confirmation.
+    They expire KEEP after their run ended, which frees memory. Starting a run with an expired
+    result's key runs the function again. Parents keep the results that they need. The command first
+    shows the effects. On a terminal, it asks for confirmation.
 
     \b
     Examples:

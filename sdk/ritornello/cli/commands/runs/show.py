@@ -30,9 +30,9 @@ _ONLY_IN_HISTORY = ("end", "args", "kwargs", "args_reference", "result", "result
 @end_option
 @with_routes
 def show(routes: Routes, *, name: str, end: str | None, is_json: bool) -> None:
-    """Show what a run waits for, its timeline, its arguments, and its last traceback.
+    """Show a run's waits, timeline, arguments and last traceback.
 
-    A run that has ended comes from the history, with its result.
+    An ended run is read from the history, with its result.
 
     \b
     Example:
@@ -147,11 +147,11 @@ def _unwrap_task(values: dict[str, Raw]) -> dict[str, Raw]:
 @click.argument("name", metavar="RUN", callback=utf8)
 @with_routes
 def follow(routes: Routes, *, name: str, is_json: bool) -> None:
-    """Print the live output of a run, until it returns, or is parked or removed.
+    """Stream a run's live output until it returns, or is parked or removed.
 
-    Text is printed as it is, and other values as lines of JSON. Standard error says if chunks are
-    missing, or if the run has ended without a result.
-    With --json, each line is {"chunk": ...} or {"missed": ...}.
+    Text is printed unchanged, and other values as JSON lines. A note goes to standard error if
+    chunks are missing, or if the run has ended without a result. With --json, each line is
+    {"chunk": ...} or {"missed": ...}.
 
     \b
     Example:

@@ -18,7 +18,7 @@ _FLAGS = ("--skip-checks", "--traceback", "--no-color", "--force-color")
 
 
 class Command(BaseCommand):
-    help = "Run the project's handlers and durable functions, or check that open runs can continue."
+    help = "Run a worker for the project, or check that open runs are compatible with its code."
 
     def run_from_argv(self, argv: list[str]) -> None:
         """Take Django's options from any place. The others are those of `ritornello`."""
