@@ -196,8 +196,12 @@ class ConsumerOperator:
             if target in last_requests and last_requests[target].result is not OPEN:
                 del last_requests[target]
             if isinstance(result, Failure) and target in self.held:
-                self._failure_counts[target] = self._failure_counts.get(target, 0) + 1
+                self.count_failure(target)
         callback(result)
+
+    def count_failure(self, target: Target) -> None:
+        """Count an error for a held session, to compare with the client's `heard`."""
+        self._failure_counts[target] = self._failure_counts.get(target, 0) + 1
 
     def late_verdict(self, session: Held, result: Result) -> None:
         """Handle the result of a verdict whose outcome was reported as unknown."""

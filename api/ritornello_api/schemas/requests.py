@@ -8,8 +8,9 @@ texts such as `5m`. A session is named by its `id`, or by `theme` and `key`.
 Requests do not contain the name of the consumer; the caller of `encoded` adds it.
 """
 
+from collections.abc import Iterable
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Annotated, Any, ClassVar, Literal, NamedTuple
+from typing import TYPE_CHECKING, Annotated, Any, ClassVar, Literal, NamedTuple, get_args
 
 from msgspec import Meta, Struct
 
@@ -686,6 +687,16 @@ class InvalidRequest:
     seq: int
     problem: str
     theme: None = None
+    held: frozenset[tuple[int, int]] = frozenset()  # see `held_by`
+
+
+def held_by(operations: Iterable[Any]) -> frozenset[tuple[int, int]]:
+    """The ids and epochs that a holder's operations name, even if these are invalid."""
+    return frozenset(
+        (session_number(operation.id or "") or 0, operation.epoch)
+        for operation in operations
+        if getattr(operation, "op", op_name(type(operation))) in _HOLDER_OPS and operation.epoch
+    )
 
 
 def op_name(kind: type) -> str:
@@ -766,3 +777,8 @@ def _chunk(data: bytes, text: str | None) -> bytes:
         return text.encode()
     except UnicodeEncodeError as error:
         raise bad_request("`text` has half of a surrogate pair") from error
+
+
+_HOLDER_OPS = frozenset(
+    op_name(kind) for kind in get_args(WebSocketRequest) if issubclass(kind, HolderRequest)
+)

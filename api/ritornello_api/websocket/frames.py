@@ -6,8 +6,8 @@ ends the connection; an invalid request in a valid frame gets an error as its an
 request with a text that is not valid Unicode, because programs cut texts inside of characters.
 
 Invalid requests are cheap to send and expensive to answer. So if a frame has invalid requests, all
-its requests are counted before they are decoded, and only the `seq` of an invalid request is
-decoded.
+its requests are counted before they are decoded, and only the `seq` and the sessions of an invalid
+request are decoded.
 """
 
 import re
@@ -20,7 +20,7 @@ import msgspec
 from msgspec import UNSET, Meta, Raw, Struct, UnsetType
 
 from ritornello_api.schemas.problems import explained
-from ritornello_api.schemas.requests import InvalidRequest, WebSocketRequest
+from ritornello_api.schemas.requests import InvalidRequest, WebSocketRequest, held_by
 from ritornello_api.schemas.responses import Answer, SessionView
 
 MSGPACK = "ritornello.msgpack.v1"
@@ -150,6 +150,18 @@ class _Numbered(Struct):
     seq: Annotated[int, Meta(ge=0, le=2**53)] = 0
 
 
+class _Addressed(Struct, gc=False):
+    """The part of an invalid operation that names a held session."""
+
+    op: str
+    id: str | None = None
+    epoch: int | None = None
+
+
+class _AddressedRequest(_Addressed):
+    operations: tuple[_Addressed, ...] = ()
+
+
 @cache
 def _pieces_type() -> type[Struct]:
     """Make the type for a list of undecoded requests when it is needed, because that takes 10 ms.
@@ -173,6 +185,7 @@ class Codec:
         self._decode = self._coder.Decoder(WebSocketRequest | list[WebSocketRequest]).decode
         self._decode_one = self._coder.Decoder(WebSocketRequest).decode
         self._decode_numbered = self._coder.Decoder(_Numbered).decode
+        self._decode_addressed = self._coder.Decoder(_AddressedRequest).decode
         self._encode = self._coder.Encoder().encode
 
     def decode(self, frame: bytes | str) -> Iterable[WebSocketRequest | InvalidRequest]:
@@ -230,7 +243,12 @@ class Codec:
             seq = 0
         except _UNREADABLE as error:
             raise self._unreadable(error) from error
-        return InvalidRequest(seq, problem)
+
+        try:
+            request = self._decode_addressed(piece)
+        except _UNREADABLE:
+            return InvalidRequest(seq, problem)
+        return InvalidRequest(seq, problem, held=held_by(request.operations or (request,)))
 
     def _unreadable(self, error: Exception) -> UnreadableError:
         return UnreadableError(f"a frame is not valid {self.name}: {error}")

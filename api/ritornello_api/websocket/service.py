@@ -162,7 +162,7 @@ class Service:
             else:
                 self._authorize(request)
         except Exception as error:  # noqa: BLE001 - see `_answer_exception`
-            self._answer_exception(request.seq, error)
+            self._answer_exception(request, error)
 
     def _authorize(self, request: Any) -> None:  # noqa: ANN401 - any request
         """Handle a request if the principal may use its themes and sessions."""
@@ -180,23 +180,34 @@ class Service:
             if is_change:
                 self.is_checking = False
             if refused is not None:
-                self._refuse(request.seq, refused.problem)
+                self._answer_exception(request, refused)
             elif not self._consumer.is_gone:  # if it is gone, its sessions may be stored already
                 try:
                     _HANDLERS[kind](self, request)
                 except Exception as error:  # noqa: BLE001 - see `_answer_exception`
-                    self._answer_exception(request.seq, error)
+                    self._answer_exception(request, error)
             self._on_checked()
 
         self._front.check_targets(principal, targets, on_checked)
 
-    def _answer_exception(self, seq: int, error: Exception) -> None:
-        """Answer a request that raised an exception."""
+    def _answer_exception(
+        self, request: requests.Request | InvalidRequest, error: Exception
+    ) -> None:
+        """Answer a request that has failed before it was submitted."""
+        if isinstance(request, InvalidRequest):
+            held = request.held
+        else:
+            operations = request.operations if isinstance(request, requests.Txn) else (request,)
+            held = requests.held_by(operations)
+        for session_id, epoch in held:
+            if self._consumer.held.get(session_id) == epoch:
+                self._consumer.count_failure(session_id)
+
         if isinstance(error, Refusal):
-            self._refuse(seq, error.problem)
+            self._refuse(request.seq, error.problem)
         else:
             _log.error("a request failed unexpectedly", exc_info=error)
-            self._refuse(seq, INTERNAL)
+            self._refuse(request.seq, INTERNAL)
 
     def use_principal(self, principal: Principal) -> None:
         """Use the permissions of this principal from now on."""

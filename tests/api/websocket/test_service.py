@@ -174,6 +174,19 @@ async def test_requests_of_one_session_keep_their_order_and_stop_at_a_failure(ws
     assert session["chunks"] == ["MQ==", "Mg==", "Mw==", "NA=="]
 
 
+@pytest.mark.parametrize("in_txn", [False, True])
+@pytest.mark.parametrize("invalid", [{"text": 5}, {"txet": "a"}, {"text": "a", "data": "MQ=="}])
+async def test_a_verdict_with_heard_is_skipped_after_an_invalid_request(ws, invalid, in_txn):
+    held = {"id": (await ws.ask("new", theme=THEME))["id"], "epoch": 1}
+    append = {"op": "append", **held, **invalid}
+    responses = await ws.ask_all(
+        ws.request("txn", operations=[append]) if in_txn else ws.request(**append),
+        ws.request("remove", **held, heard=0),
+    )
+    assert [one["error"]["code"] for one in responses] == ["bad_request", "skipped"]
+    assert "error" not in await ws.ask("remove", **held, heard=2)
+
+
 async def test_many_requests_in_one_frame_are_all_answered(node: Running, ws: Client) -> None:
     count = FRAME_REQUESTS_MAX
     requests = [ws.request("new", theme=THEME, repeat_after=0) for _ in range(count)]
