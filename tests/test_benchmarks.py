@@ -13,6 +13,7 @@ from benchmarks import brokers, run_costs
 from benchmarks.function_peers import loads, report
 from benchmarks.function_peers.measuring import Plan, started
 from benchmarks.function_peers.serve_ritornello import ritornello
+from benchmarks.markdown import read_tables
 from benchmarks.memory import fill
 from benchmarks.memory_kinds import KINDS
 from benchmarks.peers.__main__ import LOADS, compile_load, main, measure
@@ -50,6 +51,18 @@ def test_the_load_generator_completes_a_load(load: str, tmp_path: Path) -> None:
 
         burst = measure(compile_load(tmp_path), Local(tmp_path), load, callers=130, seconds=0.2)
     assert burst.rate > 0
+
+
+def test_only_timeouts_detect_a_lost_machine(tmp_path: Path) -> None:
+    tiny = ["--kills=1", "--callers=2", f"--directory={tmp_path}"]
+    command = [sys.executable, "-m", "benchmarks.failovers", *tiny]
+    done = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=False)  # noqa: S603
+    assert done.returncode in {0, MISSED_STATUS}, done.stderr
+    summary, _ = read_tables(done.stdout)
+    times_s = {row["Failover time"]: float(row["Median"].removesuffix(" s")) for row in summary}
+    assert len(times_s) == 4
+    # A busy machine cannot shorten the client's wait for a pong.
+    assert times_s["Lost machine, Python client at the leader"] >= 0.5
 
 
 def test_apps_and_bare_workers_drain_a_backlog(tmp_path: Path) -> None:
