@@ -1,7 +1,7 @@
 """Measures the CPU time of a worker for functions: `python -m benchmarks.activations`.
 
 The first table compares functions with one task with the client of an earlier commit. The second
-shows that wake-ups and fan-outs take linear time. Each figure comes from a new process, which talks
+shows that replays and fan-outs take linear time. Each figure comes from a new process, which talks
 to the same server in memory. The clients take turns, and the tables show medians.
 """
 
@@ -19,15 +19,15 @@ from ritornello.testing import LocalServer
 ROOT = Path(__file__).parents[1]
 EARLIER = "d4861e5"
 ONE_TASK = {
-    "plain": ("No step", 1_000),
+    "plain": ("No steps", 1_000),
     "steps": ("Three steps", 500),
     "blocking": ("Three steps, `ritornello.sync`", 500),
     "timeouts": ("Three steps, each in `asyncio.timeout`", 500),
     "leaves": ("Two steps, and a replay after a sleep between them", 500),
 }
 LINEAR = {
-    "after_steps": ("A wake-up after steps that take a `uuid4()`", 1_000, 9_000),
-    "after_messages": ("A wake-up after messages", 1_000, 9_000),
+    "after_steps": ("A replay of steps that take a `uuid4()`", 1_000, 9_000),
+    "after_messages": ("A replay of messages", 1_000, 9_000),
     "conversation": ("A conversation in which each message wakes the run", 100, 1_000),
     "gather": ("A `gather` of steps", 1_000, 9_000),
     "gather_children": ("A `gather` of children's results, with the children", 500, 4_500),
@@ -59,7 +59,7 @@ def main() -> None:
     with TemporaryDirectory() as folder, LocalServer() as server:
         subprocess.run(["tar", "-x"], input=archive, cwd=folder, check=True)  # noqa: S607
         sdks = ROOT / "sdk", Path(folder, "sdk")
-        print(f"\n| One task, µs for each run | Now | {arguments.earlier} | Ratio |")
+        print(f"\n| One task, CPU µs per run | Now | {arguments.earlier} | Ratio |")
         print("| --- | --: | --: | --: |")
         for load, (name, count) in ONE_TASK.items():
             if load in only:
@@ -67,7 +67,7 @@ def main() -> None:
                 now, earlier = map(statistics.median, zip(*pairs, strict=True))
                 ratio = statistics.median(one / other for one, other in pairs)
                 print(f"| {name} | {now:,.0f} | {earlier:,.0f} | {ratio:.2f} |", flush=True)
-        print("\n| µs for each record or child | Few | Many | Ratio |\n| --- | --: | --: | --: |")
+        print("\n| CPU µs per record or child | Few | Many | Ratio |\n| --- | --: | --: | --: |")
         for load, (name, *counts) in LINEAR.items():
             if load in only:
                 pairs = [

@@ -29,7 +29,7 @@ QUIET_S = 10
 CALL = b'{"function":"invoice","args":[%d,{"name":"Anna Berg","city":"Hamburg","cents":1799}]}'
 STEP = b'{"n":1,"step":"charge","value":"%s","at":1790000000000}' % (b"x" * 400)
 # Each run has the digit 7, so each one is a candidate.
-SEARCHES = {"The oldest order": (FIRST_ORDER, 1), "A digit that is no argument": (7, 0)}
+SEARCHES = {"The oldest order": (FIRST_ORDER, 1), "A digit that matches no argument": (7, 0)}
 
 
 async def fill(client: ritornello.Client, count: int) -> None:
@@ -75,7 +75,15 @@ async def measure(directory: Path, count: int) -> float:
             await fill(client, count)
             if (await app.count_runs(ended=True, key="none")).gaps:
                 sys.exit("the history lacks runs")
-            print(head(f"{count:,} ended runs", "Writes", "Seconds", "Median ms", "Slowest ms"))
+            print(
+                head(
+                    f"{count:,} ended runs",
+                    "Writes",
+                    "Duration, s",
+                    "Median write latency, ms",
+                    "Maximum, ms",
+                )
+            )
             usual_ms = median(await writes_ms(client, "No search", asyncio.sleep(QUIET_S)))
             slowest_ms = [
                 max(await writes_ms(client, name, search(app, *one)))

@@ -56,7 +56,7 @@ async def measure_rounds(brokers: list[System], plan: Plan, count: int) -> Round
                     rate = await bench.rate(_TASKS)
                     begin_s = median(await bench.ask("starts", count=15, pause_s=0.1))
                     rounds[kind][broker.name].append(Round(rate, begin_s))
-                    said = f"{rate}; to begin: {begin_s * 1000:.1f} ms"
+                    said = f"{rate}; start latency: {begin_s * 1000:.1f} ms"
                     print(f"{broker.name:<12}{kind:<21}{said}", file=sys.stderr)
     return rounds
 
@@ -79,8 +79,8 @@ def _return_cell(took_s: float | None, limit_s: float) -> str:
 
 def print_rounds(rounds: Rounds) -> None:
     for kind, brokers in rounds.items():
-        cpu = (f"CPU of the {one}, µs" for one in ("producer", "worker", "broker"))
-        print(head(kind, "Tasks per second", *cpu, "Time to begin"))
+        cpu = (f"{one} CPU time, µs" for one in ("Producer", "Worker", "Broker"))
+        print(head(kind, "Throughput, tasks/s", *cpu, "Start latency"))
         for name, found in brokers.items():
             worker, broker, producer = map(
                 median, zip(*(one.rate.cpu for one in found), strict=True)
@@ -97,7 +97,7 @@ def print_goals(rounds: Rounds, returns: Returns, limit_s: float) -> bool:
         if {OURS.name, REDIS.name} <= found.keys():
             ratio = _per_second(found[OURS.name]) / _per_second(found[REDIS.name])
             verdict = "met" if ratio >= RATE_GOAL else "missed"
-            rows.append((f"{kind}, times Redis's rate", f"{ratio:.2f}", f"{RATE_GOAL}", verdict))
+            rows.append((f"{kind}, speedup over Redis", f"{ratio:.2f}", f"{RATE_GOAL}", verdict))
     if OURS.name in returns:
         took_s = returns[OURS.name]
         if took_s is None:
@@ -105,11 +105,9 @@ def print_goals(rounds: Rounds, returns: Returns, limit_s: float) -> bool:
         else:
             verdict = "met" if took_s <= RETURN_GOAL_S else "missed"
         said = _return_cell(took_s, limit_s)
-        rows.append(("Return after a kill", said, f"{RETURN_GOAL_S:g} s", verdict))
+        rows.append(("Redelivery after a kill", said, f"{RETURN_GOAL_S:g} s", verdict))
     if rows:
-        print(
-            head(OURS.name, "Measured", "Goal", "Verdict"), *(row(*one) for one in rows), sep="\n"
-        )
+        print(head(OURS.name, "Measured", "Goal", "Result"), *(row(*one) for one in rows), sep="\n")
     return all(verdict != "missed" for *_, verdict in rows)
 
 
@@ -118,7 +116,7 @@ async def run(brokers: list[System], plan: Plan, count: int) -> int:
     rounds = await measure_rounds(brokers, plan, count)
     print_rounds(rounds)
     returns = await measure_returns(brokers, plan)
-    print(head("Broker", "A killed worker's task runs again"))
+    print(head("Broker", "Redelivery of a killed worker's task"))
     for name, took_s in returns.items():
         print(row(name, _return_cell(took_s, plan.limit_s)))
     return 0 if print_goals(rounds, returns, plan.limit_s) else MISSED_STATUS

@@ -28,7 +28,14 @@ async def run(directory: Path, seconds: float) -> None:
         if process.returncode:
             sys.exit("`ritornello bench` failed")
         check_at_the_leader([one.http_port for one in cluster.nodes.values()])
-    print(head("Sessions in flight", "Operations/s", "p50, p99 in ms", "CPU of the client, µs"))
+    print(
+        head(
+            "Sessions in flight",
+            "Throughput, operations/s",
+            "Latency p50, p99, ms",
+            "Client CPU time, µs",
+        )
+    )
     for one in map(json.loads, output.splitlines()):
         print(
             row(

@@ -53,7 +53,12 @@ LOADS = (
     Load("WebSocket, 16 connections, 16 in flight each", "ws", 16, 16, goal=40_000),
     Load("WebSocket, 16 connections, 256 in flight each, 32 per frame", "ws", 16, 256, 32, 100_000),
 )
-HEAD = ("Load", "Operations/s", "p50, p99 in ms", "CPU of all nodes per operation, µs")
+HEAD = (
+    "Load",
+    "Throughput, operations/s",
+    "Latency p50, p99, ms",
+    "CPU time of all nodes per operation, µs",
+)
 
 
 class RunError(Exception):

@@ -4,7 +4,7 @@ A single node without HTTP is filled, killed, and started again. Each session ha
 and 256 bytes of data. Every tenth session is a result that expires. Another tenth have one group
 each. Another caller writes all the time. Ten million sessions need about 20 minutes and 8 GiB.
 
-Exits with 3 if a turn of the event loop took longer than 100 ms.
+Exits with 3 if the event loop stalled for longer than 100 ms.
 """
 
 import argparse
@@ -81,7 +81,7 @@ class Run:
         theme = node.machine.theme(THEME)
         if theme is None:
             raise RuntimeError("the sessions are gone")
-        async with self._phase("all fall due or expire"):
+        async with self._phase("all become due or expire"):
             node.replica.clock.wall_ms = lambda: int(time.time() * 1000) + 2 * DAY_MS
             await _until(lambda: not theme.counts[Phase.STORED] and not theme.counts[Phase.DONE])
         async with self._phase("their policy changes"):
@@ -171,8 +171,8 @@ async def step(name: str, directory: Path, sessions: int) -> None:
         if name == "fill":
             await run.fill()
         else:
-            report("Start after a kill", f"{time.perf_counter() - begin_s:.1f} s")
-            report("Memory after the start", f"{memory_mib('VmRSS'):,.0f} MiB")
+            report("Startup time after a kill", f"{time.perf_counter() - begin_s:.1f} s")
+            report("Memory after the restart", f"{memory_mib('VmRSS'):,.0f} MiB")
             await run.wake()
     os._exit(0)  # as if killed
 
@@ -191,11 +191,11 @@ def compare(directory: Path, sessions: int) -> bool:
     """Print the tables. Returns whether all turns were short enough."""
     few = list(measure(directory / "few", FEW))
     many = list(measure(directory / "many", sessions))
-    print("\nThe rows that begin with 'While' have p50, p99 of a write; the longest turn, in ms.")
+    print("\nRows with 'While' show write latency p50, p99; the longest event-loop stall, in ms.")
     print(head("One node", f"{FEW:,} sessions", f"{sessions:,} sessions"))
     for (name, one, _), (_, other, _) in zip(few, many, strict=True):
         print(row(name, one, other))
-    print(head(f"The longest turns with {sessions:,} sessions", "ms", "Most of the time"))
+    print(head(f"Longest event-loop stalls with {sessions:,} sessions", "ms", "Mostly spent in"))
     for name, _, turns in many:
         for turn in turns:
             print(row(name, f"{turn.took_ms:.0f}", turn.did))

@@ -33,7 +33,7 @@ class Load(NamedTuple):
 
 
 LOADS = {
-    "plain": Load("No step", 0.02),
+    "plain": Load("No steps", 0.02),
     "steps": Load("Three steps", 0.02),
     "leaves": Load("Two steps, and a replay after a sleep between them", 0.05),
 }
@@ -147,9 +147,7 @@ def main() -> int:
     parser.add_argument("--only", nargs="+", choices=LOADS, default=LOADS, help="only these loads")
     arguments = parser.parse_args()
     print(describe())
-    print(
-        "\n| Load | µs of the worker | With the guard | µs with the node | With the guard | Goal |"
-    )
+    print("\n| Load | Worker CPU, µs | Overhead | Worker and node CPU, µs | Overhead | Goal |")
     print("| --- | --: | --: | --: | --: | --: |")
     status = 0
     for load in arguments.only:

@@ -121,7 +121,15 @@ async def run(directory: Path, options: argparse.Namespace) -> bool:
         await cluster.wait_until_ready()
         [url] = cluster.urls
         log = directory / "workers.log"
-        print(head("Sessions/s", "`Worker`", "`@app.handler`", "Ratio", "CPU of each, µs"))
+        print(
+            head(
+                "Throughput, sessions/s",
+                "`Worker`",
+                "`@app.handler`",
+                "Ratio",
+                "CPU time per session, µs",
+            )
+        )
         ratios = [await compare(url, log, style, options) for style in ("async", "sync")]
     return min(ratios) >= GOAL
 

@@ -1,7 +1,7 @@
 """Measures what the history costs a node: `python -m benchmarks.history_cost`.
 
 Two clusters run the same function at the same time, one with a history and one without. The runs
-have a key and a group. The history has little room, so the time includes the deletion of old rows.
+have a key and a group. The history is small, so the time includes the deletion of old rows.
 The table shows medians. The goal is at most a fifth more CPU time for each run.
 """
 
@@ -30,7 +30,7 @@ GOAL = 1.2
 AT_A_TIME = 10
 KEEP_S = 1
 ROOM_BYTES = 1 << 20
-STEPS = {"No step": 0, "Three steps": 3}
+STEPS = {"No steps": 0, "Three steps": 3}
 
 Cost = Callable[[int, int], Awaitable[float]]  # (steps, runs) -> µs for each run and node
 
@@ -112,7 +112,7 @@ def main() -> None:
     parser.add_argument("--rounds", type=int, default=5, help="(default 5)")
     arguments = parser.parse_args()
     print(describe())
-    print(head("Nodes", "Function", "µs for each run and node", "With history", "Ratio", "Range"))
+    print(head("Nodes", "Function", "CPU µs per run and node", "With history", "Ratio", "Range"))
     met = []
     for nodes in arguments.nodes:
         with TemporaryDirectory() as folder:

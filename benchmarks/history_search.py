@@ -181,7 +181,7 @@ def main() -> None:
                 fill(file, arguments.runs)
             count = file.rows
             print(f"{count:,} runs need {file.size_bytes / count:.0f} bytes each.")
-        print(head("Filter", "Rows", "Requests", "ms", "ms of CPU time"))
+        print(head("Filter", "Rows", "Requests", "Latency, ms", "CPU time, ms"))
         missed = []
         for name, query in {**queries(count), "The chart of a function": None}.items():
             figures = measure(path, query, arguments.rounds, is_cold=arguments.cold)

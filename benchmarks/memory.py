@@ -36,7 +36,15 @@ from ritornello_state.limits import DAY_MS, GIB
 from ritornello_state.operations import Declare, SetLimits, SetPolicy
 
 AT_ONCE = 500
-HEAD = ("Counted", "Memory", "After a start", "`state.db`", "Start", "Redis", "Its start")
+HEAD = (
+    "Counted against the limit",
+    "Memory",
+    "After a restart",
+    "`state.db`",
+    "Startup time",
+    "Redis memory",
+    "Redis startup time",
+)
 
 
 class Figures(NamedTuple):
@@ -154,7 +162,7 @@ def main() -> None:
         parser.error("--sessions must be at least 1")
 
     print(describe(given.directory))
-    print(head(f"Bytes for each of {given.sessions:,} sessions", *HEAD))
+    print(head(f"Bytes per session, with {given.sessions:,} sessions", *HEAD))
     for name in [given.kind] if given.kind else KINDS:
         with tempfile.TemporaryDirectory(prefix="ritornello-bench-", dir=given.directory) as place:
             cells = measure_node(Path(place, "node"), name, given.sessions)

@@ -27,7 +27,7 @@ from benchmarks.markdown import head, row
 from ritornello_api.dev import HOST
 
 AT_A_TIME = 10
-LOADS = {"plain": "Plain", "stepped": "Three steps"}
+LOADS = {"plain": "No steps", "stepped": "Three steps"}
 NODES = ("leader", "follower with clients", "other follower")
 METRICS = {
     "ritornello_apply_seconds_count": "Commits",

@@ -108,7 +108,10 @@ async def measure(node: LocalNode, count: int) -> int:
             writes += await writes_during(client, task)
             times.append(task.result())
     print(row(f"The slowest of {ROUNDS} counts during writes", f"{max(times):.2f} s"))
-    for name, found in (("A write without counts", quiet), ("A write during counts", writes)):
+    for name, found in (
+        ("Write latency without counts", quiet),
+        ("Write latency during counts", writes),
+    ):
         print(
             row(name, f"median {median(found) * 1000:.1f} ms, at most {max(found) * 1000:.0f} ms")
         )

@@ -82,7 +82,7 @@ def row(name: str, found: dict[str, float]) -> str:
 
 def rows(directory: Path, sessions: int) -> Iterator[str]:
     """The table, line by line."""
-    yield "| | Memory | Memory at the peak | `state.db` | Start | Checkpoints |"
+    yield "| | Memory | Peak memory | `state.db` | Startup time | Checkpoint time |"
     yield "| --- | --- | --- | --- | --- | --- |"
     empty = measured(directory, 0, 0)
     yield row("An empty node", empty)

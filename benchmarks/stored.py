@@ -131,10 +131,10 @@ async def replace_disk(cluster: LocalCluster, name: str) -> None:
         seen_s.setdefault(arrived_bytes(directory), time.monotonic())
         await asyncio.sleep(0.01)
     times_s = [when_s for size, when_s in seen_s.items() if size]
-    print(row("Starting a node with an empty disk", f"{starting.result():.0f} s"))
+    print(row("Startup time with an empty disk", f"{starting.result():.0f} s"))
     if times_s:  # a small state comes with the log
         took = f"{times_s[-1] - times_s[0]:.1f} s, {disk_s:.1f} s"
-        print(row(f"Receiving its {max(seen_s) / MIB:,.0f} MiB, and a local copy of them", took))
+        print(row(f"Snapshot of {max(seen_s) / MIB:,.0f} MiB: transfer, local copy", took))
 
 
 async def run(directory: Path, sessions: int, due: int) -> None:
@@ -152,9 +152,9 @@ async def run(directory: Path, sessions: int, due: int) -> None:
         print(row("Creating them", f"{time.monotonic() - begin_s:.0f} s"))
         await asyncio.sleep(SETTLE_S)
         most_bytes = max(map(rss_bytes, cluster.nodes.values()))
-        print(row("Memory of each node", f"{most_bytes / MIB:,.0f} MiB"))
+        print(row("Memory per node", f"{most_bytes / MIB:,.0f} MiB"))
         full_ms = median([await links[0].write_ms() for _ in range(LONE_WRITES)])
-        print(row("One write, before and after", f"{empty_ms:.1f} ms, {full_ms:.1f} ms"))
+        print(row("Median write latency, before and after", f"{empty_ms:.1f} ms, {full_ms:.1f} ms"))
 
         follower = next(name for name in cluster.nodes if name != leader)
         for how, end in (("stopped", cluster.stop_node), ("killed", cluster.kill)):
@@ -163,7 +163,7 @@ async def run(directory: Path, sessions: int, due: int) -> None:
                 await end(follower)
                 times_s.append(await start_s(cluster, follower))
             took = ", ".join(f"{one:.1f} s" for one in sorted(times_s))
-            print(row(f"Starting a node that was {how}", took), flush=True)
+            print(row(f"Startup time of a node that was {how}", took), flush=True)
         await replace_disk(cluster, follower)
 
         # Connect again: the client did not answer pings during the restarts.
@@ -177,8 +177,17 @@ async def run(directory: Path, sessions: int, due: int) -> None:
         latencies_ms = []
         while left[0] > 0:
             latencies_ms.append(await writer.write_ms())
-        print(row(f"Taking {due:,} that fall due together", f"{time.monotonic() - begin_s:.1f} s"))
-        print(row("99 % of other writes meanwhile", f"{quantiles(latencies_ms, n=100)[98]:.0f} ms"))
+        print(
+            row(
+                f"Acquiring {due:,} that become due together", f"{time.monotonic() - begin_s:.1f} s"
+            )
+        )
+        print(
+            row(
+                "p99 latency of other writes meanwhile",
+                f"{quantiles(latencies_ms, n=100)[98]:.0f} ms",
+            )
+        )
         await taking
 
 

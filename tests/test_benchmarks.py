@@ -157,7 +157,11 @@ async def test_the_benchmark_of_memory_fills_a_node(tmp_path: Path) -> None:
     [
         ("plain", loads.Rate(2, loads.Cpu(1, 1, 0), 0), "| 2.00 | 2 | met |"),
         ("plain", loads.Rate(2, loads.Cpu(1, 0.9, 0), 0), "| 1.90 | 2 | missed |"),
-        ("steps-64", loads.Rate(3, loads.Cpu(2, 2, 2), 0), "at a time | 1.00 | 1.5 | missed |"),
+        (
+            "steps-64",
+            loads.Rate(3, loads.Cpu(2, 2, 2), 0),
+            "concurrency 64 | 1.00 | 1.5 | missed |",
+        ),
         ("message", loads.Time(1.8), "| 0.90 | 0.87 | met |"),
         ("message", loads.Time(1.7), "| 0.85 | 0.87 | missed |"),
         ("message", loads.Unfinished("slow"), "| - | 0.87 | unknown |"),

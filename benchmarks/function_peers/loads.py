@@ -24,15 +24,15 @@ class Load(NamedTuple):
 
 # Loads with the same `at_a_time` share servers and workers, so they are next to each other.
 LOADS = (
-    Load("plain", f"Plain, {FEW} at a time", "plain", FEW),
-    Load("steps", f"Three steps, {FEW} at a time", "stepped", FEW),
-    Load("start", "Start to begin", "starts", FEW, 10),
-    Load("message", "Message to function", "messages", FEW, 30),
+    Load("plain", f"No steps, concurrency {FEW}", "plain", FEW),
+    Load("steps", f"Three steps, concurrency {FEW}", "stepped", FEW),
+    Load("start", "Start latency", "starts", FEW, 10),
+    Load("message", "Message latency", "messages", FEW, 30),
     Load("long", "A run of {} steps", "long", FEW, 1_000),
     # A run of Ritornello holds 10,000 records, and its call and its wait need some of them.
-    Load("wake-up", "Wake-up after {} steps", "wake_up", FEW, 9_990),
-    Load("plain-64", f"Plain, {MANY} at a time", "plain", MANY),
-    Load("steps-64", f"Three steps, {MANY} at a time", "stepped", MANY),
+    Load("wake-up", "Replay of {} steps", "wake_up", FEW, 9_990),
+    Load("plain-64", f"No steps, concurrency {MANY}", "plain", MANY),
+    Load("steps-64", f"Three steps, concurrency {MANY}", "stepped", MANY),
     Load("fan-out", "Fan-out of {} children", "fan_out", 200, 10_000),
 )
 

@@ -10,6 +10,9 @@ from benchmarks.markdown import head, row
 Results = dict[str, dict[Load, list[Result]]]  # system -> load -> the result of each round
 
 OURS = "Ritornello, 3 nodes"
+PER_CORE = "Throughput per core, runs/s"
+THROUGHPUT = "Throughput, runs/s"
+LATENCY = "Latency"
 
 
 class Goal(NamedTuple):
@@ -54,9 +57,9 @@ def _cell(load: Load, rounds: list[Result], *, per_core: bool) -> str:
 def print_tables(results: Results, loads: list[Load]) -> None:
     rates = [one for one in loads if one.is_rate]
     for title, columns, per_core in (
-        ("Runs per second and core", rates, True),
-        ("Runs per second", rates, False),
-        ("Time", [one for one in loads if not one.is_rate], False),
+        (PER_CORE, rates, True),
+        (THROUGHPUT, rates, False),
+        (LATENCY, [one for one in loads if not one.is_rate], False),
     ):
         if names := [name for name, found in results.items() if found.keys() & columns]:
             print(head(title, *(one.heading for one in columns)))
@@ -74,7 +77,7 @@ def _print_open_runs(results: Results, loads: list[Load]) -> None:
 
     cells = {name: [cell(found.get(one, [])) for one in loads] for name, found in results.items()}
     if rows := [row(name, *found) for name, found in cells.items() if set(found) - {"-"}]:
-        print(head("Open runs", *(one.heading for one in loads)), *rows, sep="\n")
+        print(head("Runs in progress", *(one.heading for one in loads)), *rows, sep="\n")
 
 
 def print_goals(results: Results) -> bool:
@@ -96,6 +99,6 @@ def print_goals(results: Results) -> bool:
         heading = f"{load.heading}, per core" if load.is_rate and goal.per_core else load.heading
         rows.append((goal.other, heading, said, f"{goal.ratio:.2g}", verdict))
     if rows:
-        print(head(f"{OURS}, against", "Load", "Times as fast", "Goal", "Verdict"))
+        print(head(f"{OURS}, against", "Load", "Speedup", "Goal", "Result"))
         print("\n".join(row(*one) for one in rows))
     return all(verdict != "missed" for *_, verdict in rows)

@@ -2,7 +2,7 @@
 
 All systems run at the same time, with three nodes each on this machine. They are loaded in turns,
 in short bursts, so that all are measured under the same conditions. Each caller waits for its
-answer before it sends the next request. The tables have the medians of all bursts.
+response before it sends the next request. The tables have the medians of all bursts.
 
 Programs that are missing are left out: redis-server, etcd, nats-server. The load generator needs a
 C compiler. If other programs use the machine, only the ratios are meaningful.
@@ -36,12 +36,19 @@ from benchmarks.programs import SystemFailed, cpu_s
 PEERS: tuple[type[Peer], ...] = (Ritornello, Redis, Etcd, Nats)
 LOADS: dict[str, Callable[[Peer, int], list[bytes]]] = {
     "One write of 256 bytes": lambda peer, caller: peer.write(caller),
-    "Create, take, append twice and remove, counted as one": lambda peer, caller: peer.lifecycle(
+    "Create, acquire, append twice and remove, counted as one": lambda peer, caller: peer.lifecycle(
         caller
     ),
 }
 CALLERS = (1, 64, 256)
-HEAD = ("Callers", "System", "Per second", "Ritornello is", "p50, p99 in ms", "CPU, µs")
+HEAD = (
+    "Callers",
+    "System",
+    "Throughput, per second",
+    "Ritornello's speedup",
+    "Latency p50, p99, ms",
+    "CPU time, µs",
+)
 TIMEOUT_S = 30.0
 
 
@@ -116,7 +123,7 @@ def rows(callers: int, found: dict[Peer, list[Burst]]) -> list[str]:
             callers,
             peer.name,
             f"{one.rate:,.0f}",
-            f"{ours.rate / one.rate:.2f} times as fast" if ours and one is not ours else "",
+            f"{ours.rate / one.rate:.2f}" if ours and one is not ours else "",
             f"{one.p50_ms:.2f}, {one.p99_ms:.2f}",
             f"{one.cpu_us:,.0f}",
         )

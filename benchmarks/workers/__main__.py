@@ -30,6 +30,8 @@ from benchmarks.status import FAILED_STATUS
 from benchmarks.workers.loads import LOADS, Load
 from benchmarks.workers.measuring import ROOT, System, compare
 
+HEAD = ("Load", "System", "Throughput or latency", "Ritornello's speedup")
+
 _PACKAGES = {"redis": ("redis", "hiredis"), "nats": ("nats",), "etcd": ("aetcd",)}
 _FIND_BUILD = """
 from importlib.util import find_spec
@@ -92,7 +94,7 @@ async def run(options: argparse.Namespace, directory: Path) -> None:
     async with AsyncExitStack() as stack:
         for system in systems:
             await system.start(stack, options.loop)
-        print(head("Load", "System", "Median", "Ritornello's speedup"))
+        print(head(*HEAD))
         for load in loads:
             times_s = await compare(systems, load, options.bursts, options.seconds)
             print_rows(load, times_s, ours=systems[0])

@@ -29,7 +29,7 @@ LOADS = (
     Load("sync-1", "Sync worker, concurrency 1", "drain_in_threads", 1, _REDIS),
     Load("sync-10", "Sync worker, concurrency 10", "drain_in_threads", 10, _REDIS),
     Load("sync-64", "Sync worker, concurrency 64", "drain_in_threads", 64, _REDIS),
-    Load("latency", "From creation to the handler", "latency", 1, _QUEUES),
+    Load("latency", "Delivery latency", "latency", 1, _QUEUES),
     Load("http", "Created over HTTP, until removed", "post", 10),
     Load("read", "One reader at the leader", "read", 1, _ETCD),
     Load("read-follower", "One reader at a follower", "read", 1, _ETCD, at_followers=True),
