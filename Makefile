@@ -178,28 +178,35 @@ $(VENV)-site/.installed: docs/requirements.txt
 BENCHMARKS ?= peers workers failovers front_end client handlers functions brokers activations guard operators stored memory history_search argument_search history_cost
 # COMPILED=0 measures pure Python instead of the server of `make wheel` and the Docker image.
 COMPILED ?= 1
-.PHONY: bench
+# Keeps the output of each benchmark's last run, unless that run failed.
+RESULTS := build/bench
+.PHONY: bench bench-chart
 bench: $(VENV)-bench/.installed ## Measure the figures of docs/performance.md (an hour)
 	$(if $(filter 1 yes true,$(COMPILED)),HATCH_BUILD_HOOKS_ENABLE=1) \
 		$(VENV)-bench/bin/python -m pip install --no-deps --force-reinstall .
-	@status=0; \
+	@mkdir -p $(RESULTS); status=0; \
 	for one in $(BENCHMARKS); do \
 		printf '\n# %s\n\n' $$one; \
-		$(VENV)-bench/bin/python -m benchmarks.$$one; \
-		case $$? in \
+		out=$(RESULTS)/$$one; rm -f $$out.md $$out.status; \
+		{ $(VENV)-bench/bin/python -u -m benchmarks.$$one; echo $$? >$$out.status; } | tee $$out.part; \
+		case $$(cat $$out.status) in \
 			0) ;; \
 			3) echo "make: $$one missed a goal";; \
-			*) echo "make: $$one failed" >&2; status=1;; \
+			*) echo "make: $$one failed" >&2; status=1; continue;; \
 		esac; \
+		mv $$out.part $$out.md; \
 	done; \
 	exit $$status  # a missed goal is no error, because speed depends on the machine
+
+bench-chart: $(VENV)-bench/.installed ## Draw docs/comparison.svg from the results of `make bench`
+	$(VENV)-bench/bin/python -m benchmarks.chart $(RESULTS) docs/comparison.svg
 
 # Benchmarks need an optimised Python, so they have their own environment.
 $(VENV)-bench/.installed: $(PROJECTS) $(wildcard benchmarks/*/requirements.txt)
 	$(INSTALLING)
 	"$$($(PYTHON) benchmarks/machine.py)" -m venv --clear $(VENV)-bench
 	$(VENV)-bench/bin/python -m pip install -e . -e 'sdk[cli]' \
-		-r benchmarks/function_peers/requirements.txt -r benchmarks/workers/requirements.txt
+		$(addprefix -r ,$(filter %.txt,$^))
 	@touch $@
 
 .PHONY: clean

@@ -1,0 +1,1 @@
+"""The chart of the comparison with other systems."""
