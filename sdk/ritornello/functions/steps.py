@@ -105,7 +105,9 @@ class StepBase:
                 await app.step(refund, order)
 
         The run stays on its worker meanwhile. If the worker stops or dies, the next one continues
-        the count. An interrupted call does not count, so even `attempts=1` can call twice.
+        the count. It calls at once, and that call counts only if the delay is over. An interrupted
+        call does not count, so even `attempts=1` can call twice. If the run fails or is parked
+        before the step ends, the count restarts.
 
         `timeout` ends an attempt of an `async def` with a `TimeoutError`. For a `def`, it needs
         `ritornello run --isolate`, which kills the process. If the function is called directly,

@@ -11,6 +11,7 @@ import ritornello.sync
 from ritornello.errors import RunParked, StepFailed
 from ritornello.testing import LocalServer
 from tests.sdk.functions.working import RunToEnd, working
+from tests.sdk.functions.working import until as until_session
 from tests.waiting import until
 
 pytestmark = pytest.mark.live
@@ -214,6 +215,51 @@ async def test_the_next_worker_continues_the_count(
             await run.result()
     assert attempts == expected
     assert "may be done once more" not in caplog.text
+
+
+@pytest.mark.parametrize("sealed", [False, True])
+async def test_a_call_during_the_pause_does_not_count(ritornello_server, sealed):
+    app = ritornello.App(ritornello_server.url, secrets="A" * 43)
+    attempts = []
+
+    def charge() -> None:
+        attempts.append(ritornello.current_run().step_attempt)
+        raise ConnectionError
+
+    @app.function(sealed=sealed)
+    async def pay() -> None:
+        await app.step.options(attempts=3, pause="1h")(charge)
+
+    await pay.start()
+    for calls in (1, 2, 3):
+        async with working(app):
+            await until(lambda calls=calls: len(attempts) >= calls)
+        ritornello_server.clock.advance("40m")
+    assert attempts == [1, 1, 2]
+
+
+@pytest.mark.parametrize("is_parked", [False, True])
+async def test_the_count_begins_anew_after_the_run_has_failed(app, ritornello_server, is_parked):
+    attempts = []
+
+    def charge() -> None:
+        attempts.append(ritornello.current_run().step_attempt)
+        if len(attempts) == 1:
+            raise ConnectionError
+
+    @app.function(attempts=1 if is_parked else 2, pause="2h")
+    async def pay() -> None:
+        async with asyncio.timeout(None if attempts else 0.3):
+            await app.step.options(attempts=2, pause="1h")(charge)
+
+    async with working(app):
+        run = await pay.start()
+        await until_session(app, run, lambda view: bool(view.history))
+        ritornello_server.clock.advance("3h")
+        if is_parked:
+            await run.unpark()
+        await run.result()
+    assert attempts == [1, 1]
 
 
 async def test_the_count_begins_anew_after_later(app, run_to_end):

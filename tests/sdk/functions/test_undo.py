@@ -603,6 +603,46 @@ def test_a_clean_up_that_fails_after_the_cancel_parks_the_run(ritornello_server,
         assert repaired.result() == "released"
 
 
+def test_a_fallback_that_fails_after_the_cancel_removes_the_run(ritornello_server):
+    app = ritornello.sync.App()
+
+    def fallback() -> None:
+        _cancel_own_run(book)
+        raise ConnectionError
+
+    @app.function(undo=True)
+    def book() -> None:
+        try:
+            app.step.options(attempts=1)(int, "x")
+        except ritornello.errors.StepFailed:
+            app.step.options(attempts=2)(fallback)
+
+    with ritornello_server.run(app), pytest.raises(SessionNotFound):
+        book.start().result()
+
+
+@pytest.mark.parametrize(("sleeps", "expected"), [(False, "booked"), (True, "undone")])
+def test_a_cancel_that_only_finally_follows_is_logged(ritornello_server, caplog, sleeps, expected):
+    app = ritornello.sync.App()
+
+    @app.function(undo=True)
+    def book() -> str:
+        try:
+            try:
+                app.step(lambda: _cancel_own_run(book))
+            finally:
+                app.step(str)
+            if sleeps:
+                app.sleep(0)
+        except ritornello.Cancelled:
+            return "undone"
+        return "booked"
+
+    with ritornello_server.run(app):
+        assert book.start().result() == expected
+    assert ("call app.sleep(0) after" in caplog.text) != sleeps
+
+
 @pytest.mark.parametrize("fails", ["work", "earlier cleanup"])
 def test_a_cancel_removes_a_run_with_another_recorded_error(ritornello_server, caplog, fails):
     app = ritornello.sync.App()

@@ -112,6 +112,21 @@ print("too far")
     assert ritornello_sync_client.get(("own", "held")).phase != "active"
 
 
+def test_a_replaced_watchdog_causes_no_resource_warning(start):
+    script = start("""
+import warnings
+from ritornello.core.core import process
+warnings.simplefilter("always", ResourceWarning)
+with app.working():
+    while process.on_connected is None:
+        time.sleep(0.01)
+    process.on_connected = lambda *_: None  # as if another block had started at the same time
+    signal.raise_signal(signal.SIGTERM)
+""")
+    assert "ResourceWarning" not in script.communicate(timeout=PATIENCE_S)[0]
+    assert script.returncode == -signal.SIGTERM
+
+
 def test_a_blocked_event_loop_does_not_keep_the_script_alive(start):
     script = start("""
 ritornello.functions.worker.sigterm.LIMIT_S = 0.1

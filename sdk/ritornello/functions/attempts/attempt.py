@@ -93,6 +93,11 @@ _RAN_DESPITE_CANCEL = (
     "%s was cancelled before this attempt, but all its code has run, because it has no step, sleep "
     "or wait that could raise Cancelled. Put its work into a step, or cancel with force=True"
 )
+_RETURNED_DESPITE_CANCEL = (
+    "%s was cancelled or overdue, but returns normally, because only steps in `finally` were left, "
+    "such as %s. If an outer `except Cancelled` must run, call app.sleep(0) after the `finally` "
+    "block"
+)
 _BLOCKS_SCHEDULE = (
     "the schedule of %s is blocked: its next time has passed, but the failing round is retried "
     "first. To end such rounds sooner, give the function %s"
@@ -383,6 +388,8 @@ class Attempt:
             text = _NOT_RETRIED.format(function=function, step=failure.record, error=error)
             subject = f"failure of {failure.record.step} in {function}"
             warn(activation, subject, text, leftovers.first_line(activation), UserWarning)
+        elif activation.step_after_cancel and not scheduler.is_told and activation.anew is None:
+            log.warning(_RETURNED_DESPITE_CANCEL, self._run, one_line(activation.step_after_cancel))
         elif arrival.has_cancel and not scheduler.is_told:
             journal = activation.journal
             if not journal.has_operations and scheduler.length == journal.length:

@@ -75,9 +75,12 @@ async def has_missed_cancel(activation: Activation | None, error: Exception | No
 
 
 def _is_from_clean_up(activation: Activation, error: Exception) -> bool:
-    """Whether an error comes from a `finally` block, or from a step that is shielded otherwise."""
+    """Whether an error comes from a `finally` block, or from a step with `always`.
+
+    A step in an `except` block is shielded too, but it may be a fallback that does the run's work.
+    """
     step = activation.step_with(error)
-    if is_from_finally(error) or (step is not None and step.is_spared):
+    if is_from_finally(error) or (step is not None and step.work.tries.always):
         return True
     members = error.exceptions if isinstance(error, ExceptionGroup) else ()
     return any(_is_from_clean_up(activation, member) for member in members)

@@ -76,7 +76,7 @@ class Journal:
     outside: list[Entry] = _EMPTY_LIST  # interrupted waits that are no operations
     large: set[str] = _EMPTY_SET  # references to the large results of steps
     failed: set[Place | str] = _EMPTY_SET  # steps that failed before later records were written
-    _tried: dict[tuple[Place | str, str], int] = _EMPTY_DICT  # see `failures_of`
+    _tried: dict[tuple[Place | str, str], tuple[int, int]] = _EMPTY_DICT  # see `failures_of`
     _mistaken: set[object] = _EMPTY_SET  # recorded steps whose results went to other calls
 
     # Named steps
@@ -226,9 +226,8 @@ class Journal:
                 self.taken.add(note.forget or 0)
             case _ if note.tried:
                 which, step, failures = note.tried
-                self._tried[which if isinstance(which, str) else (note.task, which), step] = (
-                    failures
-                )
+                name_or_place = which if isinstance(which, str) else (note.task, which)
+                self._tried[name_or_place, step] = failures, note.at
                 self.reports += 1
             case _:
                 # One note may have several of these fields.
@@ -251,9 +250,9 @@ class Journal:
         """Whether other tasks went on after this step had failed."""
         return _name_or_place(step) in self.failed
 
-    def failures_of(self, step: Record) -> int:
-        """How many of its own `attempts` a step has used in earlier activations."""
-        return self._tried.get((_name_or_place(step), step.step or ""), 0)
+    def failures_of(self, step: Record) -> tuple[int, int]:
+        """How many of its own `attempts` a step has used in earlier activations, and when."""
+        return self._tried.get((_name_or_place(step), step.step or ""), (0, 0))
 
     @property
     def has_begun(self) -> bool:

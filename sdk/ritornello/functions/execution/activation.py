@@ -16,6 +16,7 @@ from contextvars import ContextVar
 from functools import partial
 from hashlib import blake2b
 from inspect import CORO_CREATED, getcoroutinestate, isawaitable, iscoroutinefunction
+from math import inf
 from types import CodeType, CoroutineType, FrameType
 from typing import Any, NoReturn, TypeVar
 from zlib import crc32
@@ -300,6 +301,7 @@ class Activation(ABC):
     has_operations = False  # whether the guard has seen a step, sleep or wait for a message
     early_effect: Finding | None = None  # the first effect outside of a step before any of those
     has_shielded_steps = False  # whether it has called a step that a cancellation lets pass
+    step_after_cancel = ""  # the last step that began after a cancellation, thanks to `finally`
     receives = False  # whether the function has called `receive`
     has_read_clock = False  # whether the function has called `loop.time`
     refused_clean_up: tuple[str, Line] | None = None  # a step that was called on the way out
@@ -790,6 +792,8 @@ class Activation(ABC):
         """Do a step, and tell the scheduler how it has ended. Returns True after `end_alone`."""
         work: Work = step.work
         work.record = step.record
+        if step.is_in_finally and self.scheduler.has_reached_cancel:
+            self.step_after_cancel = _name_of(step)
 
         # Take the snapshot and the checksums before the step can change its arguments.
         if type(work.call) is partial:
@@ -869,16 +873,34 @@ class Activation(ABC):
             return self._once(step)
 
         name = _name_of(step)
-        failures = 0
+        failures, paused_s = 0, 0.0
         if tries.attempts is not None:
-            failures = self.journal.failures_of(step.record)
+            failures, paused_s = self._earlier_failures(step.record)
             if self._follows_interruption():
                 log.warning(_CUT_OFF, one_line(name), self.run_backend.view.id, tries.attempts)
 
         pause = partial(self._pause_between, step)
         record = partial(self._record_failures, step.record)
         final = self.definition.final
-        return tries.call(once, name, final, pause, failures=failures, record_failures=record)
+        return tries.call(
+            once, name, final, pause, failures=failures, paused_s=paused_s, record_failures=record
+        )
+
+    def _earlier_failures(self, step: Record) -> tuple[int, float]:
+        """The attempts that a step has used on other workers, and the seconds since the last one.
+
+        A retry or an unpark of the run gives the step all its attempts again.
+        """
+        failures, failed_ms = self.journal.failures_of(step)
+        if not failures or any(
+            end.cause in {"failed", "parked"} and not is_death(end.cause, end.reason)
+            for end in self.run_backend.view.history
+            if end.last_ms >= failed_ms
+        ):
+            return 0, 0.0
+        if self.run_backend.is_test:  # its pauses take no time
+            return failures, inf
+        return failures, max(self.run_backend.now_ms - failed_ms, 0) / 1000
 
     async def _record_failures(self, step: Record, failures: int) -> bool:
         """Record how many of its attempts a step has used. False if no more notes are allowed."""

@@ -36,16 +36,19 @@ class Tries(NamedTuple):
         pause: Callable[[float], Awaitable[None]],
         *,
         failures: int,
+        paused_s: float,
         record_failures: Callable[[int], Awaitable[bool]],
     ) -> Any:  # noqa: ANN401 - any result
         """Call `once` until it succeeds. Raises `StepFailed` after the last attempt.
 
         `final` errors are raised at once, because another attempt would not help. `failures`
-        counts the attempts that have failed in earlier activations.
+        counts the attempts that have failed in earlier activations, the last one `paused_s` ago.
         """
-        pause_s = self.pause_s
         is_recorded = failures > 0
-        for attempt in count(failures + 1):
+        # A new worker may bring a fix, so it calls at once. During a pause, that repeats the last
+        # attempt: otherwise a rolling deployment would use up all attempts in seconds.
+        rest_s = self._pause_after(failures) - paused_s if failures else 0
+        for attempt in count(failures if rest_s > 0 else failures + 1):
             try:
                 return await once(attempt)
             except Exception as error:
@@ -65,10 +68,16 @@ class Tries(NamedTuple):
                     "the step %s failed in attempt %d: %s", name, attempt, one_line(summary)
                 )
 
-            is_recorded |= await record_failures(attempt)
-            await pause(pause_s)
-            pause_s = max(min(2 * pause_s, _PAUSE_MAX_S), pause_s)
+            if attempt == failures:
+                await pause(rest_s)
+            else:
+                is_recorded |= await record_failures(attempt)
+                await pause(self._pause_after(attempt))
         raise AssertionError("`count` never ends")
+
+    def _pause_after(self, attempt: int) -> float:
+        doubled_s = self.pause_s * (1 << min(attempt - 1, 64))
+        return max(min(doubled_s, _PAUSE_MAX_S), self.pause_s)
 
 
 ONCE = Tries()

@@ -12,6 +12,7 @@ from ritornello.functions.worker.watchdog import Watchdog
 from ritornello.handlers import WorkerOptions
 
 OPTIONS = WorkerOptions(failures_max=None)  # nobody would restart a worker that gives up
+_kept_until_exit: list[Watchdog] = []  # garbage collection would close their sockets
 
 
 @contextmanager
@@ -28,6 +29,8 @@ def watched(backend: AppBackend, noun: str) -> Iterator[None]:
         raise
     finally:
         # After SIGTERM, the watchdog must return the sessions that the program itself holds.
-        if watchdog is not None and not sigterm.is_pending:
+        if watchdog is not None and sigterm.is_pending:
+            _kept_until_exit.append(watchdog)
+        elif watchdog is not None:
             process.on_connected = None
             watchdog.dismiss()
