@@ -16,6 +16,7 @@ from ritornello import Later
 from ritornello.errors import BadRequest, RunParked
 from ritornello.testing import LocalServer
 from tests.sdk.functions.working import in_background
+from tests.waiting import until
 
 pytestmark = pytest.mark.live
 
@@ -248,3 +249,40 @@ async def test_a_scheduled_run_that_continues_later_is_not_missed(
         await running.advance()
         await running.advance("1h")
     assert keys == [keys[0]] * 2
+
+
+async def test_a_worker_warns_if_a_canary_replaces_its_defaults(
+    app, ritornello_server, monkeypatch, caplog
+):
+    monkeypatch.setattr("ritornello.functions.worker.limits._WATCH_S", 0.01)
+    monkeypatch.setattr("ritornello.functions.worker.limits._WATCH_GAP_S", 0.01)
+    handled = asyncio.Event()
+
+    @app.handler("ship", in_order=1, max_active=3)
+    async def ship(_):
+        handled.set()
+        return ritornello.Remove()
+
+    async with app.working(), ritornello_server.client() as client:
+        await client.new("ship", b"", after=0)
+        await handled.wait()
+        await client.set_policy("ship", max_active=5)
+        assert "were replaced" not in caplog.text
+        await deploy(ritornello_server, max_active=4)
+        await until(lambda: "other code: in_order is unset (here: 1). They" in caplog.text)
+
+
+async def test_a_worker_works_until_its_schedule_has_capacity(app, ritornello_server, caplog):
+    @app.function(every="1h", keep=0)
+    async def report() -> None:
+        await app.step(keys.append, ritornello.current_run().key)
+
+    keys: list[str] = []
+    async with ritornello_server.client() as client:
+        await client.set_policy("report", max_sessions=1)
+    await report.start(key="backlog")
+    async with asyncio.timeout(30), ritornello_server.run(app) as running:
+        await running.advance("10m")
+        await running.advance(0)
+    assert keys == ["backlog", "schedule"]
+    assert "cannot plan the schedule of report yet" in caplog.text

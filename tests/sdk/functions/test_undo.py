@@ -4,7 +4,7 @@ import asyncio
 import random
 import time
 from collections import Counter
-from contextlib import suppress
+from contextlib import ExitStack, contextmanager, suppress
 from typing import Any
 
 import pytest
@@ -699,3 +699,62 @@ def test_finally_publishes_sends_and_starts_inside_a_step(ritornello_server, can
         book.start()
         running.advance("1h")
     assert done == ["start", 5]
+
+
+@pytest.mark.parametrize("kills", [False, True])
+@pytest.mark.parametrize("has_other_step", [False, True])
+def test_a_cancel_reaches_a_loop_around_finally(ritornello_server, has_other_step, kills):
+    app = ritornello.sync.App()
+    done = []
+
+    def save(page: int) -> None:
+        done.append(page)
+        if page == 2:
+            _cancel_own_run(copy)
+
+    @app.function(undo=True)
+    def copy() -> None:
+        for page in range(9):
+            try:
+                if has_other_step:
+                    app.step(save, page)
+            finally:
+                app.step(done.append if has_other_step else save, page)
+
+    with ritornello_server.run(app) as running:
+        if kills:
+            running.kill()
+        with pytest.raises(SessionNotFound):
+            copy.start().result()
+    assert done == ([0, 0, 1, 1, 2, 2, 3] if has_other_step else [0, 1, 2])
+
+
+def test_a_clean_up_finishes_its_own_loops(ritornello_server):
+    app = ritornello.sync.App()
+    done = []
+
+    def release(seat: str) -> None:
+        app.step(done.append, seat)
+
+    @contextmanager
+    def held(seat: str):
+        try:
+            yield
+        finally:
+            release(seat)
+
+    @app.function(undo=True)
+    def book() -> None:
+        try:
+            with ExitStack() as stack:
+                for seat in "ba":
+                    stack.enter_context(held(seat))
+                app.step(lambda: _cancel_own_run(book))
+        finally:
+            for seat in "cd":
+                release(seat)
+            list(map(release, "ef"))
+
+    with ritornello_server.run(app):
+        book.start().result()
+    assert done == [*"abcdef"]

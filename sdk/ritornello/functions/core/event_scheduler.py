@@ -172,6 +172,8 @@ class EventScheduler:
     _is_passed_on: bool = False  # whether the cancellation was propagated to the children
     # Waits that are to be cancelled, and that no `PropagateCancel` has listed yet
     _untold: list[Wait] = field(default_factory=list)
+    # The places of the steps in `finally` since the last operation without a shield
+    _shielded: set[tuple[object, object]] = field(default_factory=set)
 
     # Writing
     length: int = field(init=False)
@@ -207,6 +209,8 @@ class EventScheduler:
         elif wait.kind is not For.THREAD:
             self._moved_ms = now_ms
             entry = self._find(wait.record)
+            if wait.place is not None or self._shielded:
+                self._limit_shield(wait)
 
         self._waits.add(wait)
         if entry is not None:
@@ -890,6 +894,14 @@ class EventScheduler:
         )
         if not self.journal.is_cancelled and not is_raised_next:
             self.note(Record(0, cancelled="run"))
+
+    def _limit_shield(self, wait: Wait) -> None:
+        """Rule 8: a cancellation must reach a loop that has only steps in `finally`."""
+        if wait.place is not None:
+            wait.is_in_finally = (wait.branch, wait.place) not in self._shielded
+            self._shielded.add((wait.branch, wait.place))
+        elif not wait.is_spared and not wait.is_in_finally:
+            self._shielded.clear()
 
     def _doom(self, wait: Wait) -> None:
         """Let a wait raise `Cancelled` when no step runs, unless the wait is shielded."""

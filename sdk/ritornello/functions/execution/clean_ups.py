@@ -5,7 +5,7 @@ import asyncio
 import linecache
 import threading
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Hashable, Iterator
 from contextvars import Context, ContextVar
 from functools import cache
 from itertools import starmap
@@ -28,6 +28,9 @@ from ritornello.functions.execution.frames import (
 # Sentry wraps each task in a `with`, which holds nothing but its scope and span.
 _RUNTIME = ("asyncio.", "anyio.", "threading", "ritornello.", "sentry_sdk.integrations.asyncio")
 _HARMLESS = ("asyncio.timeout", "asyncio.TaskGroup")  # context managers that hold nothing
+_EXITS = ("__exit__", "__aexit__")
+_LOOPS = ast.For, ast.AsyncFor, ast.While
+_COMPREHENSIONS = ast.ListComp, ast.SetComp, ast.DictComp, ast.GeneratorExp
 _STARTED_S = time.time()
 # Errors that occur if the source has gone or changed, or if Python 3.11 parses in two threads
 UNREADABLE = (OSError, SyntaxError, ValueError, SystemError)
@@ -49,7 +52,7 @@ def cleans_up(frame: FrameType) -> bool:
     if module_of(frame).startswith(_RUNTIME):
         return False
     file, line = line_of(frame)
-    is_exit = name_of(frame) in {"__exit__", "__aexit__"}
+    is_exit = name_of(frame) in _EXITS
     try:
         return is_exit or line in _lines(file, _finally)
     except UNREADABLE:
@@ -68,10 +71,36 @@ def works_for_finally() -> bool:
 
     A task that outlives its block may loop for ever, so a cancellation must reach it.
     """
+    return any(map(_is_in_finally, _callers_with_block()))
+
+
+def place_in_finally() -> Hashable | None:
+    """Identify a call for which `works_for_finally` is true. None if the cleanup itself may loop.
+
+    So a task that reaches the same place twice has left the block, and entered it again.
+    """
+    frames = _callers_with_block()
+    is_inside = False
+    try:
+        for frame in reversed(frames):
+            file, line = line_of(frame)
+            is_inside = is_inside or name_of(frame) in _EXITS  # an `ExitStack` loops
+            if is_inside and (not _source(file) or line in _lines(file, _loops)):
+                return None
+            if _is_in_finally(frame):
+                is_inside = True
+                if line in _lines(file, _loops_in_finally):
+                    return None
+    except UNREADABLE:
+        return None
+    return tuple(map(place_of, frames))
+
+
+def _callers_with_block() -> list[FrameType]:
     frames = callers()
     if (block := created_in.get()) is not None:
         frames += stack_of_task(block.owner, threading.get_ident())
-    return any(map(_is_in_finally, frames))
+    return frames
 
 
 def is_from_finally(error: BaseException) -> bool:
@@ -153,6 +182,19 @@ def _guarding_blocks(node: Any) -> list[Any]:  # noqa: ANN401 - any node
 def _finally(node: ast.AST) -> list[Any]:
     definitions = ast.FunctionDef, ast.AsyncFunctionDef  # their bodies can run anywhere
     return [part for part in getattr(node, "finalbody", ()) if not isinstance(part, definitions)]
+
+
+def _loops(node: ast.AST) -> list[Any]:
+    # `map` loops without a frame, in the call that consumes it.
+    has_map = any(
+        getattr(part, "id", getattr(part, "attr", "")) in {"map", "starmap"}
+        for part in (ast.walk(node) if isinstance(node, ast.Call | ast.List) else ())
+    )
+    return [node] if has_map or isinstance(node, _LOOPS + _COMPREHENSIONS) else []
+
+
+def _loops_in_finally(node: ast.AST) -> list[Any]:
+    return [loop for part in _finally(node) for inner in ast.walk(part) for loop in _loops(inner)]
 
 
 @cache

@@ -20,7 +20,12 @@ from ritornello.functions.core.interruptions import Cancelled
 from ritornello.functions.core.waits import For, State, Wait
 from ritornello.functions.execution.activation import Activation, Task, Work, refuse
 from ritornello.functions.execution.children import Awaited
-from ritornello.functions.execution.clean_ups import cleans_up, created_in, works_for_finally
+from ritornello.functions.execution.clean_ups import (
+    cleans_up,
+    created_in,
+    place_in_finally,
+    works_for_finally,
+)
 from ritornello.functions.execution.frames import (
     Line,
     callers,
@@ -95,6 +100,8 @@ def step_of(
     wait = Wait(For.STEP, task, record, is_spared=task.is_undoing() or tries.always, work=work)
     if activation.gets_cancelled:
         wait.is_in_finally = passes_in_finally and not wait.is_spared and works_for_finally()
+        if wait.is_in_finally:
+            wait.place = place_in_finally()
         activation.has_shielded_steps |= wait.is_spared or wait.is_in_finally
     return wait
 

@@ -13,7 +13,7 @@ from ritornello.bridge import LoopBridge
 from ritornello.calls import Calls
 from ritornello.core.core import Core
 from ritornello.core.frames import Message
-from ritornello.errors import SessionNotFound, TxnAborted
+from ritornello.errors import LimitExceeded, SessionNotFound, TxnAborted
 from ritornello.functions.core.journal import Journal
 from ritornello.functions.log import log
 from ritornello.functions.schedules.times import Schedule
@@ -34,6 +34,11 @@ class Planned(Struct):
     removed_by: str | None = None
     begun: bool = False  # whether the planned run has begun
     pushed: bool = False  # whether the server gives a handed-back run to a worker that fits
+
+
+def lacks_capacity(error: Exception) -> bool:
+    """Whether the cluster or the theme is too full for a request."""
+    return isinstance(error, LimitExceeded) and error.retryable
 
 
 class Planner:
@@ -74,7 +79,12 @@ class Planner:
             on_conflict="return_existing",
             trace=self._calls.trace(None),
         )
-        return await self._ask(self._calls.once(fields, None, TIMEOUT_S))
+        return await self._write(fields)
+
+    async def _write(self, fields: build.Fields) -> Message:
+        request = self._calls.once(fields, None, TIMEOUT_S)
+        request.waits_for_room = False  # a full cluster may need this worker to drain it
+        return await self._ask(request)
 
     async def _move(self, schedule: Schedule, now_ms: int) -> None:
         """Give the planned run a new time, unless it fits the schedule."""
@@ -114,8 +124,11 @@ class Planner:
         store = {"op": "store", "id": view.id, "repeat_after": max(at_ms - now_ms, 0) / 1000}
         # In one transaction, so that a crash cannot leave the new call with the old time.
         txn = {"op": "txn", "operations": [change, store]}
-        with suppress(TxnAborted):  # another worker was quicker
-            await self._ask(self._calls.once(txn, None, TIMEOUT_S))
+        try:
+            await self._write(txn)
+        except TxnAborted as error:  # usually, another worker was quicker
+            if error.cause is not None and lacks_capacity(error.cause):
+                raise error.cause from None
 
     async def read(self) -> SessionView | None:
         get = self._calls.get((self._theme, SCHEDULE), stale=False, timeout=TIMEOUT_S)

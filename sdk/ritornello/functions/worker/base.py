@@ -3,6 +3,7 @@
 from collections.abc import Callable
 from concurrent.futures import Future
 from contextlib import suppress
+from functools import partial
 from typing import Generic, TypeVar
 
 from ritornello.client import Client
@@ -18,7 +19,7 @@ from ritornello.functions.hooks import Around
 from ritornello.functions.log import log
 from ritornello.functions.parts import AnyDefinition, AppParts
 from ritornello.functions.worker.ctrl_c import CtrlC
-from ritornello.functions.worker.limits import send_limits, send_limits_again
+from ritornello.functions.worker.limits import send_limits, send_limits_again, watch_limits
 from ritornello.functions.worker.name_collisions import warn_of_namesakes
 from ritornello.functions.worker.presence import Presence
 from ritornello.functions.worker.unserved_runs import log_unserved_runs
@@ -48,6 +49,7 @@ class WorkerShell(Generic[A]):
         self._client: Client
         self._is_stopped = False
         self._presence: Presence | None = None
+        self._watching: Future[None] | None = None
         self._around: Around | None = None
         self._ctrl_c: CtrlC | None = None
         self.prepare: Callable[[AnyWorker], object] | None = None  # before `run`. Not for users
@@ -115,6 +117,7 @@ class WorkerShell(Generic[A]):
         presence.keep(is_due=not is_declared, has_timer=self._parts.test_environment is None)
         if self._parts.test_environment is None:
             self._ctrl_c = CtrlC(client.core, worker)
+            self._watching = client.core.run(partial(watch_limits, client, self._parts.served))
         if self.prepare is not None:
             self.prepare(worker)
         if self._is_stopped:
@@ -123,6 +126,8 @@ class WorkerShell(Generic[A]):
     async def _leave(self) -> None:
         presence = self._presence
         self._presence = None
+        if self._watching is not None:
+            self._watching.cancel()
         if self._ctrl_c is not None:
             self._ctrl_c.end()
         try:

@@ -1,10 +1,11 @@
-"""At the start of a worker: sends the policy defaults of its handlers and functions."""
+"""Sends the policy defaults of a worker's handlers and functions, and warns of conflicts."""
 
 import asyncio
 import threading
 import time
 from collections.abc import Callable
 from concurrent.futures import Future
+from dataclasses import replace
 from functools import partial
 
 from ritornello import rest
@@ -22,12 +23,19 @@ _WARN_EVERY_S = 60.0
 _FOLDER_START_S = 20.0  # time for the server of a folder to start, on a busy machine
 _REMOVAL_TIMEOUT_S = 60.0
 _AGAIN_S = 0.5
+_WATCH_S = 30.0  # between checks of all themes
+_WATCH_GAP_S = 1.0  # between two themes, so that large apps add little load
 _AT_ONCE = 32  # requests for limits; they must leave connections for other requests
 TOO_OLD = frozenset(("not_found", "unknown_operation"))  # errors until the cluster is upgraded
 
 _OVERRIDDEN = (
     "{name} has {setting}={code} in its code, but {value} applies, because an administrator or "
     'set_policy has set that. To use the code\'s value, call reset_policy("{name}", "{setting}")'
+)
+_REPLACED = (
+    "the defaults of %s were replaced, probably by a worker with other code: %s. They remain after "
+    "that worker stops. To restore this code's values, restart this worker. To protect a setting, "
+    "use set_policy"
 )
 _OF_FUNCTION = (
     "the cluster knows %s as a durable function, so its handler would get that function's runs: "
@@ -118,6 +126,33 @@ async def _send_defaults(
 
         if unsent:
             await client.front.wait(client.core.run(lambda: asyncio.sleep(_AGAIN_S)))
+
+
+async def watch_limits(client: Client, definitions: list[AnyDefinition]) -> None:
+    """Warn whenever this worker's defaults are replaced. Runs in the core's thread."""
+    logged: dict[int, str] = {}
+    while True:
+        await asyncio.sleep(_WATCH_S)
+        for definition in definitions:
+            ask = replace(rest.of_theme("GET", definition.theme), query={"consistency": "stale"})
+            try:
+                theme = await asyncio.wrap_future(client.core.rest(ask, ThemeView, TIMEOUT_S))
+            except RitornelloError:
+                break
+            changes = _describe_changes(definition, theme)
+            if changes and changes != logged.get(definition.theme):
+                log.warning(_REPLACED, definition.name, changes)
+            logged[definition.theme] = changes
+            await asyncio.sleep(_WATCH_GAP_S)
+
+
+def _describe_changes(definition: AnyDefinition, theme: ThemeView) -> str:
+    own = definition.newest.defaults
+    return ", ".join(
+        f"{setting} is {theme.defaults.get(setting, 'unset')} (here: {own.get(setting, 'unset')})"
+        for setting in sorted({*own, *theme.defaults} - {*theme.manual})
+        if own.get(setting) != theme.defaults.get(setting)
+    )
 
 
 def send_limits_again(

@@ -27,7 +27,7 @@ from ritornello.errors import ClientClosed, DeadlineExceeded, NotConnected, Rito
 from ritornello.functions.definition import Definition
 from ritornello.functions.log import log
 from ritornello.functions.schedules.compat import fetch, restore
-from ritornello.functions.schedules.planning import TIMEOUT_S, Planned, Planner
+from ritornello.functions.schedules.planning import TIMEOUT_S, Planned, Planner, lacks_capacity
 from ritornello.functions.schedules.times import Schedule
 from ritornello.functions.worker.cluster_declaration import declaration_of
 from ritornello.functions.worker.limits import TOO_OLD
@@ -169,13 +169,13 @@ class Presence:
             except RitornelloError as error:
                 if not _is_unanswered(error):
                     raise
-                self._log_late(error)
+                new = [name for name, planner in self._planners.items() if planner.is_new]
+                self._log_late(error, new)
                 return False
             return True
 
-    def _log_late(self, error: RitornelloError) -> None:
-        new = (name for name, planner in self._planners.items() if planner.is_new)
-        late = [name for name in new if self._definitions[name].newest.schedule]
+    def _log_late(self, error: Exception, names: list[str]) -> None:
+        late = [name for name in names if self._definitions[name].newest.schedule]
         if late and not self._is_late:
             self._is_late = True
             log.warning("cannot plan the schedule of %s yet: %s", min(late), error)
@@ -288,6 +288,9 @@ class Presence:
             except (RitornelloError, ValueError) as error:
                 if isinstance(error, RitornelloError) and _is_unanswered(error):
                     raise
+                if lacks_capacity(error):  # the next renewal tries again
+                    self._log_late(error, [name])
+                    continue
                 planner.is_new = False
                 errors.append(error)
         if errors:
