@@ -73,7 +73,7 @@ class _Seen:
 
     since_ms: int
     last_ms: int
-    text: str
+    log_text: str = ""
     is_logged: bool = False
 
 
@@ -227,11 +227,11 @@ class WarningList:
     def _with_since(self, warning: ClusterWarning) -> ClusterWarning:
         """Add the time at which this warning appeared, unless it already has a time."""
         now_ms = self._gateway.time_ms
-        seen = self._seen.setdefault(_key(warning), _Seen(now_ms, now_ms, warning.text))
+        seen = self._seen.setdefault(_key(warning), _Seen(now_ms, now_ms))
         if now_ms > seen.last_ms + _GAP_MS:
             seen.since_ms = now_ms
         seen.last_ms = now_ms
-        seen.text = warning.text
+        seen.log_text = warnings.text_for_log(warning)
         return warning if warning.since_ms else replace(warning, since_ms=seen.since_ms)
 
     # Every few seconds
@@ -312,14 +312,14 @@ class WarningList:
                 is_leader or warning.node == self._node_id
             ) and now_ms >= seen.since_ms + _LASTING_MS:
                 seen.is_logged = True
-                _log.warning("%s. %s", warning.text, warning.help, extra={"code": warning.code})
+                _log.warning("%s. %s", seen.log_text, warning.help, extra={"code": warning.code})
 
         # A warning has ended only after it was absent for some minutes.
         for key, seen in list(self._seen.items()):
             if now_ms > seen.last_ms + _QUIET_MS:
                 del self._seen[key]
                 if seen.is_logged:
-                    _log.info("no longer: %s", seen.text, extra={"code": key[0]})
+                    _log.info("no longer: %s", seen.log_text, extra={"code": key[0]})
 
 
 def _key(warning: ClusterWarning) -> tuple[str, str | None, str | None]:

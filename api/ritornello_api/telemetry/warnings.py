@@ -99,6 +99,15 @@ class ClusterWarning(Struct, frozen=True):
 
 Found = Iterator[ClusterWarning]
 
+# By code: the words after which a text quotes session data, such as an error or a step's name.
+_BEFORE_DATA = {"schedule_failing": ": ", "sessions_failing": ": ", "workers_full": " in the step "}
+
+
+def text_for_log(warning: ClusterWarning) -> str:
+    """The text without session data, because an erasure cannot reach the log."""
+    separator = _BEFORE_DATA.get(warning.code)
+    return warning.text.partition(separator)[0] if separator else warning.text
+
 
 # About one node
 

@@ -5,9 +5,10 @@ from pathlib import Path
 
 import pytest
 
+from ritornello_api.telemetry import warning_list
 from tests.api.http.client import Client, client, token_holders
 from tests.api.in_memory import in_memory
-from tests.api.servers import running, three_nodes
+from tests.api.servers import running, server, three_nodes
 from tests.api.telemetry.test_metrics import parsed
 from tests.api.telemetry.test_warnings import eventually, quick  # noqa: F401 - a fixture
 from tests.waiting import until
@@ -61,6 +62,21 @@ async def test_five_failures_in_a_row_are_a_warning_until_they_end(http: Client,
     else:
         await http.post(f"{path}/{end}" + ("?keep=60" if end == "finish" else ""), epoch=epoch)
     assert await failing(http) == {}
+
+
+async def test_the_log_omits_the_errors_of_sessions_and_schedules(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    caplog.set_level("INFO", warning_list.__name__)
+    monkeypatch.setattr(warning_list, "_QUIET_MS", 100)
+    async with server(tmp_path) as node, client(node) as http:
+        session = await session_after(http, ["store?cause=failed&reason=anna:%20unknown"] * 5)
+        call = b'{"function": "report", "at": 5, "failing": "anna: unknown"}'
+        await http.post("/v1/themes/report/sessions?key=schedule&repeat_after=600", call)
+        await until(lambda: "report is failing" in caplog.text and "keep failing" in caplog.text)
+        await attempt(http, session, "store")
+        await until(lambda: "no longer: Sessions of mail" in caplog.text)
+    assert "anna" not in caplog.text
 
 
 async def test_polling_is_no_failure_and_all_failures_are_counted(http: Client) -> None:

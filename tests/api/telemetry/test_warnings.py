@@ -228,6 +228,12 @@ def codes_of(found: warnings.Found) -> list[tuple[str, str]]:
     return [(one.code, one.level) for one in found]
 
 
+def test_the_log_omits_the_name_of_a_step() -> None:
+    full = warnings.of_full_workers(are_runs=True)
+    warning = warnings.of_slow_steps(full, {("ship", "mail anna"): [NOW_MS]}, NOW_MS)
+    assert warnings.text_for_log(warning) == "Runs wait for full workers, busy with 1 run of ship"
+
+
 @pytest.mark.parametrize(
     ("valid_ms", "left_ms", "expected"),
     [
