@@ -15,6 +15,7 @@ from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass
 from typing import Any, NoReturn
+from weakref import WeakSet
 
 from ritornello.bridge import run
 from ritornello.errors import SealBroken, SecretMissing
@@ -62,12 +63,15 @@ class Checker:
     def __init__(self, definition: Definition) -> None:
         self._definition = definition
         self._slow = 0  # slow runs in a row
+        self._interrupted: WeakSet[Activation] = WeakSet()
         if definition.access.backend.has_guard:
             watch_databases()
             watch_sends()
 
     def check(self, runs: Sequence[SessionView]) -> list[Obstacle | None]:
         """Return for each run why it cannot continue, or None if it can."""
+        if not runs:  # all have ended since they were listed
+            return []
         if not self._definition.is_async:
             return [self._check_alone(view) for view in runs]
         # Each function may sleep up to a second, so they run concurrently to save time. If one
@@ -85,7 +89,7 @@ class Checker:
         if self._definition.is_async:
             (obstacle,) = self._check_together([view])
         else:
-            with _alarm():
+            with _alarm(self._interrupt):
                 obstacle = run(self._replay(view, ThreadActivation))
         self._slow = self._slow + 1 if obstacle is _SLOW else 0
         return obstacle
@@ -98,8 +102,13 @@ class Checker:
             done, _ = await asyncio.wait(tasks, timeout=_LIMIT_S)
             return [task.result() if task in done else _SLOW for task in tasks]
 
-        with _alarm():
+        with _alarm(self._interrupt):
             return asyncio.run(replay())
+
+    def _interrupt(self, activation: Activation) -> NoReturn:
+        if activation.is_open:  # otherwise, the replay already has its result
+            self._interrupted.add(activation)
+        raise _Interrupted
 
     async def _replay(self, view: SessionView, activate: Activate) -> Obstacle | None:
         definition = self._definition
@@ -119,12 +128,15 @@ class Checker:
 
         def begin() -> Any:  # noqa: ANN401 - any result
             if time.monotonic() > end_s:  # another function has blocked the event loop
-                raise _Interrupted
+                self._interrupt(activation)
             return function()
 
         try:
             obstacle = _obstacle(activation, await activation.execute(begin))
-        except _Interrupted:
+        except* _Interrupted:  # a task group wraps it
+            obstacle = _SLOW
+        # An interrupted function skips operations or runs its cleanup, like one that has changed.
+        if activation in self._interrupted:
             return _SLOW
 
         if obstacle is None and activation.warnings:
@@ -158,17 +170,17 @@ class _Interrupted(BaseException):
 
 
 @contextmanager
-def _alarm() -> Iterator[None]:
+def _alarm(interrupt: Callable[[Activation], NoReturn]) -> Iterator[None]:
     """Interrupt functions that block this thread for too long. Windows cannot do that."""
     if sys.platform == "win32":
         yield
         return
 
-    def interrupt(*_: object) -> None:
-        if current.get() is not None:  # do not interrupt the event loop itself
-            raise _Interrupted
+    def on_alarm(*_: object) -> None:
+        if (task := current.get()) is not None:  # do not interrupt the event loop itself
+            interrupt(task.activation)
 
-    before = signal.signal(signal.SIGALRM, interrupt)
+    before = signal.signal(signal.SIGALRM, on_alarm)
     signal.setitimer(signal.ITIMER_REAL, _LIMIT_S, _AGAIN_S)
     try:
         yield

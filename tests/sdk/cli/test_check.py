@@ -346,6 +346,29 @@ def test_an_unknown_function_is_refused(shop: Shop, shell: Shell) -> None:
     assert f"{shop.name}:app has no function ship; it has {shop.name}" in errors
 
 
+def test_an_interrupted_replay_is_not_taken_for_changed_code(
+    shop: Shop, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(replay_check, "_LIMIT_S", 0.1)
+    shop.begin_runs(count=2)
+    shop.change_to(f"time.sleep(100){EARLIER}")
+    result = shop.check()
+    assert result.status == 0
+    assert f"and 1 more  unknown: {SLOW}" in result.out
+
+
+def test_all_runs_may_end_after_they_are_listed(
+    shop: Shop, client: Client, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    shop.start(1)
+    listed = list(client.list(shop.name))
+    client.remove(listed[0].id)
+    monkeypatch.setattr(Client, "list", lambda *_, **__: listed)
+    shop.change_to(EARLIER)
+    result = shop.check()
+    assert (result.status, result.out) == (0, f"{shop.name}: no open runs\n")
+
+
 def test_after_three_slow_runs_no_other_slow_run_is_tried(
     shop: Shop, monkeypatch: pytest.MonkeyPatch
 ) -> None:
