@@ -126,6 +126,18 @@ async def test_a_failed_run_is_retried_and_repeats_no_step(
     assert "sdk/ritornello" not in caplog.text
 
 
+async def test_a_failure_is_logged_if_attempts_are_unlimited(
+    app: ritornello.App, caplog: pytest.LogCaptureFixture
+) -> None:
+    @app.function(attempts=float("inf"))
+    async def pay() -> None:
+        raise ConnectionError
+
+    async with working(app):
+        await stored(app, await pay.start())
+    assert "this was attempt 1 of inf" in caplog.text
+
+
 async def test_failed_runs_are_retried_as_the_policy_says(app: ritornello.App) -> None:
     @app.function
     async def pay() -> None:

@@ -605,7 +605,7 @@ class Attempt:
         is_news = not run_backend.is_test or run_backend.failures in {1, attempts}
         log.log(
             logging.WARNING if ending.next is Next.RETRY else logging.ERROR,
-            "%s failed, and %s; this was attempt %d of %d",
+            "%s failed, and %s; this was attempt %d of %s",  # `attempts` can be infinite
             self._run,
             _AFTER_FAILURE[ending.next] + ", because this error is final" * ending.is_final,
             run_backend.failures,

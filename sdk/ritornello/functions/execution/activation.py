@@ -99,7 +99,7 @@ _SAME_KEY = (
     "object differs. If such a value must count, let a step return it, and pass it as an argument"
 )
 _CUT_OFF = (
-    "the step %s of run %s may be done once more than attempts=%d allows: the run's last attempt "
+    "the step %s of run %s may be done once more than attempts=%s allows: the run's last attempt "
     "was cut off, and an unfinished call does not count. Let the provider recognise repeats by "
     "step_key()"
 )
