@@ -173,7 +173,8 @@ class Source:
 
                 yield response
         except aiohttp.ClientConnectorCertificateError as error:
-            raise BackupError(f"{url} is not trusted: {error.certificate_error}") from error
+            problem = f"{url} is not trusted: {error.certificate_error}"
+            raise BackupError(f"{problem}. A private CA needs --authority-file") from error
         except aiohttp.ClientConnectorError as error:
             raise BackupError(f"cannot connect to {url}: {_reason(error.os_error)}") from error
         except (aiohttp.ClientError, TimeoutError) as error:

@@ -97,6 +97,7 @@ async def test_a_private_authority_needs_its_file(tmp_path: Path, old: Path) -> 
     assert refused.exit_code == ExitStatus.UNEXPECTED
     assert f"{url} is not trusted: " in refused.stderr
     assert "certificate verify failed" in refused.stderr
+    assert "--authority-file" in refused.stderr
     assert taken.exit_code == ExitStatus.STOPPED, taken.output
 
 

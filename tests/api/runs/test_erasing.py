@@ -167,6 +167,7 @@ async def test_the_command_takes_all_runs_that_have_had_a_key(
         ("--ended", 2, {*ended, opened}),
         ("ship/", 2, {*ended, opened}),
         ("ship/k --dry-run", 0, {*ended, opened}),
+        ("--group anna", 0, {*ended, opened}),
         ("--key k --ended", 0, {opened}),
         (opened, 0, set()),
         (opened, 3, set()),
@@ -176,6 +177,7 @@ async def test_the_command_takes_all_runs_that_have_had_a_key(
         )
         assert (found.status, await left(http)) == (status, rest), words
         assert status or "not included: backups" in found.errors
+        assert ("send(start=" in found.errors) == ("--group" in words)
 
 
 async def test_an_erasure_is_refused_before_any_effect(
