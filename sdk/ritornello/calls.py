@@ -189,8 +189,7 @@ class Operations(LazyBase):
 
     async def _commit(self) -> tuple[Created | Stored | int, ...]:
         await self._check_cluster()
-        if self._is_committed:
-            raise RuntimeError("the transaction was already committed: begin a new one")
+        self._check_open()
         self._is_committed = True
         self._is_used = True
 
@@ -214,6 +213,10 @@ class Operations(LazyBase):
         for session in dict.fromkeys(self._sessions):
             session.keep_up(self._fields, request.results)
         return self.results
+
+    def _check_open(self) -> None:
+        if self._is_committed:
+            raise RuntimeError("the transaction was already committed: begin a new one")
 
     def _request(self) -> Request:
         if not self._fields:
@@ -277,6 +280,7 @@ class Operations(LazyBase):
         group: str | None = None,
     ) -> None:
         """Create a session that is due now, or later if `after` is given."""
+        self._check_open()
         self._fields.append(
             build.new(
                 theme,
@@ -314,7 +318,7 @@ class Operations(LazyBase):
 
         After `Session.receive`, a later message without `start` aborts the transaction. If you let
         `TxnAborted` propagate, the session is due immediately with all its messages, without a
-        failure.
+        failure. From the fourth time in a row, it counts as a failure.
         """
         self._add("remove", session, {})
 
@@ -333,6 +337,7 @@ class Operations(LazyBase):
         self._add("unpark", target, {})
 
     def _add(self, op: str, session: HeldSession | Target, fields: Fields) -> None:
+        self._check_open()
         if isinstance(session, HeldSession):
             self._sessions.append(session)
             target_fields = {"id": session.id, "epoch": session.epoch}

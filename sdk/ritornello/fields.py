@@ -122,7 +122,14 @@ def target_of(target: Target) -> Fields:
     """The fields that name a session, by its id or by theme and key."""
     if isinstance(target, str):
         return {"id": target}
-    theme, key = target
+    try:
+        theme, key = target
+    except TypeError:
+        advice = ": pass its `.id`" if hasattr(target, "id") else ""
+        raise TypeError(
+            f"name a session by its id as text, or by (theme, key), not {type(target).__name__}"
+            f"{advice}"
+        ) from None
     return {"theme": theme_of(theme), "key": key_of(key)}
 
 

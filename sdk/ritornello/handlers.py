@@ -19,7 +19,7 @@ from ritornello.core.core import Intake
 from ritornello.core.requests import Held
 from ritornello.errors import RitornelloError
 from ritornello.fields import Theme
-from ritornello.held import HeldSession, NotAVerdict, is_left_too_often
+from ritornello.held import TOLD_TO_STOP, HeldSession, NotAVerdict, is_left_too_often
 from ritornello.hung_threads import HungThreads, hung_threads
 from ritornello.origins import Origin
 from ritornello.runs.lines import one_line
@@ -389,6 +389,25 @@ class WorkerBase(Generic[Handle, Around]):
         # Free the error's frames, unless a hook may have kept the error for later use.
         if error is not None and not was_told_to_stop and not self._hooks:
             drop_frames(error)
+
+    def _log_repeated_cancel(self, session: HeldSession) -> None:
+        """Warn if the program keeps cancelling a handler, which causes retries without backoff.
+
+        It is no failure, because programs also cancel tasks to shut down, or to preempt work.
+        """
+        if session.verdict != Store(None, TOLD_TO_STOP, "shutdown") or not session.history:
+            return
+        last = session.history[-1]
+        times = last.times + 1
+        # Only at powers of two, because such a loop can be very fast.
+        if last.reason == TOLD_TO_STOP and times.bit_count() == 1:
+            _log.warning(
+                "the handler of %s was cancelled %d times in a row, and this worker is not "
+                "stopping. Such retries have no backoff, and ignore max_attempts. To fail the "
+                "attempt, raise an exception or use asyncio.timeout() instead of task.cancel()",
+                self._name_of(session),
+                times,
+            )
 
     def _noun_of(self, session: HeldSession) -> str:
         return "session" if session.has_handler else "run"

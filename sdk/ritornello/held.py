@@ -11,6 +11,7 @@ from typing import Any, ClassVar
 from ritornello import fields as build
 from ritornello import limits
 from ritornello.bridge import Front
+from ritornello.chunks import Chunks
 from ritornello.core.clock import awake_s
 from ritornello.core.frames import Message, Result
 from ritornello.core.requests import FOREVER, Held, Request, Stage, Stay
@@ -170,8 +171,8 @@ class HeldSession:
 
     @property
     def chunks(self) -> Sequence[bytes]:
-        """The session's data, including your changes."""
-        return tuple(self._chunks)
+        """The session's data, including your changes. `in`, `count` and `index` accept text too."""
+        return Chunks(self._chunks)
 
     @property
     def messages(self) -> tuple[SessionMessage, ...]:
@@ -497,7 +498,8 @@ class HeldSession:
             await self._end(self._last_request(verdict))
         elif not self.is_lost:
             warnings.warn(
-                f"a handler returned {verdict!r} for a session that it had already ended",
+                f"a handler returned {type(verdict).__name__} for a session that it had already "
+                "ended",
                 NoVerdictWarning,
                 stacklevel=2,
             )
@@ -535,6 +537,7 @@ class HeldSession:
 
         if isinstance(error, JSONDecodeError) and error.msg == "Extra data" and self._chunks[1:]:
             error.add_note("session.data has all chunks joined: use session.json()")
+        self.inbox.explain_abort(error)
 
         try:
             await self._end(self._default_verdict_request(error, was_told_to_stop=was_told_to_stop))

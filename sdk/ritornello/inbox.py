@@ -1,6 +1,7 @@
 """The messages of a held session: which of them a verdict covers, and what it has dropped."""
 
 import logging
+from itertools import takewhile
 
 from ritornello.core.frames import Result
 from ritornello.core.levels import INBOXES_LEVEL
@@ -9,13 +10,19 @@ from ritornello.errors import TxnAborted, UnseenMessages
 from ritornello.fields import Fields
 from ritornello.models import SessionMessage, SessionView
 from ritornello.names import theme_name
+from ritornello.runs.failures import PAUSES
 from ritornello.verdicts import Store
 
 _log = logging.getLogger("ritornello")
 
 # The verdict after `Inbox.is_overtaken`. This cause counts no attempt, and keeps the messages.
 OVERTAKEN = Store(0, "a new message has aborted its transaction", "shutdown")
+_OVERTAKEN_MAX = 3  # further aborts in a row are failures
 
+_KEEPS_ABORTING = (
+    "New messages keep aborting this transaction, so it counts as a failure. Send them with "
+    "`start`, or use `txn.store` instead of `txn.remove`"
+)
 _RESENT = (
     "has ended with messages that its handler did not read from the session. Those that came while "
     "it was held begin a new session, even if you have read them with `get`. To handle each "
@@ -92,8 +99,21 @@ class Inbox:
     def is_overtaken(self, error: BaseException | None) -> bool:
         """Whether an error only says that a new message has aborted a `txn.remove`.
 
-        The holder could not avoid that, so it is no failure.
+        The holder could not avoid that, so it is no failure. But repeats are, or steady messages
+        would repeat the work for ever.
         """
+        if not self._is_abort_by_message(error):
+            return False
+        recent = takewhile(lambda entry: entry.cause not in PAUSES, reversed(self._view.history))
+        aborts = sum(entry.times for entry in recent if entry.reason == OVERTAKEN.reason)
+        return aborts < _OVERTAKEN_MAX
+
+    def explain_abort(self, error: BaseException | None) -> None:
+        """Add the workaround to the error of a transaction that messages keep aborting."""
+        if error is not None and self._is_abort_by_message(error) and not self.is_overtaken(error):
+            error.add_note(_KEEPS_ABORTING)
+
+    def _is_abort_by_message(self, error: BaseException | None) -> bool:
         if not self.is_received or not isinstance(error, TxnAborted):
             return False
         return isinstance(error.cause, UnseenMessages)

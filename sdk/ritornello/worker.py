@@ -274,4 +274,6 @@ class Worker(WorkerBase[Handle, Middleware]):
             lacks_verdict=lacks_verdict,
         )
         if was_told_to_stop and error is not None:
+            if session.has_handler and not self.is_stopping:
+                self._log_repeated_cancel(session)
             raise error

@@ -142,6 +142,21 @@ def test_a_transaction_that_a_message_aborts_is_no_failure(client, caplog):
     assert (type(outcome.verdict), outcome.error, caplog.text) == (Store, None, "")
 
 
+def test_the_fourth_abort_in_a_row_is_a_failure(client, caplog):
+    def remove(session):
+        with client.txn() as txn:
+            txn.remove(session)
+
+    # A completed delivery resets the count.
+    for verdict in (remove, Store(), remove, remove, remove):
+        assert one_turn(client, verdict, late=True).error is None
+
+    client.set_policy("chat", max_attempts=1)
+    assert isinstance(one_turn(client, remove, late=True).error, TxnAborted)
+    assert client.get(ANN).phase == "parked"
+    assert "Send them with `start`" in caplog.text
+
+
 def test_a_hook_gets_the_verdict_that_was_applied(client):
     assert one_turn(client, Remove(), late=True).verdict == Store()
     assert one_turn(client, Remove()).verdict == Remove()

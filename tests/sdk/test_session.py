@@ -1,8 +1,10 @@
 """Sessions as context managers, against a real server."""
 
 import asyncio
+import pickle
 import threading
 import time
+from collections.abc import Sequence
 from dataclasses import replace
 from pathlib import Path
 
@@ -89,6 +91,27 @@ async def test_an_error_after_a_verdict_changes_nothing(client: Client) -> None:
             await session.store(60, reason="later")
             raise KeyError("secret")
     assert await history(client, session) == [("requested", "later")]
+
+
+async def test_appended_text_is_found_in_the_chunks(client: Client) -> None:
+    async with client.new(THEME, "order") as session:
+        await session.append("payé")
+        await session.store()
+
+    plain = (b"order", "payé".encode())
+    chunks: Sequence[object]
+    for chunks in (session.chunks, (await client.get(session.id)).chunks):
+        assert "payé" in chunks[1:]
+        assert b"order" in chunks
+        assert "pay" not in chunks
+        assert (chunks.count("payé"), chunks.index("payé")) == (1, 1)
+        assert (chunks, hash(chunks), repr(chunks)) == (plain, hash(plain), repr(plain))
+        assert b"ritornello" not in pickle.dumps(chunks)
+
+
+async def test_the_result_of_new_is_not_an_id(client: Client) -> None:
+    with pytest.raises(TypeError, match=r"not Created: pass its `\.id`"):
+        await client.get(await client.new(THEME, after=0))  # type: ignore[arg-type]
 
 
 async def test_a_cancelled_attempt_is_not_counted(client: Client) -> None:

@@ -11,6 +11,7 @@ import pytest
 
 from ritornello import (
     Client,
+    Finish,
     Handled,
     NoVerdictWarning,
     Park,
@@ -345,3 +346,34 @@ async def test_a_token_without_permission_stops_the_worker(tmp_path: Path) -> No
         worker.add(NeverCalled())
         with pytest.raises(Forbidden):
             await worker.run()
+
+
+async def test_a_handler_that_keeps_cancelling_itself_is_reported(
+    client: Client, caplog: pytest.LogCaptureFixture
+) -> None:
+    worker = Worker(client, concurrency=1)
+
+    @worker.handler(THEME)
+    async def cancel(_: Session) -> None:
+        task = asyncio.current_task()
+        assert task is not None
+        task.cancel()
+        await asyncio.Event().wait()
+
+    await client.set_policy(THEME, max_attempts=1)
+    await client.new(THEME, after=0)
+    await handled_by(worker, 3)
+    assert caplog.text.count("times in a row, and this worker is not stopping") == 1
+
+
+async def test_the_warning_about_a_second_verdict_contains_no_data(client: Client) -> None:
+    worker = Worker(client)
+
+    @worker.handler(THEME)
+    async def end_twice(session: Session) -> Verdict:
+        await session.remove()
+        return Finish("private")
+
+    await client.new(THEME, after=0)
+    with pytest.warns(NoVerdictWarning, match="returned Finish for a session"):
+        await handled_by(worker)

@@ -192,6 +192,13 @@ def test_force_takes_a_session_from_its_latest_holder(
     assert [view.phase for view in client.list(theme)] == phases
 
 
+def test_remove_reports_dropped_messages(shell: Shell, client: Client, theme: int) -> None:
+    client.send((theme, "ada"), "add", "book", start="")
+    removed = shell.good("sessions", "remove", f"{theme}/ada")
+    assert removed.out == f"{theme}/ada\tremoved\n"
+    assert "dropped 1 unhandled" in removed.errors
+
+
 def test_send_starts_a_session_and_numbers_its_messages(
     shell: Shell, client: Client, theme: int
 ) -> None:

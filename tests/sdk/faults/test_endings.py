@@ -492,6 +492,15 @@ async def test_a_transaction_that_is_committed_within_its_block_is_done_once(
     assert len([one async for one in client.list(12)]) == 1
 
 
+async def test_a_committed_transaction_rejects_further_operations(client: Client) -> None:
+    async with client.txn() as txn:
+        txn.new(12, key="a")
+    with pytest.raises(RuntimeError, match="already committed"):
+        txn.new(12)
+    with pytest.raises(RuntimeError, match="already committed"):
+        txn.remove((12, "a"))
+
+
 async def test_a_token_function_that_fails_is_called_again(
     local: LocalServer,
 ) -> None:

@@ -8,7 +8,7 @@ from collections.abc import Callable, Iterator
 from functools import partial
 from itertools import islice
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import TypeVar
 
 import click
 
@@ -34,6 +34,7 @@ from ritornello.cli.parked import (
     of_theme,
 )
 from ritornello.cli.piped import note_unread_input
+from ritornello.core.frames import Message
 from ritornello.errors import (
     BadRequest,
     LeaseLost,
@@ -406,11 +407,10 @@ def _as_holder(operation: str, view: SessionView) -> Fields:
     return request
 
 
-def _ask(client: Client, request: Fields) -> Any:  # noqa: ANN401 - depends on the request
+def _ask(client: Client, request: Fields) -> Message:
     (answer,) = run(client.ask_all([request]))
-    error = (answer.cause or answer) if isinstance(answer, TxnAborted) else answer
-    if isinstance(error, RitornelloError):
-        raise error
+    if isinstance(answer, RitornelloError):
+        raise (answer.cause or answer) if isinstance(answer, TxnAborted) else answer
     return answer
 
 
@@ -490,7 +490,9 @@ def remove(
     match choose_target(session, theme, session_filter):
         case str(name):
             with about(name, has_force=True):
-                _remove(client, name, is_sure=is_sure, is_forced=is_forced)
+                removed = _remove(client, name, is_sure=is_sure, is_forced=is_forced)
+            if removed.dropped_messages:
+                output.note(f"dropped {removed.dropped_messages} unhandled message(s)")
             say_done(name, "removed", is_json=is_json)
         case number:
             if is_forced:
@@ -512,7 +514,7 @@ def _warn_if_runs(client: Client, views: list[SessionView]) -> None:
             )
 
 
-def _remove(client: Client, session: str, *, is_sure: bool, is_forced: bool) -> None:
+def _remove(client: Client, session: str, *, is_sure: bool, is_forced: bool) -> Message:
     """Remove a session.
 
     Asks for confirmation: the user may have passed a theme's number by mistake, and a session may
@@ -520,8 +522,7 @@ def _remove(client: Client, session: str, *, is_sure: bool, is_forced: bool) -> 
     """
     target = target_of(session)
     if not is_forced and (is_sure or not sys.stdin.isatty()):
-        client.remove(target)
-        return
+        return _ask(client, build.named("remove", target, None))
 
     view = client.get(target)
     description = f"session {view.id} of theme {view.theme_name or view.theme}"
@@ -530,6 +531,7 @@ def _remove(client: Client, session: str, *, is_sure: bool, is_forced: bool) -> 
     description += f" ({view.phase}, {output.size(view.size_bytes)})"
     confirm(f"Remove {description}?", is_sure=is_sure)
     if is_forced:
-        _change_latest(client, view, lambda latest: _ask(client, _as_holder("remove", latest)))
-    else:
-        client.remove(view.id, if_revision=view.revision)
+        return _change_latest(
+            client, view, lambda latest: _ask(client, _as_holder("remove", latest))
+        )
+    return _ask(client, build.named("remove", view.id, view.revision))
