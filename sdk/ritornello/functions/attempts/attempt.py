@@ -388,8 +388,9 @@ class Attempt:
             text = _NOT_RETRIED.format(function=function, step=failure.record, error=error)
             subject = f"failure of {failure.record.step} in {function}"
             warn(activation, subject, text, leftovers.first_line(activation), UserWarning)
-        elif activation.step_after_cancel and not scheduler.is_told and activation.anew is None:
-            log.warning(_RETURNED_DESPITE_CANCEL, self._run, one_line(activation.step_after_cancel))
+        elif activation.finally_step and scheduler.has_reached_cancel:
+            if not scheduler.is_told and activation.anew is None:
+                log.warning(_RETURNED_DESPITE_CANCEL, self._run, one_line(activation.finally_step))
         elif arrival.has_cancel and not scheduler.is_told:
             journal = activation.journal
             if not journal.has_operations and scheduler.length == journal.length:

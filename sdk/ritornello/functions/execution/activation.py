@@ -301,7 +301,7 @@ class Activation(ABC):
     has_operations = False  # whether the guard has seen a step, sleep or wait for a message
     early_effect: Finding | None = None  # the first effect outside of a step before any of those
     has_shielded_steps = False  # whether it has called a step that a cancellation lets pass
-    step_after_cancel = ""  # the last step that began after a cancellation, thanks to `finally`
+    finally_step = ""  # the last step, if only its `finally` block shields it from a cancellation
     receives = False  # whether the function has called `receive`
     has_read_clock = False  # whether the function has called `loop.time`
     refused_clean_up: tuple[str, Line] | None = None  # a step that was called on the way out
@@ -610,6 +610,8 @@ class Activation(ABC):
                 scheduler.ask(wait, self._known_ms)
             except Diverged as error:
                 scheduler.stop(error.with_traceback(None))
+            if wait.kind is For.STEP:
+                self.finally_step = _name_of(wait) if wait.is_in_finally else ""
             if scheduler.end is None:
                 return
             self._locate()
@@ -792,8 +794,6 @@ class Activation(ABC):
         """Do a step, and tell the scheduler how it has ended. Returns True after `end_alone`."""
         work: Work = step.work
         work.record = step.record
-        if step.is_in_finally and self.scheduler.has_reached_cancel:
-            self.step_after_cancel = _name_of(step)
 
         # Take the snapshot and the checksums before the step can change its arguments.
         if type(work.call) is partial:
