@@ -12,7 +12,6 @@ from typing import Any, Generic, Self, TypeVar, Unpack, overload
 from urllib.parse import quote
 
 import msgspec
-from msgspec.structs import force_setattr
 
 from ritornello import fields as build
 from ritornello import rest
@@ -26,7 +25,6 @@ from ritornello.calls import (
     stored_of,
     view_of_new,
 )
-from ritornello.chunks import Chunks
 from ritornello.core import forks
 from ritornello.core.core import Core, Token, process
 from ritornello.core.frames import Message
@@ -484,9 +482,7 @@ class Client(ClientBase[Session]):
         many seconds (at most 50).
         """
         request = self._calls.get(target, stale=stale, timeout=timeout, wait=wait)
-        view = session_of(await self.front.ask(request))
-        force_setattr(view, "chunks", Chunks(view.chunks))  # msgspec decodes only plain tuples
-        return view
+        return session_of(await self.front.ask(request))
 
     async def follow(self, target: Target, *, ended: bool = False) -> AsyncIterator[Any]:
         """Yield the live output of a session, until it is done, parked or removed.
