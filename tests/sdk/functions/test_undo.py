@@ -719,7 +719,8 @@ def test_a_cancel_reaches_a_loop_around_finally(ritornello_server, has_other_ste
                 if has_other_step:
                     app.step(save, page)
             finally:
-                app.step(done.append if has_other_step else save, page)
+                # This comprehension is no loop over steps.
+                app.step(done.append if has_other_step else save, sum(1 for _ in "x" * page))
 
     with ritornello_server.run(app) as running:
         if kills:

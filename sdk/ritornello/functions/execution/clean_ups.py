@@ -185,12 +185,16 @@ def _finally(node: ast.AST) -> list[Any]:
 
 
 def _loops(node: ast.AST) -> list[Any]:
+    if isinstance(node, _COMPREHENSIONS):
+        may_have_steps = any(isinstance(part, ast.Call | ast.Await) for part in ast.walk(node))
+        return [node] if may_have_steps else []
+
     # `map` loops without a frame, in the call that consumes it.
     has_map = any(
         getattr(part, "id", getattr(part, "attr", "")) in {"map", "starmap"}
         for part in (ast.walk(node) if isinstance(node, ast.Call | ast.List) else ())
     )
-    return [node] if has_map or isinstance(node, _LOOPS + _COMPREHENSIONS) else []
+    return [node] if has_map or isinstance(node, _LOOPS) else []
 
 
 def _loops_in_finally(node: ast.AST) -> list[Any]:
