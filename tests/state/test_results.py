@@ -21,25 +21,13 @@ def with_results(
     driver = Driver(replay([level]))
     driver.tick(1_800_000_000_000)
     ids = range(1, count + 1)
-    driver.apply(*(op.New(7, b"%0*d" % (key_bytes, one) if key_bytes else None) for one in ids))
-    driver.apply(*(op.Finish(one, 1, result, DAY_MS) for one in ids))
+    for start in range(0, count, 4000):
+        batch = ids[start : start + 4000]
+        keys = [b"%0*d" % (key_bytes, one) if key_bytes else None for one in batch]
+        driver.results(*(op.New(7, key) for key in keys))
+        driver.results(*(op.Finish(one, 1, result, DAY_MS) for one in batch))
     driver.apply(op.SetLimits((("window_batches", 1),)))
     return driver
-
-
-def memory_of(machine) -> int:
-    """The bytes that a loaded copy of a state needs."""
-    tracemalloc.start()
-    try:
-        loaded = load(everything(machine))
-        gc.collect()
-        with_state_bytes, _ = tracemalloc.get_traced_memory()
-        # Count only what the state frees, because the interpreter's own tables can grow meanwhile.
-        del loaded
-        gc.collect()
-        return with_state_bytes - tracemalloc.get_traced_memory()[0]
-    finally:
-        tracemalloc.stop()
 
 
 def test_a_day_of_100_runs_a_second_with_keys_fits_a_node_of_5_gb() -> None:
@@ -61,11 +49,21 @@ def test_a_result_counts_about_what_it_needs(
 ) -> None:
     # Few buckets, so that they are as full as those of a large state.
     monkeypatch.setattr(fingerprints, "FINGERPRINT_MASK", 2**19 - 1)
-    driver = with_results(4000, key_bytes, bytes(result_bytes))
+    # Enough results to outweigh the 170 kB of an empty state.
+    driver = with_results(8000, key_bytes, bytes(result_bytes))
     machine = load(everything(driver.machine))  # packed, so the next items have new objects
-    fixed_bytes = memory_of(with_results(1, key_bytes).machine)  # mostly the table of operations
-    needed_bytes = memory_of(machine) - fixed_bytes
-    assert 0.65 < needed_bytes / machine.size_bytes < 1.1
+    tracemalloc.start()
+    try:
+        loaded = load(everything(machine))
+        gc.collect()
+        with_state_bytes, _ = tracemalloc.get_traced_memory()
+        # Count only what the state frees, because the interpreter's own tables can grow meanwhile.
+        del loaded
+        gc.collect()
+        needed_bytes = with_state_bytes - tracemalloc.get_traced_memory()[0]
+    finally:
+        tracemalloc.stop()
+    assert 0.75 < needed_bytes / machine.size_bytes < 1.1
 
 
 @pytest.mark.parametrize("level", [LEVEL_10, LEVEL_12], ids=["10", "12"])
