@@ -12,13 +12,13 @@ class Chunks(tuple[bytes, ...]):
     __slots__ = ()
 
     def __contains__(self, chunk: object) -> bool:
-        return tuple.__contains__(self, _encoded(chunk))
+        return tuple.__contains__(self, _encode(chunk))
 
     def count(self, chunk: object, /) -> int:
-        return tuple.count(self, _encoded(chunk))
+        return tuple.count(self, _encode(chunk))
 
     def index(self, chunk: object, /, *bounds: SupportsIndex) -> int:
-        return tuple.index(self, _encoded(chunk), *bounds)
+        return tuple.index(self, _encode(chunk), *bounds)
 
     def __getitem__(self, position: Any) -> Any:  # noqa: ANN401 - a chunk or a slice
         selected = tuple.__getitem__(self, position)
@@ -29,5 +29,5 @@ class Chunks(tuple[bytes, ...]):
         return tuple, (tuple(self),)
 
 
-def _encoded(chunk: object) -> object:
+def _encode(chunk: object) -> object:
     return chunk.encode(errors="surrogatepass") if isinstance(chunk, str) else chunk

@@ -803,5 +803,5 @@ class Txn(Operations):
             await self.commit()
 
     async def commit(self) -> tuple[Created | Stored | int, ...]:
-        """Commit all operations now. If one fails, none is applied, and `TxnAborted` is raised."""
+        """Commit all operations now. A failure rolls them all back, and raises `TxnAborted`."""
         return await self._commit()

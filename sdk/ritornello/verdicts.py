@@ -15,7 +15,7 @@ class Finish:
     """Verdict: the work is done, and has a result.
 
     For the retention period `keep`, the session keeps its key, and the result is its only chunk.
-    Without `keep`, no client gets the result, not even one that waits.
+    Without `keep`, no client gets the result, not even a waiting client.
     """
 
     result: Data = b""

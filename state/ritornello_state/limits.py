@@ -222,7 +222,7 @@ class Limits:
         MIB,
         1024 * GIB,
         """Data, keys, histories, idempotency keys and overheads. Above the limit, operations that
-        add data are rejected, but never those that end a session. Holders have headroom above it,
+        add data are rejected, but a session can always be ended. Holders have headroom above it,
         so that a full cluster drains.""",
     )
 

@@ -692,11 +692,15 @@ class InvalidRequest:
 
 def held_by(operations: Iterable[Any]) -> frozenset[tuple[int, int]]:
     """The ids and epochs that a holder's operations name, even if these are invalid."""
-    return frozenset(
-        (session_number(operation.id or "") or 0, operation.epoch)
-        for operation in operations
-        if getattr(operation, "op", op_name(type(operation))) in _HOLDER_OPS and operation.epoch
-    )
+    held = set()
+    for operation in operations:
+        # Only an invalid operation has its name as a field.
+        name = getattr(operation, "op", op_name(type(operation)))
+        if name in _HOLDER_OPS and operation.epoch:
+            session_id = session_number(operation.id or "")
+            if session_id is not None:
+                held.add((session_id, operation.epoch))
+    return frozenset(held)
 
 
 def op_name(kind: type) -> str:

@@ -135,7 +135,7 @@ class Checker:
             obstacle = _obstacle(activation, await activation.execute(begin))
         except* _Interrupted:  # a task group wraps it
             obstacle = _SLOW
-        # An interrupted function skips operations or runs its cleanup, like one that has changed.
+        # An interrupted function skips operations or runs its cleanup, like changed code.
         if activation in self._interrupted:
             return _SLOW
 

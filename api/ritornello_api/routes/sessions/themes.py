@@ -57,7 +57,7 @@ class ThemeAnswer(Struct, kw_only=True):
     `oldest_due_ms` is the earliest due time of the theme's ready sessions. `ended_last_minute` and
     `failed_last_minute` are counted by this node, and are null if it did not count this theme.
 
-    `defaults` are the settings that workers have declared, and `manual` names those that an
+    `defaults` are the settings that workers have declared, and `manual` the settings that an
     administrator has set. `policy` has the effective values.
     """
 

@@ -873,7 +873,8 @@ class Activation(ABC):
             return self._once(step)
 
         name = _name_of(step)
-        failures, paused_s = 0, 0.0
+        failures = 0
+        paused_s = 0.0
         if tries.attempts is not None:
             failures, paused_s = self._earlier_failures(step.record)
             if self._follows_interruption():

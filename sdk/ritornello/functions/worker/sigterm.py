@@ -124,7 +124,7 @@ class _Sigterm:
 def _has_default_action() -> bool:
     if signal.getsignal(signal.SIGTERM) != signal.SIG_DFL:
         return False
-    # `getsignal` misses our own handler, and one that C code has set after Python's start.
+    # `getsignal` misses our own handler, and handlers that C code has set after Python's start.
     with suppress(ImportError, AttributeError):  # not each build of Python has this function
         import ctypes  # noqa: PLC0415
 
