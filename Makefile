@@ -181,7 +181,7 @@ COMPILED ?= 1
 # Keeps the output of each benchmark's last run, unless that run failed.
 RESULTS := build/bench
 .PHONY: bench bench-chart
-bench: $(VENV)-bench/.installed ## Measure the figures of docs/performance.md (an hour)
+bench: $(VENV)-bench/.installed ## Measure the figures of docs/performance.md (two hours)
 	$(if $(filter 1 yes true,$(COMPILED)),HATCH_BUILD_HOOKS_ENABLE=1) \
 		$(VENV)-bench/bin/python -m pip install --no-deps --force-reinstall .
 	@mkdir -p $(RESULTS); status=0; \
