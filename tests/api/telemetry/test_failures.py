@@ -70,6 +70,7 @@ async def test_the_log_omits_the_errors_of_sessions_and_schedules(
     caplog.set_level("INFO", warning_list.__name__)
     monkeypatch.setattr(warning_list, "_QUIET_MS", 100)
     async with server(tmp_path) as node, client(node) as http:
+        await until(lambda: node.front.activity.is_counting)
         session = await session_after(http, ["store?cause=failed&reason=anna:%20unknown"] * 5)
         call = b'{"function": "report", "at": 5, "failing": "anna: unknown"}'
         await http.post("/v1/themes/report/sessions?key=schedule&repeat_after=600", call)

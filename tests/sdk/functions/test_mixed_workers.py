@@ -36,6 +36,10 @@ def note(step: str, order: str) -> None:
     done.append((step, order))
 
 
+def orders_with(step: str) -> set[str]:
+    return {order for name, order in done if name == step}
+
+
 def release(url: str | None, *, is_new: bool, sleep: Any = 1.2, **options: Any) -> Any:
     """The function of the manual, before and after its patch."""
     app = ritornello.App(url)
@@ -69,13 +73,17 @@ async def test_a_canary_on_a_follower_gets_its_runs_and_none_fails(nodes: list[R
     async with AsyncExitStack() as stack:
         await stack.enter_async_context(working(canary))
         runs = [await refund.start(f"{number}") for number in range(50)]
+        await waiting.until(lambda: orders_with("check"))
         for _ in range(3):
             old, _ = release(leader.url, is_new=False, attempts=1)
             await stack.enter_async_context(working(old))
-        runs += [await refund.start(f"{number}") for number in range(50, 100)]
+        # The old workers start in the background, so continue until one has begun a run.
+        async with asyncio.timeout(waiting.PATIENCE_S):
+            while len(runs) < 100 or orders_with("reserve") <= orders_with("check"):
+                runs.append(await refund.start(f"{len(runs)}"))
         await asyncio.gather(*(one.result(timeout=40) for one in runs))
     assert max(Counter(done).values()) == 1
-    assert 0 < sum(step == "check" for step, _ in done) < 100
+    assert 0 < len(orders_with("check")) < len(runs)
 
 
 @pytest.mark.quick
