@@ -39,9 +39,23 @@ def fetch(root: Path) -> None:
         (archive,) = root.glob(f"{project}-*.tar.gz")
         unpack(archive, root)
         (root / archive.name.removesuffix(".tar.gz")).rename(root / project)
+    _fix_race(root / "celery" / _FOLDER / "test_tasks.py")
     shutil.copy(_HERE / "kombu_cases.py", root / "kombu" / _FILES["kombu"])
     # This also reaches the workers that tests start.
     (root / "packages/sitecustomize.py").write_text("import ritornello.celery\n")
+
+
+def _fix_race(file: Path) -> None:
+    """One test resets its flag after it has sent the task, when the worker may have set it.
+
+    Our worker gets a task in the commit that its sender waits for, so it usually wins that race.
+    """
+    send = "        res = non_replaced_task.delay()\n"
+    reset = "        assertion_result = False\n"
+    source = file.read_text("utf-8")
+    if source.count(send + reset) != 1:
+        sys.exit(f"{file.name} has changed: update or remove _fix_race in {__file__}.")
+    file.write_text(source.replace(send + reset, reset + send), "utf-8")
 
 
 def _pip(*arguments: str) -> None:
