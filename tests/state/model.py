@@ -471,8 +471,10 @@ class Model:
             return due_ms
 
         head = min(peers, key=lambda other: (other.due_ms, other.session_id))
-        has_returned = any(head.due_ms < entry.last_ms for entry in head.history[-1:])
-        is_tie = 0 < due_ms == head.due_ms + has_returned
+        ends = [entry for entry in head.history[-1:] if entry.cause not in PAUSES]
+        if any(head.due_ms <= entry.last_ms for entry in ends):
+            return head.due_ms if head.due_ms - 1 <= due_ms <= head.due_ms + 1 else due_ms
+        is_tie = 0 < due_ms == head.due_ms
         self.cases["won tie"] += is_tie
         return due_ms - is_tie
 

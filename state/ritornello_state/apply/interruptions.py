@@ -68,10 +68,14 @@ def kept_due_ms(tables: Tables, session: Session, last_due_ms: int) -> int:
     # Ids decide between equal due times, so 1 ms less wins a tie with the head of the queue.
     # Sessions that return together share that time, and so keep the order of their ids.
     if _has_returned(head):
-        return head.due_ms if due_ms == head.due_ms + 1 else due_ms
+        return head.due_ms if abs(due_ms - head.due_ms) == 1 else due_ms
     return max(due_ms - 1, 0) if due_ms == head.due_ms else due_ms
 
 
 def _has_returned(ready: Session) -> bool:
-    """Whether a ready session has kept its place after its last attempt."""
-    return bool(ready.history) and ready.due_ms < ready.history[-1].last_ms
+    """Whether a ready session's last attempt ended early, and it was due again immediately."""
+    if not ready.history:
+        return False
+    last = ready.history[-1]
+    # The times are equal if it has returned to an empty queue.
+    return last.cause not in PAUSES and ready.due_ms <= last.last_ms

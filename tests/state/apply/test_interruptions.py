@@ -142,6 +142,38 @@ def test_an_interrupted_session_keeps_its_place_in_any_queue(policy: str) -> Non
         check_place(random, policy, how)
 
 
+def check_joint_return(random: Random, level: Operation, policy: str) -> None:
+    """Interrupt several sessions in any order, which may be all that the theme has."""
+    driver = Driver(replay([level]))
+    driver.succeed(op.SetPolicy(THEME, POLICIES[policy]))
+    priorities = random.choice(((5,), (1, 5, 9)))
+    groups = {}
+    for _ in range(random.randint(2, 8)):
+        driver.advance(random.choice((0, 5, 50)))
+        priority = random.choice(priorities)
+        group = "" if policy == "plain" else random.choice(("ann", "bob"))
+        groups[driver.new(THEME, priority=priority, repeat_after_ms=0, group=group)] = group
+    expected = drain(Driver(replay([level, *driver.batches]), incarnation=2))
+
+    held = list(driver.succeed(op.Acquire((THEME,), random.randint(2, 8), b"worker")))
+    random.shuffle(held)
+    for session_id, epoch, _ in held:
+        driver.advance(random.choice((0, 0, 1, 50)))
+        cause = random.choice((Cause.SHUTDOWN, Cause.FAILED))
+        driver.succeed(op.Store(session_id, epoch, 0, cause))
+
+    # Only the order within each group is promised.
+    assert sorted(drain(driver), key=groups.get) == sorted(expected, key=groups.get)
+
+
+@pytest.mark.parametrize("level", [LEVEL_12, LEVEL_13], ids=["level 12", "level 13"])
+@pytest.mark.parametrize("policy", ["plain", "in_order", "one of a group"])
+def test_sessions_that_are_interrupted_together_keep_their_order(level, policy: str) -> None:
+    random = Random(f"{SEED}/{policy}")
+    for _ in range(2000 if IS_LONG else 10):
+        check_joint_return(random, level, policy)
+
+
 def test_a_short_time_limit_does_not_replace_a_long_pause() -> None:
     driver = Driver(replay([LEVEL_12]))
     driver.results(op.SetPolicy(7, (("progress_ms", 1000),)), op.New(7), op.Tick(1000))
@@ -158,6 +190,17 @@ def test_interrupted_sessions_win_a_tie_with_older_ids(delay_ms: int) -> None:
     for session_id in (held[1], held[2], held[0]):
         driver.succeed(op.Store(session_id, 1, cause=Cause.SHUTDOWN))
     assert list(driver.machine.ready_ids(7)) == held + waiting
+
+
+@pytest.mark.parametrize("later_ms", [0, 50])
+def test_a_stopping_worker_that_holds_all_sessions_keeps_their_order(later_ms: int) -> None:
+    driver = Driver(replay([LEVEL_13]))
+    driver.tick(1000)
+    held = [driver.new(7) for _ in range(3)]
+    for session_id in held:
+        driver.advance(later_ms)
+        driver.succeed(op.Store(session_id, 1, cause=Cause.SHUTDOWN))
+    assert list(driver.machine.ready_ids(7)) == held
 
 
 @pytest.mark.parametrize(("repeat_ms", "keeps_place"), [(10_000, True), (10_001, False)])
