@@ -10,7 +10,7 @@ from ritornello_state import Created
 from tests.api.held_back import HeldBack
 from tests.api.http import raw
 from tests.api.http.client import Client
-from tests.api.servers import Running
+from tests.api.servers import REPLICA, Running
 from tests.waiting import until
 
 pytestmark = pytest.mark.live
@@ -43,7 +43,7 @@ async def test_a_heartbeat_renews_sessions_at_any_node(callers: list[Client]) ->
     mine = (await first.post(NEW, b"", headers=MINE)).headers["Location"]
     other = (await first.post(NEW, b"")).headers["Location"]
     before = {one: (await first.get(one)).json["deadline_ms"] for one in (mine, other)}
-    await asyncio.sleep(0.01)
+    await asyncio.sleep(2 * REPLICA.pulse_ms / 1000)  # the cluster's time advances only in ticks
     assert (await second.post(HEARTBEAT)).json["held"] == 1
     assert (await first.get(mine)).json["deadline_ms"] > before[mine]
     assert (await first.get(other)).json["deadline_ms"] == before[other]
