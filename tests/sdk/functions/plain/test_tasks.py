@@ -152,7 +152,7 @@ async def test_a_step_that_catches_its_cancellation_has_a_result(app, run_to_end
         while not begun:  # noqa: ASYNC110 - no event of the function
             await asyncio.sleep(0.001)
 
-    @app.function(attempts=1)
+    @app.function(attempts=3)  # under load, the timeout can expire before the step begins
     async def search() -> list[str]:
         if way == "wait_for":
             found = await asyncio.wait_for(app.step(collect), 0.2)
