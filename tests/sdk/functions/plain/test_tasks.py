@@ -138,6 +138,7 @@ async def test_a_step_shares_the_context_of_its_task(app, run_to_end, before):
 
 @pytest.mark.parametrize("way", ["wait_for", "timeout", "cancel"])
 async def test_a_step_that_catches_its_cancellation_has_a_result(app, run_to_end, way):
+    timeout_s = 1  # the step must begin before this, even on a busy machine
     begun = []
 
     async def collect() -> list[str]:
@@ -152,12 +153,12 @@ async def test_a_step_that_catches_its_cancellation_has_a_result(app, run_to_end
         while not begun:  # noqa: ASYNC110 - no event of the function
             await asyncio.sleep(0.001)
 
-    @app.function(attempts=3)  # under load, the timeout can expire before the step begins
+    @app.function(attempts=1)
     async def search() -> list[str]:
         if way == "wait_for":
-            found = await asyncio.wait_for(app.step(collect), 0.2)
+            found = await asyncio.wait_for(app.step(collect), timeout_s)
         elif way == "timeout":
-            async with asyncio.timeout(0.2):
+            async with asyncio.timeout(timeout_s):
                 found = await app.step(collect)
         else:
             task = asyncio.create_task(app.step(collect))
