@@ -3,7 +3,7 @@
 import contextlib
 import time
 from dataclasses import dataclass, field
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import jwt
 
@@ -15,6 +15,9 @@ from ritornello_api.security.tickets import Use
 from ritornello_api.security.tokens import Tokens, is_signed
 from ritornello_api.security.tokens_file import is_name
 from ritornello_api.settings.table import LoginSettings
+
+if TYPE_CHECKING:
+    from jwt.algorithms import AllowedPublicKeys
 
 # Only algorithms with public keys are allowed. With HMAC, anybody who knows the published key could
 # sign a token.
@@ -99,7 +102,7 @@ class OidcLogin:
                 with contextlib.suppress(jwt.InvalidSignatureError, jwt.InvalidKeyError, TypeError):
                     claims = jwt.decode(
                         token,
-                        key,
+                        _bound_key(key, token),
                         algorithms=_ALGORITHMS,
                         issuer=self.provider.issuer,
                         audience=self.settings.audiences,
@@ -158,6 +161,19 @@ def _content(groups: tuple[str, ...]) -> str:
 
 def _key_id(token: str) -> str | None:
     return jwt.get_unverified_header(token).get("kid")
+
+
+def _bound_key(key: "AllowedPublicKeys", token: str) -> "jwt.Key | AllowedPublicKeys":
+    """The key, bound to the token's algorithm, because PyJWT 2.16 deprecates unbound keys.
+
+    The provider's `PyJWK` is no substitute: it can reject an algorithm that fits the key.
+    """
+    if not hasattr(jwt, "Key"):  # before PyJWT 2.16
+        return key
+    algorithm = jwt.get_unverified_header(token).get("alg")
+    if algorithm not in _ALGORITHMS:
+        raise jwt.InvalidAlgorithmError
+    return jwt.Key.load(key, algorithm)
 
 
 def _texts_at(claims: dict[str, Any], name: str) -> tuple[str, ...]:

@@ -47,6 +47,11 @@ NEW_KEY = {
 }
 
 
+def signed(claims, key, algorithm, headers=None):
+    web_key = jwt.get_algorithm_by_name(algorithm).to_jwk(key, as_dict=True)
+    return jwt.encode(claims, jwt.PyJWK(web_key, algorithm), algorithm, headers)
+
+
 class Issuer:
     def __init__(self):
         self.url, self.fetches, self.discovery = "", 0, {}
@@ -63,7 +68,7 @@ class Issuer:
         claims |= {"email": "zoë@example.org", "groups": ["platform"], **changes}
         claims = {name: one for name, one in claims.items() if one is not None}
         headers = {"kid": self.key_id} if self.key_id else {}
-        return jwt.encode(claims, self.key, self.algorithm, headers)
+        return signed(claims, self.key, self.algorithm, headers)
 
     async def serve(self, request):
         await self.is_up.wait()
@@ -140,8 +145,8 @@ async def test_invalid_tokens_are_refused_with_the_reason(node, issuer):
         (issuer.token(email=None, sub="worker"), "no usable name"),
         (stranger.token(**claims), "wrong signature"),
         (jwt.encode(claims, None, "none"), "algorithm"),
-        (jwt.encode(claims, "s" * 32, "HS256"), "algorithm"),
-        (jwt.encode(claims, NEW_KEY["EdDSA"](), "EdDSA"), "the token"),
+        (signed(claims, "s" * 32, "HS256"), "algorithm"),
+        (signed(claims, NEW_KEY["EdDSA"](), "EdDSA"), "the token"),
         *((one, "invalid") for one in (".", "é.é.é", "W10.W10.", "W1tb" * 1900 + "..")),
     ]
     for token, reason in cases:
