@@ -16,6 +16,8 @@ from ritornello.names import theme_name
 from ritornello.sync import Client
 from ritornello.times import duration_of
 
+_POLL_S = 0.01
+
 
 @dataclass(frozen=True, slots=True)
 class SessionFilter:
@@ -164,12 +166,16 @@ class Parked:
         try:
             with bar, ThreadPoolExecutor(1) as pool:
                 try:  # the changes can begin before `submit` returns
-                    pool.submit(
+                    changing = pool.submit(
                         change,
                         self._theme,
                         where=lambda session: session.id in self._ids,
                         progress=progress,
-                    ).result()
+                    )
+                    # Ctrl-C does not always interrupt a wait for the result, and never on Windows.
+                    while not changing.done():
+                        time.sleep(_POLL_S)
+                    changing.result()
                 finally:
                     is_over = True
         finally:

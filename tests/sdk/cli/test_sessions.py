@@ -1,10 +1,12 @@
 """Sessions from the command line, from creation to removal, and errors."""
 
+import _thread
 import base64
 import itertools
 import os
 import signal
 import socket
+import threading
 import time
 from pathlib import Path
 from typing import Any
@@ -273,9 +275,31 @@ def test_the_command_filters_the_lists_of_an_older_server(
     assert theme in [int(row[1]) for row in shell.good("sessions", "list", *some).rows]
 
 
+@pytest.fixture
+def is_interrupted():
+    """Set when the main thread handles Ctrl-C."""
+    event = threading.Event()
+
+    def handle(*_):
+        event.set()
+        raise KeyboardInterrupt
+
+    before = signal.signal(signal.SIGINT, handle)
+    yield event
+    signal.signal(signal.SIGINT, before)
+
+
+@pytest.mark.parametrize(
+    "press",
+    [
+        pytest.param(lambda: os.kill(os.getpid(), signal.SIGINT), id="signal"),
+        # As on Windows, this does not wake a thread that waits for a lock.
+        pytest.param(_thread.interrupt_main, id="no wakeup"),
+    ],
+)
 def test_ctrl_c_finishes_only_the_current_changes(
-    shell: Shell, client: Client, theme: int, monkeypatch: pytest.MonkeyPatch
-) -> None:
+    shell, client, theme, monkeypatch, is_interrupted, press
+):
     for _ in range(40):
         with client.new(theme) as session:
             session.park()
@@ -284,8 +308,9 @@ def test_ctrl_c_finishes_only_the_current_changes(
 
     def interrupted(self: Client, changes: Any) -> Any:
         if next(pages) == 2:
-            os.kill(os.getpid(), signal.SIGINT)
-            time.sleep(0.1)  # gives the main thread time to receive the signal
+            time.sleep(0.1)  # lets the main thread begin to wait
+            press()
+            is_interrupted.wait(10)
         return change(self, changes)
 
     monkeypatch.setattr(Client, "ask_all", interrupted)
