@@ -15,8 +15,6 @@ _PRODUCT = ("api", "cluster", "state", "sdk")
 _FOLDERS = ("tests/api", "tests/examples", "tests/sdk")  # the others test what users never call
 _HELPERS = ("tests/cluster", "tests/state")  # public tests import a few helpers from these
 _MOVES = "tests/moves.py"  # it imports private helpers from these folders
-# Released tests sign tokens with a key that PyJWT 2.16 deprecates. The product must still not warn.
-_OLD_TESTS_WARNING = "ignore:Passing a key that is not a jwt.Key::tests.api.security.test_login"
 NODE_MODULES = "tests/clients/node_modules"  # for the Node.js examples; they are not committed
 
 
@@ -63,7 +61,6 @@ def run(root: Path, tests: Collection[str], *options: str) -> dict[str, str]:
     results.unlink(missing_ok=True)
     files = sorted({test.partition("::")[0] for test in tests})
     plugins = ("-p", "earlier_plugin", "-p", "no:django", "-p", "no:cacheprovider")
-    options = ("-W", _OLD_TESTS_WARNING, *options)
     path = os.pathsep.join(str(ROOT / folder) for folder in _PRODUCT)
     status = subprocess.call(  # noqa: S603 - our own command
         [sys.executable, "-m", "pytest", "-q", "-rN", *plugins, *options, *files],
