@@ -8,6 +8,7 @@ from dataclasses import dataclass
 
 import click
 
+from ritornello.bridge import run
 from ritornello.cli import output
 from ritornello.cli.global_options import THEME, confirm, together, utf8
 from ritornello.errors import RequestError
@@ -15,8 +16,6 @@ from ritornello.models import Phase, SessionView
 from ritornello.names import theme_name
 from ritornello.sync import Client
 from ritornello.times import duration_of
-
-_POLL_S = 0.01
 
 
 @dataclass(frozen=True, slots=True)
@@ -136,6 +135,7 @@ class Parked:
         """
         sessions = list(list_matching(client, session_filter, theme, phase="parked"))
         self._ids = {session.id for session in sessions}
+        self._client = client
         self._theme = theme
 
         stored_name = sessions[0].theme_name if sessions else ""
@@ -172,10 +172,7 @@ class Parked:
                         where=lambda session: session.id in self._ids,
                         progress=progress,
                     )
-                    # Ctrl-C does not always interrupt a wait for the result, and never on Windows.
-                    while not changing.done():
-                        time.sleep(_POLL_S)
-                    changing.result()
+                    run(self._client.front.wait(changing))  # `result()` can miss Ctrl-C
                 finally:
                     is_over = True
         finally:

@@ -6,6 +6,7 @@ from collections.abc import Collection
 
 import click
 
+from ritornello.bridge import run
 from ritornello.cli import output
 from ritornello.cli.global_options import GlobalOptions, confirm, with_client
 from ritornello.core.rest import Ask
@@ -153,7 +154,8 @@ def _is_removed(nodes: list[Client], node_id: str) -> bool:
     """
     for node in nodes:
         with contextlib.suppress(RitornelloError):
-            current = node.core.rest(_CURRENT_LIST, MemberList, _CURRENT_LIST_TIMEOUT_S).result()
+            response = node.core.rest(_CURRENT_LIST, MemberList, _CURRENT_LIST_TIMEOUT_S)
+            current = run(node.front.wait(response))
             return all(member.id != node_id for member in current.members)
     return False
 

@@ -301,7 +301,8 @@ def _change_parked(
         for session in sessions:
             with suppress(SessionNotFound, errors.WrongPhase, TypeError, ValueError):
                 run(repair(client, session.id, if_parked))
-                progress(count := count + 1)
+                count += 1
+            progress(count)  # raises after Ctrl-C, so call it for a skipped run too
         return count
 
     def if_parked(open_run: OpenRun) -> list[repairs.Operation]:
