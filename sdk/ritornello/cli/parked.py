@@ -8,7 +8,6 @@ from dataclasses import dataclass
 
 import click
 
-from ritornello.bridge import run
 from ritornello.cli import output
 from ritornello.cli.global_options import THEME, confirm, together, utf8
 from ritornello.errors import RequestError
@@ -16,6 +15,9 @@ from ritornello.models import Phase, SessionView
 from ritornello.names import theme_name
 from ritornello.sync import Client
 from ritornello.times import duration_of
+
+# Shorter than the interval of `front.wait`, in which thousands of sessions could be removed.
+_POLL_S = 0.01
 
 
 @dataclass(frozen=True, slots=True)
@@ -135,7 +137,6 @@ class Parked:
         """
         sessions = list(list_matching(client, session_filter, theme, phase="parked"))
         self._ids = {session.id for session in sessions}
-        self._client = client
         self._theme = theme
 
         stored_name = sessions[0].theme_name if sessions else ""
@@ -172,7 +173,9 @@ class Parked:
                         where=lambda session: session.id in self._ids,
                         progress=progress,
                     )
-                    run(self._client.front.wait(changing))  # `result()` can miss Ctrl-C
+                    while not changing.done():  # Ctrl-C does not always interrupt `result()`
+                        time.sleep(_POLL_S)
+                    changing.result()
                 finally:
                     is_over = True
         finally:
