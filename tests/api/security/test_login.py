@@ -55,6 +55,7 @@ def signed(claims, key, algorithm, headers=None):
 class Issuer:
     def __init__(self):
         self.url, self.fetches, self.discovery = "", 0, {}
+        self.key_fields = {}  # added to the current key when it is published
         self.is_up = asyncio.Event()
         self.is_up.set()
         self.rotate("first")
@@ -81,6 +82,7 @@ class Issuer:
             | {"kid": self.key_id}
             for algorithm, key in (*self.others, (self.algorithm, self.key))
         ]
+        keys[-1] |= self.key_fields
         return web.json_response({"keys": [{"kty": "unknown"}, *keys]})
 
 
@@ -226,6 +228,12 @@ async def test_a_new_key_works_at_once_and_a_withdrawn_one_ends(node, issuer):
         issuer.algorithm, issuer.key = other
         assert (await me(node, issuer.token())).status == 200
     issuer.key_id = None
+    assert (await me(node, issuer.token())).status == 200
+
+
+async def test_a_token_can_use_another_algorithm_than_its_key_names(node, issuer):
+    issuer.key_fields = {"alg": "RS256"}
+    issuer.rotate("second", "PS256")
     assert (await me(node, issuer.token())).status == 200
 
 
