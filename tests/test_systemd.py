@@ -43,7 +43,8 @@ def test_the_service_has_few_rights() -> None:
 
 
 def test_it_does_not_start_again_if_that_does_not_help() -> None:
-    rows = re.findall(r"^\| ([0-9]) \|.*a restart does not help", OPERATIONS, re.MULTILINE)
+    page = (ROOT / "docs" / "reference" / "warnings.md").read_text(encoding="utf-8")
+    rows = re.findall(r"^\| ([0-9]) \|.*a restart does not help", page, re.MULTILINE)
     assert SETTINGS["RestartPreventExitStatus"].split() == rows
     assert SETTINGS["Restart"] == "on-failure"
 

@@ -203,7 +203,8 @@ class Member(Struct, frozen=True, kw_only=True):
 class ClusterWarning(Struct, frozen=True, kw_only=True):
     """Something in the cluster that needs attention, and what to do.
 
-    `docs/operations.md` lists the codes. `text` and `help` are human-readable, and may change.
+    `docs/reference/warnings.md` lists the codes. `text` and `help` are human-readable, and may
+    change.
     """
 
     code: str

@@ -1,6 +1,7 @@
 """The bodies that pass in plain asyncio, but must fail as functions. Each has its reason.
 
-A reason must follow from docs/python/replay.md. Anything else is a fault: mend it.
+A reason must follow from docs/python/replay.md or docs/reference/replay.md. Anything else is a
+fault: mend it.
 """
 
 _CLOCK = "It sleeps until a time of `time.monotonic`, so its replay needs one more timer."

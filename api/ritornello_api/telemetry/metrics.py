@@ -278,7 +278,7 @@ METRICS: tuple[Declared, ...] = (
     ),
     _gauge(
         "warnings{code}",
-        "Active warnings on this node, by code: see docs/operations.md.",
+        "Active warnings on this node, by code: see docs/reference/warnings.md.",
         lambda r: r.front.warnings.counts,
     ),
     _histogram(

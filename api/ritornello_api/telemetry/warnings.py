@@ -1,7 +1,7 @@
 """The warnings about a cluster, and the rules for them.
 
 The console, the command line, alerts and logs show the same list: see `warning_list`.
-`docs/operations.md` has a table of all codes.
+`docs/reference/warnings.md` has a table of all codes.
 """
 
 import re

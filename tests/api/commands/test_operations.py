@@ -168,7 +168,8 @@ def test_the_command_for_a_token_gives_the_entry_on_its_page() -> None:
 
 
 def test_the_page_has_all_exit_statuses() -> None:
-    section = PAGE.split("## Exit statuses")[1].split("##")[0]
+    page = (ROOT / "docs" / "reference" / "warnings.md").read_text(encoding="utf-8")
+    section = page.split("## Exit statuses")[1].split("##")[0]
     assert re.findall(r"^\| ([0-9]+) \|", section, re.MULTILINE) == [
         str(int(one)) for one in ExitStatus
     ]

@@ -32,7 +32,7 @@ from tests.api.security.files import write_pair
 from tests.api.servers import HTTP, READY_S, Running, running, server, three_nodes
 from tests.waiting import until
 
-PAGE = Path(__file__).parents[3] / "docs/operations.md"
+PAGE = Path(__file__).parents[3] / "docs/reference/warnings.md"
 SNAPSHOT = "/v1/cluster/snapshot"
 NOW_MS = 1_800_000_000_000
 

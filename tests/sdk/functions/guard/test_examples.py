@@ -6,7 +6,7 @@ from tests.sdk.functions.guard import mistakes, right
 
 pytestmark = [pytest.mark.live, pytest.mark.usefixtures("shown")]
 
-# docs/python/guard.md lists both kinds.
+# docs/python/guard.md and docs/reference/replay.md list both kinds.
 SILENT = {"step_fills_global", "write_outside_step", "first_of_a_set"}
 HARMLESS = {"timing_only_for_the_log"}
 
