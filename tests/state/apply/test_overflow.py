@@ -1,0 +1,134 @@
+"""Writes that no limit may reject still cannot take the state far above its limit.
+
+The first tests are correct programs of levels 12 and 13. They must keep working.
+"""
+
+from itertools import count
+from typing import Any
+
+import pytest
+
+from ritornello_state import Cause, Failure, Phase
+from ritornello_state import operations as op
+from ritornello_state.levels import LEVEL
+from ritornello_state.limits import DAY_MS, MIB, MINUTE_MS
+from tests.state.driver import Driver, level_entry, replay
+
+WORK, OTHER = 7, 8
+each_release = pytest.mark.parametrize("level", sorted({12, 13, LEVEL}))
+
+
+def start(level: int = LEVEL, limit_bytes: int = MIB) -> Driver:
+    driver = Driver(replay([level_entry(level)]))
+    driver.succeed(op.SetLimits((("state_bytes", limit_bytes),)))
+    return driver
+
+
+def queue(driver: Driver, theme: int, sessions: int, data: bytes = b"") -> list[int]:
+    return [driver.new(theme, data=data, repeat_after_ms=0) for _ in range(sessions)]
+
+
+def finish_all(
+    driver: Driver, theme: int, result: bytes, keep_ms: int = DAY_MS, concurrency: int = 1
+) -> int:
+    """Finish sessions until none is delivered. Returns their number."""
+    finished = 0
+    while acquired := driver.succeed(op.Acquire((theme,), concurrency)):
+        for session_id, epoch, _ in acquired:
+            driver.succeed(op.Finish(session_id, epoch, result, keep_ms))
+        finished += len(acquired)
+    return finished
+
+
+def lower_the_limit(driver: Driver) -> None:
+    driver.succeed(op.SetLimits((("state_bytes", MIB),)))
+    assert driver.machine.size_bytes > 2 * MIB
+
+
+@each_release
+def test_a_full_state_drains_into_results_that_fit_the_headroom(level: int) -> None:
+    driver = start(level)
+    backlog = 0
+    while not isinstance(driver.do(op.New(WORK, data=bytes(20_000), repeat_after_ms=0)), Failure):
+        backlog += 1
+    assert finish_all(driver, WORK, bytes(21_800)) == backlog
+    assert driver.machine.size_bytes > 1.08 * MIB
+
+
+@each_release
+def test_results_that_are_smaller_than_their_sessions_drain_any_state(level: int) -> None:
+    driver = start(level, 64 * MIB)
+    queue(driver, WORK, 50, bytes(100_000))
+    queue(driver, OTHER, 50)
+    lower_the_limit(driver)
+    assert finish_all(driver, OTHER, b"sent") == 50
+    assert finish_all(driver, WORK, bytes(90_000)) == 50
+
+
+@each_release
+def test_large_results_that_expire_soon_need_no_administrator(level: int) -> None:
+    driver = start(level)
+    queue(driver, WORK, 40)
+    finished = 0
+    for _ in range(10):
+        finished += finish_all(driver, WORK, bytes(300_000), MINUTE_MS)
+        driver.advance(MINUTE_MS)
+    assert finished == 40
+
+
+@each_release
+def test_large_results_never_stop_another_theme(level: int) -> None:
+    driver = start(level)
+    queue(driver, WORK, 20)
+    queue(driver, OTHER, 20)
+    finish_all(driver, WORK, bytes(500_000), concurrency=10)
+    assert finish_all(driver, OTHER, b"sent") == 20
+
+
+@each_release
+def test_a_session_can_be_cancelled_however_large_the_results_are(level: int) -> None:
+    driver = start(level)
+    waiting = driver.new(WORK, repeat_after_ms=DAY_MS)
+    queue(driver, WORK, 10)
+    finish_all(driver, WORK, bytes(500_000), concurrency=10)
+    driver.succeed(op.Txn((op.AcquireSession(waiting), op.Remove(waiting, 1))))
+
+
+@each_release
+@pytest.mark.parametrize(
+    "causes", [(Cause.FAILED,), (Cause.FAILED, Cause.SHUTDOWN, Cause.REQUESTED, Cause.DISCONNECTED)]
+)
+def test_max_attempts_holds_in_a_state_far_above_its_limit(level: int, causes: Any) -> None:
+    driver = start(level, 64 * MIB)
+    driver.succeed(op.SetPolicy(WORK, (("max_attempts", 12), ("repeat_ms", 0))))
+    [failing] = queue(driver, WORK, 1)
+    queue(driver, OTHER, 30, bytes(100_000))
+    lower_the_limit(driver)
+
+    # A success comes first, so that `attempts` is not the number of failures.
+    [(_, epoch, _)] = driver.succeed(op.Acquire((WORK,)))
+    driver.succeed(op.Store(failing, epoch, 0))
+    failures = 0
+    for number in count():
+        [(_, epoch, _)] = driver.succeed(op.Acquire((WORK,)))
+        cause = causes[number % len(causes)]
+        failures += cause is not Cause.SHUTDOWN
+        if driver.succeed(op.Store(failing, epoch, None, cause, f"error {number}")).parked:
+            break
+        assert failures < 12
+
+    session = driver.machine.session(failing)
+    assert (failures, session.phase, session.last_reason) == (12, Phase.PARKED, f"error {number}")
+
+
+@pytest.mark.parametrize("level", sorted({13, LEVEL}))
+def test_a_verdict_is_deduplicated_in_a_state_far_above_its_limit(level: int) -> None:
+    driver = start(level, 64 * MIB)
+    first, second = driver.new(WORK), driver.new(WORK)
+    queue(driver, OTHER, 30, bytes(100_000))
+    lower_the_limit(driver)
+    for request in (
+        op.Idempotent(b"single", DAY_MS, op.Store(first, 1, 0)),
+        op.Idempotent(b"txn", DAY_MS, op.Txn((op.Store(second, 1, 0),))),
+    ):
+        assert driver.succeed(request) == driver.succeed(request)
