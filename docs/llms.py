@@ -14,15 +14,16 @@ key. If a worker dies, another continues from the saved progress. Durable functi
 for Python are built on sessions, and resume from their last step after a crash. Ritornello needs \
 no external database.
 
-To use sessions, read `python/sessions.md` and `python/how-to.md`. Other languages use the REST \
-API (`http.md`) or the WebSocket API (`protocol.md`). `words.md` maps Ritornello's names to the \
-usual terms.
+To use sessions, read `docs/python/sessions.md` and `docs/python/how-to.md`. Other languages use \
+the REST API (`docs/http.md`) or the WebSocket API (`docs/protocol.md`). `docs/words.md` maps \
+Ritornello's names to the usual terms.
 
-To write a function, read `python/functions.md` first. Side effects belong in `app.step(call, \
-*args)`, because the code between steps is replayed after each sleep or crash, and must be \
-deterministic. `python/replay.md` has the rules, `python/recipes.md` the common patterns, and \
-`python/reference.md` all signatures. All pages are Markdown, and links are relative to the \
-repository. A running server describes its REST API at `/openapi.json`.
+To write a function, read `docs/python/functions.md` first. Side effects belong in \
+`app.step(call, *args)`, because the code between steps is replayed after each sleep or crash, \
+and must be deterministic. `docs/python/replay.md` has the basics, `docs/python/recipes.md` the \
+common patterns, and `docs/python/reference.md` all signatures. The detailed rules are in \
+`docs/reference/`. All pages are Markdown, and links are relative to the repository. A running \
+server describes its REST API at `/openapi.json`.
 
 """
 

@@ -64,6 +64,12 @@ def test_links_have_a_target(path: Path) -> None:
         assert not anchor or anchor in anchors(target), f"broken link to {file}#{anchor}"
 
 
+def test_the_paths_in_llms_txt_are_relative_to_the_repository() -> None:
+    paths = re.findall(r"`([\w/-]+\.md)`", (ROOT / "llms.txt").read_text(encoding="utf-8"))
+    assert paths
+    assert [path for path in paths if not (ROOT / path).exists()] == []
+
+
 def test_the_readme_begins_with_a_session_and_the_commands_to_run_and_test() -> None:
     beginning = "\n".join((ROOT / "README.md").read_text(encoding="utf-8").splitlines()[:45])
     operations = (".new(", ".append(", ".replace(", ".remove(", ".store(")

@@ -191,7 +191,7 @@ def test_the_program_for_users_of_other_systems_runs(
 
 
 def test_all_blocks_have_a_known_language() -> None:
-    known = {"python", "js", "text", "console", "toml", "sh", "json", "yaml"}
+    known = {"python", "js", "text", "console", "toml", "sh", "json", "yaml", "nginx"}
     for path in (*RECIPES, *FUNCTION_RECIPES, *STORIES, *FOLLOWED):
         for section in sections(path):
             for block in section.blocks:
