@@ -3,8 +3,10 @@
 import asyncio
 import time
 from dataclasses import dataclass
+from threading import Event
 
 import ritornello.sync
+from tests.waiting import until
 
 THEME = "job"
 
@@ -24,13 +26,21 @@ class Kind:
         return "session" if self.is_handler else "run"
 
     def define(self, app, work, *, name=THEME, attempts=20, **options):
-        """`work(key)` does the job. It can return a number of seconds to wait for afterwards."""
+        """`work(key)` does the job. It can return what to wait for: seconds, or an `Event`."""
 
         def work_sync(key):
-            time.sleep(work(key) or 0)
+            wait = work(key) or 0
+            if isinstance(wait, Event):
+                wait.wait()
+            else:
+                time.sleep(wait)
 
         async def work_async(key):
-            await asyncio.sleep(work(key) or 0)
+            wait = work(key) or 0
+            if isinstance(wait, Event):
+                await until(wait.is_set, timeout_s=600)
+            else:
+                await asyncio.sleep(wait)
 
         def handler_sync(session):
             work_sync(session.key)
@@ -61,3 +71,12 @@ KINDS = [Kind(is_handler, is_async) for is_handler in (True, False) for is_async
 def start(client, key, name=THEME):
     """Create a job of any kind, and return its id. A handler ignores the data."""
     return client.new(name, f'{{"function": "{name}"}}', key=key, after=0).id
+
+
+def lose_worker(client, count, name=THEME):
+    """Fail the first jobs, as `ritornello run` does after a crash. They are due again at once."""
+    held = []
+    while len(held) < count:
+        held += client.acquire_many(name, min(count - len(held), 100), wait=50)
+    for session in held:
+        session.store(0, cause="failed", reason="the worker's process died")

@@ -15,7 +15,7 @@ from ritornello.testing.ports import free_ports
 from tests.sdk.cli.commands import LONG_S, Shell
 from tests.sdk.cli.test_health import wait_for as wait_for_probe
 from tests.sdk.cli.test_run import press_ctrl_c, wait_for_line
-from tests.sdk.workers.kinds import KINDS, THEME, start
+from tests.sdk.workers.kinds import KINDS, THEME, lose_worker, start
 from tests.waiting import until_sync
 
 pytestmark = pytest.mark.live
@@ -101,7 +101,8 @@ def test_the_work_of_a_killed_worker_is_due_at_once(run, client, ritornello_serv
 
 
 @without_a_loop
-def test_poison_parks_only_itself(run, client):
+@pytest.mark.parametrize("attempts", [2, 3])
+def test_poison_parks_only_itself(run, client, attempts):
     client.set_policy(THEME, repeat_ms=0)
     keys = ["a", "poison", "b"]
     jobs = [start(client, key) for key in keys]
@@ -113,10 +114,23 @@ def test_poison_parks_only_itself(run, client):
         return {*phases()} <= {"done", "parked"}
 
     while not is_over():
-        with run(attempts=3) as process:
+        with run(attempts=attempts) as process:
             until_sync(lambda: process.poll() is not None or is_over())
         until_sync(lambda: "active" not in phases())
     assert phases() == ["done", "parked", "done"]
+
+
+@without_a_loop
+def test_suspects_spread_to_an_idle_worker(run, client):
+    for key in ("long", "blocks"):
+        start(client, key)
+    lose_worker(client, 2)
+
+    with run(attempts=2) as busy:
+        wait_for_line(busy, "begun")
+        until_sync(lambda: client.theme(THEME).stored == 1)
+        with run(attempts=2) as idle:
+            wait_for_line(idle, "begun")
 
 
 def test_isolation_kills_work_that_blocks(run, client, kind):
