@@ -425,6 +425,8 @@ class WorkerBase(Generic[Handle, Around]):
         handle = self._by_theme[session.theme]
         if is_left_too_often(session.history):
             new_state = f"parked, because it got no verdict {limits.NO_VERDICT_MAX} times in a row"
+        elif session.is_exhausted:
+            new_state = "parked: it has reached its theme's max_attempts"
         else:
             new_state = "stored, and the handler will run again"
 

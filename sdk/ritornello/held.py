@@ -82,6 +82,7 @@ class HeldSession:
     _stops: ClassVar[tuple[type[BaseException], ...]] = (KeyboardInterrupt, SystemExit)
     _is_user = False  # whether this object counts in `Held.users`
     verdict: Verdict | None = None  # the verdict that the holder has returned or given, if any
+    is_exhausted = False  # whether `max_attempts` has parked it at its verdict. Not for users
     has_handler = False  # whether a worker has passed it to a handler. Not for users
     timeout_ends_s = FOREVER  # when the `timeout` of an app ends, by `awake_s`. Not for users
     is_reported = False  # whether the session's failure was already logged. Not for users
@@ -342,7 +343,8 @@ class HeldSession:
         return request
 
     def _warn(self) -> None:
-        new_state = "parked" if is_left_too_often(self.history) else "stored"
+        is_parked = self.is_exhausted or is_left_too_often(self.history)
+        new_state = "parked" if is_parked else "stored"
         warnings.warn(
             f"session {self.id} was left without a verdict, so it is {new_state}. {_GIVE_VERDICT}",
             NoVerdictWarning,
@@ -471,7 +473,9 @@ class HeldSession:
             self._release()
             raise
 
-        if answer.parked and request.op == "store":
+        self.is_exhausted = answer.parked and request.op == "store"
+        is_logged_by_worker = self.has_handler and request.fields.get("reason") == _NO_VERDICT
+        if self.is_exhausted and not is_logged_by_worker:
             _workers_log.error(
                 "session %s of theme %s%s is parked: it has reached its theme's max_attempts",
                 self.id,

@@ -2,12 +2,13 @@
 
 import asyncio
 import sys
+import warnings
 from contextlib import asynccontextmanager
 
 import pytest
 
 import ritornello.sync
-from ritornello import TooManyFailures, Worker, WorkerOptions
+from ritornello import NoVerdictWarning, TooManyFailures, Worker, WorkerOptions
 from tests.waiting import until
 
 pytestmark = pytest.mark.live
@@ -55,6 +56,28 @@ def test_repeated_exits_park_their_session(ritornello_sync_client):
         view = client.get(created.id)
         ends.append((view.phase, view.attempts))
     assert ends == [("ready", 0), ("ready", 1), ("parked", 2)]
+
+
+@pytest.mark.parametrize("answer", [None, "done"])
+async def test_a_last_attempt_without_a_verdict_is_reported_as_parked(client, caplog, answer):
+    await client.set_policy("job", max_attempts=1)
+    await client.new("job", after=0)
+    worker = Worker(client)
+
+    @worker.handler("job")
+    async def forget(_):
+        worker.stop()
+        return answer
+
+    with warnings.catch_warnings(action="ignore", category=NoVerdictWarning):
+        await worker.run()
+    [line] = [record.message for record in caplog.records if record.levelname == "ERROR"]
+    assert "instead of a verdict" in line
+    assert "is parked: it has reached its theme's max_attempts" in line
+
+    with pytest.warns(NoVerdictWarning, match="so it is parked"):
+        async with await client.new("job"):
+            pass
 
 
 async def lose_workers(server, client, times):
