@@ -65,11 +65,15 @@ def is_left_too_often(history: Iterable[Cause]) -> bool:
     return times + 1 >= limits.NO_VERDICT_MAX
 
 
-def _verdict_after_exit(history: Sequence[Cause]) -> Store:
+def _verdict_after_exit(error: SystemExit, history: Sequence[Cause], *, has_changed: bool) -> Store:
     """A first exit is no failure, because a signal handler may have caused it.
 
-    Further exits count, or one session could end each worker for ever.
+    Further exits count, or one session could end each worker for ever. Status 0 after a change to
+    the session never counts, because a handler may do one part of its work per process.
     """
+    if has_changed and error.code in (None, 0):
+        return Store(None, _EXITED, "shutdown")
+
     recent = takewhile(lambda entry: entry.cause not in PAUSES, reversed(history))
     is_repeated = any(entry.reason == _EXITED for entry in recent)
     return Store(None, _EXITED, "failed" if is_repeated else "shutdown")
@@ -333,7 +337,8 @@ class HeldSession:
         elif not was_told_to_stop or not isinstance(error, self._stops):
             verdict = Store(None, self.trouble or type(error).__qualname__, "failed")
         elif isinstance(error, SystemExit) and self.has_handler:
-            verdict = _verdict_after_exit(self.history)
+            has_changed = self._chunks != list(self.view.chunks)
+            verdict = _verdict_after_exit(error, self.history, has_changed=has_changed)
         else:
             verdict = Store(None, TOLD_TO_STOP, "shutdown")
 

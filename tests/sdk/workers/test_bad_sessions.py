@@ -3,12 +3,12 @@
 import asyncio
 import sys
 import warnings
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, suppress
 
 import pytest
 
 import ritornello.sync
-from ritornello import NoVerdictWarning, TooManyFailures, Worker, WorkerOptions
+from ritornello import Finish, NoVerdictWarning, TooManyFailures, Worker, WorkerOptions
 from tests.waiting import until
 
 pytestmark = pytest.mark.live
@@ -56,6 +56,35 @@ def test_repeated_exits_park_their_session(ritornello_sync_client):
         view = client.get(created.id)
         ends.append((view.phase, view.attempts))
     assert ends == [("ready", 0), ("ready", 1), ("parked", 2)]
+
+
+@pytest.mark.parametrize(
+    ("status", "change", "phase"),
+    [
+        (0, "append", "done"),
+        (None, "append", "done"),
+        (2, "append", "parked"),
+        (0, "replace", "parked"),  # the same data again is no progress
+    ],
+)
+def test_a_clean_exit_after_progress_is_no_failure(ritornello_sync_client, status, change, phase):
+    client = ritornello_sync_client
+    client.set_policy("job", repeat_ms=0, max_attempts=3)
+    created = client.new("job", after=0)
+
+    def do_one_part(session):
+        if len(session.chunks) == 6:
+            worker.stop()
+            return Finish("complete", keep="1h")
+        getattr(session, change)("part")
+        sys.exit(status)
+
+    while client.get(created.id).phase == "ready":
+        worker = ritornello.sync.Worker(client, concurrency=1)
+        worker.handler("job")(do_one_part)
+        with suppress(SystemExit):
+            worker.run()
+    assert client.get(created.id).phase == phase
 
 
 @pytest.mark.parametrize("answer", [None, "done"])
