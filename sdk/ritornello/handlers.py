@@ -10,6 +10,7 @@ from collections.abc import Callable, Collection, Iterable
 from contextlib import suppress
 from contextvars import Context, copy_context
 from dataclasses import dataclass, replace
+from enum import IntEnum
 from math import inf
 from typing import Any, ClassVar, Generic, TypeVar
 
@@ -44,8 +45,19 @@ class TooManyFailures(RitornelloError):
     code = "too_many_failures"
 
 
-class _DifferentSessions(int):
-    """Marks the default of `failures_max`, so that a few bad sessions never stop a worker."""
+class _DifferentSessions(IntEnum):
+    """Marks the default of `failures_max`, so that a few bad sessions never stop a worker.
+
+    It is an enum, because msgspec rejects other subclasses of `int`.
+    """
+
+    DEFAULT = 100
+
+    __repr__ = int.__repr__
+
+    def __deepcopy__(self, memo: dict[int, object]) -> Any:  # noqa: ANN401 - `Enum` declares Self
+        """Keep the mark in a copy of the options, but give `asdict` an `int`, which YAML needs."""
+        return self if memo else int(self)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
