@@ -3,7 +3,7 @@
 from typing import Final
 
 # "Levels" in docs/compatibility.md has the layout and the formats of each level.
-LEVEL: Final = 13  # highest level that this release supports; clusters without a list have level 1
+LEVEL: Final = 14  # highest level that this release supports; clusters without a list have level 1
 FUNCTIONS_LEVEL: Final = 3  # adds messages, results and names of themes
 # Adds groups, paces and more to clusters that lack them: see `Tables.level`.
 LIMITS_LEVEL: Final = 4
@@ -23,3 +23,4 @@ VERDICTS_LEVEL: Final = 13  # only a verdict covers a message, also for runs: se
 HEADROOM_LEVEL: Final = 13  # a full cluster drains: see `capacity` and `superseded`
 TIES_LEVEL: Final = 13  # an interrupted session keeps its place despite a tie or a short lease
 READ_INDEX_LEVEL: Final = 13  # nodes confirm reads without a log entry
+OVERFLOW_LEVEL: Final = 14  # verdicts cannot grow the state without bound: see `capacity`

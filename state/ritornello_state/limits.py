@@ -107,6 +107,11 @@ GROWTH_MAX_PERCENT: Final = 50  # because holders can add sessions, and so add h
 # Idempotency keys expire by themselves, but would use up the headroom of a small state at once.
 EXEMPT_RECEIPTS_BYTES: Final = 16 * MIB
 
+# From level 14 on, verdicts have a bound too: see `capacity` and `histories`.
+# While a theme overflows, holders get this much more, because its results have used their headroom.
+OVERFLOW_PERCENT: Final = 40
+SHORT_HISTORY_ENTRIES: Final = 3  # the last success, the failures since, and the newest entry
+
 
 class Range(NamedTuple):
     """Default, allowed values and reason of a setting."""

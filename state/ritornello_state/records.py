@@ -124,6 +124,7 @@ class Theme(Record):
         "id_index",
         "keep_ms",
         "keys",
+        "overflows",
         "packed_groups",
         "parked",
         "paused",
@@ -136,7 +137,7 @@ class Theme(Record):
         "throttled_until_ms",
     )
     kind = THEME
-    changeable: ClassVar[tuple[str, ...]] = ("served", "started_us")
+    changeable: ClassVar[tuple[str, ...]] = ("served", "started_us", "overflows")
 
     def __init__(self, theme_id: int, turn: int, policy: Policy = DEFAULT_POLICY) -> None:
         super().__init__()
@@ -144,6 +145,7 @@ class Theme(Record):
         self.policy = policy
         self.defaults: Defaults | None = None  # already applied to `policy`
         self.paused = False
+        self.overflows = False  # no deliveries until the state has capacity: see `capacity`
 
         # The value of `Tables.turn` when this theme last handed out a session. Acquire prefers the
         # theme with the lowest value. A new theme starts with the current turn. Otherwise, a theme
@@ -200,7 +202,7 @@ class Theme(Record):
     @property
     def can_serve(self) -> bool:
         """Whether Acquire can hand out one of the theme's sessions now."""
-        is_free = not self.paused and not self.throttled_until_ms
+        is_free = not self.paused and not self.overflows and not self.throttled_until_ms
         return is_free and len(self.ready) > 0 and self.has_room
 
     @property

@@ -33,7 +33,7 @@ from ritornello_state.errors import (
     TxnAborted,
     UnknownOperation,
 )
-from ritornello_state.events import Event, Move, RawEvent
+from ritornello_state.events import Event, EventKind, Move, RawEvent
 from ritornello_state.indexes.tombstones import ERASURE, Deleted
 from ritornello_state.levels import (
     DECLARATIONS_LEVEL,
@@ -76,6 +76,7 @@ from ritornello_state.tables import Tables
 from ritornello_state.transitions import Phase
 
 _FLAGS: Final = frozenset((0, 1))
+_VERDICT_EVENTS: Final = (EventKind.STORED, EventKind.PARKED, EventKind.DONE, EventKind.REMOVED)
 _BEHIND: Final = (op.Behind.code,)
 
 Handler = Callable[[tuple[Any, ...]], Result]
@@ -330,6 +331,7 @@ class StateMachine:
         answers = tuple(results)
         tables.answer(window, header.sequence, answers)
         evicted = executor.evict(before_bytes)
+        executor.capacity.end_overflows()
         awake = tables.end_batch()
         applied = Applied(index, answers, awake=awake, raw_events=tuple(events), moved=tuple(moved))
         applied.evicted = evicted
@@ -469,14 +471,19 @@ class StateMachine:
         if not 0 < expires_after_ms <= limits.receipt_expires_after_ms:
             bound_ms = limits.receipt_expires_after_ms
             raise Refused(LimitExceeded("receipt_expires_after_ms", expires_after_ms, bound_ms))
+        capacity = self._executor.capacity
         is_full = receipt is None and tables.receipts.size >= limits.receipts
         if inner[:1] not in self._endings:
             if is_full:
                 raise Refused(LimitExceeded("receipts", tables.receipts.size + 1, limits.receipts))
             growth_bytes = RECEIPT_OVERHEAD_BYTES + len(key)
             if tables.used_bytes + growth_bytes > limits.state_bytes:
-                self._executor.capacity.check_receipt(growth_bytes, inner)
+                capacity.check_receipt(growth_bytes, inner)
+        elif capacity.has_too_many_receipts():
+            is_full = True
 
+        before_bytes = tables.used_bytes
+        event_count = len(self._executor.events)
         answer = self._perform(inner, self._in_idempotent)
         if is_full:
             # Operations that end a session are never refused, so this operation succeeds, but its
@@ -489,6 +496,12 @@ class StateMachine:
         if until_used and type(answer) is Created and answer.epoch:
             unused_id = answer.session_id
         tables.keep_receipt(Receipt(key, fingerprint, expires_ms, answer, unused_id))
+
+        # A transaction with a verdict needs its key, because a retry could not tell its outcome.
+        if capacity.has_too_many_receipts():
+            for kind, _, theme_id, _, _ in self._executor.events[event_count:]:
+                if kind in _VERDICT_EVENTS:
+                    capacity.on_verdict(tables.themes[theme_id], before_bytes)
         return answer
 
     def _apply_signed(self, operation: tuple[Any, ...]) -> Result:
@@ -624,6 +637,15 @@ class StateMachine:
     def starts_bound_bytes(self) -> int:
         """The size above which new runs are refused."""
         return self._tables.bound_bytes(STARTS_PERCENT)
+
+    @property
+    def overflow_bytes(self) -> int:
+        """The size above which a theme gets no deliveries if its verdicts add data."""
+        return self._executor.capacity.overflow_bytes
+
+    def overflowing(self) -> Iterator[Theme]:
+        """The themes that get no deliveries for that reason, in no particular order."""
+        return iter(self._tables.overflowing)
 
     def theme_bytes(self, theme: Theme) -> int:
         """The size of a theme's sessions, including evictable results."""

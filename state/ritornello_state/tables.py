@@ -138,6 +138,7 @@ class Tables:
         "notices",
         "now_ms",
         "open_count",
+        "overflowing",
         "packed",
         "packed_keys",
         "pulses",
@@ -210,6 +211,7 @@ class Tables:
         self.receipts_bytes = 0  # a part of `size_bytes`
         self.histories_bytes = 0  # another part: the histories of open sessions
         self.open_count = 0  # sessions that are not done
+        self.overflowing: set[Theme] = set()  # the themes with `Theme.overflows`
         self.discounts = SizeDiscounts()
         self.packed_keys = Fingerprints()  # packed results; `Theme.keys` has all other keys
         # The number of notices, by session id; never 0
@@ -1047,6 +1049,20 @@ class Tables:
             unfinished.append((name.decode(), session_id))
         return unfinished
 
+    def set_overflows(self, theme: Theme, *, overflows: bool) -> None:
+        """Stop or resume a theme's deliveries: see `capacity`."""
+        self.change_tracker.will_change(theme)
+        theme.overflows = overflows
+        self.index_overflow(theme)
+        self.awake.add(theme)
+
+    def index_overflow(self, theme: Theme) -> None:
+        """Update `overflowing` for a changed, loaded, restored or dropped theme."""
+        if theme.overflows and self.themes.get(theme.theme_id) is theme:
+            self.overflowing.add(theme)
+        else:
+            self.overflowing.discard(theme)
+
     def count_start(self, theme: Theme) -> None:
         """Update the pace of a theme that has handed out a session."""
         theme.started_us = max(theme.started_us, self.now_ms * 1000) + theme.policy.start_us
@@ -1215,6 +1231,7 @@ class Tables:
                 if is_idle and self.themes.get(record.theme_id) is record:
                     self.change_tracker.will_remove(record)
                     del self.themes[record.theme_id]
+                    self.index_overflow(record)
                     to_tidy.pop(record, None)
                 else:
                     to_tidy[record] = None
@@ -1322,6 +1339,7 @@ class Tables:
             del record.chunks[undo.chunk_count :]
         elif isinstance(record, Theme):
             self.throttle(record)
+            self.index_overflow(record)
         elif was_removed and isinstance(record, _ATTACHED):
             self.attach(record)
         self.change_tracker.on_undone(undo, removed=was_removed)
@@ -1330,6 +1348,7 @@ class Tables:
         """Undo the creation of a record. Sessions were already removed from their tables."""
         if isinstance(record, Theme):
             del self.themes[record.theme_id]
+            self.index_overflow(record)
         elif isinstance(record, Consumer):
             self.leases.forget(record)
             del self.consumers[record.consumer_id]

@@ -115,7 +115,7 @@ async def test_an_upgrade_can_be_reverted(commit: str, has_groups: bool, tmp_pat
 async def test_the_format_stays_until_the_cluster_has_its_level(tmp_path: Path) -> None:
     unpack(Path(__file__).parent / "d1de5f3", tmp_path)
     versions = {DEFAULTS_LEVEL: 7, LINKS_LEVEL: 8, 7: 9, 8: 9, 9: 10, 10: 11, 11: 11, 12: 12}
-    versions[LEVEL] = 13
+    versions |= {13: 13, LEVEL: 14}
     for level, version in versions.items():
         async with Node(settings(tmp_path, level)) as node:
             await node.wait_until_ready()
@@ -126,7 +126,7 @@ async def test_the_format_stays_until_the_cluster_has_its_level(tmp_path: Path) 
             assert connection.execute("PRAGMA user_version").fetchone() == (version,)
     messages = read_checkpoint(tmp_path / STATE).machine.messages(sent.session_id)
     assert read_checkpoint(tmp_path / STATE).machine.least_level == LEVEL
-    assert [one.at_ms > 0 for one in messages] == [False, False, *[True] * 8]
+    assert [one.at_ms > 0 for one in messages] == [False, False, *[True] * 9]
 
 
 @pytest.mark.live

@@ -165,6 +165,7 @@ CASES = (
     *("kept place", "too many returns"),
     *("resend by a run", "removed run", "holder without messages", "resend goes first"),
     *("eviction", "headroom", "transaction in a full state", "won tie"),
+    *("overflow", "end of an overflow", "short history"),
 )
 
 ModelEvent = tuple[EventKind, int, int, bytes | None, int]
@@ -293,6 +294,7 @@ class ModelSession:
 class ModelTheme:
     policy: Policy = field(default_factory=Policy)
     paused: bool = False
+    overflows: bool = False
     served: int = 0
     starts_ms: list[int] = field(default_factory=list)  # all starts since the theme got a pace
     defaults: dict[str, int] = field(default_factory=dict)
@@ -380,12 +382,14 @@ class Model:
         self.knows_signed = False
         self.knows_inboxes = False
         self.knows_verdicts = False
+        self.knows_overflow = False
         self.with_messages = True
         self.is_erasing = False
         # In a holder's transaction: the shares of the state that it has exceeded
         self.excesses: list[tuple[int, Failure]] | None = None
         self.handled: int | None = None
         self.cases: Counter[str] = Counter()  # see `CASES`
+        self.ends_without_result = False  # whether the last transaction has such a verdict
         self.is_of_run = False  # whether the last transaction came from an open run
         self.created_in_txn: set[int] = set()
         self.is_in_txn = False
@@ -441,7 +445,9 @@ class Model:
     def next_id(self, theme_id: int) -> int | None:
         """The session that the next `Acquire` gets."""
         theme = self.state.themes.get(theme_id)
-        if theme is None or theme.paused or self.next_start_ms(theme) > self.now_ms:
+        if theme is None or theme.paused or theme.overflows:
+            return None
+        if self.next_start_ms(theme) > self.now_ms:
             return None
         paused = self.paused_groups(theme_id)
         first: dict[str, ModelSession] = {}  # of each group that may be served, in their order
@@ -603,7 +609,10 @@ class Model:
             _raise_exceeded("state_bytes", size_bytes, bound)
 
     def _headroom(self, *, adds_work: bool) -> int:
-        percent = 105 if adds_work else 110
+        has_overflow = any(theme.overflows for theme in self.state.themes.values())
+        return self._holders_bound((105 if adds_work else 110) + 40 * has_overflow)
+
+    def _holders_bound(self, percent: int = 110) -> int:
         growth_bytes = min(512 * self.open_count, self.limits.state_bytes // 2)
         exempt_bytes = self.receipts_bytes + self.histories_bytes
         return self.limits.state_bytes * percent // 100 + growth_bytes + exempt_bytes
@@ -715,6 +724,10 @@ class Model:
         before_bytes = self.size_bytes + self.evictable_bytes
         results = self._answers(sequence, window, operations)
         evicted = self._evict(before_bytes)
+        for theme in self.state.themes.values():
+            if theme.overflows and self.size_bytes <= self._holders_bound():
+                self.cases["end of an overflow"] += 1
+                theme.overflows = False
         self._drop_seen_notices()
         self._drop_handled()
         self._drop_unused()
@@ -841,6 +854,10 @@ class Model:
         self.is_of_run = any(
             isinstance(one, Link | Handled)
             or (isinstance(one, Park | Remove | Replace) and one.epoch is not None)
+            for one in operation.operations
+        )
+        self.ends_without_result = any(
+            isinstance(one, Park | Remove | Store) and one.epoch is not None
             for one in operation.operations
         )
         before_bytes, fitting = self.size_bytes, 0
@@ -1216,6 +1233,7 @@ class Model:
         if not operation.keep_ms and not self.parents(session):
             self._emit(EventKind.DONE, session)
             return self._remove(session, Act.FINISH)
+        before_bytes = self.size_bytes
         self._revise(session)
         self._deactivate(session, Cause.REQUESTED, "")
         session.phase = Phase.DONE
@@ -1226,6 +1244,9 @@ class Model:
         self._notify(session)
         if not operation.keep_ms:
             self._free_key(session)
+        if self.knows_overflow and self.size_bytes > max(before_bytes, self._holders_bound()):
+            self.cases["overflow"] += 1
+            self.state.themes[session.theme].overflows = True
         self._move(Phase.ACTIVE, Act.FINISH, session)
         return session.revision
 
@@ -1554,7 +1575,8 @@ class Model:
         for entry in session.history:
             is_pause = entry.cause in PAUSES and entry.reason != "it has made progress"
             returns = 0 if is_pause else returns + entry.times
-        allowed = 5 if len(session.history) < self.limits.history_entries else 1
+        entries = min(self.limits.history_entries, 3 if self._is_far_above_limit() else 1024)
+        allowed = 5 if len(session.history) < entries else 1
         self.cases["too many returns"] += returns >= allowed
         return returns < allowed
 
@@ -1656,6 +1678,9 @@ class Model:
     def do_AcquireSession(self, operation: AcquireSession) -> Result:  # noqa: N802
         session = self._find_allowed(operation, None, Act.ACQUIRE_SESSION, operation.if_revision)
         self._check_room(session.theme, session.group)
+        is_exempt = self.is_in_txn and self.ends_without_result
+        if self.state.themes[session.theme].overflows and not is_exempt:
+            _raise_exceeded("state_bytes", self.size_bytes, self._holders_bound())
         return self._activate(
             session, Act.ACQUIRE_SESSION, self._record_consumer(operation.consumer)
         )
@@ -1916,22 +1941,30 @@ class Model:
         session.lease_ms = session.progress_ms = 0
         self._add_history(session, cause, reason)
 
+    def _is_far_above_limit(self) -> bool:
+        return self.knows_overflow and self.size_bytes > self.limits.state_bytes * 110 // 100
+
     def _add_history(self, session: ModelSession, cause: Cause, reason: str) -> None:
         last = session.history[-1] if session.history else None
         if last is not None and (last.cause, last.reason) == (cause, reason):
             again = last._replace(times=last.times + 1, last_ms=self.now_ms)
             session.history[-1] = again
             return
-        session.history.append(HistoryEntry(cause, reason, 1, self.now_ms, self.now_ms))
         max_attempts = self.state.themes[session.theme].policy.max_attempts
         bound = max(self.limits.history_entries, 2 * max_attempts)
+        pauses: tuple[Cause, ...] = PAUSES
+        merged_after: tuple[list[int], ...] = ([0],)
+        if bound > 3 and self._is_far_above_limit():
+            self.cases["short history"] += len(session.history) >= 3
+            bound, pauses, merged_after = 3, PAUSES[1:], ([0], [])
+        session.history.append(HistoryEntry(cause, reason, 1, self.now_ms, self.now_ms))
         while len(session.history) > bound:
             # Drop shutdowns first, since they do not count as attempts.
             causes = [one.cause for one in session.history[:-1]]
-            places = [at for at, one in enumerate(session.history) if one.cause in PAUSES]
+            places = [at for at, one in enumerate(session.history) if one.cause in pauses]
             if Cause.SHUTDOWN in causes:
                 del session.history[causes.index(Cause.SHUTDOWN)]
-            elif places == [0] and len(causes) > 2 and self.knows_links:
+            elif places in merged_after and len(causes) > 2 and self.knows_links:
                 one = session.history.pop(1)
                 two = session.history[1]
                 session.history[1] = two._replace(

@@ -419,6 +419,7 @@ class Run:
                 model = self.model
                 self.level = {1: 3, 3: 5}.get(self.level, min(self.level + 1, LEVEL))
                 self._apply_everywhere(level_entry(self.level))
+                model.knows_overflow = model.knows_verdicts
                 model.knows_verdicts = model.knows_inboxes
                 model.knows_inboxes = model.knows_signed
                 model.knows_signed = model.knows_results
@@ -558,7 +559,7 @@ class Run:
             assert theme.policy == expected.policy
             assert dict(theme.defaults.settings if theme.defaults else ()) == expected.defaults
             assert set(machine.manual_settings(theme)) == model.manual(theme_id)
-            assert theme.paused == expected.paused
+            assert (theme.paused, theme.overflows) == (expected.paused, expected.overflows)
             assert (theme.history, theme.keep_ms) == model.kept(theme_id)
             assert theme.served == expected.served
             assert theme.can_serve == model.can_serve(theme_id)

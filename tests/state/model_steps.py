@@ -284,12 +284,14 @@ class Writer:
         model = self.model
         # Level 12 has rules of its own for messages, so it lasts longer.
         percent = 1.5 if model.knows_inboxes else 10 if model.knows_functions else 5
+        percent = 3 if model.knows_verdicts else percent
         if self.run.level < LEVEL and self.chance(percent):
             return RaiseLevel()
         kinds = (
             (self.batch, 70),
             (self.converse, 14 if model.knows_signed else 2),
             (self.interrupt, 4),
+            (self.overflow, 4 if model.knows_overflow else 0),
             (self.tick, 9),
             (self.reap, 4),
             (self.redeliver, 5),
@@ -364,6 +366,23 @@ class Writer:
             SetLimits((("state_bytes", self.model.limits.state_bytes),)),
             Remove((1, b"f"), None),
         ]
+
+    def overflow(self) -> Step:
+        """Finish a session with a large result in a small state, and ask for the next one."""
+        theme = self.random.choice((1, 2))
+        held = self.model.state.last_session_id + 1, 1
+        finish = Finish(*held, bytes(self.random.choice((1, 400_000, MIB))), 300)
+        waiting = held[0] + 1
+        take = AcquireSession(waiting)
+        verdict = self.random.choice((finish, Txn((finish,)), Txn((finish, Remove(MANY, None)))))
+        follower = self.random.choice((Acquire((1, 2), 2), take, Txn((take, Park(waiting, 1)))))
+        return self._send(
+            [
+                *(SetLimits((("state_bytes", 64 * MIB),)), New(theme)),
+                *(New(theme, repeat_after_ms=0), SetLimits((("state_bytes", MIB),))),
+                *(verdict, follower),
+            ]
+        )
 
     def interrupt(self) -> Step:
         """Give a held session back without a pause, and often take it again at once."""

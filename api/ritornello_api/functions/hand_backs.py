@@ -156,7 +156,9 @@ class HandBacks:
 
         for session_id, revision in [*self.offers[theme].get(consumer, {}).items()]:
             session = self._gateway.open_session(session_id)
-            if session is not None and (session.theme.paused or not session.theme.has_room):
+            if session is not None and (
+                session.theme.paused or session.theme.overflows or not session.theme.has_room
+            ):
                 break
             # If the session's revision is lower than the offer's, this node has not applied the
             # hand-back yet. Such an offer stays for later.

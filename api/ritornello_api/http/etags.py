@@ -20,7 +20,7 @@ PATTERN = '^"[0-9]+(-[0-9a-f]+)?"$'
 
 _REVISION_MAX = 2**63 - 1
 _MARK = "000"  # more than in any value of `_ZEROS`
-_READY_STATES = (UNSET, "paused", "group", "max_active", "max_starts_per_minute")
+_READY_STATES = (UNSET, "paused", "group", "max_active", "max_starts_per_minute", "state_bytes")
 _ZEROS = {bodies.JSON: "", bodies.BYTES: "0", bodies.MSGPACK: "00"}
 
 

@@ -105,6 +105,8 @@ def _held_back(session: Session) -> str | UnsetType:
     theme = session.theme
     if theme.paused:
         return "paused"
+    if theme.overflows:
+        return "state_bytes"
     if not is_group_free(session):
         return "group"
     if not theme.has_room:

@@ -5,7 +5,7 @@ added messages, groups and names of themes. Version 7 has the same tables, with 
 histories. Version 8 added values, links, and the times of messages. Version 9 added functions,
 workers and deletions, and version 10 the turns of groups. Version 11 has the same tables, for a
 state whose results count as less and can expire early. Version 12 added inboxes, and version 13 the
-starts of messages and superseded results.
+starts of messages and superseded results. Version 14 has the same tables, with a flag in `paused`.
 
 A file is upgraded only when the state needs it (see `version_of`). Until then, the previous release
 can still open it. The first release with version 6 had no table for groups: its files get one at
@@ -41,6 +41,8 @@ from ritornello_state.checkpoints.layout import (
     INBOXES_VERSION,
     KEYS,
     LINKS_VERSION,
+    OVERFLOW_VERSION,
+    OVERFLOWS,
     POLICY_COLUMNS,
     POLICY_LENGTHS,
     RESULTS_VERSION,
@@ -62,7 +64,8 @@ WORKERS_VERSION = 9
 TAKE_TURNS_VERSION = 10
 SMALL_RESULTS_VERSION = 11
 UNSEEN_VERSION = 12
-FORMAT_VERSION = 13
+SUPERSEDED_VERSION = 13
+FORMAT_VERSION = 14
 BY_LAYOUT = {
     FUNCTIONS_VERSION: MESSAGES_VERSION,
     DEFAULTS_VERSION: POLICIES_VERSION,
@@ -71,7 +74,8 @@ BY_LAYOUT = {
     TURNS_VERSION: TAKE_TURNS_VERSION,
     RESULTS_VERSION: SMALL_RESULTS_VERSION,
     INBOXES_VERSION: UNSEEN_VERSION,
-    STARTS_VERSION: FORMAT_VERSION,
+    STARTS_VERSION: SUPERSEDED_VERSION,
+    OVERFLOW_VERSION: FORMAT_VERSION,
 }
 APPLICATION_ID = 0x52746E6C  # "Rtnl", identifies the file's type to `file` and SQLite
 PAGE_BYTES = 16_384
@@ -291,6 +295,7 @@ SCHEMAS = {
     TAKE_TURNS_VERSION: {**_WITH_LINKS, **_OF_WORKERS, "turns": _TURNS},
     SMALL_RESULTS_VERSION: {**_WITH_LINKS, **_OF_WORKERS, "turns": _TURNS},
     UNSEEN_VERSION: _WITH_INBOXES,
+    SUPERSEDED_VERSION: {**_WITH_INBOXES, **_OF_STARTS},
     FORMAT_VERSION: {**_WITH_INBOXES, **_OF_STARTS},
 }
 
@@ -312,7 +317,8 @@ MIGRATIONS: dict[int, tuple[str, ...]] = {
     TAKE_TURNS_VERSION: (_TURNS,),
     SMALL_RESULTS_VERSION: (),
     UNSEEN_VERSION: (_INBOXES,),
-    FORMAT_VERSION: tuple(_OF_STARTS.values()),
+    SUPERSEDED_VERSION: tuple(_OF_STARTS.values()),
+    FORMAT_VERSION: (),
 }
 
 # In a table without rowids, a row with a longer chunk needs a page of its own.
@@ -439,9 +445,10 @@ def _theme_fields(row: Row) -> Row:
     settings = json.loads(policy)
     if tuple(settings) not in _POLICIES:
         raise ValueError(f"the policy of theme {theme_id} has missing or unknown settings")
-    if paused not in {0, 1}:
+    if paused not in {0, 1, OVERFLOWS, OVERFLOWS + 1}:
         raise ValueError(f"theme {theme_id} has an invalid value for `paused`")
-    return (theme_id, _tuples([*settings.values()]), bool(paused), served)
+    flags = paused if paused >= OVERFLOWS else bool(paused)
+    return (theme_id, _tuples([*settings.values()]), flags, served)
 
 
 def _receipt_row(fields: Row) -> Row:

@@ -3,6 +3,11 @@
 A holder often has to add data before it can end its session. If it had the same bound as producers,
 a full cluster would never drain. So from level 13 on, holders have headroom above that bound, and
 their transactions are judged by their net growth.
+
+No limit rejects a verdict, but its result or its idempotency key can be larger than its session.
+So from level 14 on, a theme *overflows* once a verdict has grown the state above the holders'
+bound. It then gets no deliveries until the state is within that bound again. Only the sessions that
+are active at that moment can add to the excess. Themes that free space are not affected.
 """
 
 from typing import Any, Final
@@ -10,7 +15,8 @@ from typing import Any, Final
 from ritornello_state import limits
 from ritornello_state import operations as op
 from ritornello_state.errors import LimitExceeded, Refused
-from ritornello_state.levels import HEADROOM_LEVEL
+from ritornello_state.levels import HEADROOM_LEVEL, OVERFLOW_LEVEL
+from ritornello_state.records import Theme
 from ritornello_state.tables import Tables
 
 # The second field of these operations is an epoch, a verdict with one, or the children of a run.
@@ -20,6 +26,7 @@ _OF_HOLDERS: Final = (
     *[kind.code for kind in op.OPERATIONS if "epoch" in op.field_names(kind)],
 )
 _VERDICTS: Final = tuple([code for code in _OF_HOLDERS if op.OPERATION_BY_CODE[code].ends])
+_WITHOUT_RESULT: Final = (op.Park.code, op.Remove.code, op.Store.code)
 # These operations add no data, and a backlog may need them in order to drain.
 _UNBLOCKING: Final = ((op.AcquireSession.code,), (op.Unpark.code,), (op.Resume.code,))
 
@@ -50,7 +57,7 @@ class Capacity:
         elif tables.change_tracker.undo is not None and _has_epoch(self.txn, _OF_HOLDERS):
             self.excess = failure
             self._excess_percent = percent
-        elif not has_headroom or size_bytes > self._holders_bound(limits.HOLDERS_PERCENT):
+        elif not has_headroom or size_bytes > self._admitted_bytes(limits.HOLDERS_PERCENT):
             raise Refused(failure)
 
     def check_receipt(self, growth_bytes: int, operation: tuple[Any, ...]) -> None:
@@ -78,7 +85,49 @@ class Capacity:
         # New sessions and messages must leave a part of the headroom to their own holders.
         adds_work = self._excess_percent <= limits.FOLLOW_UPS_PERCENT
         percent = limits.HOLDERS_WORK_PERCENT if adds_work else limits.HOLDERS_PERCENT
-        return size_bytes <= self._holders_bound(percent)
+        return size_bytes <= self._admitted_bytes(percent)
+
+    @property
+    def overflow_bytes(self) -> int:
+        """The size above which a theme overflows if its verdicts add data."""
+        return self._holders_bound(limits.HOLDERS_PERCENT)
+
+    def _is_above_bound(self) -> bool:
+        tables = self._tables
+        return tables.level >= OVERFLOW_LEVEL and tables.used_bytes > self.overflow_bytes
+
+    def has_too_many_receipts(self) -> bool:
+        """Whether one more idempotency key would take the state further above the bound."""
+        return self._tables.receipts_bytes > limits.EXEMPT_RECEIPTS_BYTES and self._is_above_bound()
+
+    def on_verdict(self, theme: Theme, before_bytes: int) -> None:
+        """Stop a theme's deliveries if its verdict has grown the state above the bound."""
+        size_bytes = self._tables.used_bytes
+        if size_bytes <= before_bytes or size_bytes <= self._tables.limits.state_bytes:
+            return
+        if not theme.overflows and self._is_above_bound():
+            self._tables.set_overflows(theme, overflows=True)
+
+    def check_delivery(self, theme: Theme) -> None:
+        """Raise `Refused` if a theme overflows, except in a transaction that parks or removes."""
+        tables = self._tables
+        if not theme.overflows:
+            return
+        if tables.change_tracker.undo is None or not _has_epoch(self.txn, _WITHOUT_RESULT):
+            raise Refused(LimitExceeded("state_bytes", tables.used_bytes, self.overflow_bytes))
+
+    def end_overflows(self) -> None:
+        """Resume all themes once the state is within the bound. Call this after each batch."""
+        tables = self._tables
+        if tables.overflowing and not self._is_above_bound():
+            for theme in list(tables.overflowing):
+                tables.set_overflows(theme, overflows=False)
+
+    def _admitted_bytes(self, percent: int) -> int:
+        """The holders' bound, or more if a theme has overflowed it. Other themes must drain."""
+        if self._tables.overflowing:
+            percent += limits.OVERFLOW_PERCENT
+        return self._holders_bound(percent)
 
     def _holders_bound(self, percent: int) -> int:
         """A share of `state_bytes`, plus growth for each open session, plus unlimited data.

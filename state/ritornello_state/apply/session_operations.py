@@ -15,11 +15,11 @@ from itertools import chain
 from operator import attrgetter
 from typing import Any, Final, Never
 
+from ritornello_state.apply import histories
 from ritornello_state.apply.capacity import Capacity
 from ritornello_state.apply.inboxes import Inboxes, Resend
 from ritornello_state.apply.interruptions import (
     MADE_PROGRESS,
-    PAUSES,
     is_interrupted,
     kept_due_ms,
     may_keep_place,
@@ -85,7 +85,6 @@ from ritornello_state.records import (
     SCHEDULE_KEY,
     Consumer,
     Deletion,
-    HistoryEntry,
     Parent,
     Removal,
     Session,
@@ -428,6 +427,7 @@ class SessionOperations:
         _, target, consumer_id, if_revision = operation
         session = self._find(target, None, _ACQUIRE_SESSION, if_revision)
         self._check_capacity(session.theme, session.group)
+        self.capacity.check_delivery(session.theme)
         consumer = None
         if consumer_id is not None:
             self._tables.check_consumer(consumer_id)
@@ -610,7 +610,7 @@ class SessionOperations:
         keeps_place = (
             tables.level >= INTERRUPTIONS_LEVEL
             and is_interrupted(session, cause, repeat_after_ms, tables.level)
-            and may_keep_place(session, tables.limits.history_entries)
+            and may_keep_place(session, histories.entries_max(tables))
         )
 
         policy = session.theme.policy
@@ -858,6 +858,7 @@ class SessionOperations:
             self._emit(_DONE, session)
             return self._end(session)
 
+        used_bytes = tables.used_bytes
         self._deactivate(session, _FINISH, DONE, Cause.REQUESTED, "")
         tables.open_count -= 1
         tables.histories_bytes -= session.history_bytes
@@ -881,6 +882,7 @@ class SessionOperations:
         session.theme.finished_bytes += tables.results_bytes(session.theme) - before_bytes
         if not keep_ms:
             tables.expire_key(session)
+        self.capacity.on_verdict(session.theme, used_bytes)
         return session.revision
 
     def send(self, operation: tuple[Any, ...]) -> Sent:
@@ -1456,36 +1458,9 @@ class SessionOperations:
             self._emit_stored(session)
 
     def _add_history(self, session: Session, cause: Cause, reason: str) -> None:
-        now_ms = self._tables.now_ms
-        history = session.history
-        if history and history[-1].cause == cause and history[-1].reason == reason:
-            last = history[-1]
-            merged = HistoryEntry(int(cause), reason, last.times + 1, last.first_ms, now_ms)
-            session.history = (*history[:-1], merged)
-            return
-
-        entries = [*history, HistoryEntry(int(cause), reason, 1, now_ms, now_ms)]
-        # The bound allows one entry per attempt until the session is parked. Above it, shutdowns
-        # are dropped first.
-        bound = max(self._tables.limits.history_entries, 2 * session.theme.policy.max_attempts)
-        while len(entries) > bound:
-            causes = [entry.cause for entry in entries[:-1]]  # always keep the last entry
-            if Cause.SHUTDOWN in causes:
-                del entries[causes.index(Cause.SHUTDOWN)]
-            elif self._tables.level >= LINKS_LEVEL and _begins_failures(entries):
-                # Merge two failures, and keep the pause before them. Without that pause, all
-                # earlier attempts would seem to have failed.
-                older = entries[1]
-                newer = entries[2]
-                times = older.times + newer.times
-                entries[1:3] = [
-                    HistoryEntry(newer.cause, newer.reason, times, older.first_ms, newer.last_ms)
-                ]
-            else:
-                del entries[0]
-
+        history = histories.with_entry(self._tables, session, cause, reason)
         before_bytes = session.history_bytes
-        session.history = tuple(entries)
+        session.history = history
         growth_bytes = session.history_bytes - before_bytes
         self._tables.resize(session, growth_bytes)
         self._tables.histories_bytes += growth_bytes
@@ -1517,10 +1492,3 @@ class SessionOperations:
         self._emit(_STORED, session)
         if session.phase is READY:
             self._emit(_READY, session)
-
-
-def _begins_failures(history: list[HistoryEntry]) -> bool:
-    """Whether the first entry is the only pause, and at least two others could be merged."""
-    return (
-        bool(history[3:]) and [entry for entry in history if entry.cause in PAUSES] == history[:1]
-    )

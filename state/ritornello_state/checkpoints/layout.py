@@ -17,6 +17,7 @@ from ritornello_state.levels import (
     INBOXES_LEVEL,
     LINKS_LEVEL,
     MARKERS_LEVEL,
+    OVERFLOW_LEVEL,
     RESULTS_LEVEL,
     SIGNED_LEVEL,
     TURNS_LEVEL,
@@ -36,6 +37,7 @@ TURNS_VERSION: Final = 9  # adds turns, `take_turns` and `keep_parked_ms`
 RESULTS_VERSION: Final = 10  # the same records, but results count as less
 INBOXES_VERSION: Final = 11  # adds inboxes
 STARTS_VERSION: Final = 12  # adds the starts of messages, and superseded results
+OVERFLOW_VERSION: Final = 13  # adds `OVERFLOWS`
 # The first level that writes each of the later versions.
 LEVEL_BY_VERSION: Final = {
     FUNCTIONS_VERSION: FUNCTIONS_LEVEL,
@@ -46,7 +48,11 @@ LEVEL_BY_VERSION: Final = {
     RESULTS_VERSION: RESULTS_LEVEL,
     INBOXES_VERSION: INBOXES_LEVEL,
     STARTS_VERSION: VERDICTS_LEVEL,
+    OVERFLOW_VERSION: OVERFLOW_LEVEL,
 }
+
+# A theme's field `paused` is a bool, or the sum of that bool and this flag.
+OVERFLOWS: Final = 2
 
 # The columns of a stored policy. Unused ones at the end are left out, so that older releases
 # write the same bytes.
@@ -224,7 +230,10 @@ def fields_of(record: records.Record) -> tuple[Any, ...]:
     match record:
         case records.Theme():
             policy = policy_fields(record.policy, record.started_us, record.defaults)
-            return (record.theme_id, policy, record.paused, record.served)
+            paused: object = record.paused  # compiled code would turn a bool into an int
+            if record.overflows:
+                paused = OVERFLOWS + record.paused
+            return (record.theme_id, policy, paused, record.served)
         case records.Answers():
             results = codec.encode_value(tuple(map(pack_result, record.results)))
             return (record.proposer, record.sequence, results, pack_result(record.failure))

@@ -18,7 +18,7 @@ from ritornello_state.checkpoints import layout
 from ritornello_state.containers.ordered_ints import OrderedInts
 from ritornello_state.errors import DamagedStateError, Failure
 from ritornello_state.indexes.links import ON_VALUE
-from ritornello_state.levels import FUNCTIONS_LEVEL, LIMITS_LEVEL
+from ritornello_state.levels import FUNCTIONS_LEVEL, LIMITS_LEVEL, OVERFLOW_LEVEL
 from ritornello_state.limits import (
     COUNTER_MAX,
     LIMIT_RANGES,
@@ -266,8 +266,11 @@ def _theme(tables: Tables, fields: tuple[Any, ...]) -> records.Theme:
         theme.started_us = checked_int(started_us, _STARTED_MAX_US)
         tables.throttle(theme)
 
-    require(type(paused) in (bool, int) and paused in {0, 1}, "paused is not a bool")
-    theme.paused = bool(paused)
+    flags = layout.OVERFLOWS if tables.level >= OVERFLOW_LEVEL else 0
+    require(type(paused) in (bool, int) and 0 <= paused <= flags + 1, "paused is not a bool")
+    theme.paused = bool(paused & 1)
+    theme.overflows = paused >= layout.OVERFLOWS
+    tables.index_overflow(theme)
     theme.served = checked_int(served, tables.turn)
     return theme
 

@@ -53,6 +53,7 @@ from ritornello_state.levels import (
     FUNCTIONS_LEVEL,
     INBOXES_LEVEL,
     LINKS_LEVEL,
+    OVERFLOW_LEVEL,
     RESULTS_LEVEL,
     VERDICTS_LEVEL,
 )
@@ -288,7 +289,8 @@ def test_the_variable_limit_of_old_sqlite_releases_is_respected(
         (DECLARATIONS_LEVEL, WORKERS_VERSION),
         (RESULTS_LEVEL, SMALL_RESULTS_VERSION),
         (INBOXES_LEVEL, 12),
-        (VERDICTS_LEVEL, FORMAT_VERSION),
+        (VERDICTS_LEVEL, 13),
+        (OVERFLOW_LEVEL, FORMAT_VERSION),
     ],
 )
 def test_a_list_of_members_raises_the_format_version(

@@ -22,6 +22,7 @@ from ritornello_cluster.storage.state_schema import (
     POLICIES_VERSION,
     SCHEMA,
     SMALL_RESULTS_VERSION,
+    SUPERSEDED_VERSION,
     TABLE_BY_KIND,
     TABLES,
     TAKE_TURNS_VERSION,
@@ -39,6 +40,7 @@ from ritornello_state.checkpoints.layout import (
     FUNCTIONS_VERSION,
     INBOXES_VERSION,
     LINKS_VERSION,
+    OVERFLOW_VERSION,
     RESULTS_VERSION,
     STARTS_VERSION,
     TURNS_VERSION,
@@ -51,6 +53,7 @@ from ritornello_state.levels import (
     FUNCTIONS_LEVEL,
     INBOXES_LEVEL,
     LINKS_LEVEL,
+    OVERFLOW_LEVEL,
     RESULTS_LEVEL,
     TURNS_LEVEL,
     VERDICTS_LEVEL,
@@ -110,7 +113,8 @@ def test_the_schema_of_each_version_is_stable(
             TAKE_TURNS_VERSION: TURNS_LEVEL,
             SMALL_RESULTS_VERSION: RESULTS_LEVEL,
             UNSEEN_VERSION: INBOXES_LEVEL,
-            FORMAT_VERSION: VERDICTS_LEVEL,
+            SUPERSEDED_VERSION: VERDICTS_LEVEL,
+            FORMAT_VERSION: OVERFLOW_LEVEL,
         }[version]
         machine.apply(1, encode_members(Members("a1", level, (listed,))))
     checkpoint(file, machine)
@@ -131,7 +135,7 @@ def test_a_new_layout_needs_a_new_format() -> None:
     # After a change of ritornello_state.checkpoints.layout, existing files must still be readable.
     assert (LAYOUT_VERSION, FUNCTIONS_VERSION, DEFAULTS_VERSION, LINKS_VERSION) == (4, 5, 6, 7)
     assert (DECLARATIONS_VERSION, TURNS_VERSION, RESULTS_VERSION, INBOXES_VERSION) == (8, 9, 10, 11)
-    assert (STARTS_VERSION, FORMAT_VERSION) == (12, 13)
+    assert (STARTS_VERSION, OVERFLOW_VERSION, FORMAT_VERSION) == (12, 13, 14)
 
 
 def test_columns_are_the_fields_of_the_records(file: StateFile, tmp_path: Path) -> None:

@@ -8,11 +8,11 @@ from typing import Any
 
 import pytest
 
-from ritornello_state import Cause, Failure, Phase
+from ritornello_state import Cause, Failure, Phase, load
 from ritornello_state import operations as op
 from ritornello_state.levels import LEVEL
 from ritornello_state.limits import DAY_MS, MIB, MINUTE_MS
-from tests.state.driver import Driver, level_entry, replay
+from tests.state.driver import Driver, everything, level_entry, replay
 
 WORK, OTHER = 7, 8
 each_release = pytest.mark.parametrize("level", sorted({12, 13, LEVEL}))
@@ -132,3 +132,106 @@ def test_a_verdict_is_deduplicated_in_a_state_far_above_its_limit(level: int) ->
         op.Idempotent(b"txn", DAY_MS, op.Txn((op.Store(second, 1, 0),))),
     ):
         assert driver.succeed(request) == driver.succeed(request)
+
+
+# The bound
+
+
+def overflow(concurrency: int = 10) -> Driver:
+    """A state of 16 MiB, in which 400 sessions would leave 191 MiB of results."""
+    driver = start(limit_bytes=16 * MIB)
+    queue(driver, WORK, 400)
+    queue(driver, OTHER, 5)
+    finish_all(driver, WORK, bytes(500_000), concurrency=concurrency)
+    return driver
+
+
+@pytest.mark.parametrize("concurrency", [1, 10, 64])
+def test_results_exceed_the_bound_only_by_the_active_sessions(concurrency: int) -> None:
+    driver = overflow(concurrency)
+    machine = driver.machine = load(everything(driver.machine))
+    assert 0 < machine.size_bytes - machine.overflow_bytes <= concurrency * 501_000
+    assert [theme.theme_id for theme in machine.overflowing()] == [WORK]
+    assert driver.succeed(op.Acquire((WORK,))) == ()
+
+    waiting = next(machine.ready_ids(WORK))
+    take = op.AcquireSession(waiting)
+    assert driver.do(take).limit == "state_bytes"
+    assert driver.do(op.Txn((take, op.Finish(waiting, 1, bytes(500_000), DAY_MS)))).position == 0
+
+
+@pytest.mark.parametrize(
+    "remedy",
+    [
+        op.SetLimits((("state_bytes", 32 * MIB),)),
+        op.Txn(tuple(op.Remove(session_id, None) for session_id in range(1, 11))),
+        op.Tick(DAY_MS),
+    ],
+    ids=["a higher limit", "removed results", "expired results"],
+)
+def test_capacity_resumes_the_deliveries(remedy: op.Operation) -> None:
+    driver = overflow()
+    assert WORK in driver.apply(remedy).awake
+    assert finish_all(driver, WORK, b"small") == 360
+
+
+def test_other_themes_can_save_progress_and_pass_work_on_during_an_overflow() -> None:
+    driver = overflow()
+    driver.succeed(op.Declare(b"worker", new=((9, "ship", 0, 0, b"{}"),)))
+    for session_id, epoch, _ in driver.succeed(op.Acquire((OTHER,), 5)):
+        driver.succeed(op.Append(session_id, epoch, bytes(100_000)))
+        driver.succeed(op.Txn((op.New(9, repeat_after_ms=0), op.Append(session_id, epoch, b"1"))))
+        driver.succeed(op.Remove(session_id, epoch))
+    assert driver.do(op.New(OTHER)).limit == "state_bytes"
+
+
+def test_a_pause_outlasts_an_overflow() -> None:
+    driver = overflow()
+    driver.succeed(op.Pause(WORK))
+    driver.machine = load(everything(driver.machine))
+    driver.tick(DAY_MS)
+    assert driver.succeed(op.Acquire((WORK,))) == ()
+    driver.succeed(op.Resume(WORK))
+    assert driver.succeed(op.Acquire((WORK,)))
+
+
+def test_failures_add_at_most_three_entries_to_each_session_above_the_limit() -> None:
+    driver = start()
+    sessions = len(queue(driver, WORK, 200))
+    for attempt in range(20):
+        failure = 0, Cause.FAILED, f"{attempt:256}"
+        acquired = driver.succeed(op.Acquire((WORK,), sessions))
+        driver.apply(*(op.Store(*held[:2], *failure) for held in acquired))
+        assert driver.machine.size_bytes <= 1.1 * MIB + 500
+    assert all(session.failures == 20 for session in driver.machine.sessions())
+
+
+def test_interruptions_cannot_block_a_queue_with_a_short_history() -> None:
+    driver = start(limit_bytes=64 * MIB)
+    queue(driver, OTHER, 30, bytes(100_000))
+    first, second = queue(driver, WORK, 2)
+    lower_the_limit(driver)
+    for number in range(7):
+        driver.advance(1)
+        [(session_id, epoch, _)] = driver.succeed(op.Acquire((WORK,)))
+        if session_id != first:
+            break
+        driver.succeed(op.Store(session_id, epoch, 0, Cause.SHUTDOWN, str(number)))
+    assert session_id == second
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("in_txn", [False, True])
+def test_idempotency_keys_of_verdicts_are_bounded(*, in_txn: bool) -> None:
+    driver = start()
+    queue(driver, WORK, 500)
+    keys = count()
+    for _ in range(60):
+        stores = [op.Store(*held[:2], 0) for held in driver.succeed(op.Acquire((WORK,), 500))]
+        verdicts = [op.Txn((store,)) if in_txn else store for store in stores]
+        requests = [op.Idempotent(b"%200d" % next(keys), DAY_MS, verdict) for verdict in verdicts]
+        assert not any(isinstance(result, Failure) for result in driver.results(*requests))
+    assert 16 * MIB < driver.machine.size_bytes < 18.1 * MIB
+
+    driver.tick(DAY_MS)
+    assert driver.succeed(op.Acquire((WORK,)))

@@ -152,6 +152,7 @@ RECORD_CHANGES: dict[type, dict[str, Callable[[Any], None]]] = {
     Theme: {
         **{f"policy.{one.name}": _set_policy(one.name) for one in fields(Policy)},
         "defaults": _set("defaults", Defaults((("max_active", 3),), ())),
+        "overflows": _set("overflows", value=True),
         "paused": _set("paused", value=True),
         "served": _set("served", 9),
         "theme_id": _set("theme_id", 9),
