@@ -24,3 +24,4 @@ HEADROOM_LEVEL: Final = 13  # a full cluster drains: see `capacity` and `superse
 TIES_LEVEL: Final = 13  # an interrupted session keeps its place despite a tie or a short lease
 READ_INDEX_LEVEL: Final = 13  # nodes confirm reads without a log entry
 OVERFLOW_LEVEL: Final = 14  # verdicts cannot grow the state without bound: see `capacity`
+HAND_BACKS_LEVEL: Final = 14  # a hand-back undoes a delivery: see `interruptions`

@@ -71,6 +71,8 @@ CANCELLED_BY: Final = b"cancelled by "
 CANCEL: Final = "ritornello.cancel"  # the name of the message that asks a run to undo its steps
 # The key of the session that runs a function at its scheduled times.
 SCHEDULE_KEY: Final = b"schedule"
+# A shutdown whose reason begins like this is a *hand-back*: see `interruptions`.
+UNSTARTED: Final = "handed back unstarted"
 
 # A session's *place* is its sort key in an index: an int with the session's id in its lowest bits.
 ID_BITS: Final = 64
@@ -441,7 +443,8 @@ class Session(Record):
         self.created_ms = now_ms
         self.updated_ms = now_ms
         self.place = now_ms << ID_BITS | session_id  # due time and id, for `Tables.due_index`
-        self.touched_ms = now_ms  # time of the last operation while active
+        # Time of the last operation while active. After a hand-back: the due time to restore.
+        self.touched_ms = now_ms
         self.history: tuple[HistoryEntry, ...] = ()
 
         # While active:

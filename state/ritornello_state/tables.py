@@ -38,7 +38,13 @@ from ritornello_state.indexes.packed_sessions import PackedSessions
 from ritornello_state.indexes.starts import Starts
 from ritornello_state.indexes.superseded import SupersededResults
 from ritornello_state.indexes.tombstones import ERASURE, Tombstones
-from ritornello_state.levels import LIMITS_LEVEL, LINKS_LEVEL, MARKERS_LEVEL, RESULTS_LEVEL
+from ritornello_state.levels import (
+    HAND_BACKS_LEVEL,
+    LIMITS_LEVEL,
+    LINKS_LEVEL,
+    MARKERS_LEVEL,
+    RESULTS_LEVEL,
+)
 from ritornello_state.limits import (
     CHUNK_OVERHEAD_BYTES,
     DELETION_BYTES,
@@ -49,6 +55,7 @@ from ritornello_state.limits import (
     Limits,
 )
 from ritornello_state.members import Members
+from ritornello_state.operations import Cause
 from ritornello_state.policy import DEFAULT_POLICY, NAMED_POLICY, POLICY_RANGES, Policy
 from ritornello_state.records import (
     HELD_MS,
@@ -57,6 +64,7 @@ from ritornello_state.records import (
     NEVER,
     PRIORITY_SHIFT,
     SCHEDULE_KEY,
+    UNSTARTED,
     Answers,
     Consumer,
     Declaration,
@@ -99,6 +107,7 @@ _TICK: Final = RULES[Act.TICK]
 _READY: Final = EventKind.READY
 _REMOVED: Final = EventKind.REMOVED
 _THEME_BITS: Final = 32
+_UNSTARTED_BYTES: Final = UNSTARTED.encode()
 _PART_SESSIONS: Final = 1024
 _ATTACHED: Final = (Value, Parent, SessionLink, Deletion, Turn, Inbox, Start, Superseded)
 _NO_VALUES: Final[Mapping[str, Value]] = {}
@@ -326,6 +335,16 @@ class Tables:
     def is_declared_call(self, theme_id: int, data: bytes) -> bool:
         """Whether a session with this first chunk would be a run of a declared function."""
         return theme_id in self.functions and b'"function"' in data
+
+    def is_hand_back(self, cause: int, reason: str) -> bool:
+        """Whether a holder that stores a session like this has not started it."""
+        is_unstarted = cause == Cause.SHUTDOWN and reason.startswith(UNSTARTED)
+        return is_unstarted and self.level >= HAND_BACKS_LEVEL
+
+    def is_handed_back(self, session: Session) -> bool:
+        """Whether the last entry of a session's history is a hand-back."""
+        history = session.history
+        return bool(history) and self.is_hand_back(history[-1].cause, history[-1].reason)
 
     def session_in(self, session_id: int, phases: Container[Phase] | None) -> Session | None:
         """Like `session`, but returns None quickly if the session's phase is not in `phases`."""
@@ -646,6 +665,8 @@ class Tables:
         # Only a STORED session can stay packed. In other phases, waking changes the record.
         if packed is None or packing.phase_of(packed) is not STORED:
             return None
+        if _UNSTARTED_BYTES in packed:  # probably handed back, which changes the due time
+            return None
 
         theme_id, key, priority, revision = packing.head_of(packed)
         theme = self.themes[theme_id]
@@ -673,6 +694,9 @@ class Tables:
             if source is WAITING:
                 # Its phase in checkpoints changes to STORED.
                 self.change_tracker.will_change(session)
+            elif self.is_handed_back(session):
+                self.change_tracker.will_change(session)
+                session.due_ms = min(session.due_ms, session.touched_ms)
             session.theme.counts[source] -= 1
             if session.theme.grouped.size:
                 self._leave_group(session)

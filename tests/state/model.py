@@ -130,6 +130,7 @@ from ritornello_state.transitions import Act, Phase
 MALFORMED = Malformed("")
 ASLEEP = (Phase.STORED, Phase.WAITING, Phase.DONE)
 PAUSES = (Cause.REQUESTED, Cause.PARKED, Cause.REPEATED, Cause.PAUSES_GROUP)
+UNSTARTED = "handed back unstarted"
 LAST_ID = 2**64  # larger than every session id
 
 IN_TXN = (
@@ -166,6 +167,7 @@ CASES = (
     *("resend by a run", "removed run", "holder without messages", "resend goes first"),
     *("eviction", "headroom", "transaction in a full state", "won tie"),
     *("overflow", "end of an overflow", "short history"),
+    *("hand-back", "return after a hand-back"),
 )
 
 ModelEvent = tuple[EventKind, int, int, bytes | None, int]
@@ -296,7 +298,8 @@ class ModelTheme:
     paused: bool = False
     overflows: bool = False
     served: int = 0
-    starts_ms: list[int] = field(default_factory=list)  # all starts since the theme got a pace
+    # All starts since the theme got a pace: time and cost in µs. A refund has no time.
+    starts: list[tuple[int | None, int]] = field(default_factory=list)
     defaults: dict[str, int] = field(default_factory=dict)
     manual: set[str] = field(default_factory=set)  # only while there are defaults
     turns: dict[str, tuple[int, int]] = field(default_factory=dict)  # time and number, by group
@@ -477,12 +480,21 @@ class Model:
             return due_ms
 
         head = min(peers, key=lambda other: (other.due_ms, other.session_id))
-        ends = [entry for entry in head.history[-1:] if entry.cause not in PAUSES]
+        ends = [entry for entry in self._lasting(head)[-1:] if entry.cause not in PAUSES]
         if any(head.due_ms <= entry.last_ms for entry in ends):
             return head.due_ms if head.due_ms - 1 <= due_ms <= head.due_ms + 1 else due_ms
         is_tie = 0 < due_ms == head.due_ms
         self.cases["won tie"] += is_tie
         return due_ms - is_tie
+
+    def _is_hand_back(self, cause: int, reason: str) -> bool:
+        return self.knows_overflow and cause == Cause.SHUTDOWN and reason.startswith(UNSTARTED)
+
+    def _is_handed_back(self, session: ModelSession) -> bool:
+        return any(self._is_hand_back(*entry[:2]) for entry in session.history[-1:])
+
+    def _lasting(self, session: ModelSession) -> list[HistoryEntry]:
+        return session.history[: len(session.history) - self._is_handed_back(session)]
 
     def offered(self, absent: ModelSession) -> list[ModelSession]:
         """The other sessions that a theme offers."""
@@ -559,10 +571,11 @@ class Model:
 
         Each earlier start sets an earliest time for the next one. The latest of these times counts.
         """
-        policy, starts_ms = theme.policy, theme.starts_ms
+        costs_us = [cost_us for _, cost_us in theme.starts]
         since = [
-            start_ms * 1000 + (len(starts_ms) - position) * policy.start_us - policy.burst_us
-            for position, start_ms in enumerate(starts_ms)
+            start_ms * 1000 + sum(costs_us[position:]) - theme.policy.burst_us
+            for position, (start_ms, _) in enumerate(theme.starts)
+            if start_ms is not None
         ]
         return ceil(max(since, default=0) / 1000)
 
@@ -1062,7 +1075,8 @@ class Model:
             raise Fail(MALFORMED)  # the model knows no records of runs
         self._check_growth(holder, operation.data)
         self._revise(holder)
-        holder.due_ms = min(holder.due_ms, self.now_ms)
+        now_ms = holder.touched_ms if self._is_handed_back(holder) else self.now_ms
+        holder.due_ms = min(holder.due_ms, now_ms)
         if operation.data:
             holder.chunks.append(operation.data)
             self._emit(EventKind.APPENDED, holder)
@@ -1543,8 +1557,18 @@ class Model:
                 parks, repeat_after_ms = True, 0
         if repeat_after_ms is None:
             repeat_after_ms = policy.delay_ms(session.session_id, failures)
+        is_hand_back = source is Phase.ACTIVE and self._is_hand_back(cause, reason)
+        if is_hand_back:
+            self._refund(session)
+            session.touched_ms = min(session.due_ms, self.now_ms)
+        elif source is not Phase.ACTIVE and self._is_handed_back(session):
+            is_hand_back = True
+            if repeat_after_ms:
+                session.history.pop()
         self._revise(session)
-        if keeps_place and not parks:
+        if is_hand_back and not repeat_after_ms:
+            session.due_ms = session.touched_ms
+        elif keeps_place and not parks:
             session.due_ms = self.kept_due_ms(session)
             self.cases["kept place"] += session.due_ms < self.now_ms
         else:
@@ -1560,6 +1584,15 @@ class Model:
         self._move(source, act, session)
         return Stored(session.session_id, session.revision, session.due_ms, parks)
 
+    def _refund(self, session: ModelSession) -> None:
+        self.cases["hand-back"] += 1
+        theme = self.state.themes[session.theme]
+        if theme.turns.get(session.group, (None,))[0] == session.updated_ms:
+            del theme.turns[session.group]
+        if theme.starts:
+            unpaid_us = theme.policy.start_us - (self.now_ms - session.updated_ms) * 1000
+            theme.starts.append((None, -max(unpaid_us, 0)))
+
     def _keeps_place(self, session: ModelSession, cause: int, pause_ms: int | None) -> bool:
         interruptions = [(Cause.SHUTDOWN, None), (Cause.SHUTDOWN, 0)]
         if self.failures(session) == 1:
@@ -1572,11 +1605,11 @@ class Model:
             return False
 
         returns = 0
-        for entry in session.history:
+        for entry in self._lasting(session):
             is_pause = entry.cause in PAUSES and entry.reason != "it has made progress"
             returns = 0 if is_pause else returns + entry.times
         entries = min(self.limits.history_entries, 3 if self._is_far_above_limit() else 1024)
-        allowed = 5 if len(session.history) < entries else 1
+        allowed = 5 if len(self._lasting(session)) < entries else 1
         self.cases["too many returns"] += returns >= allowed
         return returns < allowed
 
@@ -1671,7 +1704,7 @@ class Model:
                     if theme.policy.take_turns and session.group:
                         theme.turns[session.group] = self.now_ms, state.turn
                     if theme.policy.max_starts_per_minute:
-                        theme.starts_ms.append(self.now_ms)
+                        theme.starts.append((self.now_ms, theme.policy.start_us))
                     served = True
         return tuple(acquired)
 
@@ -1714,6 +1747,9 @@ class Model:
                 self._remove(session, Act.TICK)
                 continue
             session.phase = Phase.STORED
+            if self._is_handed_back(session):
+                self.cases["return after a hand-back"] += 1
+                session.due_ms = min(session.due_ms, session.touched_ms)
             self._emit(EventKind.READY, session)
             self._move(sources[session_id], Act.TICK, session)
         for parent_id, _, child_id in self.ended_links()[:page]:
@@ -1788,7 +1824,7 @@ class Model:
     def _set_policy(self, theme_id: int, policy: Policy) -> None:
         theme = self.state.themes[theme_id]
         if policy.max_starts_per_minute != theme.policy.max_starts_per_minute:
-            theme.starts_ms = []
+            theme.starts = []
         theme.policy = policy
         self.state.events.append((EventKind.POLICY_CHANGED, 0, theme_id, None, 0))
 
@@ -1945,6 +1981,9 @@ class Model:
         return self.knows_overflow and self.size_bytes > self.limits.state_bytes * 110 // 100
 
     def _add_history(self, session: ModelSession, cause: Cause, reason: str) -> None:
+        is_far_above_limit = self._is_far_above_limit()
+        if session.history and session.history[-1][:2] != (cause, reason):
+            session.history = self._lasting(session)
         last = session.history[-1] if session.history else None
         if last is not None and (last.cause, last.reason) == (cause, reason):
             again = last._replace(times=last.times + 1, last_ms=self.now_ms)
@@ -1954,7 +1993,7 @@ class Model:
         bound = max(self.limits.history_entries, 2 * max_attempts)
         pauses: tuple[Cause, ...] = PAUSES
         merged_after: tuple[list[int], ...] = ([0],)
-        if bound > 3 and self._is_far_above_limit():
+        if bound > 3 and is_far_above_limit:
             self.cases["short history"] += len(session.history) >= 3
             bound, pauses, merged_after = 3, PAUSES[1:], ([0], [])
         session.history.append(HistoryEntry(cause, reason, 1, self.now_ms, self.now_ms))

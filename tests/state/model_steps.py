@@ -71,6 +71,7 @@ from tests.state.model import (
     IN_TXN,
     MALFORMED,
     OF_LEVEL_7,
+    UNSTARTED,
     Asked,
     ModelSession,
     Raw,
@@ -396,7 +397,9 @@ class Writer:
             cause = self.mostly(Cause.SHUTDOWN, 30, Cause.FAILED)
             if self.chance(20):
                 operations.append(ResetFailures(session.session_id, epoch))
-            operations.append(Store(session.session_id, epoch, 0, cause, self._reason()))
+            reason = self._reason()
+            after_ms = self.random.choice((0, 1, 300)) if reason.startswith(UNSTARTED) else 0
+            operations.append(Store(session.session_id, epoch, after_ms, cause, reason))
             operations.append(AcquireSession(session.session_id))
         return self._send(operations[:-1])
 
@@ -833,6 +836,8 @@ class Writer:
         return self.mostly(usual, 1, Cause.PARKED, 9, -1)
 
     def _reason(self) -> str:
+        if self.model.knows_verdicts and self.chance(35):
+            return UNSTARTED + self.random.choice(("", ": why"))
         return self.mostly(self.random.choice(("", "x", "yy")), 1, "r" * 257)
 
 

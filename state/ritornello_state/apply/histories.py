@@ -6,7 +6,7 @@ above its limit allows only a few entries. The number of consecutive failures st
 
 from typing import Final
 
-from ritornello_state.apply.interruptions import PAUSES
+from ritornello_state.apply.interruptions import PAUSES, lasting_history
 from ritornello_state.levels import LINKS_LEVEL, OVERFLOW_LEVEL
 from ritornello_state.limits import HOLDERS_PERCENT, SHORT_HISTORY_ENTRIES
 from ritornello_state.operations import Cause
@@ -37,6 +37,8 @@ def with_entry(
     """The session's history after one more end of an attempt."""
     now_ms = tables.now_ms
     history = session.history
+    if session.last_reason != reason or cause is not Cause.SHUTDOWN:
+        history = lasting_history(tables, session)
     if history and history[-1].cause == cause and history[-1].reason == reason:
         last = history[-1]
         merged = HistoryEntry(int(cause), reason, last.times + 1, last.first_ms, now_ms)

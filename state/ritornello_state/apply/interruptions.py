@@ -1,6 +1,17 @@
 """Lets an interrupted session keep its place in the queue, from level 12 on.
 
 Otherwise, each deployment would send the oldest sessions behind all that are waiting.
+
+From level 14 on, a holder that has not started a session can *hand it back*, with the cause
+`SHUTDOWN` and a reason that begins with `UNSTARTED`. That undoes the delivery:
+
+* It counts neither as an attempt nor against `RETURNS_MAX`.
+* The session gets its exact due time back, also after a delay.
+* The theme's rate limit gets its start back, and the session's group its turn.
+* The entry in the history lasts only until the next one.
+
+Epoch and revision still rise, for fencing. The marker is a reason and not a cause, so that older
+nodes and clients see the shutdown that they know.
 """
 
 from typing import Final
@@ -9,7 +20,7 @@ from ritornello_state.levels import TIES_LEVEL
 from ritornello_state.limits import RETURNS_MAX
 from ritornello_state.operations import Cause
 from ritornello_state.policy import DEFAULT_POLICY
-from ritornello_state.records import ID_MASK, PRIORITY_SHIFT, Session
+from ritornello_state.records import ID_MASK, PRIORITY_SHIFT, HistoryEntry, Session
 from ritornello_state.tables import Tables
 
 # These causes mean that the holder has completed its turn, so they are not failures.
@@ -32,17 +43,22 @@ def is_interrupted(session: Session, cause: Cause, repeat_after_ms: int | None, 
     return False
 
 
-def may_keep_place(session: Session, history_entries: int) -> bool:
+def lasting_history(tables: Tables, session: Session) -> tuple[HistoryEntry, ...]:
+    """A session's history without the entry of a hand-back."""
+    return session.history[:-1] if tables.is_handed_back(session) else session.history
+
+
+def may_keep_place(history: tuple[HistoryEntry, ...], history_entries: int) -> bool:
     """Whether a session has returned to its queue so rarely that it cannot block the queue."""
     returns = 0
-    for entry in reversed(session.history):
+    for entry in reversed(history):
         # Progress does not reset the count, because a holder can report it before each return.
         if entry.cause in PAUSES and entry.reason != MADE_PROGRESS:
             break
         returns += entry.times
 
     # A full history drops entries, so there may have been more returns.
-    if len(session.history) >= history_entries:
+    if len(history) >= history_entries:
         return returns == 0
     return returns < RETURNS_MAX
 
@@ -67,15 +83,35 @@ def kept_due_ms(tables: Tables, session: Session, last_due_ms: int) -> int:
 
     # Ids decide between equal due times, so 1 ms less wins a tie with the head of the queue.
     # Sessions that return together share that time, and so keep the order of their ids.
-    if _has_returned(head):
+    if _has_returned(tables, head):
         return head.due_ms if abs(due_ms - head.due_ms) == 1 else due_ms
     return max(due_ms - 1, 0) if due_ms == head.due_ms else due_ms
 
 
-def _has_returned(ready: Session) -> bool:
+def _has_returned(tables: Tables, ready: Session) -> bool:
     """Whether a ready session's last attempt ended early, and it was due again immediately."""
-    if not ready.history:
+    history = lasting_history(tables, ready)
+    if not history:
         return False
-    last = ready.history[-1]
+    last = history[-1]
     # The times are equal if it has returned to an empty queue.
     return last.cause not in PAUSES and ready.due_ms <= last.last_ms
+
+
+def refund_delivery(tables: Tables, session: Session) -> None:
+    """Give a theme and a group back what the delivery of an unstarted, active session took."""
+    theme = session.theme
+    delivered_ms = session.updated_ms
+
+    # A later turn belongs to another delivery. Without a turn, the group comes first again.
+    turn = theme.groups.turns.get(session.group)
+    if turn is not None and turn.at_ms == delivered_ms:
+        tables.discard(turn)
+
+    # The time since the delivery has already paid back a part. More would exceed the rate limit.
+    if theme.started_us:
+        unpaid_us = theme.policy.start_us - (tables.now_ms - delivered_ms) * 1000
+        tables.change_tracker.will_change(theme)
+        theme.started_us = max(theme.started_us - max(unpaid_us, 0), 0)
+        tables.throttle(theme)
+        tables.awake.add(theme)

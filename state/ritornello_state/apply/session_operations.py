@@ -22,7 +22,9 @@ from ritornello_state.apply.interruptions import (
     MADE_PROGRESS,
     is_interrupted,
     kept_due_ms,
+    lasting_history,
     may_keep_place,
+    refund_delivery,
 )
 from ritornello_state.ended import End, Ended
 from ritornello_state.errors import (
@@ -85,6 +87,7 @@ from ritornello_state.records import (
     SCHEDULE_KEY,
     Consumer,
     Deletion,
+    HistoryEntry,
     Parent,
     Removal,
     Session,
@@ -341,6 +344,8 @@ class SessionOperations:
             self._tables.add_chunk(existing, data)
         # A session that is already due keeps its place in the queue.
         existing.due_ms = min(existing.due_ms, self._tables.now_ms)
+        if self._tables.is_handed_back(existing):
+            existing.due_ms = min(existing.due_ms, existing.touched_ms)
         self._tables.enter(existing)
         _NEW.check(source, existing.phase)
 
@@ -606,11 +611,14 @@ class SessionOperations:
     ) -> Stored:
         """Take a session from its holder, and store it, or park it after too many failures."""
         tables = self._tables
+        if tables.is_hand_back(cause, reason):
+            return self._hand_back(session, repeat_after_ms or 0, reason)
+
         last_due_ms = session.due_ms
         keeps_place = (
             tables.level >= INTERRUPTIONS_LEVEL
             and is_interrupted(session, cause, repeat_after_ms, tables.level)
-            and may_keep_place(session, histories.entries_max(tables))
+            and may_keep_place(lasting_history(tables, session), histories.entries_max(tables))
         )
 
         policy = session.theme.policy
@@ -639,6 +647,19 @@ class SessionOperations:
             session.due_ms = tables.now_ms + repeat_after_ms
         self._settle(session, rule)
         return Stored(session.session_id, session.revision, session.due_ms, parks)
+
+    def _hand_back(self, session: Session, after_ms: int, reason: str) -> Stored:
+        """Undo the delivery of a session that its holder has not started."""
+        tables = self._tables
+        due_ms = min(session.due_ms, tables.now_ms)  # AcquireSession can take a session early
+        refund_delivery(tables, session)
+
+        self._deactivate(session, _STORE, STORED, Cause.SHUTDOWN, reason)
+        session.attempts -= 1
+        session.touched_ms = due_ms
+        session.due_ms = tables.now_ms + after_ms if after_ms else due_ms
+        self._settle(session, _STORE)
+        return Stored(session.session_id, session.revision, session.due_ms, parked=False)
 
     def park(self, operation: tuple[Any, ...]) -> int:
         _, target, epoch, reason, if_revision = operation
@@ -1401,6 +1422,11 @@ class SessionOperations:
         self._tables.leave(session)
         session.phase = phase
         session.due_ms = self._tables.now_ms + after_ms
+        if self._tables.is_handed_back(session):
+            if after_ms:  # it is postponed, so it must not return to its place
+                self._set_history(session, session.history[:-1])
+            else:
+                session.due_ms = session.touched_ms
         self._tables.enter(session)
         rule.check(source, session.phase)
         self._emit_stored(session)
@@ -1458,7 +1484,9 @@ class SessionOperations:
             self._emit_stored(session)
 
     def _add_history(self, session: Session, cause: Cause, reason: str) -> None:
-        history = histories.with_entry(self._tables, session, cause, reason)
+        self._set_history(session, histories.with_entry(self._tables, session, cause, reason))
+
+    def _set_history(self, session: Session, history: tuple[HistoryEntry, ...]) -> None:
         before_bytes = session.history_bytes
         session.history = history
         growth_bytes = session.history_bytes - before_bytes
