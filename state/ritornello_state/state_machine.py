@@ -33,7 +33,7 @@ from ritornello_state.errors import (
     TxnAborted,
     UnknownOperation,
 )
-from ritornello_state.events import Event, EventKind, Move, RawEvent
+from ritornello_state.events import Event, Move, RawEvent
 from ritornello_state.indexes.tombstones import ERASURE, Deleted
 from ritornello_state.levels import (
     DECLARATIONS_LEVEL,
@@ -76,7 +76,6 @@ from ritornello_state.tables import Tables
 from ritornello_state.transitions import Phase
 
 _FLAGS: Final = frozenset((0, 1))
-_VERDICT_EVENTS: Final = (EventKind.STORED, EventKind.PARKED, EventKind.DONE, EventKind.REMOVED)
 _BEHIND: Final = (op.Behind.code,)
 
 Handler = Callable[[tuple[Any, ...]], Result]
@@ -496,12 +495,9 @@ class StateMachine:
         if until_used and type(answer) is Created and answer.epoch:
             unused_id = answer.session_id
         tables.keep_receipt(Receipt(key, fingerprint, expires_ms, answer, unused_id))
-
-        # A transaction with a verdict needs its key, because a retry could not tell its outcome.
         if capacity.has_too_many_receipts():
-            for kind, _, theme_id, _, _ in self._executor.events[event_count:]:
-                if kind in _VERDICT_EVENTS:
-                    capacity.on_verdict(tables.themes[theme_id], before_bytes)
+            # A transaction keeps its key anyway, or a retry could not tell its outcome.
+            capacity.on_verdicts(self._executor.events[event_count:], before_bytes)
         return answer
 
     def _apply_signed(self, operation: tuple[Any, ...]) -> Result:

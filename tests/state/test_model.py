@@ -61,6 +61,10 @@ def test_runs_reach_every_operation_failure_and_transition() -> None:
         *[RaiseLevel()] * 9,
         [SetLimits((("state_bytes", 2**20),)), New(2, b"k"), Finish(4, 1, bytes(600_000), 9)],
         [Send((2, b"k"), "said", start=b""), Acquire((2,)), Append(5, 2, bytes(2**20))],
+        RaiseLevel(),
+        [SetLimits((("state_bytes", 2**22),)), New(3, data=bytes(2**20))],
+        [SetLimits((("state_bytes", 2**20),))],
+        *[[Store(6, epoch, 0, reason=str(epoch)), Acquire((3,))] for epoch in range(1, 6)],
     )
     for step in rare_transitions:
         run.do(step)

@@ -15,6 +15,7 @@ from typing import Any, Final
 from ritornello_state import limits
 from ritornello_state import operations as op
 from ritornello_state.errors import LimitExceeded, Refused
+from ritornello_state.events import EventKind, RawEvent
 from ritornello_state.levels import HEADROOM_LEVEL, OVERFLOW_LEVEL
 from ritornello_state.records import Theme
 from ritornello_state.tables import Tables
@@ -26,6 +27,7 @@ _OF_HOLDERS: Final = (
     *[kind.code for kind in op.OPERATIONS if "epoch" in op.field_names(kind)],
 )
 _VERDICTS: Final = tuple([code for code in _OF_HOLDERS if op.OPERATION_BY_CODE[code].ends])
+_VERDICT_EVENTS: Final = (EventKind.STORED, EventKind.PARKED, EventKind.DONE, EventKind.REMOVED)
 _WITHOUT_RESULT: Final = (op.Park.code, op.Remove.code, op.Store.code)
 # These operations add no data, and a backlog may need them in order to drain.
 _UNBLOCKING: Final = ((op.AcquireSession.code,), (op.Unpark.code,), (op.Resume.code,))
@@ -107,6 +109,12 @@ class Capacity:
             return
         if not theme.overflows and self._is_above_bound():
             self._tables.set_overflows(theme, overflows=True)
+
+    def on_verdicts(self, events: list[RawEvent], before_bytes: int) -> None:
+        """Call `on_verdict` for the theme of each verdict among a transaction's events."""
+        for kind, _, theme_id, _, _ in events:
+            if kind in _VERDICT_EVENTS:
+                self.on_verdict(self._tables.themes[theme_id], before_bytes)
 
     def check_delivery(self, theme: Theme) -> None:
         """Raise `Refused` if a theme overflows, except in a transaction that parks or removes."""
