@@ -70,8 +70,8 @@ class Inboxes:
         self.losses: list[Loss] = []  # collected during one batch
         self.removed_runs: list[RemovedRun] = []  # collected during one batch
 
-    def expect_message(self, session: Session, start: bytes | None) -> None:
-        """Call this before a client's message is added to a session.
+    def expect_message(self, session: Session, start: bytes | None, count: int = 1) -> None:
+        """Call this before a client's message is added to a session, or `count` with one `start`.
 
         Pass no `start` for the message that has begun the session, or it could do so for ever.
         """
@@ -88,11 +88,11 @@ class Inboxes:
         if start is not None and self.keeps_start(session):
             number = tables.next_message(session_id)
             if tables.level >= VERDICTS_LEVEL:
-                self._add_start(session_id, number, start)
+                self._add_start(session_id, number, count, start)
             elif inbox is not None:
                 self._put(Inbox(session_id, inbox.first_unseen, number, start))
 
-    def _add_start(self, session_id: int, number: int, data: bytes) -> None:
+    def _add_start(self, session_id: int, number: int, count: int, data: bytes) -> None:
         tables = self._tables
         first_number = number
         starts = tables.starts.get(session_id)
@@ -101,7 +101,7 @@ class Inboxes:
             if last.last_number == number - 1 and last.data == data:
                 first_number = last.first_number
                 tables.discard(last)
-        tables.add(Start(session_id, first_number, number, data))
+        tables.add(Start(session_id, first_number, number + count - 1, data))
 
         # Starts must not multiply the size of a long conversation, or refuse its messages. Old ones
         # go, as their messages were most likely received. A plain session needs the first one.

@@ -11,7 +11,7 @@ types inside lists (`operations.shapes`). Empty data does not add a chunk.
 
 import re
 from heapq import nsmallest
-from itertools import chain
+from itertools import chain, groupby
 from operator import attrgetter
 from typing import Any, Final, Never
 
@@ -982,9 +982,13 @@ class SessionOperations:
         self.inboxes.resends.clear()
 
     def _resend(self, resend: Resend, session: Session) -> None:
-        for message, start in zip(resend.messages, resend.starts, strict=True):
-            self.inboxes.expect_message(session, start)
-            self._deliver(session, message.name, message.data)
+        first = 0
+        for start, equal_starts in groupby(resend.starts):
+            count = len(list(equal_starts))
+            self.inboxes.expect_message(session, start, count)
+            for message in resend.messages[first : first + count]:
+                self._deliver(session, message.name, message.data)
+            first += count
 
     def _start_session(self, resend: Resend) -> Session:
         """Create the session that a Send with `start` would create, but check no limit."""
