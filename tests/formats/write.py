@@ -49,9 +49,11 @@ from ritornello_state.operations import (
     WithoutMessages,
 )
 from ritornello_state.policy import POLICY_RANGES
+from ritornello_state.records import UNSTARTED
 from tests.api.commands.disks import HOUR_MS, LONG_DATA, alone, die
 
 CHATS = 12  # the theme of the sessions with inboxes
+SUSPECTS = 13  # the theme of the session that is handed back
 _DECLARATION = b'{"parameters":[],"attempts":3,"keep_ms":600000}'
 
 
@@ -141,6 +143,7 @@ async def live(directory: Path) -> None:
         served: Any = await node.submit(Acquire((11,)))
         await node.submit(Park(served[0].session_id, served[0].epoch, "expires"))
         await _converse(node)
+        await _hand_back(node)
         index = node.machine.applied_index
         while node.status().checkpoint_index < index:  # noqa: ASYNC110 - there is no event
             await asyncio.sleep(0.01)
@@ -168,6 +171,14 @@ async def _converse(node: Node) -> None:
     await node.submit(Send((CHATS, b"renewed"), "said", b"late", start=b"next"))
     await node.submit(Finish(renewed.session_id, renewed.epoch, b"result", 87_600 * HOUR_MS))
     await node.submit(WithoutMessages(AcquireSession((CHATS, b"renewed"))))
+
+
+async def _hand_back(node: Node) -> None:
+    """Leave a session that must return ahead of a later one."""
+    for key in (b"handed back", b"later"):
+        await node.submit(New(SUSPECTS, key, repeat_after_ms=0))
+    held: Any = await node.submit(Acquire((SUSPECTS,)))
+    await node.submit(Store(*held[0][:2], HOUR_MS, Cause.SHUTDOWN, UNSTARTED))
 
 
 def _anonymous(member: tarfile.TarInfo) -> tarfile.TarInfo:
