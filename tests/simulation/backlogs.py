@@ -1,7 +1,7 @@
 """Producers fill a small state until they are refused. Then the backlog must drain.
 
 Each kind of handler has to add data before it can end its session. Results are checked too: only
-those that have lost their key may be evicted.
+those that have lost their key may be evicted, and they never take the state far above its limit.
 """
 
 from dataclasses import dataclass
@@ -25,6 +25,8 @@ HANDLERS = ("conversation", "pipeline", "replies", "steps", "sleeps")
 POLICY = (("lease_ms", 1_000), ("repeat_ms", 500), ("backoff", Backoff.FIXED), ("max_attempts", 0))
 STALL_S = 15.0  # the longest time that a backlog may stand still in a healthy cluster
 RESULT_BYTES = 30_000
+LARGE_RESULT_BYTES = 300_000  # of the handler "results", which keeps them for `KEEP_MS`
+KEEP_MS = 2_000
 BUSY_KEY = b"busy"
 
 
@@ -35,6 +37,7 @@ class Workload:
     handler: str
     message_bytes: int = 8_000
     keys: int = 10_000
+    slots: int = 16  # sessions in one Acquire
     has_function: bool = False  # a declared function changes the bounds
     has_outage: bool = False  # whether the first attempt of each session fails
     renewals: int = 0  # how many kept results a busy key leaves before the backlog begins
@@ -51,6 +54,8 @@ class Backlog(Caller):
         self.evicted = 0
         self._open: set[int] = set()
         self._progress_s = 0.0
+        self._bound_bytes = 0
+        self._was_within_bound = False
         self._index = 0
         self._newest: dict[bytes, int] = {}  # the session of each key of `RESULTS`
         play(self.main())
@@ -67,6 +72,8 @@ class Backlog(Caller):
         self.evicted += len(applied.evicted)
         if machine.evictable_bytes and machine.size_bytes + machine.evictable_bytes > MIB:
             raise ViolationError("results without a key take the state above its limit")
+        if self.is_full:
+            self._check_bound(machine, applied)
 
         for kind, session_id, theme, key, _ in applied.raw_events:
             if theme == RESULTS and kind is EventKind.CREATED:
@@ -81,6 +88,21 @@ class Backlog(Caller):
             elif theme in {JOBS, REPLIES} and kind is EventKind.REMOVED:
                 self._open.remove(session_id)
                 self._progress_s = self.cluster.world.now_s
+
+    def _check_bound(self, machine: StateMachine, applied: Applied) -> None:
+        """Only sessions that were delivered while the state was within its bound may exceed it."""
+        result_bytes = LARGE_RESULT_BYTES + 1_000
+        if self._was_within_bound:
+            kinds = [event[0] for event in applied.raw_events]
+            self._bound_bytes += kinds.count(EventKind.ACQUIRED) * result_bytes
+        if machine.size_bytes > self._bound_bytes > 0:
+            raise ViolationError(f"results take the state to {machine.size_bytes} bytes")
+
+        self._was_within_bound = machine.size_bytes <= machine.overflow_bytes
+        if self._was_within_bound:
+            theme = machine.theme(JOBS)
+            active = 0 if theme is None else theme.counts[Phase.ACTIVE]
+            self._bound_bytes = machine.overflow_bytes + active * result_bytes
 
     async def main(self) -> None:
         await self.pause(1)
@@ -131,7 +153,7 @@ class Backlog(Caller):
 
     async def acquire(self) -> None:
         node = self.node()
-        answer = await self.answer(node, ask.Acquire((JOBS, REPLIES), 16))
+        answer = await self.answer(node, ask.Acquire((JOBS, REPLIES), self.workload.slots))
         for acquired in () if isinstance(answer, Failure) else answer:
             machine = node.replica.machine
             session = machine.session(acquired.session_id)
@@ -166,6 +188,8 @@ class Backlog(Caller):
                 counts = range(int(chunks[0]) + 1, handled + 1)
                 saves = [ask.Replace(*turn, b"%d" % answered) for answered in counts]
                 return [*(ask.Txn((reply, save)) for save in saves), remove]
+            case "results":
+                return [ask.Handled(handled, ask.Finish(*turn, bytes(LARGE_RESULT_BYTES), KEEP_MS))]
             case "sleeps":  # all sessions grow before the first one ends
                 verdict = remove if chunks[1:] else ask.Store(*turn, 7_000)
                 return [ask.Append(*turn, bytes(400)), verdict]

@@ -235,6 +235,8 @@ def _plan_with_reader(seed: int) -> Plan:
 
 def _workload_of(seed: int) -> Workload:
     random = World(seed).random
+    if seed // 64 % 4 == 3:
+        return Workload("results", message_bytes=60_000, slots=random.choice((1, 2, 16)))
     return Workload(
         random.choice(HANDLERS),
         message_bytes=random.choice((1_000, 8_000, 30_000)),

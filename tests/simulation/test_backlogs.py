@@ -4,17 +4,30 @@ from dataclasses import replace
 
 import pytest
 
-from ritornello_state.levels import HEADROOM_LEVEL
+from ritornello_state.levels import HEADROOM_LEVEL, OVERFLOW_LEVEL
 from tests.simulation.backlogs import HANDLERS, Workload
 from tests.simulation.checks import ViolationError
 from tests.simulation.cluster import plan_with_backlog, simulate
 
 BUSY_KEY = Workload("pipeline", keys=3, renewals=50)
+LARGE_RESULTS = Workload("results", message_bytes=60_000, slots=2)
 
 
 @pytest.mark.parametrize("handler", HANDLERS)
 def test_a_full_cluster_drains(handler: str) -> None:
     assert simulate(1, plan_with_backlog(Workload(handler, message_bytes=30_000))).drained > 30
+
+
+def test_results_exceed_the_bound_only_by_the_active_sessions() -> None:
+    assert simulate(1, plan_with_backlog(LARGE_RESULTS)).drained > 15
+
+
+@pytest.mark.slow
+def test_at_level_13_results_have_no_bound() -> None:
+    plan = plan_with_backlog(LARGE_RESULTS)
+    settings = replace(plan.settings, level=OVERFLOW_LEVEL - 1)
+    with pytest.raises(ViolationError, match="results take the state to"):
+        simulate(1, replace(plan, settings=settings))
 
 
 @pytest.mark.slow
