@@ -73,7 +73,7 @@ class SessionView(Struct, frozen=True, kw_only=True):
     group: str = ""  # empty if none
     value: bytes | None = None  # a published value, if the request named it. Not for users
     worker: str = ""  # in reads and lists, the name of the app's worker that holds the session
-    held_back: str = ""  # if ready: paused, group, max_active, max_starts_per_minute, or empty
+    held_back: str = ""  # if ready: paused, state_bytes, group, max_active or max_starts_per_minute
     starts: tuple[bytes, ...] = ()  # data that messages may begin a new session with. Not for users
 
     @property

@@ -90,7 +90,7 @@ class RunView(Struct, frozen=True, kw_only=True):
     messages: tuple[SessionMessage, ...] = ()  # not received yet
     warnings: tuple[str, ...] = ()  # about variables whose values differ in a replay
     cancelled_by: str = ""  # the name of a token or person
-    held_back: str = ""  # if ready: paused, group, max_active, max_starts_per_minute, or empty
+    held_back: str = ""  # if ready: paused, state_bytes, group, max_active or max_starts_per_minute
 
 
 def _fields_of(answer: Run | Step, view: type[Struct]) -> dict[str, Any]:

@@ -250,6 +250,8 @@ def why_held_back(held_back: str, owner: str) -> str:
         return WAITS_FOR_GROUP
     if held_back == "paused":
         return f"its {owner} is paused"
+    if held_back == "state_bytes":
+        return f"the cluster is full, and its {owner} adds data"
     return f"its {owner} has reached {one_line(held_back)}"
 
 
