@@ -91,9 +91,7 @@ class FrontEnd:
         self.activity = Activity(
             gateway, self.metrics.functions, self.metrics.http, self.websockets
         )
-        self.warnings = WarningList(
-            gateway, self.node_id, self.metrics.files, self.activity.failures
-        )
+        self.warnings = WarningList(gateway, self.node_id, self.metrics.files, self.activity)
         self.dropped_messages = DroppedMessages(gateway, self.warnings.is_celery_queue)
         self.evictions = Evictions(gateway)
         gateway.work_watchers.extend((self.dropped_messages, self.evictions))

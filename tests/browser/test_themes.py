@@ -5,9 +5,11 @@ from typing import TYPE_CHECKING
 
 import pytest
 
-from tests.api.http.client import Client
+from tests.api.http.client import Client, client
+from tests.api.in_memory import in_memory
 from tests.api.servers import Running
 from tests.browser.expecting import expect
+from tests.waiting import until
 
 if TYPE_CHECKING:
     from playwright.async_api import Page, Route
@@ -47,3 +49,23 @@ async def test_themes_show_a_missing_worker_and_the_limit_of_failures(
     await expect(page.get_by_text(reason)).to_be_visible(timeout=20_000)
     await expect(page.get_by_role("cell", name="leader")).to_be_visible()
     assert await page.evaluate(CUT_OFF) == 0
+
+
+async def test_a_stall_leads_to_the_session_that_others_wait_for(page: "Page") -> None:
+    async with in_memory() as node, client(node) as http:
+        await until(lambda: node.front.activity.is_counting)
+        await http.patch("/v1/themes/ship/policy", json={"in_order": 1, "lease_ms": 3_600_000})
+        for number in range(20):
+            await http.post(f"/v1/themes/ship/sessions?repeat_after=0&group=ada&key=order-{number}")
+        await http.post("/v1/acquire?themes=ship", headers={"Ritornello-Consumer": "packer-1"})
+        await node.front.activity.stalls.check()
+        await node.advance(16 * 60)
+
+        warning = page.get_by_role("listitem").filter(
+            has_text="Work of ship has stalled for 16 min"
+        )
+        for view in ("", "themes/ship"):
+            await page.goto(f"{node.url}/#/{view}")
+            await expect(warning).to_contain_text("makes no progress at the consumer packer-1")
+        await warning.get_by_role("link", name="See why").click()
+        await expect(page.get_by_role("heading", name="order-0")).to_be_visible()

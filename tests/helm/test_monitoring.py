@@ -13,6 +13,8 @@ from tests.helm.rendering import RELEASE, only, read_texts, render
 PODS = [f"{RELEASE}-{number}" for number in range(3)]
 LEADER, FOLLOWER = PODS[:2]
 ATTEMPTS = 'ritornello_function_attempts_total{function="ship",outcome="%s"}'
+FAILING = 'ritornello_warnings{code="sessions_failing"}'
+STALLED = 'ritornello_theme_stalled_seconds{theme="mail"}'
 QUEUE = 'ritornello_function_queue_seconds_bucket{function="ship",le="%s"}'
 
 # Series of each pod over 20 minutes, in promtool's notation: `0+1x20` starts with 0 and grows by 1.
@@ -42,6 +44,7 @@ HEALTHY = {
     'ritornello_sessions{phase="parked"}': "0x20",
     'ritornello_warnings{code="workers_full"}': "0x20",
     'ritornello_warnings{code="sessions_failing"}': "0x20",
+    STALLED: "_x20",
     ATTEMPTS % "returned": "0+10x20",
     ATTEMPTS % "failed": "0+1x20",
     ATTEMPTS % "parked": "0x20",
@@ -78,6 +81,9 @@ FIRING = {
     "RitornelloSessionsFailing": {
         'ritornello_warnings{code="sessions_failing"}': {FOLLOWER: "1x20"}
     },
+    "RitornelloThemeStalled": {STALLED: {FOLLOWER: "900+60x20"}},
+    "RitornelloThemeStalled, restarts": {STALLED: "900 960 1020 stale " * 5},
+    "nothing, a short stall": {STALLED: "_x13 900 stale"},
     "RitornelloSessionsParked": {'ritornello_sessions{phase="parked"}': "1x20"},
     "RitornelloFunctionFailing": {ATTEMPTS % "failed": {FOLLOWER: "0+10x20"}},
     "RitornelloFunctionFailing, at once": {ATTEMPTS % "parked": "0+10x20"},
@@ -109,7 +115,7 @@ def series(changes):
             found = ",".join(
                 (f'namespace="work",service="{RELEASE}-peers",pod="{pod}"', *labels.split())
             )
-            values = of_pod(changes.get(name, {}), pod, of_pod(healthy, pod, "0x20"))
+            values = of_pod(changes.get(name, {}), pod, of_pod(healthy, pod, "0x20")).strip()
             yield {"series": f"{metric}{{{found}}}", "values": values}
 
 
@@ -119,7 +125,6 @@ def of_pod(values, pod, default):
 
 @pytest.mark.needs("promtool")
 def test_alerts_fire_when_they_should(rules, tmp_path):
-    (tmp_path / "rules.yaml").write_text(yaml.safe_dump(rules))
     # By default, the operator gives a team's Alertmanager routes only the alerts of its namespace.
     firing = 'count by (alertname, namespace, release) (ALERTS{alertstate="firing"}) > bool 0'
     labels = f'{{alertname="%s",namespace="work",release="{RELEASE}"}}'
@@ -133,13 +138,47 @@ def test_alerts_fire_when_they_should(rules, tmp_path):
                     "expr": firing,
                     "eval_time": "18m",
                     "exp_samples": [{"labels": labels % name.partition(",")[0], "value": 1}]
-                    if changes
+                    if not name.startswith("nothing")
                     else [],
                 }
             ],
         }
         for name, changes in FIRING.items()
     ]
+    check_with_promtool(rules, tests, tmp_path)
+
+
+@pytest.mark.needs("promtool")
+@pytest.mark.parametrize(
+    ("alert", "changes", "theme", "summary"),
+    [
+        ("ThemeStalled", {STALLED: "900x20"}, "mail", "Work of mail has stalled for 15m 0s."),
+        ("SessionsFailing", {FAILING: "99x20"}, "", "Sessions keep failing in 99 theme(s)."),
+        (
+            "SessionsFailing",
+            {FAILING: "100x20"},
+            "",
+            "Sessions keep failing in 100 or more theme(s).",
+        ),
+    ],
+)
+def test_three_nodes_cause_one_alert(rules, tmp_path, alert, changes, theme, summary):
+    name = f"Ritornello{alert}"
+    [rule] = [one for one in rules["groups"][0]["rules"] if one["alert"] == name]
+    expected = {
+        "exp_labels": rule["labels"] | ({"theme": theme} if theme else {}),
+        "exp_annotations": rule["annotations"] | {"summary": summary},
+    }
+    test = {
+        "interval": "1m",
+        "input_series": list(series(changes)),
+        "alert_rule_test": [{"alertname": name, "eval_time": "5m", "exp_alerts": [expected]}],
+    }
+    check_with_promtool(rules, [test], tmp_path)
+
+
+def check_with_promtool(rules, tests, tmp_path):
+    (tmp_path / "rules.yaml").write_text(yaml.safe_dump(rules))
     (tmp_path / "tests.yaml").write_text(
         yaml.safe_dump({"rule_files": ["rules.yaml"], "tests": tests})
     )

@@ -56,6 +56,7 @@ _LINKED_BYTES = 4 * MIB  # limit for the data in an answer to Link; its first se
 
 REMOVED = "removed"  # the reported cause if a session no longer exists
 FAILURES = frozenset((Cause.FAILED, Cause.DISCONNECTED, Cause.STALE))
+SETBACKS = FAILURES | {Cause.SHUTDOWN}  # an attempt has ended, but its work is not done
 NAMED = b"~/"  # prefix for names of HTTP consumers; other names begin with a node's id
 
 ThemeOrder = Literal["parked", "waiting"]
@@ -88,6 +89,7 @@ class ThemeView(NamedTuple):
     oldest_due_ms: int | None = None  # earliest due time of the ready sessions
     defaults: tuple[tuple[str, int], ...] = ()  # settings that workers have declared
     manual: tuple[str, ...] = ()  # settings that an operator has set
+    paced_until_ms: int = 0  # the earlier starts have used up the rate limit until then
 
 
 class Outline(NamedTuple):
@@ -546,14 +548,6 @@ class Gateway:
             return REMOVED
         return CAUSE_NAMES[session.history[-1].cause] if session.history else "requested"
 
-    def has_failed(self, session_id: int) -> bool:
-        """Whether the last change of a session was a failed attempt."""
-        session = self.state.session(session_id)
-        if session is None or not session.history:
-            return False
-        last = session.history[-1]
-        return last.cause in FAILURES and last.last_ms == session.updated_ms
-
     def held_data(self, themes: Collection[int]) -> Iterator[tuple[int, Sequence[bytes]]]:
         """The theme and the chunks of each session that a consumer holds in these themes."""
         machine = self.state
@@ -667,6 +661,7 @@ class Gateway:
                 theme.oldest_due_ms,
                 () if theme.defaults is None else theme.defaults.settings,
                 machine.manual_settings(theme),
+                theme.started_us // 1000,
             )
 
     # The node itself

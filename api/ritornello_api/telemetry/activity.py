@@ -15,12 +15,13 @@ from itertools import islice
 from operator import itemgetter
 from typing import NamedTuple
 
-from ritornello_api.node.gateway import Gateway, ThemeView
+from ritornello_api.node.gateway import FAILURES, SETBACKS, Gateway, ThemeView
 from ritornello_api.runs import causes
 from ritornello_api.schemas.requests import Acquire
 from ritornello_api.telemetry.counters import HttpMeter, WebSocketMeters
 from ritornello_api.telemetry.failures import Failures
 from ritornello_api.telemetry.functions import FunctionMeters
+from ritornello_api.telemetry.stalls import Stalls
 from ritornello_cluster.metrics import REQUEST_BUCKETS_S, Survey
 from ritornello_state import Applied, EventKind
 
@@ -29,6 +30,8 @@ STEPS_MAX = 360
 THEMES_MAX = 100  # themes that are counted separately; each takes 300 bytes in each step
 
 _MINUTE_STEPS = 60_000 // STEP_MS
+_FAILED_MIN = 50  # failures in a minute from which their share can be a warning
+_FAILED_SHARE = 0.9  # of the deliveries
 _LOOK_S = 0.1
 _LATE_S = 0.01  # a timer can fire early, and then the same step would end again, empty
 _TURN = 4096  # counters to add up before other tasks may run
@@ -40,6 +43,7 @@ _KINDS = (
     EventKind.DONE,
     EventKind.REMOVED,
 )
+_ACQUIRED = EventKind.ACQUIRED
 _STORED = EventKind.STORED
 _PARKED = EventKind.PARKED
 _REMOVED = EventKind.REMOVED
@@ -109,6 +113,7 @@ class Activity:
         self._http = http
         self._websockets = websockets
         self.failures = Failures(gateway)
+        self.stalls = Stalls(gateway)
         self.is_counting = False
         # Add notes only while `is_counting`: only then do events remove outdated notes.
         self.notes = causes.Notes()
@@ -150,9 +155,11 @@ class Activity:
         notes = self.notes
         self._events.update(map(_kind_and_theme, events))
         for kind, session_id, theme, _, _ in events:
-            if (kind is _STORED or kind is _PARKED) and self._gateway.has_failed(session_id):
-                self._failed[theme] += 1
-                self.failures.on_failed(theme, session_id)
+            if kind is _ACQUIRED:
+                self.stalls.unsettled[theme] += 1
+                continue
+            if kind is _STORED or kind is _PARKED:
+                self._on_stored(theme, session_id)
 
             # A run stops being parked only when it is stored or removed. Then its note is outdated.
             if notes.size and (kind is _STORED or kind is _REMOVED):
@@ -162,6 +169,19 @@ class Activity:
             if kind is _PARKED and self._gateway.state.theme_name(theme):
                 session = self._gateway.state.session_in(session_id, None)
                 causes.note(notes, session, self._gateway.state.theme_name)
+
+    def _on_stored(self, theme: int, session_id: int) -> None:
+        session = self._gateway.state.session(session_id)
+        if session is None or not session.history:
+            return
+        last = session.history[-1]
+        if last.last_ms != session.updated_ms:
+            return  # no attempt has ended: a producer has changed the due time
+
+        if last.cause in FAILURES:
+            self._failed[theme] += 1
+            self.failures.on_failed(theme, session_id)
+        self.stalls.on_stored(theme, session_id, is_setback=last.cause in SETBACKS)
 
     def on_installed(self) -> None:
         """Forget the notes: a snapshot has the resulting state, but not the events."""
@@ -250,6 +270,20 @@ class Activity:
             elif not step.has_all_themes:
                 return None
         return (ended, failed) if self._steps else None
+
+    def mostly_failing(self) -> dict[int, int]:
+        """The failures of the last minute, for each theme in which nearly all attempts failed."""
+        failed: Counter[int] = Counter()
+        delivered: Counter[int] = Counter()
+        for step in islice(reversed(self._steps), _MINUTE_STEPS):
+            for theme, tally in step.themes.items():
+                failed[theme] += tally.failed
+                delivered[theme] += tally.acquired
+        return {
+            theme: count
+            for theme, count in failed.items()
+            if count >= max(_FAILED_MIN, _FAILED_SHARE * delivered[theme])
+        }
 
     def _requests(self) -> tuple[int, Sequence[int]]:
         """The number of answered requests, in total and for each range of durations."""

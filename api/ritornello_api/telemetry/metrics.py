@@ -18,7 +18,7 @@ from collections import Counter
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass
 from enum import StrEnum
-from itertools import accumulate
+from itertools import accumulate, islice
 from typing import Any, NamedTuple, NoReturn, Protocol, get_args
 
 from prometheus_client import CollectorRegistry, GCCollector, PlatformCollector, ProcessCollector
@@ -202,6 +202,15 @@ def _failed_attempts(r: Reading) -> dict[str | int, int]:
     busiest = (view.theme for view in r.survey.busiest)
     counts = r.front.activity.failures.counts(busiest, latest=THEMES_MAX)
     return {r.metrics.label(theme): count for theme, count in counts.items()}
+
+
+def _stalled_seconds(r: Reading) -> dict[str | int, float]:
+    gateway = r.front.gateway
+    longest = islice(r.front.activity.stalls.current.items(), THEMES_MAX)
+    return {
+        r.metrics.label(theme): (gateway.time_ms - stall.since_ms) / 1000
+        for theme, stall in longest
+    }
 
 
 def _reloads(field: str, transport_counter: str) -> Read:
@@ -501,6 +510,12 @@ METRICS: tuple[Declared, ...] = (
         "theme_oldest_due_seconds{theme}",
         "How long the oldest due session of a theme has waited.",
         _of_themes("oldest_due_s"),
+    ),
+    _gauge(
+        "theme_stalled_seconds{theme}",
+        "How long work of a theme has stood still, for the 100 longest `theme_stalled` warnings. "
+        "Each node reports those of the whole cluster, so aggregate them with max.",
+        _stalled_seconds,
     ),
     _counter(
         "theme_failed_attempts_total{theme}",

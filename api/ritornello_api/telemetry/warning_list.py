@@ -24,9 +24,8 @@ from ritornello_api.node.gateway import Gateway
 from ritornello_api.schemas.identifiers import theme_number
 from ritornello_api.security.files import Watched
 from ritornello_api.security.tls import ServerTls
-from ritornello_api.telemetry import warnings
-from ritornello_api.telemetry.activity import wall_ms
-from ritornello_api.telemetry.failures import Failures
+from ritornello_api.telemetry import stall_causes, warnings
+from ritornello_api.telemetry.activity import Activity, wall_ms
 from ritornello_api.telemetry.forecast import Forecast
 from ritornello_api.telemetry.full_workers import full_workers
 from ritornello_api.telemetry.last_backup import LastBackup
@@ -56,7 +55,9 @@ class _Notes(Struct):
     # Whether the node understands ETags with a session's id, and cookies with the cluster's id.
     knows_ids: bool = False
     last_backup_ms: int = 0  # see `LastBackup`
-    failing_ids: tuple[int, ...] = ()  # sessions that keep failing, for nodes that have missed that
+    failing_ids: tuple[
+        int, ...
+    ] = ()  # failing or stalled sessions, for nodes that have missed that
 
 
 class _Sample(NamedTuple):
@@ -81,7 +82,7 @@ class WarningList:
     """The warnings that a node knows. Use it once the node has started."""
 
     def __init__(
-        self, gateway: Gateway, node_id: str, files: Mapping[str, Watched[Any]], failures: Failures
+        self, gateway: Gateway, node_id: str, files: Mapping[str, Watched[Any]], activity: Activity
     ) -> None:
         """`files` has the front end's tokens and TLS files, by their names in the metrics."""
         self.counts: dict[str, int] = dict.fromkeys(CODES, 0)  # warnings by code, for the metric
@@ -102,7 +103,9 @@ class WarningList:
         self._full: tuple[set[int], ClusterWarning | None] = set(), None  # see `full_workers`
         self._forecast = Forecast()
         self._failing: list[int] = []  # themes whose schedule has failed
-        self._failures = failures
+        self._activity = activity
+        self._failures = activity.failures
+        self._stalls = activity.stalls
         self._unserved = UnservedRuns(gateway)
         self._themes_due_s = 0.0  # when to read the themes again
 
@@ -202,6 +205,11 @@ class WarningList:
                 yield filling
 
         blocked, full = self._full
+        stalls = self._stalls.current
+        for theme in islice(filter(may_theme, stalls), THEMES_MAX):
+            is_full = theme in blocked
+            yield stall_causes.warning_of(self._gateway, theme, stalls[theme], is_full=is_full)
+
         if full and any(map(may_theme, blocked)):
             # A token that may not see the busy theme gets the warning without names.
             may_see = not full.theme or may_theme(theme_number(full.theme) or 0)
@@ -221,8 +229,21 @@ class WarningList:
         for theme in islice(filter(may_theme, self._failing), THEMES_MAX):
             name = str(self._gateway.theme_label(theme))
             yield from warnings.of_schedule(name, plan_of(self._gateway, theme).error)
-        yield from islice(self._failures.current(may_theme), THEMES_MAX)
+        yield from islice(self._of_failures(may_theme), THEMES_MAX)
         yield from self._unserved.current(may_theme)[:THEMES_MAX]
+
+    def _of_failures(self, may_theme: Callable[[int], bool]) -> Iterator[ClusterWarning]:
+        """One warning for each failing theme, preferably with a session that keeps failing."""
+        reported: set[str | None] = set()
+        for warning in self._failures.current(may_theme):
+            reported.add(warning.theme)
+            yield warning
+
+        for theme, failed in self._activity.mostly_failing().items():
+            name = str(self._gateway.theme_label(theme))
+            if name not in reported and may_theme(theme):
+                is_function = self._gateway.is_declared(theme)
+                yield warnings.of_failure_rate(name, failed, is_function=is_function)
 
     def _with_since(self, warning: ClusterWarning) -> ClusterWarning:
         """Add the time at which this warning appeared, unless it already has a time."""
@@ -252,10 +273,13 @@ class WarningList:
         if begin_s >= self._themes_due_s:
             troubled = await self._gateway.troubled_themes(self._gateway.time_ms - IDLE_MS)
             late = self._gateway.themes(theme for theme, due_ms in troubled.items() if due_ms)
-            unlimited = {view.theme for view in late if not warnings.limit_of(view)}
+            now_ms = self._gateway.time_ms
+            unlimited = {view.theme for view in late if not warnings.limit_of(view, now_ms)}
             self._full = await full_workers(self._gateway, unlimited)
             self._themes = troubled
             self._failing = await failing_schedules(self._gateway)
+            if self._activity.is_counting:  # until then, the node's state is old
+                await self._stalls.check()
             self._themes_due_s = begin_s + (time.monotonic() - begin_s) / _THEMES_SHARE
 
     def _look(self) -> None:
@@ -270,6 +294,7 @@ class WarningList:
         for member in others:
             for session_id in _notes_of(member).failing_ids:
                 self._failures.consider(session_id)
+                self._stalls.consider(session_id)
 
         current = self.current()
         self.counts = dict.fromkeys(CODES, 0) | Counter(warning.code for warning in current)
@@ -286,13 +311,14 @@ class WarningList:
             if warning.node == self._node_id and warning.code != "standby_behind"
         ]
         to_share += map(self._with_since, warnings.of_standbys(self._standby_lags_s))
-        failing = islice(self._failures.examples(), THEMES_MAX)
+        failing = [session.session_id for session in islice(self._failures.examples(), THEMES_MAX)]
+        stalled = [stall.session_id for stall in islice(self._stalls.current.values(), THEMES_MAX)]
         notes = _Notes(
             to_share,
             self._backup_ms,
             knows_ids=True,
             last_backup_ms=self.last_backup.time_ms,
-            failing_ids=tuple(session.session_id for session in failing),
+            failing_ids=(*failing, *stalled),
         )
         gateway.tell_members(msgspec.msgpack.encode(notes))
 

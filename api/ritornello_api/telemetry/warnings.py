@@ -46,6 +46,7 @@ Code = Literal[
     "state_full",
     "theme_late",
     "theme_paused",
+    "theme_stalled",
     "versions_differ",
     "workers_full",
 ]
@@ -100,7 +101,13 @@ class ClusterWarning(Struct, frozen=True):
 Found = Iterator[ClusterWarning]
 
 # By code: the words after which a text quotes session data, such as an error or a step's name.
-_BEFORE_DATA = {"schedule_failing": ": ", "sessions_failing": ": ", "workers_full": " in the step "}
+BEFORE_REASON = ", last with: "
+_BEFORE_DATA = {
+    "schedule_failing": ": ",
+    "sessions_failing": ": ",
+    "theme_stalled": BEFORE_REASON,
+    "workers_full": " in the step ",
+}
 
 
 def text_for_log(warning: ClusterWarning) -> str:
@@ -143,7 +150,7 @@ def of_condition(member: MemberStatus, *, has_leader: bool) -> Found:
         yield ClusterWarning(
             "clock_wrong",
             "warn",
-            f"The clock of {node} is {_duration(abs(off_ms))} {'fast' if off_ms > 0 else 'slow'}",
+            f"The clock of {node} is {duration(abs(off_ms))} {'fast' if off_ms > 0 else 'slow'}",
             "Sessions may come back too early or too late. Check the machine's time service (NTP).",
             node,
         )
@@ -155,7 +162,7 @@ def of_disk_speed(node: str, write_s: float, stalled_s: float, *, is_leader: boo
         yield ClusterWarning(
             "disk_slow",
             "bad",
-            f"The disk of {node} has not responded for {_duration(stalled_s * SECOND_MS)}",
+            f"The disk of {node} has not responded for {duration(stalled_s * SECOND_MS)}",
             "Check the disk, and the kernel's log on this machine.",
             node,
         )
@@ -166,7 +173,7 @@ def of_disk_speed(node: str, write_s: float, stalled_s: float, *, is_leader: boo
         yield ClusterWarning(
             "disk_slow",
             "warn",
-            f"The disk of {node} is slow: a write takes {_duration(write_s * SECOND_MS)}",
+            f"The disk of {node} is slow: a write takes {duration(write_s * SECOND_MS)}",
             cure,
             node,
         )
@@ -188,7 +195,7 @@ def of_history(node: str, history: HistoryStatus, now_ms: int) -> Found:
         yield ClusterWarning(
             "history_incomplete",
             "info",
-            f"The history of {node} may lack runs that ended {_duration(age_ms)} ago or earlier",
+            f"The history of {node} may lack runs that ended {duration(age_ms)} ago or earlier",
             "The node copies them if a peer has them. Until then, its answers name these times.",
             node,
         )
@@ -197,7 +204,7 @@ def of_history(node: str, history: HistoryStatus, now_ms: int) -> Found:
         yield ClusterWarning(
             "history_short",
             "info",
-            f"The history of {node} has room for only {_duration(history.short_ms)}",
+            f"The history of {node} has room for only {duration(history.short_ms)}",
             "To keep more, enlarge the disk, or raise `history.size_bytes`.",
             node,
         )
@@ -252,7 +259,7 @@ def _expiry_level(validity: Validity | None, now_ms: int) -> Level | None:
 
 def _expiry(validity: Validity | None, now_ms: int) -> str:
     left_ms = 0 if validity is None else validity.end_ms - now_ms
-    return f"expires in {_duration(left_ms)}" if left_ms > 0 else "has expired"
+    return f"expires in {duration(left_ms)}" if left_ms > 0 else "has expired"
 
 
 def of_files(node: str, unused: Sequence[str]) -> Found:
@@ -347,7 +354,7 @@ def of_standbys(lags_s: Mapping[str, float]) -> Found:
             yield ClusterWarning(
                 "standby_behind",
                 "warn",
-                f"The standby {node} is {_duration(lag_s * SECOND_MS)} behind",
+                f"The standby {node} is {duration(lag_s * SECOND_MS)} behind",
                 "If all voters are lost now, so are the changes of that time. Check the standby, "
                 "its disk and its network.",
                 node,
@@ -357,7 +364,7 @@ def of_standbys(lags_s: Mapping[str, float]) -> Found:
 def of_last_backup(time_ms: int, age_max_ms: int, now_ms: int) -> Found:
     """Check the age of the last backup. `time_ms` is 0 if none is known."""
     if age_max_ms and now_ms - time_ms > age_max_ms:
-        age = _duration(now_ms - time_ms)
+        age = duration(now_ms - time_ms)
         yield ClusterWarning(
             "backup_old",
             "warn",
@@ -385,7 +392,7 @@ def of_results(name: str, size_bytes: int, left_ms: int | None, keep_ms: float) 
     """Report the function whose results fill the state in `left_ms`, and advise `keep_ms`."""
     text = f"The results of {name} fill the cluster: they use {_size(size_bytes)}"
     if left_ms is not None:
-        when = f"in about {_duration(left_ms)}" if left_ms > MINUTE_MS else "now"
+        when = f"in about {duration(left_ms)}" if left_ms > MINUTE_MS else "now"
         text += f". At this rate, it is too full for new runs {when}"
     keep = f"{keep_ms // HOUR_MS:.0f}h" if keep_ms >= HOUR_MS else f"{keep_ms // SECOND_MS:.0f}s"
     return ClusterWarning(
@@ -420,7 +427,7 @@ def of_theme(
         yield ClusterWarning(
             "sessions_parked",
             "warn",
-            f"{_many(view.parked, noun)} of {name} {'is' if view.parked == 1 else 'are'} parked",
+            f"{many(view.parked, noun)} of {name} {'is' if view.parked == 1 else 'are'} parked",
             cure,
             theme=name,
         )
@@ -435,10 +442,11 @@ def of_theme(
         )
     elif view.oldest_due_ms is not None:
         waited_ms = now_ms - view.oldest_due_ms
-        waiting = f"{_many(view.ready, noun)} due, the oldest for {_duration(waited_ms)}"
+        waiting = f"{many(view.ready, noun)} due, the oldest for {duration(waited_ms)}"
         # Sessions that a limit of the policy holds back are no sign of missing workers.
-        limit = limit_of(view)
-        if waited_ms > IDLE_MS and is_stuck and not view.active and not limit:
+        limit = limit_of(view, now_ms)
+        untaken_ms = min(waited_ms, now_ms - view.paced_until_ms)
+        if untaken_ms > IDLE_MS and is_stuck and not view.active and not limit:
             yield ClusterWarning(
                 "no_workers",
                 "bad",
@@ -480,6 +488,19 @@ def of_failing(name: str, session: str, reason: str, *, is_function: bool) -> Cl
     )
 
 
+def of_failure_rate(name: str, failed: int, *, is_function: bool) -> ClusterWarning:
+    """Report a theme in which nearly all attempts of the last minute have failed."""
+    causes = f"runs count {name}" if is_function else f"sessions list {name}"
+    return ClusterWarning(
+        "sessions_failing",
+        "warn",
+        f"Nearly all attempts of {name} fail, {failed} in the last minute",
+        f"`ritornello {causes}` and the workers' logs show the errors. To stop the retries until "
+        f"the cause is fixed, run `ritornello themes pause {name}`.",
+        theme=name,
+    )
+
+
 def _celery_advice(theme: str) -> str:
     queue = theme.partition(".")[2]
     if re.search(r"-[0-9a-f]{12}$", queue):  # the theme has a hash in place of an unusual name
@@ -492,7 +513,7 @@ def of_full_workers(names: Sequence[str] = (), *, are_runs: bool) -> ClusterWarn
     workers = "full workers"
     if names:
         first_names = one_line(", ".join(sorted(names)[:3])) + ", ..." * bool(names[3:])
-        workers = f"{_many(len(names), 'full worker')} ({first_names})"
+        workers = f"{many(len(names), 'full worker')} ({first_names})"
     text = f"{'Runs' if are_runs else 'Sessions'} wait for {workers}"
     return ClusterWarning("workers_full", "warn", text, "Add workers.")
 
@@ -517,8 +538,8 @@ def of_slow_steps(
     return ClusterWarning(
         "workers_full",
         "warn",
-        f"{full.text}, busy with {_many(len(begun_ms), 'run')} of {name} in the step "
-        f"{one_line(step)} for up to {_duration(now_ms - min(begun_ms))}",
+        f"{full.text}, busy with {many(len(begun_ms), 'run')} of {name} in the step "
+        f"{one_line(step)} for up to {duration(now_ms - min(begun_ms))}",
         f"`ritornello runs list {name} --phase running` shows them. If the step hangs, give it a "
         f"`timeout`. To leave room for other functions, limit {name} with `max_active`.",
         theme=name,
@@ -563,12 +584,12 @@ def of_missing_code(name: str, task: str) -> ClusterWarning:
     )
 
 
-def limit_of(view: ThemeView) -> str:
-    """A sentence about the limit of the policy that may delay due sessions, or an empty text."""
+def limit_of(view: ThemeView, now_ms: int) -> str:
+    """A sentence about the limit of the policy that delays due sessions now, or an empty text."""
     policy = view.policy
     if policy.max_active and view.active >= policy.max_active:
         return f"Its policy allows {policy.max_active} active at a time."
-    if policy.max_starts_per_minute:
+    if view.paced_until_ms > now_ms:
         return f"Its policy allows {policy.max_starts_per_minute} starts per minute."
     return ""
 
@@ -576,7 +597,7 @@ def limit_of(view: ThemeView) -> str:
 # Numbers for people
 
 
-def _many(count: int, noun: str) -> str:
+def many(count: int, noun: str) -> str:
     return f"{count} {noun}{'' if count == 1 else 's'}"
 
 
@@ -588,7 +609,7 @@ def _size(size_bytes: float) -> str:
     return f"{size_bytes:.1f} TiB"
 
 
-def _duration(duration_ms: float) -> str:
+def duration(duration_ms: float) -> str:
     for unit, name in ((DAY_MS, "days"), (HOUR_MS, "h"), (MINUTE_MS, "min"), (SECOND_MS, "s")):
         if duration_ms >= 2 * unit:
             return f"{duration_ms / unit:.0f} {name}"

@@ -151,6 +151,15 @@ groups:
           summary: "A session has been due for {{ $value | humanizeDuration }}, and no worker takes it."
           description: A theme has no workers, or too few. ritornello_theme_oldest_due_seconds tells which theme.
           runbook: docs/operations.md#warnings
+      # Each node reports each stall. The range bridges a restart, and `for` outlasts the range.
+      - alert: RitornelloThemeStalled
+        expr: max by (theme) (max_over_time(ritornello_theme_stalled_seconds{SELECTOR}[2m])) > 0
+        for: 3m
+        labels: {severity: warning}
+        annotations:
+          summary: "Work of {{ $labels.theme }} has stalled for {{ $value | humanizeDuration }}."
+          description: "`ritornello status` and the console name the cause, the session and its worker. If a handler is long by design, set the theme's `progress_ms`."
+          runbook: docs/reference/warnings.md#when-work-stalls
       - alert: RitornelloLeasesLost
         expr: sum(increase(ritornello_reaped_sessions_total{SELECTOR,cause="stale"}[10m])) > 10
         for: 5m
@@ -164,8 +173,8 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "Sessions keep failing in {{ $value }} theme(s)."
-          description: "`ritornello status` names each theme, an example session and its error. ritornello_theme_failed_attempts_total counts the failures."
+          summary: "Sessions keep failing in {{ $value }}{{ if ge $value 100.0 }} or more{{ end }} theme(s)."
+          description: "`ritornello status` names up to 100 themes, an example session and its error. ritornello_theme_failed_attempts_total counts the failures."
           runbook: docs/operations.md#when-sessions-keep-failing
       - alert: RitornelloSessionsParked
         expr: max(ritornello_sessions{SELECTOR,phase="parked"}) > 0

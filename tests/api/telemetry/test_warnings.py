@@ -291,13 +291,13 @@ def member(name: str, **given: Any) -> MemberStatus:
 def test_a_theme_may_wait_because_of_its_policy() -> None:
     late = ThemeView(7, ready=2, oldest_due_ms=NOW_MS - 2 * MINUTE_MS)
     later = late._replace(oldest_due_ms=NOW_MS - 6 * MINUTE_MS)
-    paced = replace(DEFAULT_POLICY, max_starts_per_minute=1)
+    paced = {"policy": replace(DEFAULT_POLICY, max_starts_per_minute=1), "paced_until_ms": NOW_MS}
     for theme, is_stuck, expected in (
         (late, True, [("no_workers", "bad")]),
         (late, False, []),  # a worker acquires one session after the other
         (late._replace(active=1), True, []),
-        (late._replace(policy=paced), True, []),
-        (later._replace(policy=paced), True, [("theme_late", "warn")]),
+        (late._replace(**paced), True, []),
+        (later._replace(**paced), True, [("theme_late", "warn")]),
         (later._replace(active=1), True, [("theme_late", "warn")]),
         (later._replace(paused=True), True, [("theme_paused", "info")]),
     ):

@@ -14,6 +14,7 @@ import { Activity } from "./now.js";
 import { Selection } from "./selection.js";
 import { Start } from "./start.js";
 import { FunctionTable, State } from "./table.js";
+import { Warnings } from "./theme.js";
 import { Workers } from "./workers.js";
 
 const RUNS = 5;
@@ -64,6 +65,7 @@ function Found({ name, found, reload }) {
       </div>
       ${isStarting && html`<${Start} name=${name} declaration=${found?.declaration} close=${() => setStarting(false)} />`}
     </section>
+    <${Warnings} name=${name} isFunction />
     ${found?.schedule && html`<${Schedule} name=${name} of=${found.schedule} reload=${reload} />`}
     ${found?.tasks && html`<section aria-label="Tasks"><${FunctionTable} functions=${[found]} /></section>`}
     ${runs("Open runs", {}, "No run is open.")}

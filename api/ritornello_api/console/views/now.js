@@ -150,6 +150,7 @@ export function Warning({ one, isFunction, reload }) {
   const [title, to] = {
     sessions_parked: ["See why", isFunction ? runs({ phase: "parked" }) : href(["sessions"], { theme, phase: "parked" })],
     sessions_failing: ["See why", href(one.session ? ["sessions", one.session] : ["themes", theme])],
+    theme_stalled: one.session && ["See why", href([isFunction ? "runs" : "sessions", one.session])],
     schedule_failing: ["See why", runs({ failed: "true" })],
     workers_full: ["Show them", isFunction ? runs({ phase: "running" }) : href(["sessions"], { theme, phase: "active" })],
   }[code] ?? ["Open", theme && !isPaused && href([isFunction ? "functions" : "themes", theme])];

@@ -67,7 +67,7 @@ function Found({ name, theme, reload }) {
         )}
       </ul>
     </section>
-    <${Failing} name=${name} />
+    <${Warnings} name=${name} isFunction=${theme.is_function} />
     ${theme.parked > 0 && !theme.is_function && html`<${Reasons} name=${name} parked=${theme.parked} />`}
     ${theme.is_function && html`<${Troubles} query=${{ function: name }} />`}
     <${Activity} theme=${name} isFunction=${theme.is_function} />
@@ -76,13 +76,16 @@ function Found({ name, theme, reload }) {
       manual=${theme.manual} attempts=${declared?.declaration.attempts} reload=${reload} />`;
 }
 
-// Failing sessions are stored between their attempts, so the counts by phase do not show them.
-function Failing({ name }) {
+// The counts by phase do not show that sessions keep failing, or have stalled.
+export function Warnings({ name, isFunction }) {
   const { value, reload } = useLive(() => get("v1/cluster"), []);
-  const warning = value?.warnings?.find(({ code, theme }) => code === "sessions_failing" && String(theme) === name);
-  if (!warning) return null;
+  const codes = ["sessions_failing", "theme_stalled"];
+  const found = value?.warnings?.filter(({ code, theme }) => codes.includes(code) && String(theme) === name);
+  if (!found?.length) return null;
   return html`<section aria-label="Warnings">
-    <ul class="cards warnings"><${Warning} one=${warning} isFunction=${false} reload=${reload} /></ul>
+    <ul class="cards warnings">
+      ${found.map((one) => html`<${Warning} key=${one.code} one=${one} isFunction=${isFunction} reload=${reload} />`)}
+    </ul>
   </section>`;
 }
 

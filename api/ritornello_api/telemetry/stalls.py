@@ -1,0 +1,243 @@
+"""Finds stalled themes: they have work that should advance, and none has for a while.
+
+The rule starts from this symptom, so it needs no list of causes. `stall_causes` explains a stall.
+
+A session *advances* when its holder ends an attempt with a verdict, or works on it during an
+attempt. A delivery is no progress, and neither is a *setback*: a failure, an interruption or a
+hand-back.
+
+The age of a stall comes from the replicated state, so a restart or a new leader does not reset it.
+The state is never scanned: a check reads each theme's counters, and a few of its sessions.
+"""
+
+import asyncio
+from collections import defaultdict
+from itertools import islice
+
+from ritornello_api.node.gateway import SETBACKS, Gateway
+from ritornello_api.node.readonly import Session, Theme
+from ritornello_api.node.views import is_group_free
+from ritornello_api.telemetry.attempts import Attempt, observe
+from ritornello_api.telemetry.stall_causes import STALLED_MS, Stall
+from ritornello_state import Cause, Phase
+from ritornello_state.limits import HOUR_MS, MINUTE_MS, SECOND_MS
+from ritornello_state.records import ID_MASK, HistoryEntry
+
+_INTERRUPTIONS_MIN = 10  # so many in a row are a stall, however short
+# While its theme advances, a silent session may only be waiting in a worker's prefetch buffer.
+_OVERTAKEN_MS = HOUR_MS
+_UNTRIED_MS = 10 * MINUTE_MS  # longer than a supervisor's backoff between restarts of a worker
+_CHECK_MS = 10 * SECOND_MS  # time between two checks, while no theme is stalled
+_WARM_UP_MS = 30 * SECOND_MS  # after a node's start, so that workers can reconnect
+_HELD_MAX = 200  # sessions to read per consumer; those that it has held longest come first
+_SAMPLE = 20  # sessions to read per theme: with a setback, parked, and oldest
+_TURN = 50  # consumers or themes to read before other tasks may run
+
+
+class Stalls:
+    """The stalled themes of the whole cluster."""
+
+    def __init__(self, gateway: Gateway) -> None:
+        self.current: dict[int, Stall] = {}  # by theme; the longest stall first
+        # By theme: the active sessions at the last check, plus deliveries, minus setbacks. If fewer
+        # are active, one got a verdict. Events cannot tell, because results are "removed" too.
+        self.unsettled: defaultdict[int, int] = defaultdict(int)
+
+        self._gateway = gateway
+        self._advanced_ms: dict[int, int] = {}  # by theme
+        self._attempts: dict[int, dict[int, Attempt]] = {}  # by theme and session
+        # By theme and session: the time of the first setback, which a full history drops.
+        self._set_back_ms: dict[int, dict[int, int]] = {}
+        self._started_ms = 0
+        self._checked_ms = 0
+
+    def on_stored(self, theme_id: int, session_id: int, *, is_setback: bool) -> None:
+        """Record how an attempt has ended."""
+        if is_setback:
+            self.unsettled[theme_id] -= 1
+            self.consider(session_id)
+        elif theme_id in self._set_back_ms:
+            self._set_back_ms[theme_id].pop(session_id, None)
+
+    def consider(self, session_id: int) -> None:
+        """Watch a session if its last attempt ended in a setback."""
+        session = self._gateway.open_session(session_id)
+        if session is not None:
+            watched = self._set_back_ms.setdefault(session.theme.theme_id, {})
+            if len(watched) < _SAMPLE and (setbacks := _setbacks_of(session)):
+                watched.setdefault(session_id, setbacks[0].first_ms)
+
+    async def check(self) -> None:
+        """Update `current`."""
+        state = self._gateway.state
+        now_ms = self._gateway.time_ms
+        if not self.current and now_ms < self._checked_ms + _CHECK_MS:
+            return
+        self._started_ms = self._started_ms or now_ms
+
+        held = await self._held_ids()
+        stalls: list[tuple[int, Stall]] = []
+        for number, theme in enumerate(list(state.themes()), 1):
+            sessions = self._sample(theme, held.get(theme.theme_id, []))
+            self._note_progress(theme, sessions, now_ms)
+            stall = None if theme.paused else self._stall_of(theme, sessions, now_ms)
+            if stall is not None:
+                stalls.append((theme.theme_id, stall))
+            if not number % _TURN:
+                await asyncio.sleep(0)
+
+        for by_theme in (self.unsettled, self._advanced_ms, self._attempts, self._set_back_ms):
+            for theme_id in [theme_id for theme_id in by_theme if state.theme(theme_id) is None]:
+                del by_theme[theme_id]
+        self._checked_ms = now_ms
+
+        # The state of a node that is cut off stands still, although the cluster may work.
+        is_informed = now_ms >= self._started_ms + _WARM_UP_MS and not self._gateway.outage
+        stalls.sort(key=lambda theme_and_stall: theme_and_stall[1].since_ms)
+        self.current = dict(stalls) if is_informed else {}
+
+    # The sessions to read
+
+    async def _held_ids(self) -> dict[int, list[int]]:
+        """The sessions that each consumer has held longest, by theme."""
+        state = self._gateway.state
+        held: dict[int, list[int]] = defaultdict(list)
+        for number, consumer in enumerate(list(state.consumers()), 1):
+            for session_id, _ in islice(state.held_by(consumer), _HELD_MAX):
+                held[self._gateway.theme_of(session_id) or 0].append(session_id)
+            if not number % _TURN:
+                await asyncio.sleep(0)
+        return held
+
+    def _sample(self, theme: Theme, held_ids: list[int]) -> list[Session]:
+        """The sessions of a theme that may be stuck. Forgets those that have recovered."""
+        if theme.stored and not self._checked_ms:
+            for session_id in theme.id_index.after(0, _SAMPLE):
+                self.consider(session_id)  # this node has missed the earlier setbacks
+
+        watched = self._set_back_ms.get(theme.theme_id, {})
+        for session_id in list(watched):
+            session = self._gateway.open_session(session_id)
+            if session is None or session.phase is Phase.PARKED or not _setbacks_of(session):
+                del watched[session_id]
+
+        ids = [*held_ids, *watched]
+        is_waiting = theme.counts[Phase.READY] > 0
+        # No index has the sessions of HTTP clients without a consumer name, or those that have
+        # blocked their group since before this node's start. But stuck sessions grow old.
+        if (is_waiting and theme.oldest_due_ms is None) or theme.counts[Phase.ACTIVE] > len(
+            held_ids
+        ):
+            ids += theme.id_index.after(0, _SAMPLE)
+        if is_waiting and theme.policy.in_order:
+            ids += [place & ID_MASK for place in islice(theme.parked, _SAMPLE)]
+        return list(filter(None, map(self._gateway.open_session, dict.fromkeys(ids))))
+
+    # Progress
+
+    def _note_progress(self, theme: Theme, sessions: list[Session], now_ms: int) -> None:
+        """Update a theme's attempts, and the time at which it last advanced."""
+        theme_id = theme.theme_id
+        before = self._attempts.get(theme_id, {})
+        attempts = {
+            session.session_id: observe(
+                session, before.get(session.session_id), is_first_check=not self._checked_ms
+            )
+            for session in sessions
+            if session.phase is Phase.ACTIVE
+        }
+        self._attempts[theme_id] = attempts
+
+        times_ms = [attempt.worked_ms for attempt in attempts.values() if attempt.has_advanced]
+        if self.unsettled[theme_id] > theme.counts[Phase.ACTIVE]:
+            times_ms.append(now_ms)
+        self.unsettled[theme_id] = theme.counts[Phase.ACTIVE]
+        self._advanced_ms[theme_id] = max([self._advanced_ms.get(theme_id, 0), *times_ms])
+
+    def _standstill_of(self, session: Session) -> Stall | None:
+        """Since when a session has not advanced; None if it only waits for its time or its turn."""
+        session_id = session.session_id
+        theme_id = session.theme.theme_id
+        attempt = self._attempts[theme_id].get(session_id)
+        setbacks = _setbacks_of(session)
+        if session.phase is Phase.PARKED:
+            is_blocking = _blocks_group(session)
+            return Stall(session.updated_ms, session_id, (), is_blocking) if is_blocking else None
+        if attempt is None and not setbacks:
+            return None
+
+        if attempt is not None and (attempt.has_advanced or not setbacks):
+            since_ms = attempt.worked_ms
+        else:
+            since_ms = self._set_back_ms.get(theme_id, {}).get(session_id, setbacks[0].first_ms)
+        if attempt is None:
+            return Stall(since_ms, session_id, setbacks, _blocks_group(session))
+
+        messages = self._gateway.state.messages(session_id)
+        has_new_message = bool(messages) and messages[-1].at_ms > attempt.worked_ms
+        is_blocking = has_new_message or _blocks_group(session)
+        silent_ms = self._gateway.time_ms - attempt.worked_ms
+        return Stall(since_ms, session_id, setbacks, is_blocking, silent_ms)
+
+    # The rule
+
+    def _stall_of(self, theme: Theme, sessions: list[Session], now_ms: int) -> Stall | None:
+        """The longest stall of a theme, preferably of a session that others wait for."""
+        active = theme.counts[Phase.ACTIVE]
+        # `progress_ms` declares how long the theme's handlers may be silent.
+        limit_ms = max(STALLED_MS, theme.policy.progress_ms if active else 0)
+        advanced_ms = self._advanced_ms[theme.theme_id]
+
+        standstills = list(filter(None, map(self._standstill_of, sessions)))
+        if len(standstills) == 1 and self._awaits_first_retry(standstills[0]):
+            standstills = []
+
+        stalls: list[Stall] = []
+        for stall in standstills:
+            # The progress of other sessions helps neither a blocked group nor a hung handler.
+            is_left_behind = stall.is_blocking or stall.silent_ms >= _OVERTAKEN_MS
+            since_ms = stall.since_ms if is_left_behind else max(stall.since_ms, advanced_ms)
+            if now_ms - since_ms >= limit_ms or stall.interruptions >= _INTERRUPTIONS_MIN:
+                stalls.append(stall)
+
+        # Due sessions may not be delivered at all. Then old setbacks explain nothing.
+        due_ms = None if active or theme.throttled_until_ms else theme.oldest_due_ms
+        if due_ms is not None and now_ms - max(due_ms, advanced_ms) >= limit_ms:
+            setbacks_ms = [stall.setbacks[-1].last_ms for stall in standstills if stall.setbacks]
+            if not stalls or now_ms - max(setbacks_ms, default=0) >= _UNTRIED_MS:
+                return Stall(max(due_ms, advanced_ms))
+        return min(stalls, key=lambda stall: (not stall.is_blocking, stall.since_ms), default=None)
+
+    def _awaits_first_retry(self, stall: Stall) -> bool:
+        """Whether a single setback only waits for the delay that its user has chosen."""
+        if stall.is_blocking or sum(entry.times for entry in stall.setbacks) != 1:
+            return False
+        return self._gateway.state.session_in(stall.session_id, (Phase.STORED,)) is not None
+
+
+def _blocks_group(session: Session) -> bool:
+    """Whether due sessions of its group wait for a session. A ready one only waits for its turn."""
+    group = session.theme.groups.by_name.get(session.group)
+    if group is None or session.phase is Phase.READY or not any(group.queue):
+        return False
+    if session.phase is Phase.ACTIVE and not is_group_free(session):
+        return True  # it has one of the group's last slots
+    return bool(session.theme.policy.in_order) and is_group_free(session)
+
+
+def _setbacks_of(session: Session) -> list[HistoryEntry]:
+    """The setbacks since a session last advanced or was unparked, oldest first."""
+    # Unparking resets `attempts`, but not the history. A shutdown is no attempt.
+    attempts = session.attempts - 1 if session.phase is Phase.ACTIVE else session.attempts
+    setbacks: list[HistoryEntry] = []
+    for entry in reversed(session.history):
+        if entry.cause not in SETBACKS:
+            break
+        if entry.cause != Cause.SHUTDOWN:
+            if entry.times > attempts:
+                if attempts > 0:
+                    setbacks.append(entry._replace(times=attempts, first_ms=entry.last_ms))
+                break
+            attempts -= entry.times
+        setbacks.append(entry)
+    return setbacks[::-1]
