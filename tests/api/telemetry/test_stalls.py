@@ -235,7 +235,7 @@ def test_the_generator_has_each_setting() -> None:
     assert set(SETTINGS) == {"default", *POLICY_RANGES}
 
 
-@pytest.mark.parametrize(("setting", "stop"), crossed(STOPS))
+@pytest.mark.parametrize(("setting", "stop"), list(crossed(STOPS)))
 async def test_each_way_to_stop_is_a_true_warning(
     shop: Shop, setting: str, stop: Callable[[Shop], Awaitable[str]]
 ) -> None:
@@ -321,7 +321,7 @@ HEALTHY = (
 )
 
 
-@pytest.mark.parametrize(("setting", "load"), crossed(HEALTHY))
+@pytest.mark.parametrize(("setting", "load"), list(crossed(HEALTHY)))
 async def test_healthy_loads_are_not_stalled(
     shop: Shop, setting: str, load: Callable[[Shop], Awaitable[None]]
 ) -> None:
