@@ -270,6 +270,7 @@ class Replica:
         self._check_timer: Timer | None = None
         self._checked_s = 0.0  # the time of the last periodic check
         self._checked_boot_s = 0.0  # the same time, on the clock that runs during a suspend
+        self._wants_tick = False  # whether to ask the leader for a Tick before the next batch
         self._ticked_ms = machine.now_ms  # time of the last applied Tick
         self._tick_is_due = False  # whether `_tick_early` is scheduled
         self._usual_delay_ms = 0.0  # the usual delay of Ticks
@@ -440,6 +441,9 @@ class Replica:
         member = self.member
         term = member.log.term
         if not self.is_leader:
+            if self._wants_tick:
+                self._wants_tick = False
+                member.send(member.leader or "", messages.tick_request(term))
             forward = messages.Forward(term, stream, position, batch.command)
             return self.is_open() and member.send(member.leader or "", forward)
 
@@ -474,6 +478,16 @@ class Replica:
         tick = [encode(Tick(self.clock.next_tick_ms()))] if self.clock.is_late else []
         set_limits, self._pending_limits = self._pending_limits, []
         return tick + set_limits
+
+    def request_tick(self) -> None:
+        """Have the leader put a new Tick before this node's next batch.
+
+        A delay is added to the time of the last Tick, so an old Tick would make it end early.
+        """
+        if self.is_leader:
+            self.clock.hurry()
+        else:
+            self._wants_tick = True
 
     # Reads
 
@@ -581,6 +595,10 @@ class Replica:
 
     def _on_forward(self, peer: str, message: messages.Forward) -> None:
         """Propose another node's batch, unless an earlier batch of the stream was declined."""
+        if messages.is_tick_request(message):
+            self.clock.hurry()
+            return
+
         stream, position = self._streams.get(peer, (-1, 0))
         if message.stream > stream and message.position == 0:
             stream = message.stream

@@ -107,6 +107,9 @@ class FakeGateway(Gateway):
     def timeout_ms(self) -> int:
         return 5_000
 
+    def request_tick(self) -> None:
+        """Do nothing: only the test moves the time."""
+
     def watch_log(self, call: Callable[[bytes], object] | None) -> None:
         self.on_logged = call
 

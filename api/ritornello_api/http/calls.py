@@ -416,6 +416,8 @@ class Call:
         if asked is not None:
             encoded = self.front.audit.sign(self, asked, encoded, target)
             self.front.waiters.expect_request(asked, target)
+            if asked.has_delay:
+                self.front.gateway.request_tick()
 
         def begin(callback: Callback) -> None:
             if asked is not None and is_logged:

@@ -39,5 +39,8 @@ class MemoryGateway(Gateway):
     def watch_log(self, call: Callable[[bytes], object] | None) -> None:
         """Do nothing: there are no other nodes."""
 
+    def request_tick(self) -> None:
+        """Do nothing: each batch has the current time."""
+
     def on_outage(self, call: Callable[[], object]) -> None:
         """Do nothing, because a node in memory has no outages."""

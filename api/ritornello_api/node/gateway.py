@@ -269,6 +269,10 @@ class Gateway:
         """Call `call` with the batches of other nodes before they are committed; None ends this."""
         self._node.replica.on_logged = call
 
+    def request_tick(self) -> None:
+        """Call this before submitting a delay, so that the delay begins now, and not earlier."""
+        self._node.replica.request_tick()
+
     def relay(self, data: bytes) -> None:
         """Send data to the front ends of the other nodes. It may get lost."""
         self._node.relay(data)

@@ -137,6 +137,11 @@ class Request(
         """How many operations the request counts as in a batch."""
         return 1
 
+    @property
+    def has_delay(self) -> bool:
+        """Whether the request makes a session due later: see `Gateway.request_tick`."""
+        return False
+
     def fields(self, consumer: bytes | None) -> Fields:
         """The fields of the operation. Raises `Refusal`."""
         raise NotImplementedError
@@ -229,6 +234,10 @@ class New(Request, tag="new", kw_only=True):
     traceparent: TraceParent | None = None  # W3C Trace Context, which the session keeps
     tracestate: TraceState | None = None
 
+    @property
+    def has_delay(self) -> bool:
+        return bool(self.repeat_after)
+
     def fields(self, consumer: bytes | None) -> Fields:
         if self.until_used and self.idempotency_key is None:
             raise bad_request("`until_used` needs an `idempotency_key`")
@@ -309,6 +318,10 @@ class Store(HolderRequest, tag="store", kw_only=True):
         if self.handled is not None:
             return op.Handled
         return op.Store if self.seen is None else op.Await
+
+    @property
+    def has_delay(self) -> bool:
+        return bool(self.repeat_after)
 
     def fields_on(self, target: Target, _consumer: bytes | None) -> Fields:
         if self.handled is None:
@@ -564,6 +577,10 @@ class Txn(Request, tag="txn", kw_only=True):
     @property
     def weight(self) -> int:
         return sum([operation.weight for operation in self.operations])
+
+    @property
+    def has_delay(self) -> bool:
+        return any(operation.has_delay for operation in self.operations)
 
     def refuse_dates(self) -> None:
         for operation in self.operations:

@@ -362,6 +362,18 @@ def decode(data: bytes | memoryview) -> Message:
     return message
 
 
+def tick_request(term: int) -> Forward:
+    """Asks the leader for a Tick before the next batch.
+
+    It is a `Forward` that is never in order, so that older leaders ignore it without a level.
+    """
+    return Forward(term, 0, MESSAGE_NUMBER_MAX, b"")
+
+
+def is_tick_request(message: Forward) -> bool:
+    return message.position == MESSAGE_NUMBER_MAX and not message.batch
+
+
 def _check_entries(message: AppendEntries) -> None:
     term_before = message.previous_term
     entries: Any = message.entries  # compiled code would raise TypeError for the wrong type

@@ -1,0 +1,95 @@
+"""A delay begins when the cluster gets it, not at the last Tick, so that no date comes early."""
+
+import asyncio
+from datetime import UTC, datetime, timedelta
+
+import aiohttp
+import pytest
+
+import ritornello
+from ritornello_cluster.consensus import messages
+from tests.api.servers import cluster_of_three
+from tests.simulation.test_replication import quiet_cluster
+
+HOUR_MS = 3_600_000
+
+
+async def new(client, _, key):
+    await client.new("job", key=key, after="1h")
+
+
+async def new_in_transaction(client, _, key):
+    async with client.txn() as txn:
+        txn.new("job", key=key, after="1h")
+
+
+async def store(client, _, key):
+    await (await client.new("job", key=key)).store("1h")
+
+
+async def store_until_message(client, _, key):
+    session = await client.new("job", key=key)
+    session.receive()
+    await session.store("1h")
+
+
+async def store_over_http(client, url, key):
+    await client.new("job", key=key, after=0)
+    await post(f"{url}/v1/themes/job/keys/{key}/store", repeat_after="1h")
+
+
+async def date_over_http(_, url, key):
+    date = datetime.now(UTC) + timedelta(hours=1)
+    await post(f"{url}/v1/themes/job/sessions", key=key, repeat_after=date.isoformat())
+
+
+async def post(url, **fields):
+    async with aiohttp.request("POST", url, json=fields) as response:
+        assert response.ok, await response.text()
+
+
+WAYS = (new, new_in_transaction, store, store_until_message, store_over_http, date_over_http)
+
+
+@pytest.mark.live
+async def test_a_delay_never_begins_before_its_request(tmp_path):
+    async with cluster_of_three(tmp_path) as servers:
+        replicas = [server.front.gateway._node.replica for server in servers]  # noqa: SLF001
+        for server in servers:
+            async with ritornello.Client(
+                server.url, options=ritornello.Options(prefer="any")
+            ) as client:
+                for way in WAYS:
+                    key = f"{server.node_id}-{way.__name__}"
+                    await client.new("job", after=0)
+                    await asyncio.sleep(0.01)  # so that the last Tick is old
+                    begun_ms = max(one.clock.now_ms for one in replicas if one.is_leader)
+                    await way(client, server.url, key)
+
+                    view = await client.get(("job", key))
+                    # The server rounds a date, and reads its own wall clock for it.
+                    rounding_ms = 2 if way is date_over_http else 0
+                    assert view.due_ms + rounding_ms >= begun_ms + HOUR_MS, key
+
+
+def test_only_a_request_for_a_tick_adds_one():
+    with quiet_cluster() as quiet:
+        leader, follower = quiet.leader, quiet.followers[0]
+        for is_requested in (True, False, True):
+            before_ms = leader.replica.machine.now_ms
+            if is_requested:
+                follower.replica.request_tick()
+            follower.replica.queue.barrier(lambda _: None, 5.0)
+            quiet.cluster.run(0.01)
+            assert (leader.replica.machine.now_ms > before_ms) == is_requested
+
+
+def test_an_older_leader_ignores_a_request_for_a_tick(monkeypatch):
+    monkeypatch.setattr(messages, "is_tick_request", lambda _: False)
+    with quiet_cluster() as quiet:
+        replica, results = quiet.followers[0].replica, []
+        for _ in range(2):
+            replica.request_tick()
+            replica.queue.barrier(results.append, 5.0)
+            quiet.cluster.run(0.01)
+        assert [type(result) for result in results] == [int, int]
