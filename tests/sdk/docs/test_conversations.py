@@ -1,6 +1,7 @@
 """The manual's recipes for conversations, with the code of the page."""
 
 import json
+import subprocess
 from dataclasses import replace
 from typing import Any
 
@@ -9,7 +10,7 @@ import pytest
 import ritornello
 from ritornello.errors import SessionNotFound
 from ritornello.testing import LocalServer
-from tests.sdk.docs.pages import PAGES, run, sections
+from tests.sdk.docs.pages import PAGES, ROOT, run, sections
 
 pytestmark = pytest.mark.live
 
@@ -61,3 +62,34 @@ async def test_a_skipped_message_is_copied_once_despite_a_retry(
         tally = await client.get(("tally", "ada"))
         assert (tally.data, tally.messages) == (b"2", ())
         assert len([copy async for copy in client.list("skipped")]) == 1
+
+
+@pytest.mark.needs("npm")
+def test_a_conversation_in_nodejs_outlasts_an_early_delivery(
+    ritornello_server, ritornello_sync_client, tmp_path
+):
+    client, clock, ada = ritornello_sync_client, ritornello_server.clock, ("hotline", "ada")
+    for section in sections(ROOT / "docs" / "nodejs.md"):
+        for block in filter(lambda block: block.file, section.blocks):
+            text = block.text.replace("http://127.0.0.1:7601", ritornello_server.url)
+            (tmp_path / block.file).write_text(text.replace("for (;;) {", "{"))  # one delivery
+
+    def node(*arguments):
+        command = ["node", *arguments]
+        ended = subprocess.run(command, cwd=tmp_path, capture_output=True, check=True)  # noqa: S603
+        assert not ended.stderr
+
+    clock.freeze()
+    node("say.mjs", "ada", "Hello")
+    node("http-worker.mjs")
+    clock.advance("20m")
+    client.store(ada, after=0)  # as `ritornello sessions store` does
+    node("http-worker.mjs")
+    quiet = client.get(ada)
+    assert b"Hello" in quiet.data
+    assert quiet.due_ms == clock.now_ms + 600_000
+
+    clock.advance("10m")
+    node("http-worker.mjs")
+    with pytest.raises(SessionNotFound):
+        client.get(ada)
