@@ -7,7 +7,6 @@ import sys
 from collections.abc import Callable, Iterator
 from functools import partial
 from itertools import islice
-from pathlib import Path
 from typing import TypeVar
 
 import click
@@ -16,6 +15,7 @@ from ritornello import fields as build
 from ritornello.bridge import run
 from ritornello.calls import stored_of
 from ritornello.cli import output
+from ritornello.cli.data_files import read_file
 from ritornello.cli.global_options import (
     THEME,
     Seconds,
@@ -108,7 +108,7 @@ def read_data(data: str | None, file: str | None) -> bytes:
     if data is not None and file is not None:
         raise click.UsageError("give --data or --file, not both")
     if file is not None:
-        return sys.stdin.buffer.read() if file == "-" else Path(file).read_bytes()
+        return read_file(file)
     if data is None:
         note_unread_input()
     return os.fsencode(data or "")  # the original bytes from the shell

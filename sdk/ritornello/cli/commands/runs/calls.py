@@ -1,10 +1,8 @@
 """Commands for callers of functions: start a run, wait for it, and send it a message."""
 
-import sys
 import time
 from contextlib import suppress
 from math import inf
-from pathlib import Path
 from typing import Any
 
 import click
@@ -16,6 +14,7 @@ from ritornello import fields as build
 from ritornello.bridge import run
 from ritornello.cli import output
 from ritornello.cli.commands.runs.values import arguments_of, message_in, value_of
+from ritornello.cli.data_files import CHUNK_BYTES_MAX, read_file
 from ritornello.cli.global_options import Seconds, function_name, say_done, utf8
 from ritornello.cli.piped import note_unread_input
 from ritornello.cli.routes import about, in_one_line, tell, with_routes
@@ -244,7 +243,7 @@ def send(
             note_unread_input()
         body = bytes(value_of("true" if word is None else word))
     elif word is None:
-        data = sys.stdin.buffer.read() if file == "-" else Path(file).read_bytes()
+        data = read_file(file, 2 * CHUNK_BYTES_MAX)  # UTF-16 can shrink to half its size
         body = message_in(data, must_be_json=file.lower().endswith(".json"))
     else:
         raise click.UsageError("give a VALUE or --file, not both")

@@ -1,0 +1,19 @@
+"""Reads the file of a `--file` option, but never more than a cluster can accept."""
+
+import click
+
+_MIB = 1 << 20
+CHUNK_BYTES_MAX = 16 * _MIB  # the highest possible value of the cluster's limit `chunk_bytes`
+
+
+def read_file(file: str, bytes_max: int = CHUNK_BYTES_MAX) -> bytes:
+    """Read a file, or standard input for `-`. Raises `click.UsageError` if it is too large."""
+    with click.open_file(file, "rb") as stream:
+        content: bytes = stream.read(bytes_max + 1)
+    if len(content) > bytes_max:
+        raise click.UsageError(
+            f"the input has more than {bytes_max // _MIB} MiB. The cluster's limit chunk_bytes is "
+            f"1 MiB by default, and at most {CHUNK_BYTES_MAX // _MIB} MiB: send a reference to "
+            "the data instead"
+        )
+    return content
