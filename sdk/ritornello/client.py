@@ -409,9 +409,10 @@ class Client(ClientBase[Session]):
         empty. Sessions with a lower `priority` (0 to 65535, 128 by default) are delivered first.
         `key` is a deduplication key, and `on_conflict` decides what happens if another session of
         the theme has it: `reject` raises `KeyConflict`, `return_existing` returns that session, and
-        `bring_forward` appends the data to it and makes it due now. `trace` is stored with the
-        session; the default is the result of `Options.trace`. The theme's policy can limit how many
-        sessions of a `group`, such as those of a customer, are active at a time.
+        `bring_forward` appends the data to it and makes it due now. An existing session keeps its
+        priority and group. `trace` is stored with the session; the default is the result of
+        `Options.trace`. The theme's policy can limit how many sessions of a `group`, such as those
+        of a customer, are active at a time.
 
         Calls with the same `idempotency_key` within 24 hours create only one session. These calls
         must have the same arguments, so `after` cannot be a date: the time until then would differ

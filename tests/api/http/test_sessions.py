@@ -249,3 +249,17 @@ async def test_a_cluster_of_earlier_releases_refuses_messages(tmp_path: Path) ->
         ):
             answer = await caller.post(path, json=body)
             assert (answer.status, "a minute after" in answer.json["detail"]) == (503, True), path
+
+
+async def test_a_note_says_that_bring_forward_keeps_the_priority(caller: Client) -> None:
+    fields = {"key": "urgent", "repeat_after": 0, "on_conflict": "bring_forward"}
+    for extra in ({"priority": 50}, {"priority": 50}, {}):
+        answer = await caller.post("/v1/themes/77/sessions", json=fields | extra)
+        assert "note" not in answer.json
+
+    fields["priority"] = 1
+    for answer in (
+        await caller.post("/v1/themes/77/sessions", json=fields),
+        await caller.post("/v1/txn", json={"operations": [{"op": "new", "theme": 77, **fields}]}),
+    ):
+        assert answer.json["note"].endswith("keeps the existing session's priority, 50")

@@ -392,3 +392,9 @@ def test_show_says_what_holds_a_session_back(shell: Shell) -> None:
     shell("themes", "pause", "7")
     shell("new", "7", "--key", "a")
     assert "held back: its theme is paused" in shell("sessions", "show", "7/a").errors
+
+
+def test_new_says_that_bring_forward_keeps_the_priority(shell: Shell) -> None:
+    new = "new", "urgent", "--key", "a", "--on-conflict", "bring_forward", "--priority"
+    assert not shell.good(*new, 50).errors
+    assert "--priority was ignored" in shell.good(*new, 1).errors

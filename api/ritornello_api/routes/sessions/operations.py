@@ -15,7 +15,7 @@ from ritornello_api.schemas import requests
 from ritornello_api.schemas.problems import DRAINING, Refusal, bad_request, refusal
 from ritornello_api.schemas.responses import SessionsAnswer, SessionView
 from ritornello_state import Created, Done, Failure, Result
-from ritornello_state.limits import NAME_CHARS_MAX
+from ritornello_state.limits import NAME_CHARS_MAX, PRIORITY_DEFAULT
 from ritornello_state.operations import Target
 
 _MESSAGES_MAX = 2**53
@@ -41,7 +41,21 @@ async def create(call: Call) -> web.Response:
     is_held = request.repeat_after is None and request.idempotency_key is None
     abandoned = call.give_back if is_held else None
     created: Created = await call.submit(encoded, abandoned=abandoned, asked=request)
+    _note_ignored_priority(call, request, created)
     return call.result(created, 201 if created.created else 200)
+
+
+def _note_ignored_priority(call: Call, request: requests.New, created: Created) -> None:
+    """Say in the response that `bring_forward` has not changed a session's priority."""
+    # A request without a priority has the default.
+    if request.on_conflict != "bring_forward" or request.priority == PRIORITY_DEFAULT:
+        return
+    session = call.front.gateway.state.session(created.session_id)
+    if session is not None and session.priority != request.priority:
+        call.note = (
+            f"`priority` was ignored: bring_forward keeps the existing session's priority, "
+            f"{session.priority}"
+        )
 
 
 async def acquire(call: Call) -> web.Response:
@@ -252,6 +266,9 @@ async def transact(call: Call) -> web.Response:
         else partial(_on_abandoned, call, request.operations),
         asked=request,
     )
+    for operation, result in zip(request.operations, done.results, strict=True):
+        if isinstance(operation, requests.New) and isinstance(result, Created):
+            _note_ignored_priority(call, operation, result)
     return call.answer(call.front.gateway.answer(done, call.consumer))
 
 

@@ -61,6 +61,9 @@ def new(
     name = str(theme_name(theme) or theme)
     with about(name if key is None else f"{name}/{key}"):
         created = client.new(theme, chunk, key=key, **options)
+    is_brought_forward = not created.created and options["on_conflict"] == "bring_forward"
+    if is_brought_forward and options["priority"] is not None:
+        output.note("--priority was ignored: an existing session keeps its priority")
 
     if is_json:
         output.say_json(created)
