@@ -39,6 +39,7 @@ call's deadline.
 
 import re
 from collections.abc import Mapping
+from difflib import get_close_matches
 from enum import StrEnum
 from typing import Any, TypeVar
 
@@ -395,6 +396,7 @@ _UNKNOWN_TEXTS = (
     "at `action`",
 )
 _NEWER = "this may need a newer server"
+_UNKNOWN_NAME = re.compile("unknown (?:field|option) [`']([^`']*)[`']; there are: (.*)")
 
 # The server's errors explain how to send a token and an epoch. Python users need other advice,
 # because the client sends both.
@@ -417,7 +419,7 @@ def request_error(fields: Mapping[str, Any]) -> RequestError:
     detail = str(fields.get("detail"))
 
     if _is_unknown(code, detail) and _NEWER not in detail:
-        fields = {**fields, "detail": f"{_NEWER}: {detail}"}
+        fields = {**fields, "detail": f"{_suggest_name(detail)}{_NEWER}: {detail}"}
     if code == "unauthenticated":
         fields = {**fields, "detail": detail.replace(_HEADER, "token='rit_...'")}
     if code == "forbidden":
@@ -430,6 +432,13 @@ def request_error(fields: Mapping[str, Any]) -> RequestError:
         fields = {**fields, "detail": _HELD}
 
     return _BY_CODE.get(code, RequestError)(fields)
+
+
+def _suggest_name(detail: str) -> str:
+    """Suggest a valid name for an unknown one, because a typo is more likely than an old server."""
+    unknown = _UNKNOWN_NAME.search(detail)
+    near = unknown and get_close_matches(unknown[1].lower(), unknown[2].split(", "), 1, 0.8)
+    return f"did you mean `{near[0]}`? If not, " if near else ""
 
 
 def _is_unknown(code: str, detail: str) -> bool:

@@ -513,3 +513,13 @@ async def test_a_call_that_is_cancelled_at_once_leaves_no_warning(client: Client
     is_cancelled.set()
     assert (await client.cluster()).is_ready
     gc.collect()  # a coroutine that was never awaited would warn now
+
+
+async def test_a_misspelt_setting_gets_a_suggestion_first(client: Client) -> None:
+    with pytest.raises(BadRequest) as misspelt:
+        await client.set_policy("job", max_attempt=3)
+    assert misspelt.value.detail.startswith("did you mean `max_attempts`?")
+
+    with pytest.raises(BadRequest) as unknown:
+        await client.set_policy("job", colour=3)
+    assert unknown.value.detail.startswith("this may need a newer server")
