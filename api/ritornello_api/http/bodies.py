@@ -6,6 +6,7 @@ plain bytes of a session.
 """
 
 import base64
+import json
 import re
 from codecs import BOM_UTF8
 from collections.abc import Callable, Mapping
@@ -17,6 +18,7 @@ from typing import Annotated, Any, TypeVar, get_args
 import msgspec
 from msgspec import UNSET, Meta, Raw, Struct, defstruct, structs
 
+from ritornello_api.schemas.choices import with_choices
 from ritornello_api.schemas.problems import Refusal, bad_request, explained, refusal
 from ritornello_api.schemas.requests import Request, Targeted, Txn, TxnRequest, operations_of
 
@@ -93,6 +95,8 @@ def read(
                 _add_data(values, body)
         _take_json(values, content_type)
     except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
+        if content_type == JSON:
+            check_encoding(body)
         hint = None if decode else fields_hint(kind, body)
         raise (bad_request(hint) if hint else unreadable(error, fields)) from error
 
@@ -112,6 +116,8 @@ def read_fields(kind: type[S], content_type: str, body: bytes) -> S:
     except RecursionError as error:
         raise bad_request("the body is nested too deeply") from error
     except (msgspec.DecodeError, UnicodeDecodeError) as error:
+        if content_type == JSON:
+            check_encoding(body)
         raise unreadable(error, kind) from error
     return decoded
 
@@ -120,11 +126,19 @@ def _is_null(content_type: str, body: bytes) -> bool:
     return content_type in _NULL and _NULL[content_type].fullmatch(body) is not None
 
 
+def check_encoding(body: bytes) -> None:
+    """Raise `Refusal` if invalid JSON looks like UTF-16, as PowerShell writes it, or UTF-32."""
+    encoding = json.detect_encoding(body)[: len("utf-16")].upper()
+    if encoding in {"UTF-16", "UTF-32"}:
+        raise bad_request(f"the body seems to be in {encoding}: send JSON in UTF-8")
+
+
 def unreadable(error: Exception, kind: type[Struct], *, with_advice: bool = True) -> Refusal:
     """Explain why a body is invalid. The advice is about the fields of sessions."""
     if isinstance(error, UnicodeDecodeError):
         return bad_request(f"the body is not valid UTF-8: {error.reason}")
     text = explained(error) if with_advice else str(error)
+    text = with_choices(text, kind)
     text = text.replace("Object", "the request").replace("`$`", "the request")
     if re.search("unknown field `[^`]*`$", text):
         text += f"; there are: {', '.join(kind.__struct_fields__)}"

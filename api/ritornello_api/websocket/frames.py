@@ -19,6 +19,7 @@ from typing import Annotated, Any, Literal
 import msgspec
 from msgspec import UNSET, Meta, Raw, Struct, UnsetType
 
+from ritornello_api.schemas.choices import with_choices
 from ritornello_api.schemas.problems import explained
 from ritornello_api.schemas.requests import InvalidRequest, WebSocketRequest, held_by
 from ritornello_api.schemas.responses import Answer, SessionView
@@ -227,7 +228,7 @@ class Codec:
         try:
             request: WebSocketRequest = self._decode_one(piece)
         except msgspec.ValidationError as error:
-            return self._invalid_request(piece, explained(error))
+            return self._invalid_request(piece, with_choices(explained(error), WebSocketRequest))
         except (msgspec.DecodeError, UnicodeDecodeError):
             # Assume an invalid text. With any other cause, the request's `seq` cannot be read
             # either, and `_invalid_request` raises.

@@ -570,3 +570,29 @@ async def test_an_invalid_key_is_refused(caller: Client) -> None:
 async def test_an_invalid_theme_is_not_found(caller: Client, theme: str) -> None:
     assert (await caller.post(f"/v1/themes/{quote(theme)}/sessions")).problem == (404, "not_found")
     assert (await caller.get(f"/v1/themes/{quote(theme)}")).problem == (404, "not_found")
+
+
+@pytest.mark.parametrize("encoding", ["utf-16", "utf-16-le", "utf-16-be", "utf-32"])
+async def test_json_in_another_encoding_names_it(caller: Client, encoding: str) -> None:
+    body, headers = '{"key":"a"}'.encode(encoding), {"Content-Type": "application/json"}
+    for method, path in (
+        ("POST", NEW),
+        ("PATCH", "/v1/themes/7/policy"),
+        ("POST", "/v1/functions/ship/runs"),
+        ("POST", "/v1/functions/ship/keys/a/messages/paid"),
+    ):
+        answer = await caller.ask(method, path, body, headers=headers)
+        assert answer.status == 400
+        assert f"in {encoding[:6].upper()}: send JSON in UTF-8" in answer.json["detail"]
+
+
+async def test_an_invalid_choice_lists_the_valid_ones(caller: Client) -> None:
+    policy = await caller.patch("/v1/themes/7/policy", json={"backoff": "EXPONENTIAL"})
+    assert policy.json["detail"].endswith("at `backoff`; use one of: exponential, fixed")
+
+    new = {"op": "new", "theme": 7, "on_conflict": "skip"}
+    for answer in (
+        await caller.post(f"{NEW}?on_conflict=skip"),
+        await caller.post("/v1/txn", json={"operations": [new]}),
+    ):
+        assert answer.json["detail"].endswith("one of: bring_forward, reject, return_existing")

@@ -256,3 +256,10 @@ def test_the_head_of_a_frame_has_its_length(size: int) -> None:
             assert (head[1], int.from_bytes(head[2:])) == (126, size)
         case _:
             assert (head[1], int.from_bytes(head[2:]), len(head)) == (127, size, 10)
+
+
+@pytest.mark.parametrize("protocol", [JSON, MSGPACK])
+def test_an_invalid_choice_lists_the_valid_ones(protocol: str) -> None:
+    frame = encode(protocol, {"op": "store", "id": "1", "cause": "FAILED"})
+    [invalid] = CODECS[protocol].decode(frame)
+    assert invalid.problem.endswith("use one of: failed, requested, shutdown")

@@ -149,6 +149,7 @@ async def fields_of(call: Call, kind: type[S], *options: str) -> S:
                 del raw_fields[name]
         fields = msgspec.json.decode(msgspec.json.encode(raw_fields), type=kind)
     except (RecursionError, ValueError) as error:
+        bodies.check_encoding(data)
         raise bodies.unreadable(error, kind, with_advice=False) from error
 
     _check_names(data)

@@ -9,6 +9,7 @@ from msgspec import UNSET
 from msgspec.structs import asdict
 
 from ritornello_api.functions.declarations import is_declared_sealed, undeclared, without_schema
+from ritornello_api.http.bodies import check_encoding
 from ritornello_api.http.calls import Call
 from ritornello_api.routes.runs.lookup import (
     find_ended,
@@ -222,6 +223,7 @@ async def _message_of(call: Call) -> bytes:
             value = msgspec.json.decode(data.removeprefix(BOM_UTF8))
         except ValueError as error:
             if is_json:
+                check_encoding(data)
                 raise bad_request(f"the message is not {media}: {error}") from error
         else:
             # Browsers and many webhooks send JSON as text/plain, so only bare words stay text.
