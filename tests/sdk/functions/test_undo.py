@@ -759,3 +759,31 @@ def test_a_clean_up_finishes_its_own_loops(ritornello_server):
     with ritornello_server.run(app):
         book.start().result()
     assert done == [*"abcdef"]
+
+
+@pytest.mark.parametrize(
+    ("before", "after", "warnings"), [(0, 45, 1), (0, 20, 1), (0, 19, 0), (30, 3, 0)]
+)
+def test_a_long_loop_in_finally_warns_after_a_cancel(
+    ritornello_server, caplog, before, after, warnings
+):
+    app = ritornello.sync.App()
+    polls = []
+
+    def is_gone() -> bool:
+        if len(polls) == before:
+            _cancel_own_run(book)
+        polls.append(None)
+        return len(polls) > before + after
+
+    @app.function(undo=True)
+    def book() -> str:
+        try:
+            return "booked"
+        finally:
+            while not app.step(is_gone):
+                pass
+
+    with ritornello_server.run(app):
+        assert book.start().result() == "booked"
+    assert caplog.text.count("has since begun 20 steps in a `finally` block") == warnings

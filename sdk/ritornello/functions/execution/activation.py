@@ -301,6 +301,7 @@ class Activation(ABC):
     has_operations = False  # whether the guard has seen a step, sleep or wait for a message
     early_effect: Finding | None = None  # the first effect outside of a step before any of those
     has_shielded_steps = False  # whether it has called a step that a cancellation lets pass
+    steps_despite_cancel = 0  # new steps that only `finally` has shielded from a cancellation
     finally_step = ""  # the last step, if only its `finally` block shields it from a cancellation
     receives = False  # whether the function has called `receive`
     has_read_clock = False  # whether the function has called `loop.time`

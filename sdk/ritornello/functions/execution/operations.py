@@ -65,7 +65,13 @@ _UNHANDLED = (
     "run %s has received %s, but %s after that raises Cancelled. So that work is not done, unless "
     "`except Cancelled` does it. To finish it despite a cancel, give its steps always=True"
 )
+_STILL_SHIELDED = (
+    "run %s is cancelled, but has since begun %d steps in a `finally` block, the last being %s. A "
+    "cancellation does not interrupt these. If the block loops for ever, cancel with force=True, "
+    "and add app.sleep(0) to the loop"
+)
 _NAMED_MAX = 5
+_SHIELDED_MAX = 20  # more steps than a usual clean-up has
 _NOT_REBUILT = "a replay cannot rebuild. Catch it in the step, and raise an error of your own"
 _LOST = (
     "the attribute {} is missing or has another type after {}. Raise an error with plain values, "
@@ -102,8 +108,21 @@ def step_of(
         wait.is_in_finally = passes_in_finally and not wait.is_spared and works_for_finally()
         if wait.is_in_finally:
             wait.place = place_in_finally()
+            _count_shielded(activation, step)
         activation.has_shielded_steps |= wait.is_spared or wait.is_in_finally
     return wait
+
+
+def _count_shielded(activation: Activation, step: str) -> None:
+    """Warn if a `finally` block keeps a cancelled run going, because it may loop for ever."""
+    scheduler = activation.scheduler
+    if not scheduler.has_reached_cancel or scheduler.is_replaying:
+        return
+    activation.steps_despite_cancel += 1
+    if activation.steps_despite_cancel == _SHIELDED_MAX:
+        view = activation.run_backend.view
+        run = f"{one_line(view.key or view.id)} of {activation.definition.name}"
+        log.warning(_STILL_SHIELDED, run, _SHIELDED_MAX, one_line(step))
 
 
 async def do(step: Wait) -> Any:  # noqa: ANN401 - any result
