@@ -48,6 +48,18 @@ BUGS = {
         lambda self, node: node in self.member.voters,
     ),
 }
+ON_REQUEST = ReadIndex.on_request
+
+
+def report_commit_index(self: ReadIndex, peer: str, request: messages.ReadIndexRequest) -> None:
+    """A planted bug that the random simulation misses: non-leaders report their commit index."""
+    if self.member.is_leader:
+        ON_REQUEST(self, peer, request)
+        return
+    log = self.member.log
+    index = log.commit_index
+    response = messages.ReadIndexResponse(log.term, request.incarnation, request.number, index)
+    self.member.send(peer, response)
 
 
 @pytest.mark.slow
@@ -136,6 +148,48 @@ def test_a_follower_that_reaches_only_the_leader_reads_through_the_log() -> None
         assert read(cluster, cluster.nodes[name]) < 0.6
         cluster.run(4)  # until the connections time out
         assert read(cluster, cluster.nodes[name]) < COMMIT_DELAY_S
+
+
+def read_beside_a_deposed_leader(seed: int) -> list[Result]:
+    """Read with a quorum in which only one voter has a committed entry, and does not know that."""
+    # The old leader must not step down before the read.
+    consensus = replace(PLAN.settings.consensus, quorum_timeout_ms=2500)
+    plan = replace(PLAN, node_count=5, settings=replace(PLAN.settings, consensus=consensus))
+    with simulated(seed, plan) as cluster:
+        cluster.prepare()
+        cluster.run(1)
+        deposed = cluster.leader()
+        reader, *majority = (node for node in cluster.up() if node is not deposed)
+        cluster.network.isolate(deposed.name, reader.name)
+
+        index = deposed.replica.member.log.last_index + 1
+        while all(node.replica.member.log.commit_index < index for node in majority):
+            cluster.run(NETWORK_S / 4)
+        voter = next(
+            node
+            for node in majority
+            if node.replica.member.log.commit_index < index <= node.replica.member.log.last_index
+        )
+        cluster.network.isolate(voter.name)
+        cluster.network.join(voter.name, reader.name)
+
+        results = begin_read(reader)
+        cluster.run(0.1)
+        assert deposed.replica.is_leader
+        return list(results)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("seed", SEEDS[:3])
+def test_a_read_waits_for_an_entry_whose_commit_no_voter_in_its_quorum_knows(seed: int) -> None:
+    assert not read_beside_a_deposed_leader(seed)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("seed", SEEDS[:3])
+def test_that_case_detects_a_planted_bug(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(ReadIndex, "on_request", report_commit_index)
+    assert [type(result) for result in read_beside_a_deposed_leader(seed)] == [int]
 
 
 def test_a_read_does_not_join_a_round_that_has_begun() -> None:
