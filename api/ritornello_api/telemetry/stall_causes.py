@@ -59,7 +59,7 @@ def _explain(gateway: Gateway, view: ThemeView, stall: Stall, *, is_full: bool) 
     name = view.name or str(view.theme)
     noun = "run" if gateway.is_declared(view.theme) else "session"
     session = gateway.open_session(stall.session_id)
-    if session is None:
+    if session is None:  # nothing is delivered
         due = f"{many(view.ready, noun)} due"
         if is_full:
             return f"{due}, and all its workers are full", "Add workers, or see what fills them."
@@ -83,6 +83,7 @@ def _explain(gateway: Gateway, view: ThemeView, stall: Stall, *, is_full: bool) 
         )
         return f"{subject} makes no progress at {_holder_of(gateway, session)}", advice
 
+    # Otherwise its attempts keep ending without a verdict.
     interruptions = stall.interruptions
     failures = sum(entry.times for entry in stall.setbacks if entry.cause in FAILURES)
     if interruptions > failures:

@@ -46,7 +46,7 @@ class Stalls:
         self._gateway = gateway
         self._advanced_ms: dict[int, int] = {}  # by theme
         self._attempts: dict[int, dict[int, Attempt]] = {}  # by theme and session
-        # By theme and session: the time of the first setback, which a full history drops.
+        # By theme and session: the first setback, which a full history drops, or later progress.
         self._set_back_ms: dict[int, dict[int, int]] = {}
         self._started_ms = 0
         self._checked_ms = 0
@@ -62,10 +62,12 @@ class Stalls:
     def consider(self, session_id: int) -> None:
         """Watch a session if its last attempt ended in a setback."""
         session = self._gateway.open_session(session_id)
-        if session is not None:
-            watched = self._set_back_ms.setdefault(session.theme.theme_id, {})
-            if len(watched) < _SAMPLE and (setbacks := _setbacks_of(session)):
-                watched.setdefault(session_id, setbacks[0].first_ms)
+        if session is None:
+            return
+        watched = self._set_back_ms.setdefault(session.theme.theme_id, {})
+        setbacks = _setbacks_of(session) if len(watched) < _SAMPLE else ()
+        if setbacks:
+            watched.setdefault(session_id, setbacks[0].first_ms)
 
     async def check(self) -> None:
         """Update `current`."""
@@ -123,11 +125,10 @@ class Stalls:
 
         ids = [*held_ids, *watched]
         is_waiting = theme.counts[Phase.READY] > 0
+        has_blocked_groups = is_waiting and theme.oldest_due_ms is None
         # No index has the sessions of HTTP clients without a consumer name, or those that have
         # blocked their group since before this node's start. But stuck sessions grow old.
-        if (is_waiting and theme.oldest_due_ms is None) or theme.counts[Phase.ACTIVE] > len(
-            held_ids
-        ):
+        if has_blocked_groups or theme.counts[Phase.ACTIVE] > len(held_ids):
             ids += theme.id_index.after(0, _SAMPLE)
         if is_waiting and theme.policy.in_order:
             ids += [place & ID_MASK for place in islice(theme.parked, _SAMPLE)]
@@ -148,7 +149,14 @@ class Stalls:
         }
         self._attempts[theme_id] = attempts
 
-        times_ms = [attempt.worked_ms for attempt in attempts.values() if attempt.has_advanced]
+        times_ms: list[int] = []
+        watched = self._set_back_ms.get(theme_id, {})
+        for session_id, attempt in attempts.items():
+            if attempt.has_advanced:
+                times_ms.append(attempt.worked_ms)
+                if session_id in watched:
+                    watched[session_id] = attempt.worked_ms
+
         if self.unsettled[theme_id] > theme.counts[Phase.ACTIVE]:
             times_ms.append(now_ms)
         self.unsettled[theme_id] = theme.counts[Phase.ACTIVE]
@@ -166,6 +174,7 @@ class Stalls:
         if attempt is None and not setbacks:
             return None
 
+        # A delivery is no progress, so a retry inherits the age of the setbacks before it.
         if attempt is not None and (attempt.has_advanced or not setbacks):
             since_ms = attempt.worked_ms
         else:

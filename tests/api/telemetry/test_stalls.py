@@ -5,6 +5,7 @@ import itertools
 import os
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Iterator
 from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
 from socket import gethostname
 from typing import Any
@@ -333,6 +334,15 @@ async def test_a_single_failure_may_wait_for_its_retry(shop: Shop) -> None:
     await shop.add()
     await shop.work("store", cause="failed", repeat_after=3600)
     await shop.stays_healthy(20)
+
+
+async def test_progress_between_two_deployments_counts_for_a_group(shop: Shop) -> None:
+    await shop.policy(in_order=1)
+    await shop.add(2)
+    for _ in range(4):
+        (held,) = await shop.take()
+        await shop.stays_healthy(10, partial(shop.tell, held, "touch"))
+        await shop.tell(held, "store", cause="shutdown", reason=TOLD_TO_STOP)
 
 
 async def test_an_unparked_session_starts_anew(shop: Shop) -> None:
