@@ -171,6 +171,7 @@ class ThemeView(Struct, frozen=True, kw_only=True):
     theme: int
     theme_name: str = ""  # empty if the cluster knows no name
     paused: bool
+    overflows: bool = False  # it gets no deliveries, because its results overfill the cluster
     stored: int
     ready: int
     active: int
@@ -185,7 +186,7 @@ class ThemeView(Struct, frozen=True, kw_only=True):
     @property
     def lacks_worker(self) -> bool:
         """Whether sessions have been due for a minute, and none is active."""
-        if self.oldest_due_ms is None or self.active or self.paused:
+        if self.oldest_due_ms is None or self.active or self.paused or self.overflows:
             return False
         if self.policy.max_starts_per_minute:  # this limit may delay sessions for over a minute
             return False

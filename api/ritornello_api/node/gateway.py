@@ -90,6 +90,7 @@ class ThemeView(NamedTuple):
     defaults: tuple[tuple[str, int], ...] = ()  # settings that workers have declared
     manual: tuple[str, ...] = ()  # settings that an operator has set
     paced_until_ms: int = 0  # the earlier starts have used up the rate limit until then
+    overflows: bool = False  # its verdicts have overfilled the state, so it gets no deliveries
 
 
 class Outline(NamedTuple):
@@ -616,7 +617,7 @@ class Gateway:
         return nsmallest(limit, worst)
 
     async def troubled_themes(self, due_ms: int) -> dict[int, int | None]:
-        """Find themes with late sessions, then those with parked sessions, then paused ones.
+        """Find themes with late sessions, then with parked ones or an overflow, then paused ones.
 
         Late sessions were due before `due_ms`. Returns the due time of the oldest late session for
         each theme, or None if the theme has no late session.
@@ -629,7 +630,7 @@ class Gateway:
             oldest_ms = None if theme.paused else theme.oldest_due_ms
             if oldest_ms is not None and oldest_ms < due_ms:
                 late[theme.theme_id] = oldest_ms
-            elif theme.counts[Phase.PARKED]:
+            elif theme.counts[Phase.PARKED] or theme.overflows:
                 parked[theme.theme_id] = None
             elif theme.paused:
                 paused[theme.theme_id] = None
@@ -666,6 +667,7 @@ class Gateway:
                 () if theme.defaults is None else theme.defaults.settings,
                 machine.manual_settings(theme),
                 theme.started_us // 1000,
+                theme.overflows,
             )
 
     # The node itself

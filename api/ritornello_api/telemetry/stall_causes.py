@@ -8,7 +8,13 @@ from msgspec import UNSET
 from ritornello_api.node.gateway import FAILURES, NAMED, Gateway, ThemeView
 from ritornello_api.node.readonly import Session
 from ritornello_api.schemas.identifiers import session_text
-from ritornello_api.telemetry.warnings import BEFORE_REASON, ClusterWarning, duration, many
+from ritornello_api.telemetry.warnings import (
+    BEFORE_REASON,
+    ClusterWarning,
+    duration,
+    many,
+    overflow_advice,
+)
 from ritornello_runs.lines import one_line
 from ritornello_state import Cause, Phase
 from ritornello_state.limits import MINUTE_MS
@@ -59,6 +65,8 @@ def _explain(gateway: Gateway, view: ThemeView, stall: Stall, *, is_full: bool) 
     name = view.name or str(view.theme)
     noun = "run" if gateway.is_declared(view.theme) else "session"
     session = gateway.open_session(stall.session_id)
+    if view.overflows and (session is None or session.phase is Phase.READY):
+        return "its results overfill the cluster, so it gets no deliveries", overflow_advice(name)
     if session is None:  # nothing is delivered
         due = f"{many(view.ready, noun)} due"
         if is_full:

@@ -45,6 +45,7 @@ Code = Literal[
     "state_filling",
     "state_full",
     "theme_late",
+    "theme_overflows",
     "theme_paused",
     "theme_stalled",
     "versions_differ",
@@ -440,6 +441,10 @@ def of_theme(
             f"Its {noun}s wait until you run `ritornello themes resume {name}`.",
             theme=name,
         )
+    elif view.overflows:
+        if view.ready or view.stored:  # otherwise no work waits for it
+            text = f"{name} gets no deliveries, because its results overfill the cluster"
+            yield ClusterWarning("theme_overflows", "bad", text, overflow_advice(name), theme=name)
     elif view.oldest_due_ms is not None:
         waited_ms = now_ms - view.oldest_due_ms
         waiting = f"{many(view.ready, noun)} due, the oldest for {duration(waited_ms)}"
@@ -465,6 +470,15 @@ def of_theme(
                 theme=name,
                 since_ms=view.oldest_due_ms,
             )
+
+
+def overflow_advice(name: str) -> str:
+    """How to resume a theme that overflows."""
+    return (
+        "Nothing is lost, and it continues when enough results or idempotency keys have expired. "
+        "To continue now, raise the limit `state_bytes`, or let its results expire earlier: "
+        f"`ritornello runs shorten-keep {name} 1m`. Then return smaller results, or shorten `keep`."
+    )
 
 
 def of_failing(name: str, session: str, reason: str, *, is_function: bool) -> ClusterWarning:

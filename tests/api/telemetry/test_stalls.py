@@ -211,9 +211,21 @@ async def full_cluster(shop: Shop) -> str:
     return "last with: LimitExceeded"
 
 
+async def overflow(shop: Shop) -> str:
+    async def finish_with_large_results() -> None:
+        for held in await shop.take(1):
+            assert await shop.tell(held, "finish?keep=86400", b"x" * 900_000) == 200
+
+    assert (await shop.http.patch("/v1/cluster/limits", json={"state_bytes": 2**20})).status == 200
+    await shop.run(19, finish_with_large_results)
+    assert await shop.warning("theme_overflows")
+    assert not await shop.warning("no_workers")
+    return "its results overfill the cluster"
+
+
 STOPS = (
     *(no_worker, worker_gone, full_worker, hung_handler, failures, crash_loop),
-    *(interruptions, hand_backs, parked_head, full_cluster),
+    *(interruptions, hand_backs, parked_head, full_cluster, overflow),
 )
 QUICK = {
     ("in_order", "hung_handler"),

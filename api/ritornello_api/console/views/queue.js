@@ -17,6 +17,7 @@ export function Queue({ theme, group, heldBack }) {
   const link = html`<a href=${href(["themes", theme])}>${theme}</a>`;
   const { policy } = value;
   if (heldBack === "paused") return html`It is not delivered, because ${link} is paused.`;
+  if (heldBack === "state_bytes") return html`It is not delivered, because the results of ${link} overfill the cluster.`;
   if (heldBack === "max_active") return html`${link} is held back. Its policy allows ${policy.max_active} active at a time.`;
   if (heldBack === "max_starts_per_minute") {
     return html`${link} is held back. Its policy allows ${count(policy.max_starts_per_minute, "start")} per minute.`;

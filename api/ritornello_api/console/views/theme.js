@@ -16,11 +16,15 @@ const LOOKED_AT = 500; // parked sessions whose errors are counted
 
 const IDLE_MS = 60_000; // if sessions are due for a shorter time, workers may just be restarting
 
-// Shows that a theme is paused, or lacks workers. `ThemeView.lacks_worker` of the Python client has
-// the same rule.
+// Shows that a theme is paused, overflows or lacks workers. `ThemeView.lacks_worker` of the Python
+// client has the same rule.
 export function State({ theme }) {
   const { paused, active, oldest_due_ms, policy } = theme;
   if (paused) return html`<${Phase} name="paused" />`;
+  if (theme.overflows) {
+    return html`<span class="phase failed"
+      title="Its results overfill the cluster, so it gets no deliveries">overflows</span>`;
+  }
   // A limit of starts may delay sessions for longer.
   const mayWait = active || policy.max_starts_per_minute;
   if (!oldest_due_ms || mayWait || now() - oldest_due_ms <= IDLE_MS) return null;
@@ -79,7 +83,7 @@ function Found({ name, theme, reload }) {
 // The counts by phase do not show that sessions keep failing, or have stalled.
 export function Warnings({ name, isFunction }) {
   const { value, reload } = useLive(() => get("v1/cluster"), []);
-  const codes = ["sessions_failing", "theme_stalled"];
+  const codes = ["sessions_failing", "theme_overflows", "theme_stalled"];
   const found = value?.warnings?.filter(({ code, theme }) => codes.includes(code) && String(theme) === name);
   if (!found?.length) return null;
   return html`<section aria-label="Warnings">

@@ -64,6 +64,7 @@ class ThemeAnswer(Struct, kw_only=True):
     theme: int
     theme_name: str | UnsetType = UNSET
     paused: bool
+    overflows: bool | UnsetType = UNSET  # true while it gets no deliveries, as the cluster is full
     stored: int
     ready: int
     active: int
@@ -94,6 +95,7 @@ def _answer(call: Call, view: ThemeView) -> ThemeAnswer:
         theme_name=view.name or UNSET,
         is_function=call.front.gateway.is_declared(view.theme),
         paused=view.paused,
+        overflows=view.overflows or UNSET,
         stored=view.stored,
         ready=view.ready,
         active=view.active,

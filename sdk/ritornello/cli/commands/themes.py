@@ -47,6 +47,8 @@ def theme_row(theme: ThemeView) -> tuple[object, ...]:
     state = ""
     if theme.paused:
         state = "paused"
+    elif theme.overflows:
+        state = "overflows"
     elif theme.lacks_worker:
         state = "no worker"
     return (

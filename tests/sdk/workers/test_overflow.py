@@ -1,0 +1,69 @@
+"""Large results stop their theme with a warning, and the warning's advice resumes it."""
+
+import json
+import re
+from urllib.request import Request, urlopen
+
+import pytest
+
+import ritornello.sync
+from ritornello import Finish, Remove
+from tests.sdk.cli.commands import Shell
+from tests.waiting import until_sync
+
+MIB = 2**20
+RESULT = "x" * 500_000
+
+
+def limit_the_state(url: str, size_bytes: int) -> None:
+    body = json.dumps({"state_bytes": size_bytes}).encode()
+    headers = {"Content-Type": "application/json"}
+    request = Request(f"{url}/v1/cluster/limits", body, headers, method="PATCH")  # noqa: S310
+    urlopen(request).close()  # noqa: S310 - a local server
+
+
+@pytest.mark.live
+@pytest.mark.parametrize("kind", ["handler", "function"])
+def test_large_results_stop_only_their_theme_until_there_is_capacity(kind, ritornello_server):
+    app = ritornello.sync.App()
+    client = ritornello_server.sync_client()
+    shell = Shell(ritornello_server.url)
+    limit_the_state(ritornello_server.url, 16 * MIB)
+
+    @app.handler("mail")
+    def mail(session):
+        session.append("sent")
+        return Remove()
+
+    if kind == "handler":
+        app.handler("report")(lambda _: Finish(RESULT, keep="1d"))
+    else:
+        report = app.function(name="report")(lambda: RESULT)
+
+    def advice():
+        found = [one for one in client.cluster().warnings if one.code == "theme_overflows"]
+        return found and re.findall(r"`ritornello (.+?)`", found[0].help)[0].split()
+
+    with client, ritornello_server.run(app):
+        for theme in ("report", "mail"):
+            shell.good("themes", "pause", theme)
+        client.new("mail", after=0)
+        for _ in range(60):
+            client.new("report", after=0) if kind == "handler" else report.start()
+        shell.good("themes", "resume", "report")
+
+        until_sync(lambda: advice() and not client.theme("report").active)
+        view = client.theme("report")
+        assert view.overflows
+        assert view.ready > 0
+        assert client.cluster().state_bytes < 1.1 * 16 * MIB + 21 * len(RESULT)
+        assert "overflows" in shell.good("themes", "list").out
+
+        shell.good("themes", "resume", "mail")
+        until_sync(lambda: not client.theme("mail").ready and not client.theme("mail").active)
+        assert not client.theme("mail").stored
+
+        shell.good(*advice(), "--yes")
+        ritornello_server.clock.advance(61)
+        until_sync(lambda: not client.theme("report").ready)
+        until_sync(lambda: not advice())
