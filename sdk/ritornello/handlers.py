@@ -325,11 +325,9 @@ class WorkerBase(Generic[Handle, Around]):
             self._set_time_limits(session)
             return True
 
-        if session.history[-1].reason != poison_isolation.HAND_BACK_REASON:
+        if not poison_isolation.hand_backs_of(session.view):
             _log.warning(_KEPT_APART, self._name_of(session))
-        await session.give(
-            Store(poison_isolation.HAND_BACK_S, poison_isolation.HAND_BACK_REASON, "shutdown")
-        )
+        await session.give(poison_isolation.hand_back(session.core_held, session.view))
         return False
 
     def _set_time_limits(self, session: HeldSession) -> None:

@@ -109,6 +109,7 @@ class HeldSession:
 
         # From here on, `__del__` gives the session back.
         held.users += 1
+        held.is_unstarted = False  # Not for users
         self._is_user = True
 
     def __repr__(self) -> str:

@@ -3,7 +3,8 @@
 When a worker dies, all its sessions fail, and are redelivered together. One death says little, and
 after the loss of a machine, its sessions should not have to go one by one. So a session becomes a
 *suspect* at the second failure in a row, or if it has only one attempt left. A suspect shares its
-process with no other session whose worker has died. Those are handed back.
+process with no other session whose worker has died. Those are handed back unstarted: see
+`core.kept_out` for their return.
 
 Handlers, durable functions and Celery's tasks all use this module.
 """
@@ -11,23 +12,23 @@ Handlers, durable functions and Celery's tasks all use this module.
 import asyncio
 import threading
 from contextlib import suppress
+from itertools import takewhile
 from typing import NamedTuple
 
 from ritornello import rest
-from ritornello.bridge import Front
 from ritornello.core.clock import now_s
 from ritornello.core.requests import Held, Stage
 from ritornello.errors import RitornelloError
 from ritornello.held import HeldSession
-from ritornello.models import SessionView, ThemeView
-from ritornello.runs.failures import failures_in_a_row, is_death
-from ritornello.runs.records import KEPT_APART
+from ritornello.models import Cause, SessionView, ThemeView
+from ritornello.runs.failures import failures_in_a_row, is_death, is_unstarted
+from ritornello.runs.records import ISOLATED, KEPT_APART, UNSTARTED
+from ritornello.verdicts import Store
 
 SUSPECT_ATTEMPT = 3
-HAND_BACK_S = 1.0
-HAND_BACK_REASON = "it waits for a process without another session whose worker has died"
 
-_PAUSE_S = 0.25
+# With the reasons that earlier workers send
+_REASONS = frozenset((ISOLATED, ISOLATED.removeprefix(f"{UNSTARTED}: "), KEPT_APART))
 _POLICY_TIMEOUT_S = 5.0
 # A handler may never end. So it keeps others out, and stays out itself, only for this long.
 _WAIT_MAX_MS = 600_000
@@ -73,12 +74,28 @@ def enter(held: Held, view: SessionView, *, is_suspect: bool, has_handler: bool 
             if is_suspect or entry.is_suspect:
                 return False
         _here[held] = _Entry(is_suspect, has_handler)
-        return True
+
+    held.home.kept_out.discard(held)
+    return True
 
 
-async def pause(front: Front) -> None:
-    """Wait until the sessions that must stay out are handed back, before the process may die."""
-    await front.wait(front.core.run(lambda: asyncio.sleep(_PAUSE_S)))
+def hand_back(held: Held, view: SessionView) -> Store:
+    """The verdict for a session that must stay out."""
+    held.is_isolating = False
+    return Store(held.home.kept_out.add(held, view.theme, now_s()), ISOLATED, "shutdown")
+
+
+async def pause(session: HeldSession) -> None:
+    """Wait until the sessions that must stay out are handed back, before the process may die.
+
+    When this session ends, its worker recalls one of them. Celery does neither, because most of its
+    tasks still run after their sessions have ended.
+    """
+    held = session.core_held
+    held.is_isolating = True
+    front = session.front
+    if pause_s := held.home.kept_out.pause_s(held, now_s()):
+        await front.wait(front.core.run(lambda: asyncio.sleep(pause_s)))
 
 
 async def admit_to_handler(session: HeldSession, *, only_last_attempts: bool) -> bool:
@@ -98,7 +115,7 @@ async def admit_to_handler(session: HeldSession, *, only_last_attempts: bool) ->
             return False
 
     # Also if this is no suspect, because its neighbours need time to learn that they are.
-    await pause(session.front)
+    await pause(session)
     return True
 
 
@@ -117,7 +134,14 @@ def _is_in_progress(held: Held) -> bool:
     return held.stage is Stage.HELD and now_s() < held.expires_s
 
 
+def hand_backs_of(view: SessionView) -> list[Cause]:
+    """The hand-backs of this module since the session's last attempt, newest first."""
+    shutdowns = takewhile(
+        lambda end: is_unstarted(end) or end.reason in _REASONS, reversed(view.history)
+    )
+    return [end for end in shutdowns if end.reason in _REASONS]
+
+
 def _waited_ms(view: SessionView) -> int:
-    """For how long a session has been handed back by this module."""
-    last = view.history[-1]
-    return last.last_ms - last.first_ms if last.reason in {HAND_BACK_REASON, KEPT_APART} else 0
+    ends = hand_backs_of(view)
+    return ends[0].last_ms - ends[-1].first_ms if ends else 0

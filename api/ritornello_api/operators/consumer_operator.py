@@ -31,6 +31,7 @@ from ritornello_api.operators.error_budget import ErrorBudget
 from ritornello_api.schemas.identifiers import session_number
 from ritornello_api.schemas.responses import MessageView, SessionView
 from ritornello_cluster.double_queue import OPEN, Callback, Waiting
+from ritornello_runs.records import UNSTARTED
 from ritornello_state import (
     Acquired,
     Applied,
@@ -314,7 +315,7 @@ class ConsumerOperator:
         unknown = {session for session in held_in_state if session.session_id not in self.held}
 
         # Store only sessions that were already unknown at the last check. For the others, the
-        # client may still repeat its request.
+        # client may still repeat its request. A resumed one may have begun, so none is `UNSTARTED`.
         reason = "the client did not learn that it was handed out"
         self._consumers.give_back(unknown & self._unknown_at_last_check, self.name, reason)
         self._unknown_at_last_check = unknown - self._unknown_at_last_check
@@ -412,7 +413,7 @@ class Consumers:
         self,
         sessions: Iterable[Held],
         holder: bytes | None,
-        reason: str = "the client had disconnected",
+        reason: str = f"{UNSTARTED}: the client had disconnected",
     ) -> None:
         """Store sessions that were handed out to a client that does not know of them."""
         for session in sessions:

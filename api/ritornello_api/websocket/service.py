@@ -78,6 +78,7 @@ from ritornello_api.websocket.pushing import Pusher
 from ritornello_api.websocket.send_queue import SendQueue
 from ritornello_cluster.double_queue import Callback
 from ritornello_cluster.failures import Overloaded
+from ritornello_runs.records import UNSTARTED
 from ritornello_state import Acquired, Created, Done, Dropped, Failure, Linked, Result, encode
 from ritornello_state import operations as op
 from ritornello_state.errors import LeaseLost, SessionNotFound
@@ -454,7 +455,7 @@ class Service:
         # error, so the sessions are stored again.
         if waiter.is_late and waiter not in self._waiting:
             self._record_result(result)
-            reason = "the client had stopped waiting"
+            reason = f"{UNSTARTED}: the client had stopped waiting"
             self._consumers.give_back(handed_out(result), self._consumer.name, reason)
             return
 

@@ -12,4 +12,4 @@ from ritornello.celery import duplicate_check, internals
 internals.add_scheme("ritornello", "ritornello.celery.transport:Transport")
 internals.add_scheme("ritornellos", "ritornello.celery.transport:SecureTransport")
 internals.allow_mingle()
-internals.check_before_tasks(duplicate_check.check_for)
+internals.check_before_tasks(duplicate_check.check_for, duplicate_check.on_received)

@@ -18,6 +18,7 @@ from ritornello.celery.inbox import Inbox
 from ritornello.celery.queues import Envelope
 from ritornello.celery.receiving import Delivery, Receiver
 from ritornello.celery.refusals import refusal
+from ritornello.runs.records import UNSTARTED
 
 EXCHANGE_KINDS = frozenset({"direct", "topic", "fanout"})
 
@@ -249,8 +250,10 @@ class Channel(virtual.Channel):
             return False
         consumer = self._consumers_of.get(queue)
         if consumer is None:
-            delivery.give_back()
+            delivery.give_back(reason=UNSTARTED)
             return False
+
+        delivery.held.is_unstarted = False
         message = self._open(delivery, no_ack=consumer.no_ack)
         if message is not None:
             consumer.callback(message)

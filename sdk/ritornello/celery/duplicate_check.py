@@ -32,6 +32,12 @@ _DOUBT_S = 120.0  # how long the worker tries to learn the outcome of an unanswe
 _late: WeakValueDictionary[str, Delivery] = WeakValueDictionary()  # `acks_late` tasks, by tag
 
 
+def on_received(message: Message | None) -> None:
+    """Note that a task is only prefetched, until `check_for` is called."""
+    if delivery := getattr(message, "delivery", None):
+        delivery.held.is_unstarted = True
+
+
 def check_for(message: Message, *, acks_late: bool, limit_s: float) -> Check | None:
     delivery: Delivery | None = getattr(message, "delivery", None)
     if delivery is None:  # a broadcast
@@ -39,6 +45,7 @@ def check_for(message: Message, *, acks_late: bool, limit_s: float) -> Check | N
 
     broker = message.channel.broker
     held = delivery.held
+    held.is_unstarted = False
     if acks_late:
         _late[delivery.tag] = delivery
         return Check(partial(_refuse_if_lost, delivery.tag), lambda _: None)

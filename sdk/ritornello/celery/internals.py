@@ -99,10 +99,17 @@ def allow_mingle() -> None:
     signals.worker_init.connect(allow, weak=False)
 
 
-def check_before_tasks(check_for: Callable[..., Check | None]) -> None:
-    """Put a check before each task of a worker's pool. No signal of Celery can stop a task."""
+def check_before_tasks(
+    check_for: Callable[..., Check | None], on_received: Callable[[Any], None]
+) -> None:
+    """Put a check before each task of a worker's pool. No signal of Celery can stop a task.
 
-    def wrap_pool(sender: Any, **_: object) -> None:
+    `on_received` gets the message of each task that will pass `check_for` before it begins.
+    """
+
+    def wrap_pool(sender: Any, request: object = None, **_: object) -> None:
+        if hasattr(request, "execute_using_pool"):  # other strategies have their own requests
+            on_received(getattr(request, "message", None))
         pool = sender.pool
         is_wrapped = getattr(pool.on_apply, "func", None) is apply
         if not is_wrapped and sender.conninfo.transport.driver_type == "ritornello":

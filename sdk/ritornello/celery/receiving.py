@@ -77,8 +77,8 @@ class Delivery:
         _log.warning("%s is dropped: %s", self.name, reason)
         self._end({"op": "remove"})
 
-    def give_back(self, after_s: float = 0, reason: str = "") -> None:
-        self._end(build.store({"op": "store"}, after_s, "shutdown", reason))
+    def give_back(self, after: build.Seconds | None = 0, reason: str = "") -> None:
+        self._end(build.store({"op": "store"}, after, "shutdown", reason))
 
     def _end(self, verdict: build.Fields) -> None:
         held = self.held
@@ -147,7 +147,8 @@ class Receiver:
         if poison_isolation.has_lost_worker(view):
             is_suspect = poison_isolation.attempt_of(view) >= poison_isolation.SUSPECT_ATTEMPT
             if not poison_isolation.enter(held, view, is_suspect=is_suspect):
-                delivery.give_back(poison_isolation.HAND_BACK_S, poison_isolation.HAND_BACK_REASON)
+                verdict = poison_isolation.hand_back(held, view)
+                delivery.give_back(verdict.after, verdict.reason)
                 return
         self._inbox.put(partial(self._deliver, self._queues[view.theme], delivery))
 

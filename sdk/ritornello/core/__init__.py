@@ -6,6 +6,7 @@
     leases        when leases expire, and the heartbeats that renew them
     slots         which pushed sessions a worker is working on, and which wait for that
     credit        how many sessions the server may push
+    kept_out      the sessions that poison isolation has handed back, and when they return
     consumer      the requests and sessions of a client or worker, which survive reconnects. It has
                   no socket, thread or clock, so tests can simulate every failure
     nodes         which node to connect to next

@@ -24,6 +24,7 @@ from ritornello.core import frames, levels, theme_names
 from ritornello.core.clock import SUSPEND_S
 from ritornello.core.credit import Credit
 from ritornello.core.frames import Message, Result
+from ritornello.core.kept_out import KeptOut
 from ritornello.core.leases import Leases
 from ritornello.core.request_order import RequestOrder, count_failure, is_asked_again
 from ritornello.core.requests import FOREVER, Held, Request, Stage, Stay, ignore, own_error
@@ -42,6 +43,7 @@ from ritornello.errors import (
 from ritornello.limits import Options
 from ritornello.models import SessionView
 from ritornello.runs.lines import one_line
+from ritornello.runs.records import UNSTARTED
 
 _log = logging.getLogger("ritornello")
 
@@ -50,6 +52,7 @@ _LEASE_S = 30.0  # default: older servers do not send the length of leases
 _CLAIMING = frozenset({"touch", "txn"})  # requests that may move a session to this connection
 _RESUMED = "resumed"  # the cause of a loss: the session was resumed over another connection
 _NO_SLOT = "its worker had no free slot"
+_RECALL_S = 5.0  # the longest time that a slot waits for a recalled session
 _RECHECK_S = 0.5  # interval for checking expired sessions with a pending verdict
 _LOGGED_FAILURES = 5  # number of temporary refusals of a request before the first log message
 _LOG_AGAIN_S = 60.0
@@ -75,6 +78,7 @@ class Consumer:
     held: dict[str, Held] = field(default_factory=dict)
     # Stored sessions whose handlers wait in memory for them to come back, oldest first
     stays: dict[str, tuple[Held, Stay]] = field(default_factory=dict)
+    kept_out: KeptOut = field(default_factory=KeptOut)
     on_session: OnSession | None = None
     worker_id: str = ""  # set only for a worker that declares functions
     # Called with the name of each new connection, and with "" when this object is closed
@@ -197,8 +201,32 @@ class Consumer:
 
     def free_slot(self, held: Held) -> None:
         """Let the next session come, because the work on a pushed session has ended."""
+        if held.is_isolating:
+            held.is_isolating = False
+            if self._recall_into_slot(held):
+                return
         self.slots.free(held)
         self.credit.give()
+
+    def _recall_into_slot(self, ended: Held) -> bool:
+        """Request the next session that was kept out, and then free the slot. False if none."""
+        if self.level < levels.HAND_BACKS_LEVEL or not self.on_session or self.credit.is_stopping():
+            return False
+        if any(held.is_isolating for held in self.held.values()):
+            return False
+        absent = self.kept_out.recall()
+        if absent is None:
+            return False
+
+        # One commit makes the session due and acquires it, so it cannot reach a process in which
+        # another suspect runs. Unlike `take`, this respects pauses, rate limits and priorities.
+        # If the store fails, the session returns after its delay.
+        wake = {"id": absent.held.id, "if_revision": absent.held.revision, "repeat_after": 0}
+        deadline_s = self.now() + _RECALL_S
+        self.ask(Request({"op": "store", **wake}, deadline_s))
+        acquire = {"op": "acquire", "themes": [absent.theme], "count": 1}
+        self.fetch(Request(acquire, deadline_s, gives=True), partial(self.free_slot, ended))
+        return True
 
     def unsubscribe(self) -> None:
         """Stop requesting sessions. Sessions that still arrive go back to the cluster."""
@@ -245,6 +273,8 @@ class Consumer:
 
     def give_back(self, held: Held, reason: str = "") -> None:
         """Give a session back to the cluster, without counting the attempt."""
+        if held.is_unstarted:
+            reason = f"{UNSTARTED}: {reason}" if reason else UNSTARTED
         if held.stage is Stage.HELD:
             self._store_unconditionally(held, "shutdown", reason)
 
@@ -519,7 +549,7 @@ class Consumer:
             self._sent_requests[request.seq] = request
             self._in_flight += request.weight
             parts.append(part)
-            if request.lends_slot:
+            if request.lends_slot and not request.held[0].is_isolating:
                 self.credit.lend_slot(request.held[0], now_s)
         return frames.together(parts) if parts else None
 
@@ -1005,16 +1035,20 @@ class Consumer:
 
     # Pushes
 
-    def fetch(self, request: Request) -> None:
-        """Send a `take`, and treat its session like a pushed one. Errors are ignored."""
-        request.done = partial(self._on_fetched, request)
+    def fetch(self, request: Request, then: Callable[[], None] | None = None) -> None:
+        """Request a session, and treat it like a pushed one. Errors are ignored."""
+        request.done = partial(self._on_fetched, request, then)
         self.ask(request)
 
-    def _on_fetched(self, request: Request, _: Message | RitornelloError) -> None:
+    def _on_fetched(
+        self, request: Request, then: Callable[[], None] | None, _: Message | RitornelloError
+    ) -> None:
         sessions, request.given = request.given, []
         for held, view in sessions:
             if view is not None:
                 self._deliver(held, view)
+        if then is not None:
+            then()
 
     def _deliver(self, held: Held, view: SessionView) -> None:
         """Pass a pushed session to the handler that waits in memory for it, or to the worker."""
@@ -1029,6 +1063,7 @@ class Consumer:
                 return
             stay.back.set_result(None)
 
+        held.is_unstarted = True
         if self.on_session is None or held.is_gone:
             self.give_back(held)
             self.credit.give()
@@ -1050,9 +1085,9 @@ class Consumer:
             self._pass_to_worker(held, view)
 
     def _on_session_read(self, held: Held, answer: Message | RitornelloError) -> None:
-        self._pass_to_worker(
-            held, answer.session if isinstance(answer, Message) and not held.loss else None
-        )
+        view = answer.session if isinstance(answer, Message) and not held.loss else None
+        held.is_unstarted = view is not None  # a read that always fails must not block the queue
+        self._pass_to_worker(held, view)
 
     def _pass_to_worker(self, held: Held, view: SessionView | None) -> None:
         if self.on_session is None or view is None or view.epoch != held.epoch:

@@ -9,6 +9,7 @@ DECLARATIONS_LEVEL = 7
 MARKERS_LEVEL = 8  # the first level at which workers may write a run's markers of format 9
 INBOXES_LEVEL = 12  # the first level at which a verdict can have `handled`
 VERDICTS_LEVEL = 13  # the first level at which the verdict of a run can have `handled`
+HAND_BACKS_LEVEL = 14  # the first level at which a hand-back can undo a delivery
 NEWEST_LEVEL = 14
 
 

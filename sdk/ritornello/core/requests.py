@@ -168,6 +168,8 @@ class Held:
     # Number of `Session` objects in use, and of answered `resume` calls that have none yet,
     # because they read the session first.
     users: int = 0
+    is_unstarted: bool = False  # it was pushed, and no code of the program has got it yet
+    is_isolating: bool = False  # a session that was kept out may get its slot: see `kept_out`
 
     # Whether messages may have arrived since the user has last reset this. It is only reliable
     # if the server pushes messages: see `Credit.subscribe`.

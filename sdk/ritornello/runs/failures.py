@@ -4,7 +4,7 @@ import re
 from collections.abc import Iterable, Sequence
 from itertools import takewhile
 
-from .records import RESTARTS, SLEEPS, Record, count_in
+from .records import RESTARTS, SLEEPS, UNSTARTED, Record, count_in
 from .sessions import Cause
 
 PAUSES = frozenset(("requested", "parked"))  # causes that end a series of failures
@@ -25,6 +25,11 @@ def is_timeout(reason: str) -> bool:
 def is_death(cause: str, reason: str) -> bool:
     """Whether an attempt that has ended like this has lost its worker."""
     return cause in LOST or (cause == "failed" and reason.startswith(_DEATHS))
+
+
+def is_unstarted(end: Cause) -> bool:
+    """Whether a delivery was undone before any work had begun."""
+    return end.cause == "shutdown" and end.reason.startswith(UNSTARTED)
 
 
 def failures_in_a_row(

@@ -35,12 +35,17 @@ RESTARTS = "it restarts"
 SLEEPS = "it sleeps"  # a run that a message can wake has no reason
 HANDED_BACK = "it waits for a worker that has its schedule"
 NEEDS_OTHER_CODE = "it waits for a worker whose code fits"
-KEPT_APART = "it waits for a process without another run whose worker has died"
+KEPT_APART = "it waits for a process without another run whose worker has died"  # before `ISOLATED`
+# From level 14 on, a shutdown whose reason begins like this undoes the delivery. The session
+# regains the head of its queue each time, so never use it where it can repeat at once for ever.
+UNSTARTED = "handed back unstarted"
+ISOLATED = f"{UNSTARTED}: it waits for a process without another session whose worker has died"
 NEEDS_DATABASE = "it waits for a worker that reaches its database"
 NEEDS_SECRET = "it waits for a worker that has the secret "  # noqa: S105 - its id follows
 SECRET_ID = "[0-9a-f]{8}"  # noqa: S105 - a pattern
 _HAND_BACK = re.compile(
-    f"{HANDED_BACK}|{NEEDS_OTHER_CODE}|{KEPT_APART}|{NEEDS_DATABASE}|{NEEDS_SECRET}{SECRET_ID}"
+    f"{HANDED_BACK}|{NEEDS_OTHER_CODE}|{KEPT_APART}|{ISOLATED}|{NEEDS_DATABASE}|"
+    f"{NEEDS_SECRET}{SECRET_ID}"
 )
 _IN_A_ROW = re.compile("([0-9]{1,9}) failures? in a row, the last with ")
 

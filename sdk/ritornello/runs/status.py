@@ -6,13 +6,15 @@ from itertools import islice
 from msgspec import UNSET
 
 from .answers import NO_VALUE, OpenPhase, Run, RunMessage, Step
-from .failures import FAILURES, failures_in_a_row, last_failure, last_round
+from .failures import FAILURES, failures_in_a_row, is_unstarted, last_failure, last_round
 from .lines import one_line, utc
 from .questions import belongs_to_question
 from .records import (
     CANCEL,
     CANCELLED_BY,
     ENDED,
+    ISOLATED,
+    KEPT_APART,
     NO_RUN,
     Record,
     call_of,
@@ -222,7 +224,9 @@ class OpenRun:
         if run.held_back:
             return why_held_back(run.held_back, "function")
         if causes and is_hand_back(causes[-1].reason):
-            return causes[-1].reason
+            return KEPT_APART if causes[-1].reason == ISOLATED else causes[-1].reason
+
+        causes = [end for end in causes if not is_unstarted(end)]
         if causes and causes[-1].cause in FAILURES:
             return f"{_failure(run, has_raised=has_raised)}, and is due again"
         # A worker stores each round of a schedule before it has begun.

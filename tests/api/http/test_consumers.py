@@ -119,6 +119,7 @@ async def test_a_session_for_a_disconnected_client_is_returned(
     ).json
     assert (found["epoch"], found["attempts"]) == (1, 0)  # this does not count as an attempt
     assert found["history"][0]["cause"] == "shutdown"
+    assert found["history"][0]["reason"].startswith("handed back unstarted")
 
 
 @pytest.mark.parametrize("name", ["acquire", "take", "new", "txn"])

@@ -15,8 +15,7 @@ import pytest
 import ritornello
 from ritornello.core.clock import WAS_SUSPENDED
 from ritornello.held import TOLD_TO_STOP
-from ritornello.poison_isolation import HAND_BACK_REASON
-from ritornello.runs.records import KEPT_APART, NEEDS_DATABASE
+from ritornello.runs.records import ISOLATED, KEPT_APART, NEEDS_DATABASE
 from ritornello_api.telemetry import stalls, warning_list, warnings
 from ritornello_api.telemetry.activity import wall_ms
 from ritornello_api.telemetry.stalls import Stalls
@@ -227,20 +226,12 @@ STOPS = (
     *(no_worker, worker_gone, full_worker, hung_handler, failures, crash_loop),
     *(interruptions, hand_backs, parked_head, full_cluster, overflow),
 )
-QUICK = {
-    ("in_order", "hung_handler"),
-    ("max_starts_per_minute", "no_worker"),
-    ("default", "failures"),
-    ("in_order", "long_handlers"),
-}
 IN_CI = ("default", "in_order", "max_starts_per_minute")  # all settings take over a minute
 
 
 def crossed(loads: Iterable[Callable[..., object]]) -> Iterator[object]:
     for setting, load in itertools.product(SETTINGS, loads):
         marks = [] if setting in IN_CI else [pytest.mark.long]
-        if (setting, load.__name__) in QUICK:
-            marks.append(pytest.mark.quick)
         yield pytest.param(setting, load, marks=marks)
 
 
@@ -261,6 +252,11 @@ async def test_each_way_to_stop_is_a_true_warning(
     metrics = parsed((await shop.http.get("/metrics")).body.decode())
     assert metrics.value("theme_stalled_seconds", theme="mail") >= 900
     assert not any(one.theme for one in shop.node.front.warnings.current(lambda _: False))
+
+
+@pytest.mark.quick
+async def test_a_hung_handler_that_blocks_its_group_gets_a_warning(shop: Shop) -> None:
+    await test_each_way_to_stop_is_a_true_warning(shop, "in_order", hung_handler)
 
 
 @pytest.mark.parametrize("stop", [no_worker, hung_handler, failures, interruptions, parked_head])
@@ -442,7 +438,7 @@ async def test_changing_errors_do_not_hide_the_first_failure(shop: Shop) -> None
         (TOLD_TO_STOP, True),
         (WAS_SUSPENDED, True),
         ("handed back unstarted: its worker stops", False),
-        (HAND_BACK_REASON, False),
+        (ISOLATED, False),
         (KEPT_APART, False),
         ("it continues later", False),
         ("", False),

@@ -5,6 +5,7 @@ import time
 
 import pytest
 
+from tests.sdk.workers.kinds import lose_worker
 from tests.waiting import PATIENCE_S, until_sync
 
 pytestmark = pytest.mark.live
@@ -160,6 +161,39 @@ def test_a_task_that_kills_workers_is_parked_alone(ritornello_server, client, ur
     shop.start(url, "prefork", worker_max_tasks_per_child=1)
     shop.wait_for(*names)
     until_sync(lambda: phases(client) == {"killer": "parked"})
+
+
+def test_isolated_tasks_keep_their_position(ritornello_server, client, url, app, shop):
+    ritornello_server.clock.freeze()
+    suspects = [f"suspect-{number}" for number in range(4)]
+    for name in suspects:
+        app.send_task("late", [name, "gate"], task_id=name)
+    for _ in range(2):
+        lose_worker(client, 4, THEME)
+    ritornello_server.clock.advance(1)
+    for number in range(30):
+        app.send_task("late", [f"fresh-{number}", "gate"])
+
+    shop.start(url, "threads", 4, worker_prefetch_multiplier=1)
+    shop.wait_for("suspect-0", "fresh-2")
+    ritornello_server.clock.advance(2)
+    next_ones = client.acquire_many(THEME, 3)
+    for session in next_ones:
+        session.remove()
+    assert [session.key for session in next_ones] == suspects[1:]
+
+
+def test_a_stop_returns_prefetched_tasks_as_unstarted(client, url, app, shop):
+    for name in ("running", "prefetched"):
+        app.send_task("late", [name, "gate"], task_id=name)
+    worker = shop.start(url, "prefork")
+    shop.wait_for("running", "prefetched received")
+    worker.send_signal(signal.SIGQUIT)
+    worker.wait(PATIENCE_S)
+    is_unstarted = {
+        view.key: view.history[-1].reason == "handed back unstarted" for view in client.list(THEME)
+    }
+    assert is_unstarted == {"running": False, "prefetched": True}
 
 
 def test_a_task_does_not_overtake_its_revocation(url, app, shop, monkeypatch):

@@ -68,9 +68,9 @@ class Kind:
 KINDS = [Kind(is_handler, is_async) for is_handler in (True, False) for is_async in (False, True)]
 
 
-def start(client, key, name=THEME):
+def start(client, key, name=THEME, **fields):
     """Create a job of any kind, and return its id. A handler ignores the data."""
-    return client.new(name, f'{{"function": "{name}"}}', key=key, after=0).id
+    return client.new(name, f'{{"function": "{name}"}}', key=key, after=0, **fields).id
 
 
 def lose_worker(client, count, name=THEME):

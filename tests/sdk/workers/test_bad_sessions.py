@@ -160,3 +160,22 @@ async def test_a_last_attempt_is_isolated_for_ten_minutes(ritornello_server, cli
                 ritornello_server.clock.advance(60)
         assert 600_000 <= ritornello_server.clock.now_ms - since_ms <= 720_000
     assert caplog.text.count("for ten minutes at most") == 1
+
+
+async def test_an_earlier_workers_hand_backs_count_towards_the_ten_minutes(
+    ritornello_server, client
+):
+    await client.set_policy("job", max_attempts=2)
+    await lose_workers(ritornello_server, client, 1)
+    reason = "it waits for a process without another session whose worker has died"
+    first, second = await client.acquire_many("job", 2, wait=50)
+    await first.store(0, cause="shutdown")
+    await second.store(600, cause="shutdown", reason=reason)
+    ritornello_server.clock.advance(600)
+    async with client.take(second.id) as again:
+        await again.store(1, cause="shutdown", reason=reason)
+
+    async with endless_handlers(client) as begun:
+        await until(lambda: begun)
+        ritornello_server.clock.advance(2)
+        await until(lambda: len(begun) == 2)

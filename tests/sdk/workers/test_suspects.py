@@ -24,20 +24,21 @@ def client(ritornello_sync_client):
 
 
 class Shop:
-    """Jobs in their last attempt after one crash. Those named `suspect-*` wait for the gate."""
+    """Jobs in their last attempt after one crash. Those of the `slow` name wait for the gate."""
 
     def __init__(self, kind, url, client):
         self.kind = kind
         self.url = url
         self.client = client
         self.gate = Event()
+        self.slow = "suspect"
         self.begun = []
 
-    def start(self, name, count):
-        return [start(self.client, f"{name}-{number}") for number in range(count)]
+    def start(self, name, count, **fields):
+        return [start(self.client, f"{name}-{number}", **fields) for number in range(count)]
 
-    def start_suspects(self, count):
-        jobs = self.start("suspect", count)
+    def start_suspects(self, count, **fields):
+        jobs = self.start("suspect", count, **fields)
         lose_worker(self.client, count)
         return jobs
 
@@ -46,15 +47,16 @@ class Shop:
 
     def _work(self, key):
         self.begun.append(key)
-        return self.gate if key.startswith("suspect") else 0
+        return self.gate if key.startswith(self.slow) else 0
 
     @contextmanager
     def working(self, concurrency=10, **options):
         app = ritornello.sync.App(self.url)
         self.kind.define(app, self._work, attempts=2, **options)
-        with connections_of(app), in_background(app.worker(concurrency=concurrency)):
+        worker = app.worker(concurrency=concurrency)
+        with connections_of(app), in_background(worker):
             try:
-                yield
+                yield worker
             finally:
                 self.gate.set()
 

@@ -17,9 +17,8 @@ from ritornello import sync
 from ritornello.bridge import LOOK_S
 from ritornello.cli.worker.stopping import soon
 from ritornello.handlers import AnyWorker
+from ritornello.runs.records import UNSTARTED
 from ritornello.verdicts import Store, Verdict
-
-NOT_NOW = Store(0, cause="shutdown")
 
 # An error travels as part of the result, because `Future.result` does not raise a falsy exception.
 _Ended = tuple[Verdict | None, BaseException | None]
@@ -55,7 +54,7 @@ class MainThread:
         while not wait([job], LOOK_S).done:
             # While the worker stops, the main thread may be waiting for this thread.
             if self._worker.is_stopping and job.cancel():
-                return NOT_NOW
+                return Store(0, UNSTARTED, "shutdown")
 
         verdict, error = job.result()
         if error is not None:

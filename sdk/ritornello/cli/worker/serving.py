@@ -17,6 +17,7 @@ from ritornello import (
     Handle,
     Middleware,
     Session,
+    Store,
     Verdict,
     Worker,
     WorkerOptions,
@@ -27,7 +28,7 @@ from ritornello.cli.loops import new_loop
 from ritornello.cli.main import STATUSES
 from ritornello.cli.worker.health import Watch
 from ritornello.cli.worker.isolation import SPARE_S, Isolation
-from ritornello.cli.worker.main_thread import NOT_NOW, MainThread
+from ritornello.cli.worker.main_thread import MainThread
 from ritornello.cli.worker.memory import Memory
 from ritornello.cli.worker.process_state import ProcessState
 from ritornello.cli.worker.shutdown_deadline import ShutdownDeadline
@@ -40,6 +41,7 @@ from ritornello.sync.mixed import MixedWorker
 
 _log = logging.getLogger("ritornello")
 
+_NOT_NOW = Store(0, cause="shutdown")  # not `UNSTARTED`, because it can repeat at once
 _NAMED_MAX = 10  # maximum of runs in a list; the others are only counted
 BLOCKED_S = 30.0  # if hung threads block a slot for this long, only a restart is likely to help
 LONG_S = 2.0  # a run that has lasted this long delays the restart, which might interrupt it
@@ -318,11 +320,11 @@ class Runs:
 
     async def _isolate_async(self, session: Session, handle: Handle) -> Verdict | None:
         with self._alone(session) as is_alone:
-            return await handle(session) if is_alone else NOT_NOW
+            return await handle(session) if is_alone else _NOT_NOW
 
     def _isolate_sync(self, session: sync.Session, handle: sync.Handle) -> Verdict | None:
         with self._alone(session) as is_alone:
-            return handle(session) if is_alone else NOT_NOW
+            return handle(session) if is_alone else _NOT_NOW
 
 
 def _add_middleware(worker: AnyWorker, for_loop: Middleware, for_threads: sync.Middleware) -> None:

@@ -222,14 +222,14 @@ class Attempt:
         except (TypeError, SecretMissing) as error:
             return await self._refuse(unreadable(error, None))
 
-        may_share_process = await run_backend.admit(definition.attempts)
+        hand_back = await run_backend.admit(definition.attempts)
         run_backend.allow(definition.retry_budget)
         activation = self._activate(run_backend, definition, journal)
         self.activation = activation
         times = None
-        if may_share_process and definition.timeout_s is not None:
+        if hand_back is None and definition.timeout_s is not None:
             run_backend.limit(definition.timeout_s)
-        if may_share_process and journal.call.at is not None:
+        if hand_back is None and journal.call.at is not None:
             times = await self._rounds.timetable(activation)
 
         messages = run_backend.view.messages
@@ -238,7 +238,7 @@ class Attempt:
             run_backend.failures,
             definition.retry_budget,
             definition.can_undo,
-            may_share_process,
+            hand_back,
             has_cancel=bool(messages) and is_cancel_in(messages, journal.taken),
             times=times,
             is_task=definition.for_run is not None,
@@ -331,12 +331,10 @@ class Attempt:
         definition = activation.definition
         self._definition = definition
         run_backend = self._run_backend
-        may_share_process = await run_backend.admit(definition.attempts, is_task=True)
+        hand_back = await run_backend.admit(definition.attempts, is_task=True)
         run_backend.allow(definition.retry_budget)
 
-        arrival = replace(
-            arrival, retry_budget=definition.retry_budget, may_share_process=may_share_process
-        )
+        arrival = replace(arrival, retry_budget=definition.retry_budget, hand_back=hand_back)
         if (ending := turned_away(arrival, activation.journal)) is not None:
             return ending
 

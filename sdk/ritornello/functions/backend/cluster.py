@@ -31,6 +31,7 @@ from ritornello.functions.log import log
 from ritornello.handlers import WorkerBase
 from ritornello.held import HeldSession
 from ritornello.models import SessionMessage, SessionView
+from ritornello.runs.failures import is_unstarted
 from ritornello.runs.lines import one_line
 from ritornello.runs.records import Record, encoded, format_of, is_progress
 from ritornello.runs.status import OpenRun
@@ -51,7 +52,12 @@ class ClusterBackend(RunBackend):
     """Does everything through the run's session."""
 
     def __init__(self, session: HeldSession, worker: WorkerBase[Any, Any]) -> None:
-        super().__init__(session.view)
+        view = session.view
+        # The engine decides by the end of the last attempt, which a hand-back must not hide.
+        while view.history and is_unstarted(view.history[-1]):
+            view = replace(view, history=view.history[:-1])
+        super().__init__(view)
+
         self.session = session
         session.inbox.is_of_run = True
         self.worker = worker.name  # only the first record names the worker; then this is empty
@@ -291,19 +297,21 @@ class ClusterBackend(RunBackend):
                 # This call changes no limit. It only informs the parent process at once.
                 self.session.limiter(self, None, "")
 
-    async def admit(self, attempts: int, *, is_task: bool = False) -> bool:
+    async def admit(self, attempts: int, *, is_task: bool = False) -> Store | None:
         if (
             not poison_isolation.has_lost_worker(self.view)
             or self.is_test
             or self.failures > attempts
         ):
-            return True
+            return None
+
+        view = self.session.view  # it still has the earlier hand-backs
         is_suspect = self.failures >= min(poison_isolation.SUSPECT_ATTEMPT, attempts)
-        if not poison_isolation.enter(self._held, self.view, is_suspect=is_suspect):
-            return False
+        if not poison_isolation.enter(self._held, view, is_suspect=is_suspect):
+            return poison_isolation.hand_back(self._held, view)
         if is_suspect or is_task:  # other tasks need time to learn that they are suspects
-            await poison_isolation.pause(self.session.front)
-        return True
+            await poison_isolation.pause(self.session)
+        return None
 
     def leave(self) -> None:
         self._held.explain = None

@@ -236,9 +236,9 @@ class RunBackend(ABC):
         """
         self.retry_budget = retry_budget
 
-    async def admit(self, attempts: int, *, is_task: bool = False) -> bool:  # noqa: ARG002
-        """Whether the run may begin in this process now: see `poison_isolation`."""
-        return True
+    async def admit(self, attempts: int, *, is_task: bool = False) -> Store | None:  # noqa: ARG002
+        """The hand-back, if the run may not begin in this process now: see `poison_isolation`."""
+        return None
 
     def leave(self) -> None:  # noqa: B027 - optional
         """Called when no code of the run is left on this worker."""

@@ -36,10 +36,8 @@ from ritornello.functions.core.reports import Misfit, Report
 from ritornello.functions.core.retry_budget import RetryBudget
 from ritornello.models import SessionView
 from ritornello.runs.failures import LOSS, PAUSES
-from ritornello.runs.records import KEPT_APART, in_a_row
+from ritornello.runs.records import in_a_row
 from ritornello.verdicts import Remove, Store
-
-KEEP_APART = Store(1, KEPT_APART, "shutdown")
 
 _MISSED = "it missed its time"
 _CANNOT_UNDO = (
@@ -55,7 +53,7 @@ class Arrival(Struct, frozen=True):
     failures: int  # failed attempts in a row, if this attempt fails too
     retry_budget: RetryBudget
     can_undo: bool
-    may_share_process: bool
+    hand_back: Store | None  # set if it must not share this process
     has_cancel: bool
     times: Timetable | None  # None unless the run is a round of a schedule
     is_task: bool = False
@@ -63,8 +61,8 @@ class Arrival(Struct, frozen=True):
 
 def turned_away(run: Arrival, journal: Journal) -> AttemptEnding | None:
     """Decide by the upper rows of the table. None means that an attempt begins."""
-    if not run.may_share_process:
-        return AttemptEnding(Next.VERDICT, KEEP_APART)
+    if run.hand_back is not None:
+        return AttemptEnding(Next.VERDICT, run.hand_back)
 
     times = run.times
     if times is None:

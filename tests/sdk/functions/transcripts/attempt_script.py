@@ -20,7 +20,7 @@ from ritornello.functions.backend.interface import RunBackend
 from ritornello.functions.execution.blocking import ThreadActivation
 from ritornello.functions.log import log
 from ritornello.models import Cause, SessionMessage
-from ritornello.runs.records import CANCEL, HANDED_BACK, SLEEPS
+from ritornello.runs.records import CANCEL, HANDED_BACK, ISOLATED, SLEEPS
 from tests.sdk.functions.generator.cluster import Session
 
 _NOW_MS = 3_600_000  # the run was created an hour ago
@@ -182,7 +182,7 @@ class _World(RunBackend):
         self._say = say
 
     async def admit(self, _):
-        return not self.given.crowded
+        return Store(1, ISOLATED, "shutdown") if self.given.crowded else None
 
     async def read_messages(self, _):
         self.has_mail = False
