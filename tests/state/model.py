@@ -392,7 +392,7 @@ class Model:
         self.excesses: list[tuple[int, Failure]] | None = None
         self.handled: int | None = None
         self.cases: Counter[str] = Counter()  # see `CASES`
-        self.ends_without_result = False  # whether the last transaction has such a verdict
+        self.txn: tuple[Operation, ...] = ()  # the operations of the last transaction
         self.is_of_run = False  # whether the last transaction came from an open run
         self.created_in_txn: set[int] = set()
         self.is_in_txn = False
@@ -737,8 +737,12 @@ class Model:
         before_bytes = self.size_bytes + self.evictable_bytes
         results = self._answers(sequence, window, operations)
         evicted = self._evict(before_bytes)
-        for theme in self.state.themes.values():
-            if theme.overflows and self.size_bytes <= self._holders_bound():
+        with_results = {
+            one.theme for one in self.state.sessions.values() if one.phase is Phase.DONE
+        }
+        for theme_id, theme in self.state.themes.items():
+            fits = self.size_bytes <= self._holders_bound() if theme.overflows else False
+            if fits or (theme.overflows and theme_id not in with_results):
                 self.cases["end of an overflow"] += 1
                 theme.overflows = False
         self._drop_seen_notices()
@@ -869,10 +873,7 @@ class Model:
             or (isinstance(one, Park | Remove | Replace) and one.epoch is not None)
             for one in operation.operations
         )
-        self.ends_without_result = any(
-            isinstance(one, Park | Remove | Store) and one.epoch is not None
-            for one in operation.operations
-        )
+        self.txn = operation.operations
         before_bytes, fitting = self.size_bytes, 0
         if self.knows_verdicts and any(map(_has_epoch, operation.operations)):
             self.excesses = []
@@ -1711,7 +1712,10 @@ class Model:
     def do_AcquireSession(self, operation: AcquireSession) -> Result:  # noqa: N802
         session = self._find_allowed(operation, None, Act.ACQUIRE_SESSION, operation.if_revision)
         self._check_room(session.theme, session.group)
-        is_exempt = self.is_in_txn and self.ends_without_result
+        own = [one for one in self.txn if getattr(one, "target", None) == operation.target]
+        takes = sum(isinstance(one, AcquireSession) for one in own)
+        ends = sum(isinstance(one, Park | Remove | Store) and one.epoch is not None for one in own)
+        is_exempt = self.is_in_txn and takes <= ends
         if self.state.themes[session.theme].overflows and not is_exempt:
             _raise_exceeded("state_bytes", self.size_bytes, self._holders_bound())
         return self._activate(
@@ -2006,8 +2010,8 @@ class Model:
             elif places in merged_after and len(causes) > 2 and self.knows_links:
                 one = session.history.pop(1)
                 two = session.history[1]
-                session.history[1] = two._replace(
-                    times=one.times + two.times, first_ms=one.first_ms
+                session.history[1] = (one if one.cause == Cause.REQUESTED else two)._replace(
+                    times=one.times + two.times, first_ms=one.first_ms, last_ms=two.last_ms
                 )
             else:
                 del session.history[0]

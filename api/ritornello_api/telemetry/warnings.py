@@ -477,7 +477,8 @@ def overflow_advice(name: str) -> str:
     return (
         "Nothing is lost, and it continues when enough results or idempotency keys have expired. "
         "To continue now, raise the limit `state_bytes`, or let its results expire earlier: "
-        f"`ritornello runs shorten-keep {name} 1m`. Then return smaller results, or shorten `keep`."
+        f"`ritornello runs shorten-keep {name} 1m`. Results that an open parent waits for do not "
+        "expire. To prevent this, return smaller results, or shorten `keep`."
     )
 
 

@@ -6,8 +6,9 @@ their transactions are judged by their net growth.
 
 No limit rejects a verdict, but its result or its idempotency key can be larger than its session.
 So from level 14 on, a theme *overflows* once a verdict has grown the state above the holders'
-bound. It then gets no deliveries until the state is within that bound again. Only the sessions that
-are active at that moment can add to the excess. Themes that free space are not affected.
+bound. It then gets no deliveries until the state is within that bound again, or its results are
+gone. Only the sessions that are active at that moment can add to the excess. Themes that free space
+are not affected.
 """
 
 from typing import Any, Final
@@ -19,6 +20,7 @@ from ritornello_state.events import EventKind, RawEvent
 from ritornello_state.levels import HEADROOM_LEVEL, OVERFLOW_LEVEL
 from ritornello_state.records import Theme
 from ritornello_state.tables import Tables
+from ritornello_state.transitions import Phase
 
 # The second field of these operations is an epoch, a verdict with one, or the children of a run.
 _OF_HOLDERS: Final = (
@@ -116,19 +118,32 @@ class Capacity:
             if kind in _VERDICT_EVENTS:
                 self.on_verdict(self._tables.themes[theme_id], before_bytes)
 
-    def check_delivery(self, theme: Theme) -> None:
-        """Raise `Refused` if a theme overflows, except in a transaction that parks or removes."""
-        tables = self._tables
-        if not theme.overflows:
-            return
-        if tables.change_tracker.undo is None or not _has_epoch(self.txn, _WITHOUT_RESULT):
-            raise Refused(LimitExceeded("state_bytes", tables.used_bytes, self.overflow_bytes))
+    def check_delivery(self, theme: Theme, target: object) -> None:
+        """Raise `Refused` if a theme overflows, unless this delivery cannot lead to a result."""
+        if theme.overflows and not self._ends_without_result(target):
+            raise Refused(
+                LimitExceeded("state_bytes", self._tables.used_bytes, self.overflow_bytes)
+            )
+
+    def _ends_without_result(self, target: object) -> bool:
+        """Whether a transaction parks, removes or stores a session each time that it takes it."""
+        if self._tables.change_tracker.undo is None:
+            return False
+        operations = [one for one in self.txn if type(one) is tuple and one[1:2] == (target,)]
+        takes = sum(one[0] == op.AcquireSession.code for one in operations)
+        return takes <= sum(_has_epoch((one,), _WITHOUT_RESULT) for one in operations)
 
     def end_overflows(self) -> None:
-        """Resume all themes once the state is within the bound. Call this after each batch."""
+        """Resume the themes that need not wait any longer. Call this after each batch."""
         tables = self._tables
-        if tables.overflowing and not self._is_above_bound():
-            for theme in list(tables.overflowing):
+        if not tables.overflowing:
+            return
+
+        is_above_bound = self._is_above_bound()
+        for theme in list(tables.overflowing):
+            # If nothing is left to expire, only deliveries can free the space of its open sessions.
+            can_shrink = theme.counts[Phase.DONE] > 0 or self.has_too_many_receipts()
+            if not is_above_bound or not can_shrink:
                 tables.set_overflows(theme, overflows=False)
 
     def _admitted_bytes(self, percent: int) -> int:

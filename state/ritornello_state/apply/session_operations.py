@@ -432,7 +432,7 @@ class SessionOperations:
         _, target, consumer_id, if_revision = operation
         session = self._find(target, None, _ACQUIRE_SESSION, if_revision)
         self._check_capacity(session.theme, session.group)
-        self.capacity.check_delivery(session.theme)
+        self.capacity.check_delivery(session.theme, target)
         consumer = None
         if consumer_id is not None:
             self._tables.check_consumer(consumer_id)

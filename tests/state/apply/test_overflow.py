@@ -77,6 +77,17 @@ def test_large_results_that_expire_soon_need_no_administrator(level: int) -> Non
 
 
 @each_release
+def test_a_backlog_above_a_lowered_limit_drains_after_a_small_result(level: int) -> None:
+    driver = start(level, 64 * MIB)
+    queue(driver, WORK, 1)
+    queue(driver, WORK, 50, bytes(100_000))
+    lower_the_limit(driver)
+    finished = finish_all(driver, WORK, bytes(2000), MINUTE_MS)
+    driver.advance(MINUTE_MS)
+    assert finished + finish_all(driver, WORK, bytes(2000), MINUTE_MS) == 51
+
+
+@each_release
 def test_large_results_never_stop_another_theme(level: int) -> None:
     driver = start(level)
     queue(driver, WORK, 20)
@@ -160,6 +171,33 @@ def test_results_exceed_the_bound_only_by_the_active_sessions(concurrency: int) 
     assert driver.do(op.Txn((take, op.Finish(waiting, 1, bytes(500_000), DAY_MS)))).position == 0
 
 
+def test_a_transaction_cannot_take_a_session_in_order_to_finish_it() -> None:
+    driver = overflow()
+    first, second, *_ = driver.machine.ready_ids(WORK)
+    take = op.AcquireSession(first)
+    for operations in (
+        (take, op.AcquireSession(second), op.Remove(second, 1)),
+        (take, op.Store(first, 1, 0), take, op.Finish(first, 2, bytes(500_000), DAY_MS)),
+    ):
+        assert driver.do(op.Txn(operations)).position == 0
+
+
+def test_a_theme_continues_once_only_its_open_sessions_overfill_the_state() -> None:
+    driver = start(limit_bytes=16 * MIB)
+    backlog = len(queue(driver, WORK, 160, bytes(100_000)))
+    acquired = driver.succeed(op.Acquire((WORK,), 10))
+    for session_id, epoch, _ in acquired[:3]:
+        driver.succeed(op.Finish(session_id, epoch, bytes(1_000_000), MINUTE_MS))
+    for session_id, epoch, _ in acquired[3:]:
+        driver.succeed(op.Append(session_id, epoch, bytes(500_000)))
+        driver.succeed(op.Store(session_id, epoch, 0))
+    assert driver.succeed(op.Acquire((WORK,))) == ()
+
+    driver.advance(MINUTE_MS)
+    assert driver.machine.size_bytes > driver.machine.overflow_bytes
+    assert finish_all(driver, WORK, b"sent") == backlog - 3
+
+
 @pytest.mark.parametrize(
     "remedy",
     [
@@ -204,6 +242,21 @@ def test_failures_add_at_most_three_entries_to_each_session_above_the_limit() ->
         driver.apply(*(op.Store(*held[:2], *failure) for held in acquired))
         assert driver.machine.size_bytes <= 1.1 * MIB + 500
     assert all(session.failures == 20 for session in driver.machine.sessions())
+
+
+def test_a_short_history_does_not_turn_requested_retries_into_failures() -> None:
+    driver = start(limit_bytes=64 * MIB)
+    [session_id] = queue(driver, WORK, 1)
+    queue(driver, OTHER, 30, bytes(100_000))
+    lower_the_limit(driver)
+    ends = [(Cause.FAILED, "a"), *[(Cause.REQUESTED, "")] * 30]
+    for cause, reason in [*ends, (Cause.FAILED, "b"), (Cause.FAILED, "c")]:
+        _, epoch, _ = driver.succeed(op.AcquireSession(session_id))
+        driver.succeed(op.Store(session_id, epoch, None, cause, reason))
+
+    history = driver.machine.session(session_id).history
+    assert [entry.cause for entry in history] == [Cause.FAILED, Cause.REQUESTED, Cause.FAILED]
+    assert sum(entry.times for entry in history) == 33
 
 
 def test_interruptions_cannot_block_a_queue_with_a_short_history() -> None:
