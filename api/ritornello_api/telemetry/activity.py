@@ -275,14 +275,16 @@ class Activity:
         """The failures of the last minute, for each theme in which nearly all attempts failed."""
         failed: Counter[int] = Counter()
         delivered: Counter[int] = Counter()
+        bad_steps: Counter[int] = Counter()  # one is not enough: a single worker may have died
         for step in islice(reversed(self._steps), _MINUTE_STEPS):
             for theme, tally in step.themes.items():
                 failed[theme] += tally.failed
+                bad_steps[theme] += tally.failed > 0
                 delivered[theme] += tally.acquired
         return {
             theme: count
             for theme, count in failed.items()
-            if count >= max(_FAILED_MIN, _FAILED_SHARE * delivered[theme])
+            if bad_steps[theme] > 1 and count >= max(_FAILED_MIN, _FAILED_SHARE * delivered[theme])
         }
 
     def _requests(self) -> tuple[int, Sequence[int]]:

@@ -45,6 +45,7 @@ class Stalls:
 
         self._gateway = gateway
         self._advanced_ms: dict[int, int] = {}  # by theme
+        self._paused_ms: dict[int, int] = {}  # by theme: the last check at which it was paused
         self._attempts: dict[int, dict[int, Attempt]] = {}  # by theme and session
         # By theme and session: the first setback, which a full history drops, or later progress.
         self._set_back_ms: dict[int, dict[int, int]] = {}
@@ -82,13 +83,14 @@ class Stalls:
         for number, theme in enumerate(list(state.themes()), 1):
             sessions = self._sample(theme, held.get(theme.theme_id, []))
             self._note_progress(theme, sessions, now_ms)
-            stall = None if theme.paused else self._stall_of(theme, sessions, now_ms)
+            stall = self._stall_of(theme, sessions, now_ms)
             if stall is not None:
                 stalls.append((theme.theme_id, stall))
             if not number % _TURN:
                 await asyncio.sleep(0)
 
-        for by_theme in (self.unsettled, self._advanced_ms, self._attempts, self._set_back_ms):
+        times = self._advanced_ms, self._paused_ms, self._set_back_ms
+        for by_theme in (self.unsettled, self._attempts, *times):
             for theme_id in [theme_id for theme_id in by_theme if state.theme(theme_id) is None]:
                 del by_theme[theme_id]
         self._checked_ms = now_ms
@@ -171,11 +173,13 @@ class Stalls:
         if session.phase is Phase.PARKED:
             is_blocking = _blocks_group(session)
             return Stall(session.updated_ms, session_id, (), is_blocking) if is_blocking else None
-        if attempt is None and not setbacks:
-            return None
 
-        # A delivery is no progress, so a retry inherits the age of the setbacks before it.
-        if attempt is not None and (attempt.has_advanced or not setbacks):
+        # A delivery is no progress, so a retry inherits the age of the setbacks before it. But one
+        # setback is ordinary, and its retry may have waited in the queue for long.
+        is_repeated = sum(entry.times for entry in setbacks) > 1
+        if attempt is None and not (is_repeated or (setbacks and session.phase is Phase.STORED)):
+            return None
+        if attempt is not None and (attempt.has_advanced or not is_repeated):
             since_ms = attempt.worked_ms
         else:
             since_ms = self._set_back_ms.get(theme_id, {}).get(session_id, setbacks[0].first_ms)
@@ -192,6 +196,9 @@ class Stalls:
 
     def _stall_of(self, theme: Theme, sessions: list[Session], now_ms: int) -> Stall | None:
         """The longest stall of a theme, preferably of a session that others wait for."""
+        if self._was_paused(theme, now_ms):
+            return None
+
         active = theme.counts[Phase.ACTIVE]
         # `progress_ms` declares how long the theme's handlers may be silent.
         limit_ms = max(STALLED_MS, theme.policy.progress_ms if active else 0)
@@ -216,6 +223,12 @@ class Stalls:
             if not stalls or now_ms - max(setbacks_ms, default=0) >= _UNTRIED_MS:
                 return Stall(max(due_ms, advanced_ms))
         return min(stalls, key=lambda stall: (not stall.is_blocking, stall.since_ms), default=None)
+
+    def _was_paused(self, theme: Theme, now_ms: int) -> bool:
+        """Whether a theme is paused, or was too recently for its work to have stalled since."""
+        if theme.paused:
+            self._paused_ms[theme.theme_id] = now_ms
+        return now_ms - self._paused_ms.get(theme.theme_id, -STALLED_MS) < STALLED_MS
 
     def _awaits_first_retry(self, stall: Stall) -> bool:
         """Whether a single setback only waits for the delay that its user has chosen."""

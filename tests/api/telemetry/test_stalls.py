@@ -344,6 +344,40 @@ async def test_a_single_failure_may_wait_for_its_retry(shop: Shop) -> None:
     await shop.stays_healthy(20)
 
 
+async def test_a_first_retry_does_not_inherit_its_delay(shop: Shop) -> None:
+    await shop.add()
+    await shop.work("store", cause="failed", repeat_after=3600)
+    await shop.stays_healthy(61)
+    assert await shop.take()
+    await shop.stays_healthy(10)
+
+
+async def test_a_first_retry_does_not_inherit_its_wait_in_a_busy_group(shop: Shop) -> None:
+    await shop.policy(max_active_per_group=1)
+    await shop.add(22)
+    (held,) = await shop.take()
+    await shop.tell(held, "store", cause="failed")
+    await shop.stays_healthy(1)
+    await shop.add(5)
+    for _ in range(24):
+        (held,) = await shop.take()
+        await shop.stays_healthy(1)
+        await shop.tell(held, "finish")
+
+
+async def test_a_pause_does_not_count_after_its_end(shop: Shop) -> None:
+    await shop.add(3)
+    for _ in range(2):
+        await shop.work("store", cause="shutdown", reason=TOLD_TO_STOP)
+    await shop.http.post("/v1/themes/mail/pause")
+    await shop.stays_healthy(30)
+    await shop.http.post("/v1/themes/mail/resume")
+    assert await shop.take()
+    await shop.stays_healthy(10)
+    await shop.run(10)
+    assert await shop.warning()
+
+
 async def test_progress_between_two_deployments_counts_for_a_group(shop: Shop) -> None:
     await shop.policy(in_order=1)
     await shop.add(2)
@@ -611,9 +645,14 @@ async def test_an_unreached_rate_limit_is_not_blamed(shop: Shop) -> None:
 @pytest.mark.parametrize(("failed", "done", "warns"), [(49, 0, 0), (54, 6, 1), (54, 7, 0)])
 async def test_nearly_all_attempts_fail(shop: Shop, failed: int, done: int, warns: int) -> None:
     await shop.add(failed + done)
-    for number, held in enumerate(await shop.take(failed + done)):
-        await shop.tell(held, "store?cause=failed" if number < failed else "finish")
+    last, *others = await shop.take(failed + done)
+    for number, held in enumerate(others):
+        await shop.tell(held, "finish" if number < done else "store?cause=failed")
     activity = shop.node.front.activity
+    await activity.end_step(wall_ms())
+    assert await shop.warning("sessions_failing") == {}  # a single worker may have died
+
+    await shop.tell(last, "store?cause=failed")
     await activity.end_step(wall_ms() + 1)
     expected = f"Nearly all attempts of mail fail, {failed} in the last minute"
     assert (await shop.warning("sessions_failing")).get("text", "") == expected * warns
