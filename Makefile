@@ -134,7 +134,7 @@ check-vendor: $(TOOLS) ## Compare the console's libraries with those in npm's re
 
 # Check the client's types for Windows too, except for modules that are not used there.
 ON_WINDOWS := --platform win32 --cache-dir .mypy_cache/windows --no-warn-unreachable \
-	--follow-imports silent --exclude 'cli/(commands/demo|worker/(isolation|killing|main_thread|pid1|process_table|processes|reloading))|core/folder|testing/cluster'
+	--follow-imports silent --exclude 'cli/(commands/demo|processes/(isolation|killing|main_thread|pid1|process_table|reloading|supervisor))|transport/folder|testing/cluster'
 SOURCE := api/*.py api/ritornello_api cluster state sdk/ritornello* benchmarks compiled docs examples helm
 # These functions may exceed the limit of complexity. Each has its reason beside it.
 FLAT_AND_HOT := SessionOperations\.new|_prepare

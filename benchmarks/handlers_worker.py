@@ -11,7 +11,7 @@ import uvloop
 
 import ritornello
 import ritornello.sync
-from ritornello.cli.worker.gc_tuning import fit_collector
+from ritornello.cli.processes.gc_tuning import fit_collector
 
 THEME = os.environ["BENCH_THEME"]
 IS_ASYNC = os.environ["BENCH_STYLE"] == "async"

@@ -7,7 +7,7 @@ import aiohttp
 import pytest
 from aiohttp import web
 
-from ritornello.core.aiohttp_internals import SocketConnector, handshake_headers, transport_of
+from ritornello.transport.aiohttp_internals import SocketConnector, handshake_headers, transport_of
 from ritornello_api.http.aiohttp_internals import InspectableProtocol, RequestWithHook
 
 pytestmark = [pytest.mark.live, pytest.mark.quick]

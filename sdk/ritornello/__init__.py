@@ -14,17 +14,15 @@ that are redelivered until they are done:
 """
 
 from ritornello import sync as sync  # every app has the view `app.sync`
-from ritornello.client import Client, Txn
-from ritornello.core.core import Token
+from ritornello.app.async_app import App, FunctionWorker
+from ritornello.common.names import theme_number
 from ritornello.errors import Outcome, RitornelloError
 from ritornello.fields import Data, OnConflict, Seconds, StoreCause, Target, Theme
 from ritornello.functions import (
-    App,
     Cancelled,
     Cleaned,
     CurrentRun,
     Function,
-    FunctionWorker,
     GivenUp,
     Hooks,
     Later,
@@ -42,8 +40,6 @@ from ritornello.functions import (
     current_run,
     step_key,
 )
-from ritornello.handlers import Handled, Hook, TooManyFailures, WorkerOptions
-from ritornello.held import HeldSession, NoVerdictWarning
 from ritornello.limits import Options, Preference
 from ritornello.models import (
     Cause,
@@ -66,10 +62,13 @@ from ritornello.models import (
     Trace,
     Transferred,
 )
-from ritornello.names import theme_number
-from ritornello.session import Opening, Session
+from ritornello.sessions.client import Client, Txn
+from ritornello.sessions.session import Opening, Session
+from ritornello.sessions.session_base import HeldSession, NoVerdictWarning
+from ritornello.transport.core import Token
 from ritornello.verdicts import Finish, Park, Remove, Store, Verdict
-from ritornello.worker import Handle, Handler, Middleware, Worker
+from ritornello.workers.async_worker import Handle, Handler, Middleware, Worker
+from ritornello.workers.base import Handled, Hook, TooManyFailures, WorkerOptions
 
 __all__ = [
     "App",

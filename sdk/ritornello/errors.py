@@ -43,7 +43,7 @@ from difflib import get_close_matches
 from enum import StrEnum
 from typing import Any, TypeVar
 
-from ritornello.names import theme_name
+from ritornello.common.names import theme_name
 from ritornello.runs.lines import one_line
 
 E = TypeVar("E", bound="RitornelloError")

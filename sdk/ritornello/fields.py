@@ -9,9 +9,9 @@ from datetime import datetime, timedelta
 from typing import Any, Literal, get_args
 
 from ritornello import limits
+from ritornello.common.names import theme_number
+from ritornello.common.times import seconds_of as seconds_of  # noqa: PLC0414 - exported
 from ritornello.models import Trace
-from ritornello.names import theme_number
-from ritornello.times import seconds_of as seconds_of  # noqa: PLC0414 - exported
 
 Data = bytes | bytearray | memoryview | str  # Strings are stored as UTF-8.
 Seconds = float | timedelta | datetime | str  # For example 90, "1h30m", or an aware datetime.

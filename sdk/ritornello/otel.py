@@ -33,10 +33,10 @@ from opentelemetry.trace.propagation.tracecontext import TraceContextTextMapProp
 from ritornello.functions.execution.activation import current_step
 from ritornello.functions.execution.current import CurrentRun
 from ritornello.functions.hooks import Hooks
-from ritornello.held import HeldSession
 from ritornello.models import Trace
-from ritornello.session import Session
-from ritornello.sync.session import Session as SyncSession
+from ritornello.sessions.session import Session
+from ritornello.sessions.session_base import HeldSession
+from ritornello.sessions.sync_session import Session as SyncSession
 from ritornello.verdicts import Verdict
 
 _propagator = TraceContextTextMapPropagator()

@@ -34,9 +34,9 @@ from weakref import WeakKeyDictionary
 import msgspec
 
 from ritornello import sync
-from ritornello.functions.app import App
+from ritornello.app.async_app import App
+from ritornello.app.base import AppBase
 from ritornello.functions.backend.output import CHUNK_BYTES
-from ritornello.functions.base import AppBase
 from ritornello.functions.core.interruptions import Later
 from ritornello.functions.event_loop.tasks import TaskActivation
 from ritornello.functions.execution.activation import Activation, current, current_step, refuse

@@ -21,8 +21,8 @@ from ritornello.errors import LeaseLost
 from ritornello.functions.attempts.attempt import Attempt
 from ritornello.functions.execution.current import CurrentRun
 from ritornello.functions.hooks import Hooks
-from ritornello.held import HeldSession
-from ritornello.tracebacks import causes_of
+from ritornello.sessions.session_base import HeldSession
+from ritornello.workers.tracebacks import causes_of
 
 _ERRORS_MAX = 16  # errors that an attempt remembers, each with its frames
 # Sentry's headers, by their names in a run's context

@@ -30,7 +30,7 @@ from sqlalchemy.ext.asyncio import (
 )
 from sqlalchemy.orm import Session, SessionTransaction, scoped_session
 
-from ritornello.functions.base import AppBase
+from ritornello.app.base import AppBase
 from ritornello.functions.calling.starter import Startable
 from ritornello.functions.execution.current import CurrentRun
 from ritornello.functions.hooks import Hooks, NotDone

@@ -113,7 +113,7 @@ def pytest_runtest_makereport(
     """Hide the client's frames in tracebacks, and add warnings, parked runs and the nodes' logs."""
     if call.excinfo is not None and "ritornello.errors" in sys.modules:
         from ritornello.errors import RitornelloError  # noqa: PLC0415 - only if it is used
-        from ritornello.tracebacks import hide_ours  # noqa: PLC0415
+        from ritornello.workers.tracebacks import hide_ours  # noqa: PLC0415
 
         if isinstance(call.excinfo.value, RitornelloError):
             hide_ours(call.excinfo.value)

@@ -8,10 +8,10 @@ import pytest
 
 import ritornello
 import ritornello.sync
-from ritornello.core import levels
-from ritornello.core.frames import Message
 from ritornello.functions.backend.cluster import ClusterBackend
 from ritornello.testing import LocalServer
+from ritornello.transport import levels
+from ritornello.transport.frames import Message
 from ritornello_state import levels as server_levels
 from ritornello_state.levels import DEFAULTS_LEVEL, LEVEL
 from tests.api.servers import REPLICA, server

@@ -16,9 +16,9 @@ import pytest
 import ritornello.testing
 from ritornello import Remove
 from ritornello.cli.main import COMMANDS
-from ritornello.core.rest import Ask
 from ritornello.errors import BadRequest
 from ritornello.sync import App, Client, Session, Worker
+from ritornello.transport.rest import Ask
 from ritornello_state.operations import NameTheme, New
 from tests.archives import unpack_commit
 from tests.crash.clients import Load

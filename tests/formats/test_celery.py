@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from ritornello.bridge import run
+from ritornello.sessions.bridge import run
 from ritornello.verdicts import Finish
 from tests.sdk.celery.conftest import broker_url, make_app  # noqa: F401 - a fixture
 from tests.waiting import PATIENCE_S

@@ -8,9 +8,9 @@ from unittest.mock import Mock
 
 import pytest
 
-from ritornello.cli.worker.health import Health
-from ritornello.cli.worker.processes import WorkerProcess
-from ritornello.core.core import process
+from ritornello.cli.processes.health import Health
+from ritornello.cli.processes.supervisor import WorkerProcess
+from ritornello.transport.core import process
 from tests.api.http import raw
 from tests.api.servers import server
 

@@ -98,7 +98,7 @@ done
 """
 _LONG = "--tier=long --ignore=tests/crash --ignore=tests/release"
 _PROFILED = (
-    "tests/cluster/storage/test_state_file.py tests/sdk/core/test_consumer.py "
+    "tests/cluster/storage/test_state_file.py tests/sdk/transport/test_consumer.py "
     "tests/simulation/test_returning.py tests/state/test_fuzz.py"
 )
 _LONG_PURE = f"""

@@ -1,6 +1,6 @@
 """Closes the connections of an app, which otherwise stay open until the program ends."""
 
-from ritornello.bridge import run
+from ritornello.sessions.bridge import run
 
 
 def connections_of(app):

@@ -8,7 +8,7 @@ messages that no verdict covered.
 from collections import Counter, defaultdict
 from dataclasses import dataclass, field
 
-from ritornello.names import theme_number
+from ritornello.common.names import theme_number
 from ritornello.runs.records import call_of
 from ritornello.runs.timeline import Timeline
 from ritornello_state import Applied, StateMachine

@@ -9,7 +9,7 @@ import json
 from collections import Counter
 from collections.abc import Sequence
 
-from ritornello.names import theme_number
+from ritornello.common.names import theme_number
 from ritornello_state import Applied, Backoff, Phase, StateMachine
 from ritornello_state.events import EventKind
 from tests.simulation.checks import ViolationError

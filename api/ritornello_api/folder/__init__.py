@@ -1,1 +1,1 @@
-"""The server of `App(folder=...)`. Clients start it: see `ritornello.core.folder`."""
+"""The server of `App(folder=...)`. Clients start it: see `ritornello.transport.folder`."""

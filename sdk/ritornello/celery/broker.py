@@ -12,10 +12,10 @@ from kombu import Connection
 from kombu.exceptions import OperationalError
 from kombu.utils.url import parse_url
 
-from ritornello.client import token_in
-from ritornello.internal_themes import CELERY_BINDINGS, CELERY_NOTICES
+from ritornello.common.internal_themes import CELERY_BINDINGS, CELERY_NOTICES
 from ritornello.limits import Options
-from ritornello.sync.client import Client
+from ritornello.sessions.client import token_in
+from ritornello.sessions.sync_client import Client
 
 PORT = 7601
 HOST = "127.0.0.1"

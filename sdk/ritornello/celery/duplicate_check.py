@@ -12,15 +12,15 @@ from weakref import WeakValueDictionary
 
 from kombu import Message
 
-from ritornello.bridge import run
-from ritornello.calls import Calls
 from ritornello.celery import queues
 from ritornello.celery.broker import Broker
 from ritornello.celery.internals import Check
 from ritornello.celery.receiving import Delivery
-from ritornello.core.clock import now_s
+from ritornello.common.clock import now_s
 from ritornello.errors import LeaseLost, Outcome, RitornelloError, SessionNotFound
 from ritornello.limits import REMEMBER_SLACK_S
+from ritornello.sessions.bridge import run
+from ritornello.sessions.calls import Calls
 
 _log = logging.getLogger("ritornello.celery")
 

@@ -20,19 +20,20 @@ from celery import signals
 from kombu.exceptions import OperationalError
 from kombu.utils import json
 
-from ritornello import limits, rest
-from ritornello.calls import session_of
+from ritornello import limits
 from ritornello.celery import large
 from ritornello.celery.bindings import Binding
 from ritornello.celery.broker import Broker
 from ritornello.celery.errors import ConnectionLost
 from ritornello.celery.inbox import Inbox
 from ritornello.celery.queues import Envelope
-from ritornello.client import Client
-from ritornello.core.core import Core
-from ritornello.core.rest import EventStream
 from ritornello.errors import ClientClosed, DeadlineExceeded, RitornelloError, SessionNotFound
 from ritornello.models import Event, ThemeView
+from ritornello.sessions import rest_calls
+from ritornello.sessions.calls import session_of
+from ritornello.sessions.client import Client
+from ritornello.transport.core import Core
+from ritornello.transport.rest import EventStream
 from ritornello.verdicts import Finish
 
 _log = logging.getLogger("ritornello.celery")
@@ -153,7 +154,7 @@ class Listener:
         self._kept: deque[Envelope] = deque(maxlen=_WAITING_MAX)
 
         theme = broker.notices_theme(exchange)
-        defaults = rest.of_theme("PUT", theme, "/defaults", _DEFAULTS)
+        defaults = rest_calls.of_theme("PUT", theme, "/defaults", _DEFAULTS)
         core.rest(defaults, ThemeView, core.options.timeout_s).result()
         self._stream = core.follow({"theme": theme, "kind": "done"}, None)
         core.run(self._stream.begin).result()

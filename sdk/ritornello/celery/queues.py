@@ -14,12 +14,12 @@ from kombu.exceptions import OperationalError
 from kombu.utils import json
 
 from ritornello import fields as build
-from ritornello.bridge import run
 from ritornello.celery import large
 from ritornello.celery.broker import Broker
-from ritornello.core.clock import now_s
+from ritornello.common.clock import now_s
 from ritornello.errors import SessionNotFound, WrongPhase
 from ritornello.limits import REMEMBER_SLACK_S
+from ritornello.sessions.bridge import run
 
 Envelope = dict[str, Any]
 Headers = dict[str, Any]

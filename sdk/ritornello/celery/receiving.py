@@ -9,18 +9,19 @@ from itertools import takewhile
 from kombu.exceptions import OperationalError
 
 from ritornello import fields as build
-from ritornello import poison_isolation, rest
-from ritornello.bridge import run
-from ritornello.calls import Calls
 from ritornello.celery.broker import Broker
 from ritornello.celery.errors import ConnectionLost
 from ritornello.celery.inbox import Inbox
-from ritornello.core.core import Core
-from ritornello.core.frames import Message
-from ritornello.core.requests import FOREVER, Held, Request
 from ritornello.errors import ClientClosed, LeaseLost, RitornelloError
 from ritornello.models import SessionView, ThemeView
 from ritornello.runs.lines import one_line
+from ritornello.sessions import rest_calls
+from ritornello.sessions.bridge import run
+from ritornello.sessions.calls import Calls
+from ritornello.transport.core import Core
+from ritornello.transport.frames import Message
+from ritornello.transport.requests import FOREVER, Held, Request
+from ritornello.workers import poison_isolation
 
 _log = logging.getLogger("ritornello.celery")
 
@@ -125,7 +126,7 @@ class Receiver:
     def subscribe(self, queues: list[str], prefetch: int) -> None:
         themes = {build.theme_of(self._broker.queue_theme(queue)): queue for queue in queues}
         for theme in themes.keys() - self._queues.keys():
-            defaults = rest.of_theme("PUT", theme, "/defaults", _DEFAULTS)
+            defaults = rest_calls.of_theme("PUT", theme, "/defaults", _DEFAULTS)
             self._core.rest(defaults, ThemeView, self._core.options.timeout_s).result()
         self._queues |= themes
         if self._core.is_open:

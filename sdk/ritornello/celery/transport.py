@@ -9,12 +9,12 @@ from kombu import Connection
 from kombu.asynchronous import Hub
 from kombu.transport import virtual
 
-from ritornello.bridge import run
 from ritornello.celery import internals, refusals
 from ritornello.celery.broker import HOST, PORT, broker_of
 from ritornello.celery.channel import EXCHANGE_KINDS, Channel
 from ritornello.celery.errors import ConnectionLost, repeatable
 from ritornello.celery.inbox import Inbox
+from ritornello.sessions.bridge import run
 
 
 class Transport(virtual.Transport):

@@ -2,12 +2,10 @@
 
 main      the command, its options and exit statuses
 commands  a module for each command
-worker    the processes of `run` and `work`
+processes the processes of `run` and `work`
 contexts  the file of saved clusters
 output    tables for people, lines for programs
-calling   shared by all commands: the cluster, a client, checks of arguments
 routes    shared by `functions` and `runs`: the server's HTTP routes for them
-finding   finds the app, for `run` and `check`
 """
 
 # Exit statuses after a signal, as shells report them.

@@ -9,9 +9,9 @@ from operator import attrgetter
 from pathlib import Path
 from types import ModuleType
 
-from ritornello.functions.base import AppBase
-from ritornello.handlers import WorkerBase
+from ritornello.app.base import AppBase
 from ritornello.runs.lines import one_line
+from ritornello.workers.base import WorkerBase
 
 
 class NoAppError(ValueError):

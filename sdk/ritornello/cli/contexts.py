@@ -25,8 +25,8 @@ from tempfile import mkstemp
 
 import click
 
-from ritornello.client import DEFAULT_URL, token_in
 from ritornello.runs.lines import odd_character
+from ritornello.sessions.client import DEFAULT_URL, token_in
 
 CONFIG_VARIABLE = "RITORNELLO_CONTEXTS"
 

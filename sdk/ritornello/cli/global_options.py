@@ -13,14 +13,14 @@ import click
 
 from ritornello.cli import contexts, output
 from ritornello.cli.unreachable import warn_if_unreachable
-from ritornello.client import Client as AsyncClient
-from ritornello.client import token_in
-from ritornello.core.core import Token
-from ritornello.core.nodes import node_urls
+from ritornello.common.times import seconds_of
 from ritornello.fields import theme_of
 from ritornello.limits import Options, Preference
+from ritornello.sessions.client import Client as AsyncClient
+from ritornello.sessions.client import token_in
 from ritornello.sync import Client
-from ritornello.times import seconds_of
+from ritornello.transport.core import Token
+from ritornello.transport.nodes import node_urls
 
 C = TypeVar("C", bound=Callable[..., Any])
 

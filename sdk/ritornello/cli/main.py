@@ -12,7 +12,7 @@ from click.core import ParameterSource
 from ritornello import errors
 from ritornello.cli import INTERRUPTED, UNAVAILABLE, contexts, output
 from ritornello.cli.global_options import GlobalOptions, Seconds
-from ritornello.core.nodes import folder_url
+from ritornello.transport.nodes import folder_url
 
 STATUSES: tuple[tuple[type[BaseException], int], ...] = (
     (errors.SessionNotFound, 3),

@@ -10,11 +10,11 @@ import click
 
 from ritornello.cli import output
 from ritornello.cli.global_options import THEME, confirm, together, utf8
+from ritornello.common.names import theme_name
+from ritornello.common.times import duration_of
 from ritornello.errors import RequestError
 from ritornello.models import Phase, SessionView
-from ritornello.names import theme_name
 from ritornello.sync import Client
-from ritornello.times import duration_of
 
 # Shorter than the interval of `front.wait`, in which thousands of sessions could be removed.
 _POLL_S = 0.01

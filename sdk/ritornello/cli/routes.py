@@ -10,12 +10,12 @@ import msgspec
 from msgspec import Raw
 
 from ritornello import Client, sync
-from ritornello.bridge import run
 from ritornello.cli import output
 from ritornello.cli.global_options import with_client
 from ritornello.errors import RequestError, RitornelloError, RunNotFound, SessionNotFound
 from ritornello.fields import is_theme
 from ritornello.functions.backend.routes import Routes
+from ritornello.sessions.bridge import run
 
 _TOO_OLD = "the server is too old for this command: upgrade it to a release after 0.6.0"
 _NO_RUN = "no such run (a run's result is kept for the `keep` of its function, a day by default)"

@@ -10,20 +10,20 @@ from contextlib import suppress
 import msgspec
 
 from ritornello import Client, sync
-from ritornello.bridge import run
+from ritornello.app.base import AppBase
+from ritornello.common.names import theme_number
 from ritornello.errors import LargeValueMissing, RitornelloError
 from ritornello.functions.backend.declared import declared_functions, is_schedule_aside
 from ritornello.functions.backend.kept_steps import theme_of_steps
 from ritornello.functions.backend.large_values import each_session
 from ritornello.functions.backend.needed_secrets import mail_and_values, needed_for
-from ritornello.functions.base import AppBase
 from ritornello.functions.values.final import summary_of
 from ritornello.models import SessionView
-from ritornello.names import theme_number
 from ritornello.outbox.relay_scheduler import RelayScheduler
 from ritornello.outbox.rows import TABLE
 from ritornello.runs.records import KEPT_STEPS, SCHEDULE
 from ritornello.runs.values import secrets_in
+from ritornello.sessions.bridge import run
 
 _ASIDE = (
     "it has no worker, so the cluster has put its next run aside: start a worker first, or remove "

@@ -9,7 +9,7 @@ from urllib.parse import urlsplit
 import click
 
 from ritornello.cli import output
-from ritornello.core.nodes import folder_of, node_urls
+from ritornello.transport.nodes import folder_of, node_urls
 
 _LOOK_AFTER_S = 0.1  # most commands have ended by then
 _CONNECT_S = 0.4  # connect timeout

@@ -8,8 +8,8 @@ from django.apps import apps
 from django.conf import settings
 from django.core.checks import Warning as Doubt
 
+from ritornello.app.base import AppBase
 from ritornello.django.conf import MODULE, imports, project_app
-from ritornello.functions.base import AppBase
 
 _OF_BACKEND = {"BACKEND", "QUEUES", "OPTIONS", "ENQUEUE_ON_COMMIT"}
 

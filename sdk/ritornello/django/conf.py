@@ -10,12 +10,12 @@ from django.conf import settings
 from django.core.exceptions import ImproperlyConfigured
 from django.utils.module_loading import import_string
 
-from ritornello.core.nodes import node_urls
-from ritornello.functions.base import AppBase
+from ritornello.app.base import AppBase
 from ritornello.functions.steps import is_on
 from ritornello.functions.values.secrets import Secrets
 from ritornello.limits import Options
 from ritornello.sync import App
+from ritornello.transport.nodes import node_urls
 
 MODULE = "durable"  # this module of each installed app is imported
 

@@ -24,14 +24,14 @@ from django.db import (
 from django.db.backends.base.base import BaseDatabaseWrapper
 from django.db.utils import DatabaseErrorWrapper
 
-from ritornello.bridge import running_loop
 from ritornello.django import shared_connection
 from ritornello.functions.execution.current import CurrentRun
 from ritornello.functions.hooks import Hooks, NotDone
 from ritornello.functions.log import log
-from ritornello.held import HeldSession
-from ritornello.hung_threads import hung_threads
+from ritornello.sessions.bridge import running_loop
+from ritornello.sessions.session_base import HeldSession
 from ritornello.verdicts import Park
+from ritornello.workers.hung_threads import hung_threads
 
 P = ParamSpec("P")
 R = TypeVar("R")

@@ -5,11 +5,11 @@ Django gives a test its own database, so the workers of that cluster would work 
 
 import os
 
-from ritornello.client import DEFAULT_URL
-from ritornello.core.nodes import node_urls
 from ritornello.django.shared_connection import is_testing
 from ritornello.functions.log import kit_urls
+from ritornello.sessions.client import DEFAULT_URL
 from ritornello.sync import App
+from ritornello.transport.nodes import node_urls
 
 
 def watch_tests(app: App) -> None:

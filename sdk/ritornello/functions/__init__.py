@@ -1,6 +1,9 @@
-"""Durable functions, which finish even if workers or nodes crash."""
+"""Durable functions, which finish even if workers or nodes crash.
 
-from ritornello.functions.app import App, FunctionWorker
+A run is a session, and its journal is that session's data. Code belongs here if only functions need
+it: how they are defined, called, executed and replayed. docs/design.md lists the folders.
+"""
+
 from ritornello.functions.backend.large_values import Cleaned
 from ritornello.functions.calling.function import Function
 from ritornello.functions.calling.lists import RunFilter, RunSummary
@@ -15,12 +18,10 @@ from ritornello.functions.views import GivenUp, RunView, StepView
 from ritornello.runs.answers import RunChanges, RunCount, RunCounts
 
 __all__ = [
-    "App",
     "Cancelled",
     "Cleaned",
     "CurrentRun",
     "Function",
-    "FunctionWorker",
     "GivenUp",
     "Hooks",
     "Later",

@@ -10,6 +10,9 @@ from typing import Any, Literal, Protocol, get_args
 
 from msgspec import Raw
 
+from ritornello.common.names import theme_number
+from ritornello.common.origins import Origin
+from ritornello.common.times import duration_of
 from ritornello.errors import InvalidMessage, StepFailed
 from ritornello.fields import Seconds
 from ritornello.functions.backend.access import Access
@@ -26,10 +29,7 @@ from ritornello.functions.values.final import Final, checked
 from ritornello.functions.values.losses import loss_in
 from ritornello.functions.values.sealing import Seal
 from ritornello.functions.views import GivenUp
-from ritornello.names import theme_number
-from ritornello.origins import Origin
 from ritornello.runs.records import Call
-from ritornello.times import duration_of
 
 HistoryPolicy = Literal["summary", "keep", "full", "minimal"]
 

@@ -14,8 +14,6 @@ from typing import Any
 
 import msgspec
 
-from ritornello.bridge import run
-from ritornello.calls import session_of
 from ritornello.functions.attempts.attempt import attempting
 from ritornello.functions.backend.access import Access
 from ritornello.functions.backend.cluster import ClusterBackend
@@ -38,10 +36,12 @@ from ritornello.functions.options import PAUSE_MAX_MS, PAUSE_MS, defaults_of
 from ritornello.functions.schedules.times import Schedule
 from ritornello.functions.values.final import checked, first_error, is_final, mark_final, summary_of
 from ritornello.functions.views import status_of
-from ritornello.held import TOLD_TO_STOP
 from ritornello.models import SessionView
 from ritornello.runs.failures import all_failures
 from ritornello.runs.records import Call
+from ritornello.sessions.bridge import run
+from ritornello.sessions.calls import session_of
+from ritornello.sessions.session_base import TOLD_TO_STOP
 from ritornello.verdicts import Park
 
 __all__ = [

@@ -9,8 +9,8 @@ import msgspec
 
 from ritornello.functions.core.interruptions import Later, found_in
 from ritornello.functions.log import log
-from ritornello.held import HeldSession
 from ritornello.models import Trace
+from ritornello.sessions.session_base import HeldSession
 from ritornello.verdicts import Park
 
 if TYPE_CHECKING:

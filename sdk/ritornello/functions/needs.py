@@ -11,14 +11,14 @@ from collections.abc import Callable, Sequence
 from contextlib import AbstractContextManager, nullcontext
 from contextvars import ContextVar
 
-from ritornello.client import Client
 from ritornello.functions.core.interruptions import Later, Unreachable
 from ritornello.functions.hooks import Hooks
 from ritornello.functions.log import log
-from ritornello.held import HeldSession
 from ritornello.models import Cause
 from ritornello.runs.lines import error_line
 from ritornello.runs.records import NEEDS_DATABASE
+from ritornello.sessions.client import Client
+from ritornello.sessions.session_base import HeldSession
 from ritornello.verdicts import Park
 
 _POLL_S = 0.01

@@ -4,10 +4,10 @@ from collections.abc import Callable, Collection, Iterable
 from difflib import get_close_matches
 from typing import Literal, TypedDict
 
+from ritornello.common.times import duration_of
 from ritornello.fields import Seconds
 from ritornello.functions.values.final import Final
 from ritornello.functions.views import GivenUp
-from ritornello.times import duration_of
 
 # The cluster's defaults.
 PAUSE_MS = 10_000

@@ -17,7 +17,6 @@ from dataclasses import dataclass
 from typing import Any, NoReturn
 from weakref import WeakSet
 
-from ritornello.bridge import run
 from ritornello.errors import SealBroken, SecretMissing
 from ritornello.functions.attempts.attempt import Activate, NoTask, function_of
 from ritornello.functions.backend.interface import Interrupted, RunBackend
@@ -32,6 +31,7 @@ from ritornello.functions.execution.effects import watch_databases, watch_sends
 from ritornello.functions.values.encoding import encode
 from ritornello.functions.values.final import summary_of
 from ritornello.models import SessionView
+from ritornello.sessions.bridge import run
 from ritornello.verdicts import Store
 
 _LIMIT_S = 3.0  # time limit for the code between the steps of a run

@@ -7,6 +7,7 @@ from contextlib import nullcontext
 from functools import partial
 from typing import Any, ParamSpec, Self, TypeVar, overload
 
+from ritornello.common.times import duration_of
 from ritornello.fields import Seconds
 from ritornello.functions.event_loop.thread_steps import InThread, may_block
 from ritornello.functions.execution.activation import Task, current, refuse
@@ -17,7 +18,6 @@ from ritornello.functions.execution.unrecorded import warn_of_plain_call
 from ritornello.functions.options import timeout_of
 from ritornello.functions.values.arguments import arguments_of, captured_by
 from ritornello.functions.values.encoding import name_of
-from ritornello.times import duration_of
 from ritornello.verdicts import Park
 
 P = ParamSpec("P")

@@ -19,7 +19,7 @@ from collections import defaultdict
 from functools import cache
 from typing import NamedTuple
 
-from ritornello.core.clock import now_s
+from ritornello.common.clock import now_s
 from ritornello.errors import RitornelloError
 from ritornello.outbox.databases import DENIED, has_code
 from ritornello.outbox.rows import TABLE, Row, Table, wall_ms

@@ -26,9 +26,9 @@ from socket import gethostname
 import msgspec
 
 from ritornello import fields as build
-from ritornello.bridge import run
-from ritornello.core.clock import now_s
-from ritornello.core.requests import Request
+from ritornello.app.base import AppBase
+from ritornello.common.clock import now_s
+from ritornello.common.names import OUTBOX_THEME
 from ritornello.errors import (
     BadRequest,
     Forbidden,
@@ -41,17 +41,17 @@ from ritornello.errors import (
 )
 from ritornello.fields import Fields
 from ritornello.functions.backend.large_values import LARGE_BYTES
-from ritornello.functions.base import AppBase
 from ritornello.functions.values.sealing import Seal, opened_call
 from ritornello.limits import pages_of
 from ritornello.models import SessionView
-from ritornello.names import OUTBOX_THEME
 from ritornello.outbox.marks import UNKNOWN, Marker, error_of, mark_in
 from ritornello.outbox.rows import TABLE, Row, Table, name_row, start_in, wall_ms
 from ritornello.runs.leftovers import ignored_start
 from ritornello.runs.records import Call
 from ritornello.runs.values import is_sealed
+from ritornello.sessions.bridge import run
 from ritornello.sync import Client
+from ritornello.transport.requests import Request
 
 _PAGE_ROWS = 100
 _PAGE_BYTES = 1 << 20

@@ -6,17 +6,17 @@ from contextlib import contextmanager, suppress
 from contextvars import Context
 from weakref import WeakSet
 
-from ritornello.core import forks
-from ritornello.core.clock import now_s
-from ritornello.core.core import process
+from ritornello.app.base import AppBase
+from ritornello.common import forks
+from ritornello.common.clock import now_s
+from ritornello.common.names import OUTBOX_THEME
 from ritornello.errors import ClientClosed, Forbidden
-from ritornello.functions.base import AppBase
 from ritornello.functions.hooks import Hooks
-from ritornello.names import OUTBOX_THEME
 from ritornello.outbox.databases import LOCKED, OVERTAKEN, has_code
 from ritornello.outbox.relay import Relay, text_of
 from ritornello.outbox.rows import TABLE, Row, Table
 from ritornello.outbox.schemas import Schemas
+from ritornello.transport.core import process
 
 _LOOK_S = 1.0
 _SOON_S = 0.004  # the first pause if a commit is about to happen, or after an error

@@ -10,8 +10,8 @@ from uuid import uuid4
 
 import msgspec
 
+from ritornello.app.base import AppBase
 from ritornello.functions.backend.large_values import ADVICE
-from ritornello.functions.base import AppBase
 from ritornello.functions.calling.starter import Startable
 from ritornello.functions.execution.activation import current, current_step
 from ritornello.models import Trace

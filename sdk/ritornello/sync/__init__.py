@@ -11,12 +11,12 @@
 Threads can share clients and sessions.
 """
 
-from ritornello.sync.app import App, FunctionWorker
-from ritornello.sync.client import Client, Txn
-from ritornello.sync.functions import Function, Run, Starter
-from ritornello.sync.session import Session
-from ritornello.sync.steps import Step
-from ritornello.sync.worker import Handle, Handler, Middleware, Worker
+from ritornello.app.sync_app import App, FunctionWorker
+from ritornello.functions.calling.sync_functions import Function, Run, Starter
+from ritornello.functions.sync_steps import Step
+from ritornello.sessions.sync_client import Client, Txn
+from ritornello.sessions.sync_session import Session
+from ritornello.workers.sync_worker import Handle, Handler, Middleware, Worker
 
 __all__ = [
     "App",

@@ -23,15 +23,15 @@ from importlib import import_module
 from pathlib import Path
 from typing import Any, Self, TypeVar
 
-from ritornello.client import Client
-from ritornello.core.clock import now_s
-from ritornello.core.thread import CoreThread
+from ritornello.common.clock import now_s
 from ritornello.limits import Options
-from ritornello.sync.client import Client as SyncClient
+from ritornello.sessions.client import Client
+from ritornello.sessions.sync_client import Client as SyncClient
 from ritornello.testing import timers
 from ritornello.testing.faults import Faults
 from ritornello.testing.found import load
 from ritornello.testing.proxy import Proxy
+from ritornello.transport.thread import CoreThread
 
 T = TypeVar("T")
 

@@ -5,20 +5,20 @@ from concurrent.futures import Future
 from functools import partial
 from typing import Protocol, Self, TypeVar, overload
 
-from ritornello.client import Client
-from ritornello.core.thread import CoreThread
+from ritornello.app.async_app import App
+from ritornello.app.sync_app import App as SyncApp
 from ritornello.fields import Seconds
-from ritornello.functions.app import App
 from ritornello.limits import Options
 from ritornello.runs.lines import one_line
-from ritornello.sync.app import App as SyncApp
-from ritornello.sync.client import Client as SyncClient
+from ritornello.sessions.client import Client
+from ritornello.sessions.sync_client import Client as SyncClient
 from ritornello.testing import timers
 from ritornello.testing.faults import Faults
 from ritornello.testing.found import load
 from ritornello.testing.proxy import Proxy
 from ritornello.testing.run_inspection import sessions_in
 from ritornello.testing.running import ClockDriver, RunningApp, RunningSyncApp, ahead_ms
+from ritornello.transport.thread import CoreThread
 
 T = TypeVar("T")
 

@@ -16,12 +16,12 @@ import aiohttp
 import msgspec
 from aiohttp import WSCloseCode, WSMessage, WSMsgType, web
 
-from ritornello.core.clock import now_s
-from ritornello.core.connection import cluster_of
-from ritornello.core.rest import CLUSTER_HEADER
+from ritornello.common.clock import now_s
 from ritornello.functions.log import kit_urls
 from ritornello.testing.faults import DELAY, DROP, DUPLICATE, WITHHOLD, Fault, Faults
 from ritornello.testing.run_inspection import Seen
+from ritornello.transport.connection import cluster_of
+from ritornello.transport.rest import CLUSTER_HEADER
 
 # Headers that belong to one connection and are not forwarded (RFC 9110, 7.6.1).
 _HOP = frozenset(

@@ -10,26 +10,26 @@ from typing import TYPE_CHECKING, Any, Generic, NoReturn, Self, TypeVar
 from weakref import WeakSet
 
 import ritornello.sync
-from ritornello.bridge import Front, ThreadBridge, run, running_loop
-from ritornello.calls import Calls
-from ritornello.client import Client, ClientBase
-from ritornello.core.clock import now_s
-from ritornello.core.requests import Request
+from ritornello.app.async_app import App
+from ritornello.app.base import AppBase
+from ritornello.app.parts import AnyDefinition
+from ritornello.app.worker import WorkerShell
+from ritornello.common.clock import now_s
+from ritornello.common.times import seconds_of
 from ritornello.errors import DeadlineExceeded, SessionNotFound
 from ritornello.fields import Seconds, Target
-from ritornello.functions.app import App
-from ritornello.functions.base import AppBase
 from ritornello.functions.definition import Definition
-from ritornello.functions.parts import AnyDefinition
-from ritornello.functions.worker.base import WorkerShell
-from ritornello.handlers import WorkerOptions
-from ritornello.held import HeldSession
 from ritornello.limits import Options
 from ritornello.models import SessionView
 from ritornello.runs.records import SCHEDULE, Record
+from ritornello.sessions.bridge import Front, ThreadBridge, run, running_loop
+from ritornello.sessions.calls import Calls
+from ritornello.sessions.client import Client, ClientBase
+from ritornello.sessions.session_base import HeldSession
 from ritornello.testing.run_inspection import name_of, sessions_in
 from ritornello.testing.schedules import Rounds, names_of
-from ritornello.times import seconds_of
+from ritornello.transport.requests import Request
+from ritornello.workers.base import WorkerOptions
 
 if TYPE_CHECKING:
     from ritornello.testing.local import LocalServer, MemoryServer

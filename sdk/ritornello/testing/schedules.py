@@ -5,10 +5,10 @@ from collections import Counter
 from collections.abc import Iterable
 from typing import Any
 
-from ritornello.functions.base import AppBase
+from ritornello.app.base import AppBase
 from ritornello.functions.calling.function import FunctionBase
-from ritornello.held import HeldSession
 from ritornello.runs.records import SCHEDULE
+from ritornello.sessions.session_base import HeldSession
 
 _ROUNDS_MAX = 500  # about ten seconds
 _MANY = (

@@ -8,7 +8,7 @@ import asyncio
 import threading
 from typing import Any
 
-from ritornello.core.clock import awake_s
+from ritornello.common.clock import awake_s
 
 _lock = threading.Lock()
 _servers: set[object] = set()  # the servers that are running

@@ -4,7 +4,7 @@ from typing import Any
 
 import pytest
 
-from ritornello.names import theme_number
+from ritornello.common.names import theme_number
 from ritornello_api.operators.long_poll import Waiters
 from ritornello_api.schemas import requests
 from ritornello_state import encode, encode_batch, themes_of_new

@@ -16,8 +16,8 @@ from hypothesis import strategies as st
 from msgspec import Meta, Raw
 
 import ritornello
+from ritornello.app.registration.cluster_declaration import declaration_of
 from ritornello.errors import RunParked
-from ritornello.functions.worker.cluster_declaration import declaration_of
 from ritornello.runs.records import Call
 from ritornello.testing import LocalServer
 from ritornello_api.functions.declarations import Declaration, encoded

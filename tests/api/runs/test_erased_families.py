@@ -18,9 +18,9 @@ from sqlalchemy import MetaData, create_engine
 
 import ritornello
 from ritornello import App
-from ritornello.core import theme_names
-from ritornello.names import theme_number
+from ritornello.common.names import theme_number
 from ritornello.sqlalchemy import Outbox
+from ritornello.transport import theme_names
 from tests.api.http.client import Client, client
 from tests.markers import answers_of, files_in, marker, places_in
 from tests.moves import Move, Place, moves, seeds

@@ -12,7 +12,7 @@ from unittest.mock import Mock
 import pytest
 
 import ritornello
-from ritornello.names import theme_number
+from ritornello.common.names import theme_number
 from ritornello.testing import LocalServer
 from ritornello_api.node.gateway import Gateway
 from ritornello_api.routes.runs import erasing

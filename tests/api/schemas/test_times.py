@@ -6,7 +6,7 @@ from datetime import UTC, datetime
 import pytest
 from click.testing import CliRunner
 
-from ritornello.times import seconds_of
+from ritornello.common.times import seconds_of
 from ritornello_api.commands.new_token import new_token_command
 from ritornello_api.schemas.times import duration_ms, until_ms
 from ritornello_api.security.errors import FileError

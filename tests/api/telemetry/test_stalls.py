@@ -13,9 +13,9 @@ from typing import Any
 import pytest
 
 import ritornello
-from ritornello.core.clock import WAS_SUSPENDED
-from ritornello.held import TOLD_TO_STOP
+from ritornello.common.clock import WAS_SUSPENDED
 from ritornello.runs.records import ISOLATED, KEPT_APART, NEEDS_DATABASE
+from ritornello.sessions.session_base import TOLD_TO_STOP
 from ritornello_api.telemetry import stalls, warning_list, warnings
 from ritornello_api.telemetry.activity import wall_ms
 from ritornello_api.telemetry.stalls import Stalls

@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from ritornello.core.core import process
+from ritornello.transport.core import process
 from tests.waiting import until_sync
 
 

@@ -2,8 +2,8 @@
 
 import pytest
 
+from tests.sdk.app.test_commits import Commits
 from tests.sdk.celery.conftest import broker_url
-from tests.sdk.workers.test_commits import Commits
 from tests.waiting import until_sync
 
 pytestmark = pytest.mark.live

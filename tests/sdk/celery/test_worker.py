@@ -5,7 +5,7 @@ import time
 
 import pytest
 
-from tests.sdk.workers.kinds import lose_worker
+from tests.sdk.app.kinds import lose_worker
 from tests.waiting import PATIENCE_S, until_sync
 
 pytestmark = pytest.mark.live

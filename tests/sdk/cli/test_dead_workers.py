@@ -8,7 +8,7 @@ import pytest
 import requests
 
 import ritornello.sync
-from ritornello.functions.worker.dead_workers import Loss, take_over
+from ritornello.app.dead_workers import Loss, take_over
 from ritornello.sync import Client
 from ritornello_api.routes.sessions import listing
 from tests.api.servers import Running

@@ -5,10 +5,10 @@ import socket
 import pytest
 
 import ritornello.sync
-from ritornello.cli.worker.processes import WorkerProcess
-from ritornello.core.core import process
-from ritornello.functions.worker.dead_workers import Loss, take_over
+from ritornello.app.dead_workers import Loss, take_over
+from ritornello.cli.processes.supervisor import WorkerProcess
 from ritornello.testing import LocalServer
+from ritornello.transport.core import process
 
 pytestmark = pytest.mark.live
 

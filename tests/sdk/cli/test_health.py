@@ -27,8 +27,8 @@ while not pathlib.Path("imported").exists():
     time.sleep(0.02)
 """
 IMPATIENT = """
-import ritornello.cli.worker.health
-ritornello.cli.worker.health.STUCK_S = 0.1
+import ritornello.cli.processes.health
+ritornello.cli.processes.health.STUCK_S = 0.1
 """
 FORKS = """
 if os.fork() == 0:

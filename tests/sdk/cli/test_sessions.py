@@ -303,7 +303,7 @@ def test_ctrl_c_finishes_only_the_current_changes(
     for _ in range(40):
         with client.new(theme) as session:
             session.park()
-    monkeypatch.setattr("ritornello.rest._PAGE", "10")
+    monkeypatch.setattr("ritornello.sessions.rest_calls._PAGE", "10")
     change, pages = Client.ask_all, itertools.count(1)
 
     def interrupted(self: Client, changes: Any) -> Any:

@@ -18,7 +18,7 @@ pytestmark = pytest.mark.live
 
 START = """
 import asyncio, fcntl, os, signal, subprocess, time, ritornello.sync
-from ritornello.cli.worker import serving
+from ritornello.cli.processes import serving
 
 serving.BLOCKED_S = 0.1
 serving.LONG_S = 300

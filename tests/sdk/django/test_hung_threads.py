@@ -9,7 +9,7 @@ import pytest
 
 import ritornello
 import ritornello.sync
-from ritornello.hung_threads import HungThreads
+from ritornello.workers.hung_threads import HungThreads
 from tests.sdk.django.projects import MANAGE, environment, in_this_process, manage, postgresql
 from tests.waiting import until_sync
 
@@ -129,7 +129,7 @@ def test_a_worker_that_cannot_restart_goes_on_beside_hung_threads(ritornello_ser
 
 
 def test_a_worker_that_cannot_restart_stops_at_its_limit(ritornello_server, monkeypatch):
-    monkeypatch.setattr("ritornello.hung_threads._HUNG_MAX", 3)
+    monkeypatch.setattr("ritornello.workers.hung_threads._HUNG_MAX", 3)
     app = ritornello.sync.App(ritornello_server.url, options=ritornello.Options(close_s=0.2))
     provider = Provider()
     with_def(app, provider.call).start_many([()] * 5)

@@ -12,10 +12,10 @@ from aiohttp import web
 
 import ritornello.sync
 from ritornello import Client, Options
-from ritornello.core import frames
-from ritornello.core.connection import Connection
 from ritornello.errors import ClientClosed, DeadlineExceeded
 from ritornello.testing import LocalServer
+from ritornello.transport import frames
+from ritornello.transport.connection import Connection
 from tests.sdk.faults.deaf import DeafProxy, deaf_proxy
 from tests.waiting import until
 from tests.web_servers import web_server

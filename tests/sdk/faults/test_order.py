@@ -8,8 +8,6 @@ import pytest
 
 import ritornello.sync
 from ritornello import Client, Opening, Options, Session, WorkerOptions, limits
-from ritornello.core.consumer import Consumer
-from ritornello.core.requests import Held, Request
 from ritornello.errors import (
     DeadlineExceeded,
     LeaseLost,
@@ -22,6 +20,8 @@ from ritornello.errors import (
     WrongPhase,
 )
 from ritornello.testing import LocalServer
+from ritornello.transport.consumer import Consumer
+from ritornello.transport.requests import Held, Request
 from tests.sdk.faults.sessions import THEME, TOO_LARGE
 
 pytestmark = pytest.mark.live

@@ -11,10 +11,10 @@ from typing import Any
 import pytest
 
 import ritornello
-from ritornello.core.consumer import Consumer
-from ritornello.core.requests import Request
 from ritornello.functions.backend import cluster
 from ritornello.testing import LocalServer
+from ritornello.transport.consumer import Consumer
+from ritornello.transport.requests import Request
 from ritornello_api.node import affinity
 from tests.sdk.functions.test_sealed import OLD
 from tests.sdk.functions.working import ended, in_a_task, stored, stored_run, working

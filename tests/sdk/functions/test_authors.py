@@ -14,8 +14,8 @@ import ritornello
 import ritornello.sync
 from ritornello import Client
 from ritornello.cli.main import ritornello as main
+from ritornello.common.names import theme_number
 from ritornello.errors import BadRequest, Forbidden, RitornelloError
-from ritornello.names import theme_number
 from ritornello.testing import LocalServer
 from ritornello_api.runs.questions import Questions
 from ritornello_api.security import new_token

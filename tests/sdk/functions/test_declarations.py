@@ -16,8 +16,8 @@ import pydantic
 import pytest
 
 import ritornello
+from ritornello.app.registration.presence import Presence
 from ritornello.errors import NotConnected
-from ritornello.functions.worker.presence import Presence
 from ritornello.testing import LocalServer
 from ritornello_state.levels import LINKS_LEVEL
 from tests.api.servers import REPLICA, server
@@ -195,7 +195,7 @@ async def test_runs_wait_a_while_for_a_late_declaration(
         return bool((await asyncio.to_thread(get, ritornello_server, "functions"))["functions"])
 
     monkeypatch.setattr(Presence, "_ask", ask_late)
-    monkeypatch.setattr("ritornello.functions.worker.presence.TIMEOUT_S", 60)
+    monkeypatch.setattr("ritornello.app.registration.presence.TIMEOUT_S", 60)
     run = await ship.start()
     async with working(app):
         assert await run.result(timeout=60) is is_declared

@@ -22,8 +22,8 @@ import pytest
 
 import ritornello
 from ritornello import Cancelled, Park
-from ritornello.bridge import run as blocking
 from ritornello.functions.replay_check import Checker
+from ritornello.sessions.bridge import run as blocking
 from ritornello.testing import LocalServer
 
 pytestmark = pytest.mark.live

@@ -254,8 +254,8 @@ async def test_a_scheduled_run_that_continues_later_is_not_missed(
 async def test_a_worker_warns_if_a_canary_replaces_its_defaults(
     app, ritornello_server, monkeypatch, caplog
 ):
-    monkeypatch.setattr("ritornello.functions.worker.limits._WATCH_S", 0.01)
-    monkeypatch.setattr("ritornello.functions.worker.limits._WATCH_GAP_S", 0.01)
+    monkeypatch.setattr("ritornello.app.registration.policies._WATCH_S", 0.01)
+    monkeypatch.setattr("ritornello.app.registration.policies._WATCH_GAP_S", 0.01)
     handled = asyncio.Event()
 
     @app.handler("ship", in_order=1, max_active=3)

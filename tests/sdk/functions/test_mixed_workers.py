@@ -10,9 +10,10 @@ import aiohttp
 import pytest
 
 import ritornello
-from ritornello.core.rest import Ask
 from ritornello.functions.backend.cluster import ClusterBackend
+from ritornello.sessions import rest_calls
 from ritornello.testing import LocalServer
+from ritornello.transport.rest import Ask
 from tests import waiting
 from tests.api.servers import Running
 from tests.sdk.functions.generator.rollouts import play
@@ -63,7 +64,7 @@ async def absent(server: LocalServer) -> AsyncIterator[None]:
         ask = Ask("PUT", "/v1/workers/full", fields={"functions": {"refund": declaration}})
         await asyncio.wrap_future(client.core.rest(ask, dict, 10))
         yield
-        await asyncio.wrap_future(client.core.rest(ritornello.rest.remove_worker("full"), dict, 10))
+        await asyncio.wrap_future(client.core.rest(rest_calls.remove_worker("full"), dict, 10))
 
 
 async def test_a_canary_on_a_follower_gets_its_runs_and_none_fails(nodes: list[Running]) -> None:

@@ -10,7 +10,7 @@ from types import SimpleNamespace
 import pytest
 
 import ritornello.sync
-from ritornello.core import forks
+from ritornello.common import forks
 from tests.waiting import PATIENCE_S
 
 pytestmark = pytest.mark.live

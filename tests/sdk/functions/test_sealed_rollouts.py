@@ -7,10 +7,10 @@ import msgspec
 import pytest
 
 from ritornello import GivenUp, Park
-from ritornello.core.rest import Ask
 from ritornello.errors import IdempotencyMismatch, RunNotFound, WrongPhase
-from ritornello.rest import remove_worker
+from ritornello.sessions.rest_calls import remove_worker
 from ritornello.sync import App
+from ritornello.transport.rest import Ask
 from tests.markers import files_in, marker, places_in
 from tests.moves import ServerOnDisk, moves, seeds
 from tests.sdk.apps import connections_of

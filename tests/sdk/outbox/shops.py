@@ -7,7 +7,7 @@ from unittest.mock import patch
 import pytest
 
 import ritornello.sync
-from ritornello.names import OUTBOX_THEME
+from ritornello.common.names import OUTBOX_THEME
 from tests.sdk.apps import connections_of
 from tests.waiting import until_sync
 

@@ -7,8 +7,8 @@ from uuid import uuid4
 
 import pytest
 
+from ritornello.common.names import OUTBOX_THEME
 from ritornello.errors import RitornelloError
-from ritornello.names import OUTBOX_THEME
 from ritornello.outbox import relay, schemas
 from ritornello.outbox.rows import name_row
 from tests.sdk.django.projects import ROOT

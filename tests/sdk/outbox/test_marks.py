@@ -11,7 +11,7 @@ from unittest.mock import patch
 
 import pytest
 
-from ritornello.core.clock import now_s
+from ritornello.common.clock import now_s
 from ritornello.errors import RitornelloError
 from ritornello.outbox import marks, relay, rows
 from ritornello.testing import Cluster

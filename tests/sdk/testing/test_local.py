@@ -8,7 +8,7 @@ import pytest
 import ritornello.sync
 from ritornello import Store
 from ritornello.errors import LeaseLost
-from ritornello.sync.session import Session
+from ritornello.sessions.sync_session import Session
 from ritornello.testing import LocalServer
 from tests.sdk.functions.working import in_background
 from tests.waiting import until_sync

@@ -37,7 +37,7 @@ from ritornello import (
     WorkerOptions,
 )
 from ritornello.errors import KeyConflict, LeaseLost, RequestError, TxnAborted
-from ritornello.worker import Handle
+from ritornello.workers.async_worker import Handle
 
 
 async def sessions(client: ritornello.Client) -> None:

@@ -1,1 +1,0 @@
-"""One suite for handlers and functions, so that their workers cannot drift apart."""

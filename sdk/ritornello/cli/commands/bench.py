@@ -17,8 +17,8 @@ from ritornello import Client
 from ritornello.cli import output
 from ritornello.cli.global_options import THEME, GlobalOptions, Seconds
 from ritornello.cli.loops import new_loop
+from ritornello.common.signals import STOPPING, on_signals
 from ritornello.limits import Preference
-from ritornello.signals import STOPPING, on_signals
 
 _COLUMNS = ("sessions", "ops/s", "p50 ms", "p99 ms", "client us/op", "client CPU")
 _PERCENT = 100

@@ -11,22 +11,22 @@ import click
 import msgspec
 
 from ritornello import Client, sync
-from ritornello.bridge import run
+from ritornello.app.base import AppBase
 from ritornello.cli import output
 from ritornello.cli.app_loader import BrokenModuleError, find
 from ritornello.cli.global_options import GlobalOptions
+from ritornello.cli.processes.stopping import tell
 from ritornello.cli.secrets_check import Problem, SecretsCheck
 from ritornello.cli.unreachable import warn_if_unreachable
-from ritornello.cli.worker.stopping import tell
+from ritornello.common.names import theme_number
 from ritornello.functions.backend.other_runs import read_all
-from ritornello.functions.base import AppBase
 from ritornello.functions.definition import Definition
 from ritornello.functions.replay_check import Checker, Obstacle
 from ritornello.limits import pages_of
 from ritornello.models import Phase, SessionView, ThemeView
-from ritornello.names import theme_number
 from ritornello.runs.records import Call
 from ritornello.runs.tasks import task_of
+from ritornello.sessions.bridge import run
 
 _OPEN: tuple[Phase, ...] = ("stored", "ready", "active")
 _PARKED: tuple[Phase, ...] = ("parked",)

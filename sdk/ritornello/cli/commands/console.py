@@ -8,8 +8,8 @@ import click
 
 from ritornello.cli import output
 from ritornello.cli.global_options import with_client
-from ritornello.core.nodes import folder_of
 from ritornello.sync import Client
+from ritornello.transport.nodes import folder_of
 
 
 @click.command()

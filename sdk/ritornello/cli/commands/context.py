@@ -6,7 +6,7 @@ import click
 
 from ritornello.cli import contexts, output
 from ritornello.cli.global_options import GlobalOptions, utf8
-from ritornello.core.nodes import node_urls
+from ritornello.transport.nodes import node_urls
 
 
 @click.group()

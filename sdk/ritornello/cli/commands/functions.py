@@ -4,12 +4,12 @@ from typing import Any
 
 import click
 
-from ritornello.bridge import run
 from ritornello.cli import output
 from ritornello.cli.global_options import function_name
 from ritornello.cli.routes import tell, with_routes
 from ritornello.functions.backend.routes import Routes, parsed
-from ritornello.sync.blocking_methods import iterated
+from ritornello.sessions.blocking_methods import iterated
+from ritornello.sessions.bridge import run
 
 _COUNTS = ("ready", "active", "stored", "parked")
 _COLUMNS = ("function", "workers", *_COUNTS, "schedule", "next", "status")

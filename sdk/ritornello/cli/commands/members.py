@@ -6,13 +6,13 @@ from collections.abc import Collection
 
 import click
 
-from ritornello.bridge import run
 from ritornello.cli import output
 from ritornello.cli.global_options import GlobalOptions, confirm, with_client
-from ritornello.core.rest import Ask
 from ritornello.errors import RitornelloError
 from ritornello.models import MemberList, MemberView
+from ritornello.sessions.bridge import run
 from ritornello.sync import Client
+from ritornello.transport.rest import Ask
 
 _LOOK_S = 0.5
 _PEERS_MIN = 3  # a voter refuses a `node.peers` with two entries

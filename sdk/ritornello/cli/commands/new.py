@@ -7,7 +7,7 @@ import click
 from ritornello.cli import output
 from ritornello.cli.commands.sessions import about, read_data
 from ritornello.cli.global_options import THEME, Seconds, utf8, with_client
-from ritornello.names import theme_name
+from ritornello.common.names import theme_name
 from ritornello.sync import Client
 
 

@@ -10,27 +10,27 @@ from typing import Any
 import click
 
 from ritornello import WorkerOptions
+from ritornello.app.base import AppBase
+from ritornello.app.dead_workers import take_over
+from ritornello.app.watchdog import Watchdog, tell_cluster
 from ritornello.cli.app_loader import BrokenModuleError, NoAppError, find
 from ritornello.cli.global_options import GlobalOptions
-from ritornello.cli.worker.gc_tuning import fit_collector
-from ritornello.cli.worker.health import Team, Watch
-from ritornello.cli.worker.isolation import Isolation
-from ritornello.cli.worker.logs import show_log
-from ritornello.cli.worker.pid1 import work_in_a_child
-from ritornello.cli.worker.probes import Address, health_bind, serve
-from ritornello.cli.worker.processes import WorkerProcess, Workers, take_place
-from ritornello.cli.worker.reloading import Reloader
-from ritornello.cli.worker.restarting import Restart
-from ritornello.cli.worker.serving import Runs
-from ritornello.cli.worker.stopping import announce, grace, tell, when_told_to_end
-from ritornello.cli.worker.wording import wording
-from ritornello.cli.worker.work_selection import choose, warn_of_untaken
-from ritornello.functions.base import AppBase
+from ritornello.cli.processes.gc_tuning import fit_collector
+from ritornello.cli.processes.health import Team, Watch
+from ritornello.cli.processes.isolation import Isolation
+from ritornello.cli.processes.logs import show_log
+from ritornello.cli.processes.pid1 import work_in_a_child
+from ritornello.cli.processes.probes import Address, health_bind, serve
+from ritornello.cli.processes.reloading import Reloader
+from ritornello.cli.processes.restarting import Restart
+from ritornello.cli.processes.serving import Runs
+from ritornello.cli.processes.stopping import announce, grace, tell, when_told_to_end
+from ritornello.cli.processes.supervisor import WorkerProcess, Workers, take_place
+from ritornello.cli.processes.wording import wording
+from ritornello.cli.processes.work_selection import choose, warn_of_untaken
+from ritornello.common.signals import on_signal
 from ritornello.functions.execution.effects import watch_sends
-from ritornello.functions.worker.dead_workers import take_over
-from ritornello.functions.worker.watchdog import Watchdog, tell_cluster
 from ritornello.limits import COUNT_MAX
-from ritornello.signals import on_signal
 from ritornello.system.cgroups import cores
 
 

@@ -12,8 +12,6 @@ from typing import TypeVar
 import click
 
 from ritornello import fields as build
-from ritornello.bridge import run
-from ritornello.calls import stored_of
 from ritornello.cli import output
 from ritornello.cli.data_files import read_file
 from ritornello.cli.global_options import (
@@ -34,7 +32,6 @@ from ritornello.cli.parked import (
     of_theme,
 )
 from ritornello.cli.piped import note_unread_input
-from ritornello.core.frames import Message
 from ritornello.errors import (
     BadRequest,
     LeaseLost,
@@ -49,7 +46,10 @@ from ritornello.fields import Fields, Target, is_theme, theme_of
 from ritornello.models import Phase, SessionView, Stored
 from ritornello.runs.records import call_of
 from ritornello.runs.status import why_held_back
+from ritornello.sessions.bridge import run
+from ritornello.sessions.calls import stored_of
 from ritornello.sync import Client
+from ritornello.transport.frames import Message
 
 T = TypeVar("T")
 

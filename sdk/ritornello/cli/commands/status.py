@@ -5,13 +5,13 @@ from collections.abc import Iterable
 
 import click
 
-from ritornello.bridge import run
 from ritornello.cli import UNAVAILABLE, output
 from ritornello.cli.global_options import with_client
-from ritornello.client import Client as AsyncClient
 from ritornello.errors import RequestError, RitornelloError
 from ritornello.functions.backend.routes import Routes
 from ritornello.models import ClusterView, ClusterWarning, MemberView
+from ritornello.sessions.bridge import run
+from ritornello.sessions.client import Client as AsyncClient
 from ritornello.sync import Client
 
 _WORKERS_MAX = 20

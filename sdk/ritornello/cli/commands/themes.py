@@ -7,10 +7,10 @@ import click
 
 from ritornello.cli import output
 from ritornello.cli.global_options import THEME, say_one, with_client
+from ritornello.common.names import theme_name
+from ritornello.common.times import duration_of
 from ritornello.models import PolicyChanges, ThemeView
-from ritornello.names import theme_name
 from ritornello.sync import Client
-from ritornello.times import duration_of
 
 _DEFAULT = "default"  # the value that resets a setting
 

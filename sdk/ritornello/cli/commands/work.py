@@ -28,11 +28,11 @@ from ritornello import (
 )
 from ritornello.cli import INTERRUPTED, UNREAD, output
 from ritornello.cli.global_options import THEME, GlobalOptions, Seconds
-from ritornello.cli.worker.health import Watch
-from ritornello.cli.worker.pid1 import work_in_a_child
-from ritornello.cli.worker.probes import Address, health_bind, serve
-from ritornello.cli.worker.process_groups import OWN_GROUP, end_group
-from ritornello.cli.worker.stopping import grace, soon, tell, when_told_to_end
+from ritornello.cli.processes.health import Watch
+from ritornello.cli.processes.pid1 import work_in_a_child
+from ritornello.cli.processes.probes import Address, health_bind, serve
+from ritornello.cli.processes.process_groups import OWN_GROUP, end_group
+from ritornello.cli.processes.stopping import grace, soon, tell, when_told_to_end
 from ritornello.errors import RequestError
 from ritornello.functions.backend.declared import declared_functions
 from ritornello.models import SessionMessage

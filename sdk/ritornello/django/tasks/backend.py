@@ -19,7 +19,6 @@ from django.apps import apps
 from django.core import checks
 from django.core.exceptions import ImproperlyConfigured
 
-from ritornello.bridge import run
 from ritornello.django.conf import project_app
 from ritornello.django.outbox import Outbox, alias_for_task
 from ritornello.django.tasks.failure_log import shorten_failures
@@ -63,7 +62,8 @@ from ritornello.functions.for_tasks import (
     outside_of_run,
     step_key,
 )
-from ritornello.sync.functions import Function
+from ritornello.sessions.bridge import run
+from ritornello.sync import Function
 
 _NAME_CHARS = 100  # the longest name of a group or a function
 _USUAL_PRIORITY = 128  # the cluster's default; lower numbers come first

@@ -7,9 +7,9 @@ from typing import Any, NamedTuple
 
 from django.utils.module_loading import import_string
 
+from ritornello.common.times import duration_of
 from ritornello.django.tasks.library import Task
 from ritornello.functions.for_tasks import PAUSE_MAX_MS, PAUSE_MS, Schedule, checked, defaults_of
-from ritornello.times import duration_of
 
 OF_SCHEDULE = ("cron", "every", "missed", "zone")
 _OF_ATTEMPTS = ("attempts", "final", "pause", "pause_max", "timeout")

@@ -17,7 +17,6 @@ import msgspec
 from asgiref.sync import sync_to_async
 from msgspec.structs import replace
 
-from ritornello.bridge import run
 from ritornello.django.tasks.library import (
     Task,
     TaskContext,
@@ -46,6 +45,7 @@ from ritornello.functions.for_tasks import (
     mark_final,
     outside_of_run,
 )
+from ritornello.sessions.bridge import run
 
 T = TypeVar("T")
 

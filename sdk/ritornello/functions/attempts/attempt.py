@@ -61,8 +61,8 @@ from ritornello.runs.records import (
     Record,
     Trouble,
 )
-from ritornello.tracebacks import hide_ours
 from ritornello.verdicts import Park, Remove, Store, Verdict
+from ritornello.workers.tracebacks import hide_ours
 
 _TRACE_CHARS = 8_000
 

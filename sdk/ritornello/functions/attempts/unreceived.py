@@ -6,7 +6,6 @@ earlier ones the function has received.
 
 from collections.abc import Iterable, Sequence
 
-from ritornello.core.levels import VERDICTS_LEVEL
 from ritornello.errors import UnseenMessages
 from ritornello.functions.attempts.leftovers import first_line
 from ritornello.functions.execution.activation import Activation
@@ -14,6 +13,7 @@ from ritornello.functions.log import log, never_failing, warn_once
 from ritornello.models import SessionMessage
 from ritornello.runs.lines import one_line
 from ritornello.runs.records import CANCEL, RESTARTS
+from ritornello.transport.levels import VERDICTS_LEVEL
 from ritornello.verdicts import Finish, Remove
 
 _OWN_PREFIX = "ritornello."

@@ -8,10 +8,6 @@ from dataclasses import dataclass
 from functools import cached_property
 from typing import Any, Protocol
 
-from ritornello.client import Client, ClientBase
-from ritornello.core.core import Token
-from ritornello.core.frames import Linked
-from ritornello.core.nodes import node_urls
 from ritornello.errors import SessionNotFound
 from ritornello.functions.backend.large_values import LargeValues
 from ritornello.functions.backend.other_runs import linked_of, read_all
@@ -20,6 +16,10 @@ from ritornello.functions.backend.testing import VirtualTimeTest, in_test, warn_
 from ritornello.functions.log import handled_session
 from ritornello.functions.values.secrets import Secrets
 from ritornello.limits import Options
+from ritornello.sessions.client import Client, ClientBase
+from ritornello.transport.core import Token
+from ritornello.transport.frames import Linked
+from ritornello.transport.nodes import node_urls
 
 
 @dataclass(eq=False, repr=False)  # a repr would show the token

@@ -7,11 +7,7 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from ritornello import poison_isolation
-from ritornello.core.clock import now_s, suspended_s
-from ritornello.core.frames import Linked
-from ritornello.core.levels import VERDICTS_LEVEL
-from ritornello.core.requests import Request, Stay
+from ritornello.common.clock import now_s, suspended_s
 from ritornello.errors import (
     BadRequest,
     Forbidden,
@@ -28,14 +24,18 @@ from ritornello.functions.backend.time_limit import TimeLimit, log_hang
 from ritornello.functions.core.retry_budget import RetryBudget
 from ritornello.functions.core.waits import Wait
 from ritornello.functions.log import log
-from ritornello.handlers import WorkerBase
-from ritornello.held import HeldSession
 from ritornello.models import SessionMessage, SessionView
 from ritornello.runs.failures import is_unstarted
 from ritornello.runs.lines import one_line
 from ritornello.runs.records import Record, encoded, format_of, is_progress
 from ritornello.runs.status import OpenRun
+from ritornello.sessions.session_base import HeldSession
+from ritornello.transport.frames import Linked
+from ritornello.transport.levels import VERDICTS_LEVEL
+from ritornello.transport.requests import Request, Stay
 from ritornello.verdicts import Finish, Park, Remove, Store, Verdict
+from ritornello.workers import poison_isolation
+from ritornello.workers.base import WorkerBase
 
 # Timeout for writing a record. It is long, because a step whose record is not written is repeated.
 # In practice, the worker retries until the record is written or the lease is lost.

@@ -2,9 +2,9 @@
 
 from msgspec import Struct
 
-from ritornello.client import Client
 from ritornello.errors import RequestError
 from ritornello.functions.backend.routes import Routes, parsed, segment
+from ritornello.sessions.client import Client
 
 _ROLLOUT_MS = 86_400_000  # how long workers may get `sealed=True` later than callers
 

@@ -7,9 +7,6 @@ from typing import Any, NamedTuple
 
 from msgspec.structs import replace
 
-from ritornello.client import Client
-from ritornello.core.frames import Linked
-from ritornello.core.levels import NEWEST_LEVEL
 from ritornello.errors import BadRequest, LeaseLost, LimitExceeded, RitornelloError
 from ritornello.fields import Fields
 from ritornello.functions.backend.declared import undoes_steps
@@ -23,6 +20,9 @@ from ritornello.models import SessionMessage, SessionView
 from ritornello.runs.causes import with_places
 from ritornello.runs.failures import failures_in_a_row
 from ritornello.runs.records import Record
+from ritornello.sessions.client import Client
+from ritornello.transport.frames import Linked
+from ritornello.transport.levels import NEWEST_LEVEL
 from ritornello.verdicts import Finish, Park, Remove, Store, Verdict
 
 CANCEL_S = 1.0  # time for code to end after it was cancelled

@@ -16,7 +16,7 @@ from contextlib import suppress
 import msgspec
 from msgspec.structs import replace
 
-from ritornello.client import Client
+from ritornello.common.names import theme_name, theme_number
 from ritornello.errors import (
     Forbidden,
     KeyConflict,
@@ -28,9 +28,9 @@ from ritornello.fields import Fields
 from ritornello.functions.log import log
 from ritornello.functions.views import StepView, steps_of
 from ritornello.models import SessionView
-from ritornello.names import theme_name, theme_number
 from ritornello.runs.records import KEPT_STEPS
 from ritornello.runs.status import OpenRun
+from ritornello.sessions.client import Client
 
 # The limit for all values of a run together. A single value of this size still fits into a chunk.
 _VALUES_BYTES = 1_000_000

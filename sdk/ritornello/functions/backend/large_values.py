@@ -22,7 +22,6 @@ from typing import NamedTuple, TypeVar
 import msgspec
 from msgspec.structs import replace
 
-from ritornello.client import Client
 from ritornello.errors import LargeValueMissing, SessionNotFound
 from ritornello.functions.backend.other_runs import read_all
 from ritornello.functions.backend.stores import Store
@@ -31,6 +30,7 @@ from ritornello.functions.values.secrets import Kind, Secrets
 from ritornello.models import SessionView
 from ritornello.runs.records import Call
 from ritornello.runs.values import LARGE, is_sealed, reference_in
+from ritornello.sessions.client import Client
 
 LARGE_BYTES = 1_000_000  # a little less than the limit of a chunk, which also has other fields
 ADVICE = "name a store for large values, with App(large_values=...)"

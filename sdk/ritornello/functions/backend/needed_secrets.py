@@ -5,12 +5,12 @@ Journals are searched as bytes, so that a new field of a record cannot be overlo
 
 from msgspec import Struct
 
-from ritornello.client import Client
 from ritornello.errors import RequestError, SessionNotFound
 from ritornello.functions.backend.large_values import LargeValues, hashes_in
 from ritornello.functions.backend.routes import Routes
 from ritornello.models import SessionView
 from ritornello.runs.values import reference_in, secrets_in
+from ritornello.sessions.client import Client
 
 
 class _Values(Struct):

@@ -4,8 +4,6 @@ from collections.abc import Sequence
 from concurrent.futures import Future
 from contextlib import suppress
 
-from ritornello.client import Client
-from ritornello.core.frames import Linked, Message
 from ritornello.errors import (
     RequestError,
     RitornelloError,
@@ -21,6 +19,8 @@ from ritornello.runs.answers import Effects
 from ritornello.runs.lines import utc
 from ritornello.runs.records import CANCEL, DESCENDANTS, call_of
 from ritornello.runs.repairs import CHANGED, Operation, cancellation, is_at_rest, waking
+from ritornello.sessions.client import Client
+from ritornello.transport.frames import Linked, Message
 
 _PAGE = 500
 

@@ -7,12 +7,12 @@ from typing import Any
 
 import msgspec
 
-from ritornello.core.frames import Message
-from ritornello.core.requests import Request
 from ritornello.errors import BadRequest, ClientClosed, RitornelloError
 from ritornello.functions.log import log
 from ritornello.functions.values.encoding import write_plain
-from ritornello.held import HeldSession
+from ritornello.sessions.session_base import HeldSession
+from ritornello.transport.frames import Message
+from ritornello.transport.requests import Request
 
 CHUNK_BYTES = 64 * 1024
 _DEPTH_MAX = 64

@@ -8,8 +8,6 @@ from urllib.parse import quote
 import msgspec
 from msgspec import Raw, Struct
 
-from ritornello.client import Client
-from ritornello.core.rest import Ask
 from ritornello.errors import ProtocolError, RequestError, SessionNotFound
 from ritornello.functions.backend.kept_steps import read_steps
 from ritornello.functions.log import log
@@ -18,6 +16,8 @@ from ritornello.models import SessionView
 from ritornello.runs import answers
 from ritornello.runs.lines import one_line, utc
 from ritornello.runs.status import OpenRun
+from ritornello.sessions.client import Client
+from ritornello.transport.rest import Ask
 
 T = TypeVar("T")
 

@@ -6,14 +6,14 @@ from collections.abc import Sequence
 from contextvars import ContextVar
 from typing import Any, Protocol
 
-from ritornello.core.clock import now_s
+from ritornello.common.clock import now_s
 from ritornello.functions.backend.cluster import ClusterBackend
 from ritornello.functions.backend.interface import Interrupted, Refusal, RunBackend
 from ritornello.functions.core.waits import Pace
-from ritornello.handlers import WorkerBase
-from ritornello.held import HeldSession
 from ritornello.runs.records import Record
+from ritornello.sessions.session_base import HeldSession
 from ritornello.verdicts import Store
+from ritornello.workers.base import WorkerBase
 
 _LOCAL = re.compile(r"https?://(localhost|127\.[0-9.]+|\[::1\])(:|/|$)", re.IGNORECASE)
 

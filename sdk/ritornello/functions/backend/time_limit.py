@@ -2,11 +2,11 @@
 
 import asyncio
 
-from ritornello.core.clock import now_s
+from ritornello.common.clock import now_s
 from ritornello.errors import LeaseLost
 from ritornello.functions.backend.interface import CANCEL_S, Hang
 from ritornello.functions.log import log
-from ritornello.held import HeldSession
+from ritornello.sessions.session_base import HeldSession
 
 _HANGS = "the stack of %s at its timeout (most recent call last):\n%s"
 _UNSTOPPED = (

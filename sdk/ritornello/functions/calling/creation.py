@@ -8,7 +8,7 @@ from typing import Any, NamedTuple, TypeVar
 from msgspec.structs import replace
 
 from ritornello import fields as build
-from ritornello.client import Client
+from ritornello.common.times import seconds_of
 from ritornello.errors import (
     BadRequest,
     Forbidden,
@@ -37,7 +37,7 @@ from ritornello.limits import pages_of
 from ritornello.models import Created
 from ritornello.runs.leftovers import ignored_start
 from ritornello.runs.records import SCHEDULE, Call
-from ritornello.times import seconds_of
+from ritornello.sessions.client import Client
 
 # By default, a transaction has up to 128 operations. One of them links the runs to their parent.
 _PAGE_RUNS = 127

@@ -2,11 +2,11 @@
 
 from contextlib import suppress
 
-from ritornello.core.frames import Message
 from ritornello.errors import Forbidden, LimitExceeded, TxnAborted
 from ritornello.fields import Fields
 from ritornello.functions.backend.access import Access
 from ritornello.functions.execution.activation import current_step
+from ritornello.transport.frames import Message
 
 
 async def send_with_headroom(access: Access, send: Fields, key: str | None) -> Message:

@@ -2,7 +2,6 @@
 
 from collections.abc import Iterable, Mapping
 
-from ritornello.client import Client
 from ritornello.functions.backend.access import AppBackend
 from ritornello.functions.backend.other_runs import children_left
 from ritornello.functions.execution.frames import Line
@@ -11,6 +10,7 @@ from ritornello.models import SessionView
 from ritornello.runs import leftovers
 from ritornello.runs.answers import Effects, RunChanges
 from ritornello.runs.status import OpenRun
+from ritornello.sessions.client import Client
 
 RESULT_DELETED = (
     "a run of {} had returned already, so cancel() has deleted its result and freed its key. A "

@@ -7,10 +7,10 @@ from uuid import UUID
 
 from msgspec import Struct, to_builtins
 
+from ritornello.common.times import warn_if_months
 from ritornello.functions.backend.routes import Routes, parsed
 from ritornello.functions.execution.activation import current, refuse
 from ritornello.runs.answers import EndedPhase, OpenPhase, RunPhase
-from ritornello.times import warn_if_months
 
 
 class RunFilter(TypedDict, total=False):

@@ -2,11 +2,11 @@
 
 from collections.abc import Callable
 
-from ritornello.client import Client
 from ritornello.errors import BadRequest, LimitExceeded, RitornelloError, TxnAborted, request_error
 from ritornello.fields import Target
 from ritornello.runs.repairs import CHANGED, FULL, Operation, RefusedError, without_values
 from ritornello.runs.status import OpenRun
+from ritornello.sessions.client import Client
 
 Plan = Callable[[OpenRun], list[Operation]]
 

@@ -7,7 +7,6 @@ time. Therefore a process compares only the first few of each function.
 from contextlib import suppress
 from inspect import BoundArguments
 
-from ritornello.core.rest import Ask
 from ritornello.functions.backend.access import Access
 from ritornello.functions.backend.routes import Answer, path_of
 from ritornello.functions.backend.unsealing import Unsealer
@@ -17,6 +16,7 @@ from ritornello.functions.execution.guard.watching import warn
 from ritornello.functions.execution.operations import calling_line
 from ritornello.functions.log import warn_once
 from ritornello.runs.records import Call, call_of
+from ritornello.transport.rest import Ask
 
 # The timeout for reading the existing run. The start has already succeeded, so the caller must not
 # wait for the end of an outage.

@@ -12,7 +12,7 @@ from zlib import crc32
 
 import msgspec
 
-from ritornello.core.frames import Message
+from ritornello.common.times import seconds_of
 from ritornello.errors import DeadlineExceeded, RitornelloError, RunParked, SessionNotFound
 from ritornello.fields import Seconds
 from ritornello.functions.backend.access import AppBackend, OtherRun, state_of
@@ -26,7 +26,7 @@ from ritornello.functions.execution.unrecorded_children import PAGE
 from ritornello.functions.values.arguments import Arguments
 from ritornello.functions.values.final import error_of
 from ritornello.runs.records import Raised
-from ritornello.times import seconds_of
+from ritornello.transport.frames import Message
 
 R = TypeVar("R", bound=RunBase)
 

@@ -16,8 +16,7 @@ from msgspec import Raw
 
 from ritornello import fields as build
 from ritornello import limits
-from ritornello.calls import session_of
-from ritornello.core.frames import Linked, Message
+from ritornello.common.times import seconds_of
 from ritornello.errors import (
     DeadlineExceeded,
     IdempotencyMismatch,
@@ -71,7 +70,8 @@ from ritornello.runs.lines import one_line
 from ritornello.runs.records import Call, Record
 from ritornello.runs.repairs import forget, rewind
 from ritornello.runs.status import WAITS_FOR_GROUP, WAS_CANCELLED, why_held_back
-from ritornello.times import seconds_of
+from ritornello.sessions.calls import session_of
+from ritornello.transport.frames import Linked, Message
 
 P = ParamSpec("P")
 R = TypeVar("R")

@@ -1,7 +1,7 @@
 """May an attempt begin? The first row that fits counts.
 
     The run                                                    The worker
-    must not share this process: see `ritornello.poison_isolation`     hands it back
+    must not share this process: see `ritornello.workers.poison_isolation`     hands it back
     is a round of a schedule that
         is cancelled, and has nothing to undo                  removes it
         is not due yet                                         stores it until its time

@@ -39,6 +39,7 @@ from typing import NamedTuple, Protocol
 
 from msgspec import Struct
 
+from ritornello.common.times import seconds_of
 from ritornello.errors import SecretMissing
 from ritornello.functions.core.divergence import HAND_BACK
 from ritornello.functions.core.interruptions import Later, Unreachable, found_in
@@ -47,7 +48,6 @@ from ritornello.functions.values.final import is_final, summary_of
 from ritornello.models import Cause, Policy, SessionView
 from ritornello.runs.choices import Choices
 from ritornello.runs.records import HANDED_BACK, NEEDS_SECRET, in_a_row, own_reason
-from ritornello.times import seconds_of
 from ritornello.verdicts import Park, Remove, Store, Verdict
 
 HAND_BACK_S = 600  # how long a schedule or a task waits for a worker that has its code

@@ -45,7 +45,6 @@ from math import inf
 
 from msgspec.structs import replace
 
-from ritornello.core.levels import LINKS_LEVEL, NEWEST_LEVEL, VERDICTS_LEVEL
 from ritornello.functions.core.divergence import (
     Admit,
     Stuck,
@@ -83,6 +82,7 @@ from ritornello.functions.core.waits import (
 from ritornello.models import SessionMessage
 from ritornello.runs.choices import Choices
 from ritornello.runs.records import CANCEL, IO, TASKS_FORMAT, Alarm, Record
+from ritornello.transport.levels import LINKS_LEVEL, NEWEST_LEVEL, VERDICTS_LEVEL
 from ritornello.verdicts import Park, Store
 
 # Every cluster allows this many chunks. Beyond that, an empty record tests for more capacity.

@@ -5,10 +5,10 @@ from contextlib import suppress
 from email.utils import parsedate_to_datetime
 from typing import TypeVar
 
+from ritornello.common.times import seconds_of
 from ritornello.fields import Seconds
 from ritornello.models import SessionMessage
 from ritornello.runs.records import CANCEL, NEEDS_DATABASE
-from ritornello.times import seconds_of
 from ritornello.verdicts import Store
 
 E = TypeVar("E", bound=BaseException)

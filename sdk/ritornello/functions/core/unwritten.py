@@ -5,11 +5,11 @@ from dataclasses import dataclass, field
 from msgspec import Struct
 from msgspec.structs import replace
 
-from ritornello.core.levels import LINKS_LEVEL, MARKERS_LEVEL
 from ritornello.functions.core.journal import Journal
 from ritornello.functions.core.states import Waits
 from ritornello.functions.core.waits import For
 from ritornello.runs.records import MARKERS, TASKS_FORMAT, TIMERS_FORMAT, Alarm, Record
+from ritornello.transport.levels import LINKS_LEVEL, MARKERS_LEVEL
 
 _READINGS_MAX = 10  # clock readings kept between two writes, because a loop may poll the clock
 

@@ -11,7 +11,7 @@ from contextvars import ContextVar
 
 from ritornello.functions.event_loop.thread_steps import THREADS_PER_RUN, pool
 from ritornello.functions.execution.activation import exit_error
-from ritornello.hung_threads import HungThreads
+from ritornello.workers.hung_threads import HungThreads
 
 
 class HandlerThreads:

@@ -10,13 +10,13 @@ from collections.abc import Callable, Coroutine
 from contextvars import Context
 from typing import TYPE_CHECKING, Any, cast
 
-from ritornello.bridge import running_loop
 from ritornello.functions.event_loop import internals
 from ritornello.functions.event_loop.handler_threads import handler_threads
 from ritornello.functions.execution.activation import Task, current
 from ritornello.functions.execution.frames import (
     caller,
 )
+from ritornello.sessions.bridge import running_loop
 
 if TYPE_CHECKING:
     from ritornello.functions.event_loop.tasks import TaskActivation

@@ -18,7 +18,6 @@ from typing import Any, NoReturn, cast
 from weakref import WeakSet
 from zlib import crc32
 
-from ritornello.bridge import running_loop
 from ritornello.errors import RitornelloError
 from ritornello.functions.backend.interface import RunBackend
 from ritornello.functions.core.interruptions import Cancelled, follows_cancel
@@ -52,6 +51,7 @@ from ritornello.functions.execution.frames import frames_of, stack_of_task, stac
 from ritornello.functions.execution.unrecorded import warn_of_left_task
 from ritornello.functions.log import log
 from ritornello.runs.records import IO, Record
+from ritornello.sessions.bridge import running_loop
 from ritornello.verdicts import Park
 
 _BLOCKED_S = 1.0  # steps that block the event loop for longer get a warning

@@ -15,7 +15,7 @@ from ritornello.functions.event_loop import internals
 from ritornello.functions.execution.frames import (
     caller,
 )
-from ritornello.tracebacks import causes_of
+from ritornello.workers.tracebacks import causes_of
 
 
 class _Skimmed(NamedTuple):

@@ -24,7 +24,8 @@ from zlib import crc32
 import msgspec
 from msgspec.structs import replace
 
-from ritornello.core.clock import SUSPEND_S, WAS_SUSPENDED, awake_s, awake_timeout
+from ritornello.common.clock import SUSPEND_S, WAS_SUSPENDED, awake_s, awake_timeout
+from ritornello.common.signals import may_be_ctrl_c
 from ritornello.errors import NotConnected, RitornelloError
 from ritornello.functions.backend.interface import CANCEL_S, Hang, Interrupted, RunBackend
 from ritornello.functions.core.divergence import HAND_BACK
@@ -74,7 +75,6 @@ from ritornello.functions.values.mutations import (
     reachable_by,
     surroundings_in,
 )
-from ritornello.held import TOLD_TO_STOP
 from ritornello.models import SessionMessage, SessionView
 from ritornello.runs import questions
 from ritornello.runs.checksums import call_key
@@ -82,7 +82,7 @@ from ritornello.runs.failures import is_death, is_timeout
 from ritornello.runs.lines import one_line
 from ritornello.runs.records import CANCEL, DESCENDANTS, ENDED, SLEEPS, Call, Record, is_hand_back
 from ritornello.runs.values import reference_in
-from ritornello.signals import may_be_ctrl_c
+from ritornello.sessions.session_base import TOLD_TO_STOP
 from ritornello.verdicts import Park, Store
 
 _NOTED_BYTES = 256  # longer published values would fill the journal

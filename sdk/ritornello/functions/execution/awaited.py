@@ -8,12 +8,12 @@ from typing import Any
 import msgspec
 from msgspec.structs import replace
 
-from ritornello.core.frames import Linked
 from ritornello.errors import RunParked, SessionNotFound
 from ritornello.functions.backend.access import Access, OtherRun
 from ritornello.functions.execution.children import Awaited, Children
 from ritornello.functions.values.final import RECORD_BYTES, raised_of
 from ritornello.runs.records import Record
+from ritornello.transport.frames import Linked
 
 Value = Callable[[], Awaitable[Any]]
 

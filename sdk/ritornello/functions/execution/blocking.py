@@ -6,11 +6,11 @@ from contextlib import suppress
 from inspect import iscoroutine
 from typing import Any, NoReturn
 
-from ritornello.bridge import running_loop
 from ritornello.errors import RitornelloError
 from ritornello.functions.core.waits import Stop, Wait
 from ritornello.functions.execution.activation import Activation, Left, Task, exit_error, within
 from ritornello.functions.execution.own_thread import blocking
+from ritornello.sessions.bridge import running_loop
 from ritornello.verdicts import Park
 
 _IDLE_MAX_S = 60.0

@@ -10,7 +10,6 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from ritornello.core.frames import Linked
 from ritornello.errors import DeadlineExceeded, RunParked, SessionNotFound
 from ritornello.functions.backend.access import Access, OtherRun, state_of
 from ritornello.functions.backend.interface import RunBackend
@@ -23,6 +22,7 @@ from ritornello.functions.values.final import raised_of
 from ritornello.models import SessionMessage
 from ritornello.runs.records import ENDED, Alarm, Record
 from ritornello.runs.values import is_sealed, reference_in
+from ritornello.transport.frames import Linked
 
 WithResult = Callable[[Record, Any, Any, int], Awaitable[Record]]
 

@@ -17,7 +17,6 @@ from subprocess import Popen
 from types import FrameType
 from typing import Any
 
-from ritornello.bridge import running_loop
 from ritornello.functions.execution.activation import Activation, current
 from ritornello.functions.execution.frames import (
     Line,
@@ -37,6 +36,7 @@ from ritornello.functions.execution.guard.watching import Finding, warn
 from ritornello.functions.execution.own_thread import this_thread
 from ritornello.functions.log import never_failing
 from ritornello.runs.records import SLEEPS
+from ritornello.sessions.bridge import running_loop
 
 _REPEATED = (
     "{} {} outside of a step, so each replay does that again. Move the call into a step that "

@@ -15,7 +15,7 @@ from pathlib import Path
 from types import CodeType, FrameType
 from typing import Any, NamedTuple
 
-from ritornello.bridge import running_loop
+from ritornello.sessions.bridge import running_loop
 
 _RUNTIME = f"{Path(__file__).parents[2]}{os.sep}", f"{Path(asyncio.__file__).parent}{os.sep}"
 _ENTRANCES = frozenset(("Activation.execute", "_call", "Handle._run"))

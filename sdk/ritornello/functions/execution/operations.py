@@ -14,6 +14,7 @@ from typing import Any, NoReturn
 import msgspec
 from msgspec.structs import replace
 
+from ritornello.common.times import seconds_of
 from ritornello.errors import DeadlineExceeded, RunParked, SessionNotFound
 from ritornello.fields import Seconds
 from ritornello.functions.core.interruptions import Cancelled
@@ -52,7 +53,6 @@ from ritornello.models import SessionMessage
 from ritornello.runs.checksums import call_key
 from ritornello.runs.lines import one_line
 from ritornello.runs.records import Call, Record
-from ritornello.times import seconds_of
 from ritornello.verdicts import Park
 
 OF_RUNS = (RunParked, SessionNotFound, DeadlineExceeded)  # errors of a wait for other runs

@@ -12,7 +12,6 @@ from collections.abc import Collection, Sequence
 from contextlib import nullcontext, suppress
 from functools import cached_property
 
-from ritornello.core.frames import Linked
 from ritornello.errors import RitornelloError
 from ritornello.fields import Fields
 from ritornello.functions.backend.access import Access
@@ -23,6 +22,7 @@ from ritornello.functions.definition import Definition
 from ritornello.functions.log import log
 from ritornello.runs.records import decoded
 from ritornello.runs.steps import all_started_by
+from ritornello.transport.frames import Linked
 
 PAGE = 1_000  # the cluster's limit for the targets of a `link`
 

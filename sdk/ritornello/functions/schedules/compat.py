@@ -7,9 +7,6 @@ handed-back run to a worker with its schedule.
 import asyncio
 from contextlib import suppress
 
-from ritornello import rest
-from ritornello.calls import Calls
-from ritornello.core.core import Intake
 from ritornello.errors import RequestError
 from ritornello.functions.core.ending import HAND_BACK_S
 from ritornello.functions.log import log
@@ -17,6 +14,9 @@ from ritornello.functions.schedules.planning import TIMEOUT_S, Planned, Planner
 from ritornello.functions.schedules.times import Schedule
 from ritornello.models import ThemeView
 from ritornello.runs.records import HANDED_BACK
+from ritornello.sessions import rest_calls
+from ritornello.sessions.calls import Calls
+from ritornello.transport.core import Intake
 
 _TAKE_MS = 1_000  # a restored run waits this long for the worker that has restored it
 
@@ -41,7 +41,7 @@ async def fetch(planner: Planner, intake: Intake, *, is_restored: bool = False) 
     with suppress(RequestError):  # another worker was quicker
         view = await planner.read()
         if view and (view.history[-1].reason == HANDED_BACK if view.history else is_restored):
-            theme = planner.core.rest(rest.of_theme("GET", view.theme), ThemeView, TIMEOUT_S)
+            theme = planner.core.rest(rest_calls.of_theme("GET", view.theme), ThemeView, TIMEOUT_S)
             if not (await asyncio.wrap_future(theme)).paused:  # a `take` would ignore the pause
                 take = Calls(planner.core.options).take(view.id, TIMEOUT_S)
                 take.fields["if_revision"] = view.revision

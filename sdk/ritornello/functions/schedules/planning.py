@@ -9,10 +9,6 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from ritornello import fields as build
-from ritornello.bridge import LoopBridge
-from ritornello.calls import Calls
-from ritornello.core.core import Core
-from ritornello.core.frames import Message
 from ritornello.errors import LimitExceeded, SessionNotFound, TxnAborted
 from ritornello.functions.core.journal import Journal
 from ritornello.functions.log import log
@@ -20,6 +16,10 @@ from ritornello.functions.schedules.times import Schedule
 from ritornello.models import SessionView
 from ritornello.runs.lines import one_line
 from ritornello.runs.records import SCHEDULE, Call
+from ritornello.sessions.bridge import LoopBridge
+from ritornello.sessions.calls import Calls
+from ritornello.transport.core import Core
+from ritornello.transport.frames import Message
 
 TIMEOUT_S = 3.0  # short, so that a worker without a server soon logs a warning
 

@@ -19,8 +19,8 @@ from zoneinfo import ZoneInfo, available_timezones
 
 import msgspec
 
+from ritornello.common.times import duration_of
 from ritornello.fields import Seconds
-from ritornello.times import duration_of
 
 Missed = Literal["once", "skip"]
 

@@ -4,11 +4,11 @@ from collections.abc import Callable, Collection
 from dataclasses import dataclass, field
 from typing import Any
 
-from ritornello.core.frames import Linked, Message, Result
-from ritornello.core.requests import Request
 from ritornello.errors import request_error
 from ritornello.models import Cause, SessionMessage, SessionView
 from ritornello.runs.records import ENDED
+from ritornello.transport.frames import Linked, Message, Result
+from ritornello.transport.requests import Request
 from ritornello.verdicts import Finish, Park, Store, Verdict
 from tests.sdk.functions.generator.clock import Clock, Wrong
 

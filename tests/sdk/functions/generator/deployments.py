@@ -17,12 +17,12 @@ from random import Random
 from typing import Any
 
 import ritornello
-from ritornello.bridge import run
+from ritornello.app.registration.presence import Presence
 from ritornello.errors import SessionNotFound
 from ritornello.functions.attempts.attempt import Attempt
 from ritornello.functions.backend.testing import run_backend_of
 from ritornello.functions.execution.blocking import ThreadActivation
-from ritornello.functions.worker.presence import Presence
+from ritornello.sessions.bridge import run
 from ritornello.testing import LocalServer
 from tests.sdk.functions.generator.clock import Wrong
 

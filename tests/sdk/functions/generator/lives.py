@@ -9,12 +9,12 @@ from functools import partial
 from types import SimpleNamespace
 from typing import TYPE_CHECKING, Any, TypeVar
 
-from ritornello.core.frames import Linked, Message
-from ritornello.core.requests import Request
 from ritornello.functions.attempts.attempt import Attempt
 from ritornello.functions.backend.interface import RunBackend
 from ritornello.models import SessionMessage, SessionView
 from ritornello.runs.records import CANCEL, Record, encoded
+from ritornello.transport.frames import Linked, Message
+from ritornello.transport.requests import Request
 from ritornello.verdicts import Store, Verdict
 from tests.sdk.functions.generator.cluster import Session
 

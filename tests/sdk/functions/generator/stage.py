@@ -17,12 +17,12 @@ import msgspec
 
 import ritornello
 import ritornello.sync
-from ritornello.bridge import run
 from ritornello.functions.attempts import affinity, attempt
 from ritornello.functions.definition import Definition
 from ritornello.functions.event_loop.loop import WatchedLoop
 from ritornello.functions.event_loop.tasks import TaskActivation
 from ritornello.functions.execution.blocking import ThreadActivation
+from ritornello.sessions.bridge import run
 from ritornello.verdicts import Verdict
 from tests.sdk.functions.generator.clock import Clock, Loop, Wrong
 from tests.sdk.functions.generator.cluster import Cluster, Session

@@ -13,7 +13,6 @@ import msgspec
 
 import ritornello.sync
 from ritornello import Cancelled, Client, Later, Park, Remove, Store
-from ritornello.bridge import run
 from ritornello.errors import request_error
 from ritornello.functions.attempts.attempt import Attempt
 from ritornello.functions.backend.interface import RunBackend
@@ -21,6 +20,7 @@ from ritornello.functions.execution.blocking import ThreadActivation
 from ritornello.functions.log import log
 from ritornello.models import Cause, SessionMessage
 from ritornello.runs.records import CANCEL, HANDED_BACK, ISOLATED, SLEEPS
+from ritornello.sessions.bridge import run
 from tests.sdk.functions.generator.cluster import Session
 
 _NOW_MS = 3_600_000  # the run was created an hour ago

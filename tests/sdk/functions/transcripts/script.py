@@ -2,6 +2,7 @@
 
 import msgspec
 
+from ritornello.common.times import duration_of
 from ritornello.functions.core.event_scheduler import EventScheduler
 from ritornello.functions.core.journal import Diverged, Journal
 from ritornello.functions.core.waits import (
@@ -20,7 +21,6 @@ from ritornello.functions.core.waits import (
 )
 from ritornello.models import SessionMessage
 from ritornello.runs.records import CANCEL, Raised, Record, encoded
-from ritornello.times import duration_of
 from ritornello.verdicts import Store
 
 

@@ -7,7 +7,6 @@ from typing import Any
 import click
 import msgspec
 
-from ritornello.bridge import run
 from ritornello.cli import output
 from ritornello.cli.commands.runs.lists import queries_in, with_filters
 from ritornello.cli.global_options import confirm, function_name, together
@@ -17,6 +16,7 @@ from ritornello.functions.backend.routes import Routes
 from ritornello.functions.calling.actions import change_runs, query_for
 from ritornello.runs.answers import FOR_ENDED, NO_LONGER_PASSES, Effects, RunChanges
 from ritornello.runs.repairs import DONE_AGAIN, LEFT_RUNNING
+from ritornello.sessions.bridge import run
 
 _NAMED_MAX = 5  # maximum of names in a list; the others are only counted
 DONE = {

@@ -11,7 +11,6 @@ from msgspec import Raw
 
 from ritornello import errors
 from ritornello import fields as build
-from ritornello.bridge import run
 from ritornello.cli import output
 from ritornello.cli.commands.runs.values import arguments_of, message_in, value_of
 from ritornello.cli.data_files import CHUNK_BYTES_MAX, read_file
@@ -30,6 +29,7 @@ from ritornello.functions.values.secrets import Secrets
 from ritornello.runs.leftovers import ignored_start
 from ritornello.runs.records import Call
 from ritornello.runs.values import is_sealed
+from ritornello.sessions.bridge import run
 
 _POLL_S = 5.0  # the client gives up on a node that is silent for 8 s
 

@@ -6,7 +6,6 @@ from typing import Any, get_args
 import click
 from msgspec import Raw
 
-from ritornello.bridge import run
 from ritornello.cli import output
 from ritornello.cli.global_options import function_name, together, utf8
 from ritornello.cli.parked import age
@@ -21,7 +20,8 @@ from ritornello.functions.backend.routes import (
 from ritornello.functions.calling.lists import queries_of
 from ritornello.runs.answers import RunCount, RunCounts, RunPhase
 from ritornello.runs.calls import NO_ACTION_BY_ARGUMENT
-from ritornello.sync.blocking_methods import iterated
+from ritornello.sessions.blocking_methods import iterated
+from ritornello.sessions.bridge import run
 
 _COLUMNS = (
     "id",

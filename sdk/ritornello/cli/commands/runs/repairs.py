@@ -11,14 +11,12 @@ import msgspec
 from msgspec import Raw
 
 from ritornello import errors, sync
-from ritornello.bridge import run
 from ritornello.cli import output
 from ritornello.cli.commands.runs.bulk import DONE, change_many, is_many, of_many, say_effects
 from ritornello.cli.global_options import confirm, function_name, say_done, utf8
 from ritornello.cli.parked import Parked, SessionFilter
 from ritornello.cli.routes import about, tell, with_routes
-from ritornello.client import Client
-from ritornello.core.requests import own_error
+from ritornello.common.times import duration_of
 from ritornello.errors import SessionNotFound
 from ritornello.fields import theme_of
 from ritornello.functions.backend.routes import (
@@ -32,7 +30,9 @@ from ritornello.runs import repairs
 from ritornello.runs.answers import RunChanges
 from ritornello.runs.records import SCHEDULE
 from ritornello.runs.status import OpenRun
-from ritornello.times import duration_of
+from ritornello.sessions.bridge import run
+from ritornello.sessions.client import Client
+from ritornello.transport.requests import own_error
 
 # The options that also work with a server that has no route for actions on many runs.
 _OLD_SERVER_OPTIONS = {"parked", "reason", "older_than", "is_sure"}

@@ -6,7 +6,6 @@ import click
 import msgspec
 from msgspec import UNSET, Raw
 
-from ritornello.bridge import run
 from ritornello.cli import output
 from ritornello.cli.commands.runs.calls import end_option, own_secrets
 from ritornello.cli.global_options import utf8
@@ -19,7 +18,8 @@ from ritornello.models import Ended, Missed, SessionView
 from ritornello.runs.records import call_of
 from ritornello.runs.tasks import is_queue
 from ritornello.runs.values import is_sealed
-from ritornello.sync.blocking_methods import iterated
+from ritornello.sessions.blocking_methods import iterated
+from ritornello.sessions.bridge import run
 
 _SHOWN_BYTES = 200  # results are cut to this size in a table
 _ONLY_IN_HISTORY = ("end", "args", "kwargs", "args_reference", "result", "result_reference")

@@ -5,7 +5,7 @@ import time
 from asgiref.sync import sync_to_async
 from django.tasks import task
 
-from ritornello.cli.worker import serving
+from ritornello.cli.processes import serving
 from tests.sdk.django.project.shop.models import Entry
 
 serving.BLOCKED_S = 7  # longer than `close_s`, so that all places are blocked by then

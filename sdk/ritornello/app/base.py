@@ -1,0 +1,308 @@
+"""The base of apps, with and without an event loop."""
+
+import inspect
+import os
+import ssl
+from collections.abc import AsyncIterator, Callable, Iterable
+from contextlib import asynccontextmanager
+from datetime import UTC, datetime
+from typing import TYPE_CHECKING, Any, ClassVar, NoReturn, TypeVar, Unpack, cast
+
+from ritornello.app.handler_definition import HandlerDefinition, policy_defaults_of
+from ritornello.app.parts import AppParts
+from ritornello.fields import Seconds, Theme, themes_of
+from ritornello.functions.backend.access import Access
+from ritornello.functions.backend.output import chunk_of
+from ritornello.functions.backend.stores import store_at
+from ritornello.functions.calling.function import KINDS as FUNCTION_KINDS
+from ritornello.functions.calling.function import FunctionBase
+from ritornello.functions.definition import Definition
+from ritornello.functions.execution import operations
+from ritornello.functions.execution.activation import current, current_step
+from ritornello.functions.execution.own_thread import refuse_elsewhere
+from ritornello.functions.execution.unrecorded import refuse_without_run
+from ritornello.functions.hooks import Hooks, check_hooks
+from ritornello.functions.options import FunctionOptions, refuse_unknown, timeout_of
+from ritornello.functions.steps import IN_THREADS, is_on
+from ritornello.functions.values.secrets import Secrets
+from ritornello.limits import Options
+from ritornello.models import PolicyChanges
+from ritornello.transport.core import Token
+from ritornello.transport.nodes import folder_url
+
+if TYPE_CHECKING:
+    import ritornello.sync
+
+H = TypeVar("H", bound=Callable[[Any], Any])
+
+# The class of each style, by `is_async`. Subclasses add themselves, to avoid a circular import.
+_KINDS: dict[bool, type["AppBase"]] = {}
+
+
+class AppBase:
+    """A program's session handlers and durable functions, with a client for the cluster.
+
+    The app in the other style is a *view*: an object with the same `parts`.
+    """
+
+    is_async: ClassVar[bool]  # Not for users
+    parts: AppParts  # Not for users
+    hooks: list[Hooks]  # not for users
+    _views: dict[bool, "AppBase"]  # by `is_async`
+
+    def __init_subclass__(cls) -> None:
+        _KINDS.setdefault(cls.is_async, cls)
+
+    def __init__(
+        self,
+        urls: str | Iterable[str] | None = None,
+        *,
+        token: Token = None,
+        tls: ssl.SSLContext | None = None,
+        options: Options | None = None,
+        large_values: str | os.PathLike[str] | None = None,
+        hooks: Iterable[Hooks] = (),
+        thread_steps: bool | None = None,
+        secrets: str | Iterable[str] | None = None,
+        folder: str | os.PathLike[str] | None = None,
+        guard: bool = True,
+        sealed: bool = False,
+    ) -> None:
+        """Takes the same arguments as `Client`. The app connects when it is first used.
+
+        Without `urls`, the app uses the environment variables `RITORNELLO_URL` and
+        `RITORNELLO_TOKEN`, or else the server on this machine.
+
+        `folder` instead of `urls` selects local mode: the app stores its data in that folder, and
+        starts a server on demand. All programs that use the folder share that server.
+
+        `large_values` is a folder, or `s3://bucket/prefix`, for arguments, results and messages
+        that are too large for the cluster. Without `urls`, the default is the environment variable
+        `RITORNELLO_LARGE_VALUES`. Each cluster needs its own.
+
+        `secrets` are the keys for client-side encryption. They decrypt the values of `sealed`
+        functions, and the first one encrypts new runs. The default is the environment variable
+        `RITORNELLO_SECRETS`. With `sealed`, all functions are sealed, except those with
+        `sealed=False`.
+
+        `hooks` wrap workers, handlers, attempts and steps. The first hook is the outermost.
+
+        With `thread_steps`, `async def` functions execute their `def` steps in threads, so that
+        they do not block other runs. This is off by default in `ritornello.App`, and on in
+        `sync.App`.
+
+        `guard` enables the determinism checks, which warn about code that looks durable but is not.
+        `False` disables them.
+        """
+        if folder is not None:
+            urls = folder_url(folder, urls, token, tls)
+        if large_values is None and urls is None:
+            large_values = os.environ.get("RITORNELLO_LARGE_VALUES") or None
+        store = None if large_values is None else store_at(large_values)
+
+        has_guard = is_on(guard, "guard", default=True)
+        is_sealed = is_on(sealed, "sealed", default=False)
+        parts = AppParts(
+            urls, token, tls, options or Options(), store, Secrets(secrets), has_guard, is_sealed
+        )
+
+        # The other view skips `__init__`, which would give it parts of its own.
+        views = {self.is_async: self, not self.is_async: object.__new__(_KINDS[not self.is_async])}
+        for view in views.values():
+            view.parts = parts
+            view.hooks = parts.hooks
+            view._views = views  # noqa: SLF001
+
+        if is_on(thread_steps, "thread_steps", default=not self.is_async):
+            self.aio.step = IN_THREADS
+        if isinstance(hooks, Hooks):
+            hooks = [hooks]
+        for hook in hooks:
+            self.add_hooks(hook)
+
+    @property
+    def _access(self) -> Access:
+        return self.parts.aio if self.is_async else self.parts.sync
+
+    def _cluster_time(self) -> datetime:
+        work = current_step.get()
+        clock = self.parts if work is None else work.activation.run_backend
+        return datetime.fromtimestamp(clock.now_ms / 1000, UTC)
+
+    def add_hooks(self, hooks: Hooks) -> None:
+        """Add hooks, nested inside the app's existing ones. Call this before a worker starts."""
+        check_hooks(hooks, has_handlers=bool(self.parts.handlers))
+        if hooks not in self.hooks:
+            self.hooks.append(hooks)
+
+    @property
+    def aio(self) -> "ritornello.App":
+        """This app for `async def` code, with the same cluster, functions and hooks.
+
+        Define such functions with `@app.aio.function`, and their steps with `app.aio.step`.
+        """
+        return cast("ritornello.App", self._views[True])
+
+    @property
+    def sync(self) -> "ritornello.sync.App":
+        """This app for `def` code, with the same cluster, functions and hooks.
+
+        Define such functions with `@app.sync.function`, and their steps with `app.sync.step`.
+        """
+        return cast("ritornello.sync.App", self._views[False])
+
+    @asynccontextmanager
+    async def lifespan(self, _web: object, /) -> AsyncIterator[None]:
+        """Embed a worker in a web application: `FastAPI(lifespan=app.lifespan)`."""
+        async with self.aio.working():
+            yield
+
+    def patched(self, name: str) -> bool:
+        """Whether to run new code. False for runs that passed this point before the code changed.
+
+            if app.patched("fraud-check"):
+                await app.step(check, order)
+
+        Use this method to version a function that has open runs. Within a run, `patched` always
+        returns the same value for a name.
+        """
+        caller = current_step.get() or current.get()
+        if caller is None:
+            refuse_elsewhere()
+        return caller is None or caller.activation.scheduler.patched(name)
+
+    def emit(self, chunk: Any) -> None:  # noqa: ANN401 - any value
+        """Stream live output to the run's followers: see `Run.follow`.
+
+        Call this in a function or in one of its steps. It does not wait. A chunk is any value with
+        up to 64 KiB of JSON. Output is not stored, and a repeated step emits again. Outside a run,
+        nothing is sent.
+        """
+        sized_chunk = chunk_of(chunk)
+        caller = current_step.get() or current.get()
+        # Replayed code between steps sends nothing: an earlier activation may have sent the chunk.
+        if caller is not None and (
+            caller is current_step.get() or caller.activation.scheduler.is_new
+        ):
+            caller.activation.run_backend.emit(sized_chunk)
+
+    def restart(self, *args: Any, **kwargs: Any) -> NoReturn:  # noqa: ANN401 - any arguments
+        """Restart the current run with these arguments. Does not return.
+
+        The recorded steps are discarded, so a function can run indefinitely despite the limit on
+        steps per run. The run keeps its key, and the messages that it has not received. Steps in
+        `finally` blocks execute first.
+        """
+        task = current.get()
+        if task is None:
+            refuse_without_run("restart")
+        operations.restart(task, task.activation.definition.call_with(args, kwargs))
+
+    def handler(
+        self, *themes: Theme, timeout: Seconds | None = None, **policy: Unpack[PolicyChanges]
+    ) -> Callable[[H], H]:
+        """Decorator: register a handler for these themes (`async def`, or `def` in `sync.App`).
+
+            @app.handler("ship", timeout="5m", max_attempts=20)
+            async def ship(session: ritornello.Session) -> ritornello.Verdict:
+                await session.append(await label_for(session.data))
+                return ritornello.Remove()
+
+        The handler returns a verdict. If it raises an error, or takes longer than `timeout`, the
+        attempt fails, and the session is retried. Without `max_attempts`, retries are unlimited.
+
+        The other options are the settings of a `Policy`. A worker sends them to the cluster at
+        startup, as the themes' defaults. Values from `Client.set_policy` override them.
+        """
+        if any(map(callable, themes)):
+            raise TypeError('name the theme of the handler, as in @app.handler("ship")')
+        themes_of(themes)  # raises for invalid themes
+        timeout_s = timeout_of(timeout)
+        defaults = policy_defaults_of(policy)
+        if self.parts.is_sealed:
+            raise ValueError(
+                "this app is sealed, but the sessions of handlers are not encrypted: use another "
+                "app for handlers, or write sealed=True at each function instead"
+            )
+        for hooks in self.hooks:
+            check_hooks(hooks, has_handlers=True)
+
+        def define(call: H) -> H:
+            self._check_style(call, "handler")
+            for theme in dict.fromkeys(themes):
+                self.parts.add_handler(HandlerDefinition(call, theme, timeout_s, defaults))
+            return call
+
+        return define
+
+    def _check_style(self, call: Callable[..., Any], kind: str) -> None:
+        if inspect.iscoroutinefunction(call) != self.is_async:
+            raise TypeError(
+                f"write the {kind} as `async def`, or use @app.sync.{kind}"
+                if self.is_async
+                else f"write the {kind} without `async`, or use @app.aio.{kind}"
+            )
+
+    def function(self, call: Callable[..., Any] | None = None, /, **options: Any) -> Any:  # noqa: ANN401
+        """Decorator: define a durable function from an `async def`, or a `def` in `sync.App`.
+
+        **Everyday.** `name` is the function's name in the cluster (default: its Python name). A run
+        is parked (dead-lettered) after `attempts` consecutive failures. An attempt fails if it
+        spends longer than `timeout` on its worker. `keep` is the retention period (TTL) of a run's
+        result and key.
+
+        **Failures.** Retries use exponential backoff: the delay starts at `pause` (default: 10
+        seconds), and doubles up to `pause_max` (default: an hour). `final` lists the non-retryable
+        error types. If a step raises one, the function can catch it and continue. If the function
+        itself raises one, the run is parked immediately.
+
+        `on_give_up` is a function of the app. It is started once with a `GivenUp` whenever a worker
+        parks a run, or gives up a scheduled one. A run that has been parked for `keep_parked` ends
+        as failed, without undoing its steps.
+
+        **Schedules.** With `every` (`"10m"`) or `cron` (`"0 6 * * mon-fri"`), the function also
+        runs on a schedule, one run at a time. `zone` is the time zone of `cron`, by default UTC. If
+        runs were missed because there was no worker, `missed="once"` catches up with a single run,
+        and `"skip"` drops them. With `give_way`, a failing run is retried only until the next
+        scheduled time.
+
+        **Limits and order.** `max_active`, `max_active_per_group` and `max_starts_per_minute` are
+        concurrency and rate limits across all workers. A worker sends these limits and the retry
+        delays to the cluster at startup. An administrator's settings override them. `take_turns`
+        enables fair scheduling: no `group` waits behind all runs of another. `in_order` enables
+        FIFO per `group`: its runs execute one at a time, in the order in which they were started.
+
+        **Cancellation.** With `undo`, the function gets `Cancelled` if its run is cancelled, so
+        that it can compensate for its steps, as in a saga. `cancel_children` does the same, and
+        first cancels the run's children. `cancel_descendants` also cancels their children, and so
+        on. A run that has not ended by its `deadline` gets `Cancelled`, and is then parked. With
+        `in_order`, it is removed instead, because it would block its group.
+
+        **Stored data.** The cluster's history has a summary of each ended run. It keeps the
+        arguments, steps and result for `keep`. `history="summary"` omits these details. `"full"`
+        keeps them as long as the summary. `"minimal"` omits both the details and error messages.
+        With `keep_steps`, a run's steps are kept with its result, for `Run.steps`.
+
+        With `sealed`, nodes get the values and errors of new runs only in encrypted form. The
+        default is the app's `sealed`.
+        """
+
+        def define(call: Callable[..., Any]) -> FunctionBase:
+            self._check_style(call, "function")
+            refuse_unknown("function", options, FunctionOptions.__annotations__)
+            definition = Definition(call, self._access, self.hooks, **options)
+            self.parts.add(definition)
+            return FUNCTION_KINDS[self.is_async](self._access, definition)
+
+        return define if call is None else define(call)
+
+    def join(
+        self, urls: tuple[str, ...], token: Token, tls: ssl.SSLContext | None
+    ) -> tuple[str, ...]:
+        """Set the cluster, unless the app names one. Returns the app's URLs. Not for users."""
+        return self.parts.join(urls, token, tls)
+
+    @property
+    def definitions(self) -> list[Definition]:
+        """The functions of this app. Not for users."""
+        return self.parts.definitions

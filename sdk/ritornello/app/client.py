@@ -1,0 +1,90 @@
+"""The client that `App.client` returns.
+
+A program creates it during its import, before `--url` or a test has chosen the cluster. So it has
+no connections, and finds those of its app at each call.
+"""
+
+from typing import Self, TypeVar
+
+from ritornello.app.parts import AppParts
+from ritornello.fields import Fields, Seconds
+from ritornello.functions.calling.stray_starts import warn_of_stray_write
+from ritornello.functions.execution.effects import on_client_write
+from ritornello.functions.values.encoding import set_type_of_answer
+from ritornello.models import Created, Trace
+from ritornello.sessions.bridge import Front
+from ritornello.sessions.calls import Calls
+from ritornello.sessions.client import Client, ClientBase
+from ritornello.sessions.session import Session
+from ritornello.sessions.session_base import HeldSession
+from ritornello.transport.core import Core
+from ritornello.transport.requests import Request
+from ritornello.transport.rest import Ask
+
+S = TypeVar("S", bound=HeldSession)
+T = TypeVar("T")
+
+
+class _AppCalls(Calls):
+    def __init__(self, parts: AppParts) -> None:
+        super().__init__(parts.options)
+        self._parts = parts
+
+    def trace(self, given: Trace | None) -> Trace | None:
+        trace = super().trace(given)
+        for hooks in self._parts.hooks:
+            trace = trace or hooks._trace_for_new_session()  # noqa: SLF001 - hidden from subclasses
+        return trace
+
+    def once(self, fields: Fields, key: str | None, timeout: Seconds | None) -> Request:
+        _on_write(self._parts)
+        return super().once(fields, key, timeout)
+
+
+class AppClientBase(ClientBase[S]):
+    """Uses the current connections of an app, and shows the guard each write."""
+
+    def __init__(self, parts: AppParts) -> None:
+        self._parts = parts
+        self._access = parts.sync if self._blocks else parts.aio
+        self._calls = _AppCalls(parts)
+
+    @property
+    def addresses(self) -> str:
+        return self._parts.addresses
+
+    @property
+    def node(self) -> str:
+        return self._access.client.node
+
+    @property
+    def front(self) -> Front:
+        return self._access.client.front
+
+    @property
+    def _open_core(self) -> Core | None:
+        return None  # `close` must leave the connections to the app's workers
+
+    def _enter(self) -> Self:
+        return self
+
+    async def _request_sessions(self, request: Request) -> list[S]:
+        _on_write(self._parts)
+        return await super()._request_sessions(request)
+
+    async def _rest(self, ask: Ask, kind: type[T], timeout: Seconds | None) -> T:
+        if ask.method != "GET":
+            _on_write(self._parts)
+        return await super()._rest(ask, kind, timeout)
+
+
+class AppClient(AppClientBase[Session], Client):
+    """The client of a `ritornello.App`."""
+
+
+set_type_of_answer(Client.new, Created)  # a step cannot return a held session
+
+
+def _on_write(parts: AppParts) -> None:
+    on_client_write()
+    warn_of_stray_write(parts)

@@ -1,0 +1,165 @@
+"""One attempt of a session in an app: its handler's call, with the time limit and the hooks."""
+
+import asyncio
+import threading
+from collections.abc import Sequence
+from functools import partial, wraps
+from typing import Any, Self
+
+from ritornello.app.handler_definition import HandlerDefinition
+from ritornello.common.clock import awake_s
+from ritornello.functions.backend.access import AppBackend
+from ritornello.functions.backend.testing import in_test
+from ritornello.functions.backend.time_limit import TimeLimit, log_hang
+from ritornello.functions.event_loop.handler_threads import HandlerThreads, handler_threads
+from ritornello.functions.event_loop.loop import WatchedLoop
+from ritornello.functions.execution.activation import exit_error
+from ritornello.functions.execution.frames import stack_of_task, stack_of_thread
+from ritornello.functions.execution.source_lines import hang_in
+from ritornello.functions.hooks import AroundHandler, Hooks
+from ritornello.functions.log import handled_session, never_failing
+from ritornello.functions.needs import hand_back_for
+from ritornello.runs.causes import with_places
+from ritornello.sessions.inbox import OVERTAKEN
+from ritornello.sessions.session_base import HeldSession, NotAVerdict
+from ritornello.verdicts import Park, Verdict
+from ritornello.workers.async_worker import Worker
+from ritornello.workers.base import AnyWorker
+
+
+def handle_for(
+    original: HandlerDefinition, backend: AppBackend, hooks: Sequence[Hooks], worker: AnyWorker
+) -> Any:  # noqa: ANN401 - the wrapper is async if the handler is
+    """Wrap a handler for a worker. Each session gets the handler's newest definition."""
+
+    def begin(session: HeldSession) -> HandlerDefinition:
+        definition = original if original.successor is None else original.newest
+        view = session.view
+        handled_session.set((definition.name, view.id, view.key, view.attempts))
+        if backend.test_environment is not None:
+            backend.test_environment.begun(session)
+            in_test.set(True)
+        return definition
+
+    async def handle_async(session: HeldSession) -> object:
+        definition = begin(session)
+        try:
+            if not hooks and definition.timeout_s is None:
+                return await definition.call(session)
+            with _Handling(definition, session, hooks, worker) as handling:
+                return handling.note(await definition.call(session))
+        except SystemExit as error:
+            raise _failure_for(error, session) from error
+        except Exception as error:
+            if session.is_held and (unreachable := hand_back_for(error)):
+                return unreachable.verdict
+            raise
+
+    # `frames.stack_of_thread` knows this function by its name.
+    def handle_sync(session: HeldSession) -> object:
+        definition = begin(session)
+        try:
+            if not hooks and definition.timeout_s is None:
+                return definition.call(session)
+            with _Handling(definition, session, hooks, worker) as handling:
+                return handling.note(definition.call(session))
+        except SystemExit as error:
+            raise _failure_for(error, session) from error
+        except Exception as error:
+            if session.is_held and (unreachable := hand_back_for(error)):
+                return unreachable.verdict
+            raise
+
+    return wraps(original.call)(handle_async if original.is_async else handle_sync)
+
+
+def _failure_for(error: SystemExit, session: HeldSession) -> Exception:
+    session.trouble = "SystemExit"
+    failure = exit_error(error, "a handler")
+    failure.__cause__ = error
+    return failure
+
+
+class _Handling:
+    """Surrounds one call of a handler with its time limit and the hooks."""
+
+    def __init__(
+        self,
+        definition: HandlerDefinition,
+        session: HeldSession,
+        hooks: Sequence[Hooks],
+        worker: AnyWorker,
+    ) -> None:
+        self._definition = definition
+        self._session = session
+        self._worker = worker
+        self._returned: object = None
+        self._time_limit: TimeLimit | None = None
+        self._around = AroundHandler(hooks, lambda hook: hook.handling(session)) if hooks else None
+
+    def __enter__(self) -> Self:
+        if self._definition.timeout_s is not None:
+            self._limit_time(self._definition.timeout_s)
+        if self._around is not None:
+            try:
+                self._around.enter()
+            except BaseException as error:
+                self.__exit__(None, error, None)
+                raise
+        return self
+
+    def note(self, verdict: Verdict | None) -> Verdict | None:
+        """Show the hooks the verdict that the handler has returned."""
+        self._returned = verdict
+        if isinstance(verdict, Verdict):
+            self._session.verdict = verdict
+        return verdict
+
+    def __exit__(self, _: object, error: BaseException | None, __: object) -> None:
+        if isinstance(error, Park):
+            self.note(error)
+        elif self._session.inbox.is_overtaken(error):
+            self.note(OVERTAKEN)  # hooks still get the error, because the work will be repeated
+        try:
+            if self._around is not None:
+                failure = self._error_for_hooks(error)
+                self._around.leave(failure, may_refuse=failure is None)
+        finally:
+            if self._time_limit is not None:
+                self._time_limit.end()
+                self._session.core_held.explain = None
+
+    def _error_for_hooks(self, error: BaseException | None) -> BaseException | None:
+        session = self._session
+        if session.is_overdue:
+            return TimeoutError(str(session.core_held.loss))
+        if isinstance(error, SystemExit):
+            return _failure_for(error, session)
+        if error is not None:
+            return error
+        if session.is_lost:
+            return session.core_held.over()
+        if session.verdict is None and session.is_held:
+            return NotAVerdict(self._returned)
+        return session.verdict if isinstance(session.verdict, Park) else None
+
+    def _limit_time(self, seconds: float) -> None:
+        task = asyncio.current_task() if self._definition.is_async else None
+        if task is not None and isinstance(self._worker, Worker):
+            self._worker._watch_for_hang(task, self._session.core_held)  # noqa: SLF001
+            WatchedLoop.of(task.get_loop())  # its `run_in_executor` uses these threads
+            handler_threads.set(HandlerThreads(self._worker.hung))
+
+        self._session.core_held.explain = partial(self._explain, task, threading.get_ident())
+        self._time_limit = TimeLimit(self._session, seconds, self._worker.progress_s)
+        self._session.timeout_ends_s = awake_s() + seconds
+
+    def _explain(self, task: asyncio.Task[Any] | None, thread: int, reason: str, _: object) -> str:
+        """Log where the handler hangs, and add that to the reason. Called in any thread."""
+        places = []
+        with never_failing():  # the handler keeps running, and the limit must hold
+            stack = stack_of_thread(thread) if task is None else stack_of_task(task, thread)
+            hang = hang_in([stack], self._definition.package)
+            log_hang(self._session, hang)
+            places = hang.places
+        return with_places(reason, places)

@@ -1,0 +1,105 @@
+"""Definitions of the session handlers of an app."""
+
+import inspect
+from collections.abc import Callable, Mapping
+from typing import Any, get_args
+
+from ritornello.common.origins import Origin
+from ritornello.fields import Theme, theme_of
+from ritornello.functions.options import refuse_unknown
+from ritornello.models import PolicyChanges
+
+_DAY_MS = 86_400_000
+_DELAY_MAX_MS = 3650 * _DAY_MS
+_COUNT_MAX = 2**31 - 1
+
+# What the cluster accepts. It would refuse other values only when a worker starts.
+RANGES = {
+    "repeat_ms": (0, _DELAY_MAX_MS),
+    "repeat_cap_ms": (1, _DELAY_MAX_MS),
+    "jitter_permille": (0, 1000),
+    "lease_ms": (100, _DAY_MS),
+    "progress_ms": (0, 30 * _DAY_MS),
+    "max_attempts": (0, 1000),
+    "max_active": (0, _COUNT_MAX),
+    "max_sessions": (0, _COUNT_MAX),
+    "max_active_per_group": (0, _COUNT_MAX),
+    "max_starts_per_minute": (0, 1_000_000),
+    "in_order": (0, 1),
+    "take_turns": (0, 1),
+    "keep_parked_ms": (0, _DELAY_MAX_MS),
+}
+
+
+class HandlerDefinition:
+    """The handler of one theme, with its checked options."""
+
+    def __init__(
+        self,
+        call: Callable[[Any], Any],
+        theme: Theme,
+        timeout_s: float | None,
+        defaults: Mapping[str, int | str],
+    ) -> None:
+        self.call = call
+        self.theme = theme_of(theme)
+        self.name = theme if isinstance(theme, str) else str(int(theme))
+        self.timeout_s = timeout_s
+        self.defaults = defaults  # of the theme's policy
+
+        self.is_async = inspect.iscoroutinefunction(call)
+        self.package = str(getattr(call, "__module__", "")).partition(".")[0]
+        self.origin = Origin(call)
+        self.successor: HandlerDefinition | None = None
+
+        try:
+            inspect.signature(call, follow_wrapped=False).bind(None)
+        except TypeError:
+            raise TypeError(
+                f"the handler of {self.name} must take one argument, the session"
+            ) from None
+
+    @property
+    def newest(self) -> "HandlerDefinition":
+        definition = self
+        while definition.successor is not None:
+            definition = definition.successor
+        return definition
+
+    def replace(self, before: "HandlerDefinition", *, has_worker: bool) -> None:
+        """Replace an earlier definition of the same handler, as a repeated notebook cell does."""
+        if not self.origin.is_again(before.origin):
+            raise ValueError(
+                f"theme {self.name} already has a handler, at {before.origin}; the second one is "
+                f"at {self.origin}"
+            )
+        if has_worker and self.is_async != before.is_async:
+            raise ValueError(
+                f"the handler of {self.name} cannot change between `def` and `async def` while a "
+                "worker runs it: stop the worker first"
+            )
+        before.successor = self
+
+
+def policy_defaults_of(settings: Mapping[str, object]) -> dict[str, int | str]:
+    """Check the policy settings of `App.handler`. Raises TypeError and ValueError."""
+    kinds = PolicyChanges.__annotations__
+    refuse_unknown("handler", settings, ["timeout", *kinds])
+    return {
+        name: _checked(name, value, get_args(kinds[name]))
+        for name, value in settings.items()
+        if value is not None
+    }
+
+
+def _checked(name: str, value: object, choices: tuple[str, ...]) -> int | str:
+    if choices:
+        if value not in choices:
+            raise ValueError(f"{name} is {value!r}; it must be one of {', '.join(choices)}")
+        return str(value)
+
+    least, most = RANGES[name]
+    if isinstance(value, int | float) and least <= value <= most and value % 1 == 0:
+        return int(value)
+    unit = " of milliseconds" if name.endswith("_ms") else ""
+    raise ValueError(f"{name} is {value!r}; it must be a whole number{unit} from {least} to {most}")

@@ -1,0 +1,1 @@
+"""Tells the cluster about a worker, its functions and its policies, and warns of conflicts."""

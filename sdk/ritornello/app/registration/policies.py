@@ -1,0 +1,171 @@
+"""Sends the policy defaults of a worker's handlers and functions, and warns of conflicts."""
+
+import asyncio
+import threading
+import time
+from collections.abc import Callable
+from concurrent.futures import Future
+from dataclasses import replace
+from functools import partial
+
+from ritornello.app.parts import AnyDefinition
+from ritornello.app.registration.long_times import log_long_times
+from ritornello.errors import RitornelloError
+from ritornello.functions.definition import Definition
+from ritornello.functions.log import log
+from ritornello.functions.schedules.planning import TIMEOUT_S
+from ritornello.models import ThemeView
+from ritornello.sessions import rest_calls
+from ritornello.sessions.client import Client
+from ritornello.transport.nodes import folder_of
+
+_WARN_EVERY_S = 60.0
+_FOLDER_START_S = 20.0  # time for the server of a folder to start, on a busy machine
+_REMOVAL_TIMEOUT_S = 60.0
+_AGAIN_S = 0.5
+_WATCH_S = 30.0  # between checks of all themes
+_WATCH_GAP_S = 1.0  # between two themes, so that large apps add little load
+_AT_ONCE = 32  # requests for limits; they must leave connections for other requests
+TOO_OLD = frozenset(("not_found", "unknown_operation"))  # errors until the cluster is upgraded
+
+_OVERRIDDEN = (
+    "{name} has {setting}={code} in its code, but {value} applies, because an administrator or "
+    'set_policy has set that. To use the code\'s value, call reset_policy("{name}", "{setting}")'
+)
+_REPLACED = (
+    "the defaults of %s were replaced, probably by a worker with other code: %s. They remain after "
+    "that worker stops. To restore this code's values, restart this worker. To protect a setting, "
+    "use set_policy"
+)
+_OF_FUNCTION = (
+    "the cluster knows %s as a durable function, so its handler would get that function's runs: "
+    "choose another theme"
+)
+
+
+class _Theme(ThemeView, frozen=True, kw_only=True):
+    is_function: bool = False
+
+
+async def send_limits(
+    client: Client, definitions: list[AnyDefinition], is_over: Callable[[], bool]
+) -> None:
+    """Send the limits of each handler and function. Retries until a node answers."""
+    functions = [definition for definition in definitions if isinstance(definition, Definition)]
+    log_long_times(client, functions)
+    unlimited = [definition for definition in definitions if not definition.defaults]
+    removing = client.core.run(lambda: _remove_defaults(client, unlimited))
+
+    # Nothing waits for the removal, so its errors are dropped.
+    removing.add_done_callback(lambda done: done.cancelled() or done.exception())
+    for page in _pages([definition for definition in definitions if definition.defaults]):
+        await _send_defaults(client, page, is_over)
+
+
+def _pages(definitions: list[AnyDefinition]) -> list[list[AnyDefinition]]:
+    return [definitions[at : at + _AT_ONCE] for at in range(0, len(definitions), _AT_ONCE)]
+
+
+def _put(client: Client, definition: AnyDefinition, timeout_s: float) -> Future[_Theme]:
+    ask = rest_calls.of_theme("PUT", definition.theme, "/defaults", definition.newest.defaults)
+    response = client.core.rest(ask, _Theme, timeout_s)
+    response.add_done_callback(partial(_log_conflicts, definition))
+    return response
+
+
+def _log_conflicts(definition: AnyDefinition, response: Future[_Theme]) -> None:
+    """Log where the cluster's theme differs from what the code says."""
+    if response.cancelled() or response.exception() is not None:
+        return
+    theme = response.result()
+    name = definition.name
+    for setting, default in theme.defaults.items():
+        value = getattr(theme.policy, setting, default)
+        if value != default:
+            log.warning(_OVERRIDDEN.format(name=name, setting=setting, value=value, code=default))
+    if theme.is_function and not isinstance(definition, Definition):
+        log.warning(_OF_FUNCTION, name)
+
+
+async def _remove_defaults(client: Client, definitions: list[AnyDefinition]) -> None:
+    """Remove limits that earlier code may have set. Errors are ignored: the server may be older."""
+    for page in _pages(definitions):
+        sent = [
+            asyncio.wrap_future(_put(client, definition, _REMOVAL_TIMEOUT_S)) for definition in page
+        ]
+        await asyncio.gather(*sent, return_exceptions=True)
+
+
+async def _send_defaults(
+    client: Client, unsent: list[AnyDefinition], is_over: Callable[[], bool]
+) -> None:
+    """Send the defaults of the functions' policies. No run may begin before its limits count."""
+    has_folder = folder_of(client.addresses) is not None
+    warn_s = time.monotonic() + (_FOLDER_START_S if has_folder else 0)
+    while unsent and not is_over():
+        for definition, answer in [
+            (definition, _put(client, definition, TIMEOUT_S)) for definition in unsent
+        ]:
+            try:
+                await client.front.wait(answer)
+            except RitornelloError as error:
+                # Try again during an outage, and until the cluster is upgraded.
+                if not error.retryable and error.code not in TOO_OLD:
+                    error.detail = f"cannot set the limits of {definition.name}: {error.detail}"
+                    raise
+                if time.monotonic() >= warn_s:
+                    warn_s = time.monotonic() + _WARN_EVERY_S
+                    log.warning(
+                        "no %s begins until the limits of %s are set: %s",
+                        "run" if isinstance(definition, Definition) else "session",
+                        definition.name,
+                        error,
+                    )
+            else:
+                unsent.remove(definition)
+
+        if unsent:
+            await client.front.wait(client.core.run(lambda: asyncio.sleep(_AGAIN_S)))
+
+
+async def watch_limits(client: Client, definitions: list[AnyDefinition]) -> None:
+    """Warn whenever this worker's defaults are replaced. Runs in the core's thread."""
+    logged: dict[int, str] = {}
+    while True:
+        await asyncio.sleep(_WATCH_S)
+        for definition in definitions:
+            ask = replace(
+                rest_calls.of_theme("GET", definition.theme), query={"consistency": "stale"}
+            )
+            try:
+                theme = await asyncio.wrap_future(client.core.rest(ask, ThemeView, TIMEOUT_S))
+            except RitornelloError:
+                break
+            changes = _describe_changes(definition, theme)
+            if changes and changes != logged.get(definition.theme):
+                log.warning(_REPLACED, definition.name, changes)
+            logged[definition.theme] = changes
+            await asyncio.sleep(_WATCH_GAP_S)
+
+
+def _describe_changes(definition: AnyDefinition, theme: ThemeView) -> str:
+    own = definition.newest.defaults
+    return ", ".join(
+        f"{setting} is {theme.defaults.get(setting, 'unset')} (here: {own.get(setting, 'unset')})"
+        for setting in sorted({*own, *theme.defaults} - {*theme.manual})
+        if own.get(setting) != theme.defaults.get(setting)
+    )
+
+
+def send_limits_again(
+    client: Client, definition: AnyDefinition, is_over: Callable[[], bool]
+) -> None:
+    """Call `send_limits` for code that has changed while its worker runs, in a new thread."""
+
+    def work() -> None:
+        try:
+            asyncio.run(send_limits(client, [definition], is_over))  # the client may be blocking
+        except Exception:  # noqa: BLE001 - nothing waits for this thread
+            log.exception("cannot send the new limits of %s", definition.name)
+
+    threading.Thread(target=work, name="ritornello-plan", daemon=True).start()

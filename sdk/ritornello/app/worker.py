@@ -1,0 +1,167 @@
+"""The base of the workers of apps, with and without an event loop."""
+
+from collections.abc import Callable
+from concurrent.futures import Future
+from contextlib import suppress
+from functools import partial
+from typing import Generic, TypeVar
+
+from ritornello.app.parts import AnyDefinition, AppParts
+from ritornello.app.registration.name_collisions import warn_of_namesakes
+from ritornello.app.registration.policies import send_limits, send_limits_again, watch_limits
+from ritornello.app.registration.presence import Presence
+from ritornello.app.registration.unserved_runs import log_unserved_runs
+from ritornello.errors import ClientClosed
+from ritornello.functions.backend.access import Access
+from ritornello.functions.definition import Definition
+from ritornello.functions.event_loop.probe import check_python
+from ritornello.functions.event_loop.thread_steps import release_threads
+from ritornello.functions.execution.effects import watch_databases, watch_sends
+from ritornello.functions.execution.own_thread import watch_threads
+from ritornello.functions.hooks import Around
+from ritornello.functions.log import log
+from ritornello.sessions.client import Client
+from ritornello.transport.nodes import folder_of
+from ritornello.workers.async_worker import Worker
+from ritornello.workers.base import AnyWorker, WorkerOptions
+from ritornello.workers.ctrl_c import CtrlC
+
+A = TypeVar("A")
+
+_CANNOT_OPEN = (
+    "this worker has no secret, so it hands back the sealed runs of %s: set App(secrets=...) or "
+    "RITORNELLO_SECRETS"
+)
+
+
+class WorkerShell(Generic[A]):
+    """Creates the worker only when it runs, so that all functions are defined by then."""
+
+    def __init__(
+        self, app: A, parts: AppParts, concurrency: int | None, options: WorkerOptions | None
+    ) -> None:
+        """Not for users: `App.worker` makes it."""
+        self._app = app
+        self._parts = parts
+        self._concurrency = concurrency
+        self._options = options
+        self._worker: AnyWorker | None = None
+        self._client: Client
+        self._is_stopped = False
+        self._presence: Presence | None = None
+        self._watching: Future[None] | None = None
+        self._around: Around | None = None
+        self._ctrl_c: CtrlC | None = None
+        self.prepare: Callable[[AnyWorker], object] | None = None  # before `run`. Not for users
+
+        # The caller's thread does this: SQLAlchemy's hooks must not change during its queries.
+        if parts.has_guard:
+            watch_databases()
+            if parts.test_environment is not None:
+                watch_sends()
+
+    async def _work(self, worker: Worker, *, handle_signals: bool) -> None:
+        try:
+            await self._begin(worker, self._parts.aio)
+            await worker.run(handle_signals=handle_signals)
+        finally:
+            await self._leave()
+
+    async def _begin(self, worker: AnyWorker, access: Access) -> None:
+        """Prepare the worker for its first run. `access` is async or blocking, like the caller."""
+        self._worker = worker
+        watch_threads()
+        self._around = Around(self._parts.hooks, lambda hooks: hooks.worker())
+        self._around.enter()
+        client = access.client
+        self._client = client
+
+        # Declare the functions only after this wait: the cluster relies on a declared worker.
+        needs = self._parts.needs if self._parts.test_environment is None else ()
+        for need in needs:
+            await need.wait(client, lambda: self._is_stopped, self._parts.noun)
+            if self._is_stopped:
+                worker.is_held_back = True
+                worker.stop()
+                return
+
+        definitions = self._parts.served_functions
+        has_folder = folder_of(client.addresses) is not None
+        handled = [work.theme for work in self._parts.served if not isinstance(work, Definition)]
+        presence = Presence(
+            client.core, worker, definitions, names_files=has_folder, handled_themes=handled
+        )
+        self._presence = presence
+        self._parts.workers.add(self)
+        worker.join_app(presence.id, {definition.theme for definition in definitions})
+
+        if any(definition.is_async for definition in definitions):
+            await check_python()
+        if sealed := self._parts.without_secret:
+            log.error(_CANNOT_OPEN, ", ".join(sealed))
+        log_unserved_runs(client, self._parts)
+        await send_limits(client, self._parts.served, lambda: self._is_stopped)
+        if has_folder:
+            await warn_of_namesakes(client, definitions)
+
+        is_declared = False
+        while not is_declared and not self._is_stopped:
+            is_declared = await client.front.wait(presence.renew())
+            # The server of a new folder is still starting, and its history needs the declaration.
+            if not (has_folder or any(definition.newest.schedule for definition in definitions)):
+                break  # the worker can connect while its declaration is repeated
+        # A run that ends before its function is declared would have no history.
+        worker.is_held_back = not is_declared
+
+        # In a test, only the test's clock counts.
+        presence.keep(is_due=not is_declared, has_timer=self._parts.test_environment is None)
+        if self._parts.test_environment is None:
+            self._ctrl_c = CtrlC(client.core, worker)
+            self._watching = client.core.run(partial(watch_limits, client, self._parts.served))
+        if self.prepare is not None:
+            self.prepare(worker)
+        if self._is_stopped:
+            worker.stop()
+
+    async def _leave(self) -> None:
+        presence = self._presence
+        self._presence = None
+        if self._watching is not None:
+            self._watching.cancel()
+        if self._ctrl_c is not None:
+            self._ctrl_c.end()
+        try:
+            if presence is not None:
+                with suppress(ClientClosed):
+                    await self._client.front.wait(presence.leave())
+        finally:
+            release_threads()
+            if self._around is not None:
+                self._around.leave(None)
+
+    @property
+    def is_running(self) -> bool:
+        """Whether the worker takes runs. Not for users."""
+        return self._presence is not None and not self._is_stopped
+
+    def renew(self) -> "Future[bool] | None":
+        """Renew the worker's record now, if it runs. Not for users."""
+        return None if self._presence is None else self._presence.renew()
+
+    def redefine(self, definition: AnyDefinition, before: AnyDefinition) -> None:
+        """Tell the cluster about a function or handler that was defined again. Not for users."""
+        presence = self._presence
+        if presence is None or self._is_stopped:
+            return
+        has_schedule = False
+        if isinstance(definition, Definition):
+            presence.redefine(definition)
+            has_schedule = definition.schedule is not None
+        if has_schedule or definition.defaults != before.defaults:
+            send_limits_again(self._client, definition, lambda: self._is_stopped)
+
+    def stop(self) -> None:
+        """Stop accepting work, and exit when the current calls return, fail or sleep."""
+        self._is_stopped = True
+        if self._worker is not None:
+            self._worker.stop()

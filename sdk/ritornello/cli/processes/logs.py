@@ -1,0 +1,44 @@
+"""The log of a worker, unless its program configures logging."""
+
+import logging
+from contextlib import suppress
+
+from ritornello import logs
+from ritornello.runs.lines import one_line
+from ritornello.workers.tracebacks import causes_of
+
+
+def show_log(label: str) -> None:
+    """Show log messages, unless the program configures logging. Set the client's level to INFO."""
+    handler = logging.StreamHandler()
+    handler.setFormatter(_AsText(f"{label}%(levelname)s"))
+    logging.basicConfig(level=logging.INFO, handlers=[handler])
+    logger = logging.getLogger("ritornello")
+    if logger.level == logging.NOTSET:
+        logger.setLevel(logging.INFO)
+
+
+class _AsText(logging.Formatter):
+    """Adds the current run to a message. Users' texts cannot fake a record or steer a terminal."""
+
+    def formatMessage(self, record: logging.LogRecord) -> str:  # noqa: N802 - overrides `logging`
+        run = logs.label()
+        session_id = logs.fields().get("session_id")
+        is_named = run in record.message or f"session {session_id} of" in record.message
+        names_run = str(record.name).startswith("ritornello.") and is_named
+        shown = f"[{run}] " if run and not names_run else ""
+        return f"{super().formatMessage(record)} {shown}{record.message}"
+
+    def format(self, record: logging.LogRecord) -> str:
+        first, *others = super().format(record).split("\n")
+        texts = [record.message]
+        if record.exc_info and record.exc_info[1] is not None:
+            for error in causes_of(record.exc_info[1]):
+                with suppress(Exception):  # `__str__` is the user's code
+                    texts += ["\n" + str(note) for note in getattr(error, "__notes__", ())]
+                    texts.append(str(error))
+
+        # Indent the further lines of messages and errors, so that none looks like a new record.
+        user_lines = {line for text in texts for line in text.split("\n")[1:] if line}
+        lines = [first, *(f"    {line}" if line in user_lines else line for line in others)]
+        return "\n".join(one_line(line.expandtabs(4)) for line in lines)

@@ -1,0 +1,85 @@
+"""Chooses the work of a worker, by `--theme`, `--function` and `--queue`."""
+
+import logging
+import threading
+from collections.abc import Collection, Mapping, Sequence
+from contextlib import suppress
+
+import click
+
+from ritornello.app.parts import AppParts
+from ritornello.errors import RitornelloError
+from ritornello.functions.backend.routes import Routes, parsed
+from ritornello.sessions.blocking_methods import iterated
+
+_log = logging.getLogger("ritornello")
+
+_OTHERS_S = 5.0  # time for the other workers of a deployment to start
+
+
+def choose(parts: AppParts, functions: Sequence[str], queues: Sequence[str]) -> None:
+    """Let the app's workers take only these functions and queues. Without any, they take all."""
+    by_function = {definition.name: {definition.name} for definition in parts.work}
+    noun = "function" if parts.definitions else "theme"
+    parts.chosen = _select_functions(noun, functions, by_function) | _select_functions(
+        "queue", queues, parts.queues
+    )
+
+
+def _select_functions(
+    noun: str, arguments: Sequence[str], choices: Mapping[str, Collection[str]]
+) -> set[str]:
+    """The functions that the values of an option select. A value may be a list with commas."""
+    functions: set[str] = set()
+    for text in arguments:
+        names = [text] if text in choices else map(str.strip, text.split(","))
+        for name in names:
+            if name not in choices:
+                others = f"its {noun}s are {', '.join(sorted(choices))}"
+                advice = others if choices else "it has none, so use --function"
+                raise click.UsageError(f"the app has no {noun} {name!r}; {advice}")
+            functions.update(choices[name])
+    return functions
+
+
+def warn_of_untaken(parts: AppParts) -> None:
+    """After a short delay, warn of the app's functions and handlers that no live worker takes."""
+
+    def look() -> None:
+        with suppress(RitornelloError):  # the cluster also warns of runs without a worker
+            answers = Routes(parts.sync.client).listed("/v1/functions", "functions", {})
+            declared = [parsed(answer, dict) for answer in iterated(answers)]
+            taken = parts.chosen | {
+                function["name"] for function in declared if function["worker_count"]
+            }
+
+            queues = {name: queue for queue, names in parts.queues.items() for name in names}
+            options = {
+                f"--queue {queues[definition.name]}"
+                if definition.name in queues
+                else f"--function {definition.name}"
+                for definition in parts.definitions
+                if definition.name not in taken
+            }
+            if options:
+                needed = " ".join(sorted(options))
+                _log.warning("some runs have no live worker: start one with %s", needed)
+            if parts.handlers:
+                _warn_of_untaken_themes(parts)
+
+    if parts.chosen:
+        timer = threading.Timer(_OTHERS_S, look)
+        timer.daemon = True
+        timer.start()
+
+
+def _warn_of_untaken_themes(parts: AppParts) -> None:
+    untaken = {handler.name for handler in parts.handlers.values()} - parts.chosen
+    for answer in iterated(Routes(parts.sync.client).listed("/v1/workers", "workers", {})):
+        worker = parsed(answer, dict)
+        if "themes" not in worker:  # an older server
+            return
+        untaken -= {*map(str, worker["themes"])}
+    if untaken:
+        needed = " ".join(f"--theme {name}" for name in sorted(untaken))
+        _log.warning("some sessions have no live worker: start one with %s", needed)

@@ -1,0 +1,590 @@
+"""The base of both `Session` classes, with and without asyncio."""
+
+import contextlib
+import logging
+import warnings
+from collections.abc import Callable, Collection, Hashable, Iterable, Sequence
+from itertools import takewhile
+from json import JSONDecodeError
+from typing import Any, ClassVar
+
+from ritornello import fields as build
+from ritornello import limits
+from ritornello.common.clock import awake_s
+from ritornello.common.names import theme_name
+from ritornello.errors import LeaseLost, RitornelloError, UnseenMessages
+from ritornello.fields import Fields, Seconds
+from ritornello.models import Cause, SessionMessage, SessionView, Trace, json_of
+from ritornello.runs.failures import PAUSES
+from ritornello.runs.lines import one_line
+from ritornello.sessions.bridge import Front
+from ritornello.sessions.chunks import Chunks
+from ritornello.sessions.inbox import OVERTAKEN, Inbox
+from ritornello.transport.frames import Message, Result
+from ritornello.transport.requests import FOREVER, Held, Request, Stage, Stay
+from ritornello.verdicts import Finish, Park, Remove, Store, Verdict
+
+_log = logging.getLogger("ritornello")
+_workers_log = logging.getLogger("ritornello.worker")
+
+
+# Reasons in the history
+TOLD_TO_STOP = "the worker or task was stopped"
+_NO_VERDICT = "it was left without a verdict"  # never change this: existing histories contain it
+_EXITED = "its handler has raised SystemExit"  # nor this
+_GIVE_VERDICT = "Call its remove() or store(). To queue work for a worker, pass after=0 to new()"
+
+
+class NoVerdictWarning(UserWarning):
+    """A session was left without a verdict. The session was stored, or parked the third time."""
+
+
+class NotAVerdict(TypeError):
+    """A handler returned something that is not a verdict."""
+
+    def __init__(self, answer: object) -> None:
+        """Show only the type of the value, because the value may contain data."""
+        self.answer = (
+            f"the class {answer.__name__}" if isinstance(answer, type) else type(answer).__name__
+        )
+        super().__init__(f"a handler must return a verdict, not {self.answer}")
+
+
+def is_left_too_often(history: Iterable[Cause]) -> bool:
+    """Whether to park a session, because it was left without a verdict too often in a row.
+
+    If such sessions were always stored, the program would repeat their work for ever.
+    """
+    times = 0
+    for entry in reversed(tuple(history)):
+        if entry.cause == "shutdown":  # not counted as an attempt
+            continue
+        if (entry.cause, entry.reason) != ("failed", _NO_VERDICT):
+            break
+        times += entry.times
+    return times + 1 >= limits.NO_VERDICT_MAX
+
+
+def _verdict_after_exit(error: SystemExit, history: Sequence[Cause], *, has_changed: bool) -> Store:
+    """A first exit is no failure, because a signal handler may have caused it.
+
+    Further exits count, or one session could end each worker for ever. Status 0 after a change to
+    the session never counts, because a handler may do one part of its work per process.
+    """
+    if has_changed and error.code in (None, 0):
+        return Store(None, _EXITED, "shutdown")
+
+    recent = takewhile(lambda entry: entry.cause not in PAUSES, reversed(history))
+    is_repeated = any(entry.reason == _EXITED for entry in recent)
+    return Store(None, _EXITED, "failed" if is_repeated else "shutdown")
+
+
+class HeldSession:
+    """A session that this client holds: the base of `Session` and `sync.Session`."""
+
+    # Exceptions that stop the program or the task, and do not mean that the work has failed
+    _stops: ClassVar[tuple[type[BaseException], ...]] = (KeyboardInterrupt, SystemExit)
+    _is_user = False  # whether this object counts in `Held.users`
+    verdict: Verdict | None = None  # the verdict that the holder has returned or given, if any
+    is_exhausted = False  # whether `max_attempts` has parked it at its verdict. Not for users
+    has_handler = False  # whether a worker has passed it to a handler. Not for users
+    timeout_ends_s = FOREVER  # when the `timeout` of an app ends, by `awake_s`. Not for users
+    is_reported = False  # whether the session's failure was already logged. Not for users
+    trouble = ""  # reason recorded for a failure; by default, the error's type. Not for users
+    has_hook = False  # whether `on_handled` follows the verdict. Not for users
+    # Set if the process can be killed for this session. `limiter(key, seconds, reason)` sets a time
+    # limit, or removes it if `seconds` is None.
+    limiter: Callable[[Hashable, float | None, str], None] | None = None  # Not for users
+
+    def __init__(self, front: Front, held: Held, view: SessionView) -> None:
+        """Not for users: a `Client` or a `Worker` makes it."""
+        self.front = front  # the front of the client that holds the session. Not for users
+        self._core = front.core
+        self.view = view  # the session as it was handed out. Not for users
+        self._chunks = list(view.chunks)
+        self.inbox = Inbox(view, front.core.warned)  # Not for users
+        self._has_verdict = False
+        self.seen_failures = held.failures  # failures that the caller knows of. Not for users
+        self.core_held = held  # the core's record of the session. Not for users
+
+        # From here on, `__del__` gives the session back.
+        held.users += 1
+        held.is_unstarted = False  # Not for users
+        self._is_user = True
+
+    def __repr__(self) -> str:
+        theme = self.theme_name or self.theme
+        return f"<{type(self).__name__} {self.id} theme={theme} epoch={self.epoch}>"
+
+    @property
+    def log_label(self) -> str:
+        """Describes the session or run in the log of an app's worker. Not for users."""
+        noun = "session" if self.has_handler else "run"
+        return f"{noun} {one_line(self.key or self.id)} of {self.theme_name or self.theme}"
+
+    # Properties
+
+    @property
+    def id(self) -> str:
+        return self.core_held.id
+
+    @property
+    def theme(self) -> int:
+        return self.view.theme
+
+    @property
+    def theme_name(self) -> str:
+        """The name of the session's theme, or empty if the theme has only a number."""
+        return self.view.theme_name or theme_name(self.view.theme) or ""
+
+    @property
+    def key(self) -> str | None:
+        return self.view.key
+
+    @property
+    def epoch(self) -> int:
+        """A fencing token that increases with each delivery, and proves that you hold the lease."""
+        return self.core_held.epoch
+
+    @property
+    def revision(self) -> int:
+        """The last known revision."""
+        return self.core_held.revision
+
+    @property
+    def attempts(self) -> int:
+        """The number of deliveries, including this one."""
+        return self.view.attempts
+
+    @property
+    def priority(self) -> int:
+        return self.view.priority
+
+    @property
+    def group(self) -> str:
+        """The session's group, or empty."""
+        return self.view.group
+
+    @property
+    def trace(self) -> Trace | None:
+        """The trace context of the session's creator, if known."""
+        return self.view.trace
+
+    @property
+    def history(self) -> tuple[Cause, ...]:
+        """Why earlier attempts ended, oldest first."""
+        return self.view.history
+
+    @property
+    def chunks(self) -> Sequence[bytes]:
+        """The session's data, including your changes. `in`, `count` and `index` accept text too."""
+        return Chunks(self._chunks)
+
+    @property
+    def messages(self) -> tuple[SessionMessage, ...]:
+        """The session's messages at delivery. Reading them does not consume them: see `receive`."""
+        return self.inbox.read()
+
+    def receive(self) -> tuple[SessionMessage, ...]:
+        """Return the messages delivered with the session, and let your verdict delete them.
+
+        A later message gets its own delivery. It wakes a stored session, regardless of `after`. If
+        you remove or finish the session, a later message with `start` begins a new one. Any other
+        keeps the session open, and makes it due immediately.
+
+        The messages are redelivered after an exception, `Park`, or a `Store` with `cause` or
+        `pause_group`. The call does not wait, and always returns the same messages. It raises
+        `BadRequest` if the cluster is below level 12.
+        """
+        return self.inbox.receive(self.core_held.home.level)
+
+    @property
+    def data(self) -> bytes:
+        """All chunks joined. For JSON, use `json`."""
+        return b"".join(self._chunks)
+
+    def json(self) -> list[Any]:
+        """Decode each chunk as JSON. Raises ValueError if a chunk is not JSON."""
+        return json_of(self._chunks)
+
+    @property
+    def lease_remaining(self) -> float:
+        """The seconds for which your lease is guaranteed, even without another heartbeat.
+
+        0 when the lease has expired.
+        """
+        if self._is_gone:
+            return 0.0
+        return max(self.core_held.expires_s - self._core.now_s(), 0.0)
+
+    @property
+    def is_held(self) -> bool:
+        """Whether you still hold the session: you gave no verdict, and the lease was not lost."""
+        return not (self._has_verdict or self._is_gone)
+
+    @property
+    def is_lost(self) -> bool:
+        """Whether you lost the session, for example because the lease expired."""
+        return self.core_held.loss is not None or (
+            self._is_gone and self.core_held.stage is not Stage.OVER
+        )
+
+    @property
+    def _is_gone(self) -> bool:
+        return self.core_held.is_gone_at(self._core.now_s())
+
+    @property
+    def is_overdue(self) -> bool:
+        """Whether you lost the session because it exceeded a time limit, see `bound`."""
+        return self.core_held.loss is not None and self.core_held.loss.cause == "overdue"
+
+    def bound(self, *, progress: Seconds | None = None, total: Seconds | None = None) -> None:
+        """Set time limits for the work on this session.
+
+        `progress` limits the time between two operations, and `total` the time from now on, in
+        seconds. When a limit is exceeded, you lose the session, and it is stored with the cause
+        `failed`. Time limits work even if the program is blocked. They cannot extend the `timeout`
+        of an app's handler.
+        """
+        progress_s = FOREVER if progress is None else build.seconds_of(progress, "progress")
+        total_s = FOREVER if total is None else build.seconds_of(total, "total")
+        total_s = min(total_s, round(max(self.timeout_ends_s - awake_s(), 0), 3))
+        self._core.post(lambda held: held.home.bound(held, progress_s, total_s), self.core_held)
+
+    # Requests
+
+    def _deadline_s(self, timeout: Seconds | None) -> float:
+        default_s = self._core.options.timeout_s
+        timeout_s = default_s if timeout is None else build.seconds_of(timeout, "timeout")
+        return self._core.now_s() + timeout_s
+
+    def _request(
+        self,
+        fields: Fields,
+        timeout: Seconds | None,
+        *,
+        changes: int = 0,
+        is_verdict: bool = False,
+    ) -> Request:
+        return Request(
+            {**fields, "id": self.core_held.id, "epoch": self.core_held.epoch},
+            self._deadline_s(timeout),
+            held=(self.core_held,),
+            changes=changes,
+            is_verdict=is_verdict,
+            seen_failures=(self.seen_failures,),
+        )
+
+    def _change_request(
+        self, op: str, chunk: bytes, timeout: Seconds | None, taken: Collection[int] = ()
+    ) -> Request:
+        fields: Fields = {"op": op, "data": chunk}
+        if taken:
+            fields["taken"] = list(taken)
+        # Empty data only renews the lease.
+        return self._request(fields, timeout, changes=1 if chunk else 0)
+
+    def _verdict_request(self, verdict: Verdict, timeout: Seconds | None) -> Request:
+        """The request for a verdict. Raises `NotAVerdict`."""
+        fields: Fields
+        seen: int | None = None
+        match verdict:
+            case Remove():
+                fields = {"op": "remove"}
+            case Finish(result, keep, seen):
+                data = build.data_of(result)
+                keep_s = build.seconds_of(keep, "keep")
+                fields = {"op": "finish", "data": data, "keep": keep_s}
+            # With `pause_group`, the server refuses `seen`. Send both anyway, so that the user gets
+            # the server's explanation.
+            case Store(after, reason, cause, seen, True):
+                fields = build.store({"op": "store", "pause_group": True}, after, cause, reason)
+            case Store(after, _, "requested", int(seen)):
+                fields = build.store({"op": "store"}, after, "requested", "")
+            case Store(after, reason, cause, None | int()):  # a failure waits for no message
+                fields = build.store({"op": "store"}, after, cause, reason)
+            case Park(reason):
+                fields = {"op": "park", "reason": build.reason_of(reason)}
+            case other:
+                raise NotAVerdict(other)
+
+        if seen is not None:
+            fields["seen"] = seen
+        self.inbox.cover(fields)
+        self.verdict = verdict
+        return self._request(fields, timeout, is_verdict=True)
+
+    def _last_request(self, verdict: Verdict) -> Request:
+        """The request for the verdict of a handler or function whose work is over."""
+        request = self._verdict_request(verdict, None)
+        # A process that may be killed for this session must not hold the next one. And a hook may
+        # stop the worker, pause the theme or change the queue, and expect that to come first.
+        request.lends_slot = self.limiter is None and not self.has_hook
+        return request
+
+    def _default_verdict_request(
+        self, error: BaseException | None, *, was_told_to_stop: bool = True
+    ) -> Request:
+        """Create the verdict for a session that was left without a verdict.
+
+        Without `was_told_to_stop`, a cancellation is a failure.
+        """
+        verdict: Verdict
+        if error is None or isinstance(error, NotAVerdict):
+            is_parked = is_left_too_often(self.history)
+            verdict = Park(_NO_VERDICT) if is_parked else Store(None, _NO_VERDICT, "failed")
+        elif self.inbox.is_overtaken(error):
+            verdict = OVERTAKEN
+        elif not was_told_to_stop or not isinstance(error, self._stops):
+            verdict = Store(None, self.trouble or type(error).__qualname__, "failed")
+        elif isinstance(error, SystemExit) and self.has_handler:
+            has_changed = self._chunks != list(self.view.chunks)
+            verdict = _verdict_after_exit(error, self.history, has_changed=has_changed)
+        else:
+            verdict = Store(None, TOLD_TO_STOP, "shutdown")
+
+        request = self._verdict_request(verdict, self._core.options.close_s)
+        request.seen_failures = ()  # send this even after an earlier failure
+        request.is_unconditional = True
+        return request
+
+    def _warn(self) -> None:
+        is_parked = self.is_exhausted or is_left_too_often(self.history)
+        new_state = "parked" if is_parked else "stored"
+        warnings.warn(
+            f"session {self.id} was left without a verdict, so it is {new_state}. {_GIVE_VERDICT}",
+            NoVerdictWarning,
+            stacklevel=3,
+        )
+
+    def _release(self, reason: str = "") -> bool:
+        """Stop using the session. Returns True if it had no other user, so it is given back.
+
+        A session without a user must end, because heartbeats would renew its lease for ever. If a
+        verdict is pending, the session is given back only if the verdict is refused.
+        """
+        if not self._is_user:  # released before, or `__init__` failed
+            return False
+        self._is_user = False
+        held = self.core_held
+        held.users -= 1
+        if held.users or held.is_gone or not self._core.is_open:
+            return False
+        self._core.give_back_unused(held, reason)
+        return True
+
+    def __del__(self) -> None:
+        if not self._is_user or self._has_verdict or self.core_held.stage is not Stage.HELD:
+            self._release()
+        elif self._release("the program dropped it without a verdict"):
+            with contextlib.suppress(Exception):  # `__del__` cannot raise warnings as errors
+                warnings.warn(
+                    f"session {self.id} was garbage-collected without a verdict, so it is stored. "
+                    f"{_GIVE_VERDICT}",
+                    NoVerdictWarning,
+                    stacklevel=2,
+                    source=self,
+                )
+
+    # Operations
+
+    async def change(
+        self,
+        op: str,
+        chunk: bytes,
+        timeout: Seconds | None = None,
+        taken: Collection[int] = (),
+        *,
+        is_kept: bool = False,
+    ) -> int:
+        """Append a chunk, or replace all chunks with it. Not for users.
+
+        A replacement also drops the messages with the numbers in `taken`. With `is_kept`, the
+        change is done even if the caller is cancelled, because later changes may already be queued.
+        """
+        request = self._change_request(op, chunk, timeout, taken)
+        request.is_kept = is_kept
+        message = await self._ask(request)
+        self._update_chunks(op, chunk)
+        return message.revision
+
+    async def append_all(
+        self, chunks: Sequence[bytes], timeout_s: float
+    ) -> tuple[int, RitornelloError | None]:
+        """Append chunks without waiting for each answer, even if the caller is cancelled.
+
+        Returns how many were appended, and why the next one was not. Not for users.
+        """
+        requests = (self._change_request("append", chunk, timeout_s) for chunk in chunks)
+        pending = [
+            (request, self._core.submit(request, self.core_held.home)) for request in requests
+        ]
+        await self.front.wait(pending[-1][1])
+
+        count = 0
+        error = None
+        for request, answer in pending:
+            reply = answer.result() if answer.done() else await self.front.wait(answer)
+            if isinstance(reply, RitornelloError):
+                self._note_failure(request, reply)
+                error = error or reply
+            elif error is None:
+                self._update_chunks("append", chunks[count])
+                count += 1
+        return count, error
+
+    async def ask_about(self, fields: Fields) -> Message:
+        """Send a request about this session that changes no revision. Not for users."""
+        request = Request({**fields, "id": self.id}, self._deadline_s(None))
+        return await self.front.ask(request)
+
+    async def _end(self, request: Request) -> Message:
+        """Give a verdict.
+
+        If a new message prevents the session's end, store the session instead, so that it comes
+        back for that message.
+        """
+        try:
+            answer = await self._send_verdict(request)
+        except UnseenMessages:
+            if not self.inbox.covers_all(request.fields):
+                raise
+        else:
+            self.inbox.report_end(request.fields, answer)
+            return answer
+
+        self.inbox.report_postponed(request.fields)
+        storing = self._verdict_request(Store(seen=request.fields.get("seen")), None)
+        storing.deadline_s = request.deadline_s
+        return await self._send_verdict(storing)
+
+    async def _send_verdict(self, request: Request) -> Message:
+        """Send the request of a verdict.
+
+        The client retries the request until it is answered, even if the caller stops waiting.
+        """
+        had_verdict, self._has_verdict = self._has_verdict, True
+        try:
+            answer = await self._ask(request)
+        except RitornelloError as error:
+            # After a refusal, the session is held again. After a timeout, the client may still be
+            # repeating the verdict.
+            is_pending = self.core_held.stage in {Stage.ENDING, Stage.GIVEN_BACK}
+            self._has_verdict = had_verdict or is_pending
+            loss = self.core_held.loss
+            if loss is not None and not isinstance(error, LeaseLost):
+                self._lost(loss)  # the session was lost before this failure was reported
+            raise
+        except BaseException:  # the caller was cancelled
+            self._release()
+            raise
+
+        self.is_exhausted = answer.parked and request.op == "store"
+        is_logged_by_worker = self.has_handler and request.fields.get("reason") == _NO_VERDICT
+        if self.is_exhausted and not is_logged_by_worker:
+            _workers_log.error(
+                "session %s of theme %s%s is parked: it has reached its theme's max_attempts",
+                self.id,
+                self.theme_name or self.theme,
+                "" if self.key is None else f", key {self.key!r}",
+            )
+        return answer
+
+    def _lost(self, loss: LeaseLost) -> None:
+        """Stop the work on the lost session, if that is possible."""
+
+    async def _ask(self, request: Request) -> Message:
+        try:
+            return await self.front.ask(request, self.core_held.home)
+        except RitornelloError as error:
+            self._note_failure(request, error)
+            raise
+
+    async def give(self, verdict: Verdict | None) -> None:
+        """Give the verdict that a handler returned. Not for users."""
+        if verdict is None:
+            return
+        if self.is_held:
+            await self._end(self._last_request(verdict))
+        elif not self.is_lost:
+            warnings.warn(
+                f"a handler returned {type(verdict).__name__} for a session that it had already "
+                "ended",
+                NoVerdictWarning,
+                stacklevel=2,
+            )
+
+    async def end_run(self, verdict: Finish | Remove, handled: int) -> Result:
+        """Give a verdict that covers a run's messages below `handled`. Not for users."""
+        request = self._last_request(verdict)
+        request.fields["handled"] = handled
+        return await self._send_verdict(request)
+
+    async def stay(self, verdict: Store, stay: Stay) -> SessionView | None:
+        """Store the session, and hold it again if it comes back in time. Not for users."""
+        held = self.core_held
+        held.stay = stay
+        try:
+            await self._end(self._last_request(verdict))
+            if view := await self.front.wait(stay.back):
+                self._has_verdict = False
+            return view
+        finally:
+            held.stay = None
+
+    async def _leave(self, error: BaseException | None, *, was_told_to_stop: bool = True) -> bool:
+        """End the session at the end of its `with` block.
+
+        Returns True if the caller should warn that there was no verdict.
+        """
+        if self._has_verdict:
+            self._release()
+            return False
+        if self.core_held.is_gone:
+            if error is None:
+                raise self.core_held.over() from None
+            return False
+
+        if isinstance(error, JSONDecodeError) and error.msg == "Extra data" and self._chunks[1:]:
+            error.add_note("session.data has all chunks joined: use session.json()")
+        self.inbox.explain_abort(error)
+
+        try:
+            await self._end(self._default_verdict_request(error, was_told_to_stop=was_told_to_stop))
+        except RitornelloError as failure:
+            if error is None:
+                raise
+            error.add_note(f"session {self.id} may not have been stored: {failure}")
+        finally:
+            self._release()
+        return error is None
+
+    # Answers
+
+    def _update_chunks(self, op: str, chunk: bytes) -> None:
+        """Update the chunks after a change."""
+        if op == "replace" and chunk:
+            self._chunks = [chunk]
+        elif chunk:
+            self._chunks.append(chunk)
+
+    def keep_up(self, operations: Iterable[Fields], results: Iterable[Result]) -> None:
+        """Update the session after a transaction. Not for users."""
+        for operation, result in zip(operations, results, strict=True):
+            if operation.get("id") != self.id:
+                continue
+            if operation["op"] in {"append", "replace"}:
+                self._update_chunks(operation["op"], operation["data"])
+            elif operation["op"] in {"remove", "store", "park"}:
+                self._has_verdict = True
+                self.inbox.report_end(operation, result)
+
+    def catch_up(self, request: Request) -> None:
+        """Record that the caller knows of a failed request. Not for users."""
+        for held, number in zip(request.held, request.failure_numbers, strict=False):
+            if held is self.core_held:
+                self.seen_failures = max(self.seen_failures, number)
+
+    def _note_failure(self, request: Request, error: RitornelloError) -> None:
+        self.catch_up(request)  # so that later requests are not skipped
+        _log.debug("session %s: %s", self.id, error)

@@ -1,0 +1,79 @@
+"""Keeps a client with one cluster, even if its addresses lead to several.
+
+No cluster is better than another: the copy in a drill descends from the real cluster, just as a
+recovered one does. So a client stays with the first one, for as long as that one serves it.
+"""
+
+import logging
+
+from ritornello import limits
+from ritornello.common import clock
+from ritornello.runs.lines import one_line
+
+_log = logging.getLogger("ritornello")
+
+
+class PinnedCluster:
+    """The cluster that all connections of one client use. Older servers have an empty id."""
+
+    def __init__(self) -> None:
+        self.cluster = ""
+        self._served_s = 0.0  # when the client last had a connection to that cluster
+        self._may_leave = False
+        self._cluster_by_url: dict[str, str] = {}
+        self._recent_answers: dict[str, str] = {}  # since an address last changed its cluster
+        self._warned_of: set[str] = set()
+
+    def learn(self, url: str, cluster: str) -> None:
+        """Record for which cluster an address has answered. Warn once if the addresses differ."""
+        if cluster:
+            # After a restore at the same addresses, the earlier answers of all are outdated.
+            if self._cluster_by_url.get(url, cluster) != cluster:
+                self._recent_answers.clear()
+            self._cluster_by_url[url] = self._recent_answers[url] = cluster
+
+        clusters = set(self._recent_answers.values())
+        if len(clusters) > 1 and not clusters <= self._warned_of:
+            self._warned_of |= clusters
+            places = ", ".join(map(" for ".join, self._recent_answers.items()))
+            _log.warning(
+                "the addresses have answered for different clusters: %s; work can be done twice, "
+                "so list the nodes of only one",
+                one_line(places),
+            )
+
+    def admit(self, url: str, cluster: str) -> bool:
+        """Whether to use a new connection. If so, its cluster becomes the client's."""
+        self.learn(url, cluster)
+        if self.excludes(url):
+            return False
+        self.cluster = cluster or self.cluster
+        self.on_served(cluster)
+        return True
+
+    def on_served(self, cluster: str) -> None:
+        """Record that a connection to this cluster was open until now."""
+        if cluster == self.cluster:
+            self._served_s = clock.now_s()
+            self._may_leave = False
+
+    def is_overdue(self) -> bool:
+        """Whether the client has waited long enough for its cluster, and knows another one."""
+        has_choice = {self.cluster} < set(self._cluster_by_url.values())
+        return has_choice and clock.now_s() >= self._served_s + limits.STAY_S
+
+    def on_unreachable(self) -> None:
+        """Record that all addresses of the client's cluster have just failed."""
+        self._may_leave = self.is_overdue()
+
+    def includes(self, url: str) -> bool:
+        """Whether an address has last answered for the client's cluster."""
+        return self._cluster_by_url.get(url) == self.cluster
+
+    def excludes(self, url: str) -> bool:
+        """Whether an address leads to another cluster, and the client must not move there yet."""
+        if url not in self._cluster_by_url or self.includes(url):
+            return False
+        # If no address is left, as after a data folder was deleted, there is nothing to wait for.
+        has_address = self.cluster in self._cluster_by_url.values()
+        return has_address and not self._may_leave

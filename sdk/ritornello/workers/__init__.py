@@ -1,0 +1,12 @@
+"""Workers: they call handlers for due sessions, and stop.
+
+Code belongs here if any worker can need it, also one without an `App`. It knows nothing of journals
+or replay: to a worker, a durable function is one more handler.
+
+    base                       handlers, middleware, hooks, and the limit for failures
+    async_worker, sync_worker  handlers as tasks, and in threads
+    mixed_worker               both at once, over one connection
+    poison_isolation           keeps apart the sessions that may kill their process
+    hung_threads, tracebacks   what a failed attempt leaves behind, and how it is logged
+    sigterm, ctrl_c            signals for a worker that runs inside another program
+"""

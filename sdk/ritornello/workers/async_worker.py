@@ -1,0 +1,279 @@
+"""The asyncio worker, which calls handlers for sessions that are due.
+
+    worker = ritornello.Worker(client, concurrency=20)
+
+    @worker.handler("ship")
+    async def ship(session):
+        await session.append(await label_for(session.data))
+        return ritornello.Remove()
+
+    await worker.run()
+
+A handler returns a verdict. If the handler raises an exception, the session is stored with the
+cause `failed`, and comes back as its theme's policy says. If a session is lost, its handler is
+cancelled at once. The loss is not logged as a failure, because another worker may already have the
+session.
+"""
+
+import asyncio
+import time
+from collections.abc import Awaitable, Callable, Iterable
+from contextlib import nullcontext, suppress
+from functools import partial
+from typing import Protocol, TypeVar, runtime_checkable
+from weakref import ref
+
+from ritornello.common.clock import now_s
+from ritornello.common.signals import on_signals
+from ritornello.errors import LeaseLost, RitornelloError
+from ritornello.fields import Theme
+from ritornello.models import SessionView
+from ritornello.sessions.bridge import running_loop
+from ritornello.sessions.client import Client
+from ritornello.sessions.session import Session
+from ritornello.transport.consumer import OnSession
+from ritornello.transport.core import Intake
+from ritornello.transport.mailbox import Mailbox
+from ritornello.transport.requests import FOREVER, Held
+from ritornello.verdicts import Park, Verdict
+from ritornello.workers.base import WorkerBase, WorkerOptions
+
+Handle = Callable[[Session], Awaitable[Verdict | None]]  # A session handler.
+Middleware = Callable[[Session, Handle], Awaitable[Verdict | None]]  # Wraps a handler.
+
+H = TypeVar("H", bound=Handle)
+
+_CANCEL_S = 1.0  # a run counts as hung if it still runs this long after its timeout
+
+
+@runtime_checkable
+class Handler(Protocol):
+    """A class-based handler for the sessions of its `themes`."""
+
+    @property
+    def themes(self) -> Iterable[Theme]:
+        """The themes whose sessions this handler processes."""
+
+    async def handle(self, session: Session) -> Verdict | None:
+        """Process a session."""
+
+
+class Worker(WorkerBase[Handle, Middleware]):
+    """Calls handlers for due sessions concurrently, over the worker's own connection."""
+
+    _is_async = True
+
+    def __init__(
+        self,
+        client: Client,
+        *,
+        concurrency: int | None = None,
+        options: WorkerOptions | None = None,
+    ) -> None:
+        super().__init__(concurrency, options)
+        self._client = client
+        self._tasks: dict[asyncio.Task[None], Held] = {}
+        self._stopping = asyncio.Event()
+        self._loop: asyncio.AbstractEventLoop
+
+    # Handlers
+
+    def handler(self, *themes: Theme) -> Callable[[H], H]:
+        """Decorator: register a function as the handler for these themes."""
+        return self._handler_decorator(themes)
+
+    def add(self, handler: Handler) -> None:
+        """Register an object as the handler for its `themes`."""
+        self._add(handler.themes, handler.handle, "`handle`")
+
+    # Running
+
+    async def run(self, *, handle_signals: bool = False) -> None:
+        """Process sessions until `stop` is called, or the task is cancelled.
+
+        With `handle_signals`, SIGTERM, SIGINT and SIGBREAK (on Windows) stop the worker. This works
+        only in the main thread. Raises `RitornelloError`.
+        """
+        self._start()
+        if self.is_stopping:
+            self._stopping.set()
+
+        loop = asyncio.get_running_loop()
+        self._loop = loop
+        stop = partial(loop.call_soon_threadsafe, self.stop)
+        with on_signals(stop) if handle_signals else nullcontext():
+            await self._work(loop)
+
+        if self._error is not None:
+            raise self._error
+
+    def stop(self) -> None:
+        """Stop accepting sessions, and exit when the current ones are done.
+
+        Runs of durable functions are suspended once their current steps finish.
+        """
+        self.is_stopping = True
+        self._stopping.set()
+        if self.intake is not None:
+            with suppress(RitornelloError):
+                self.intake.end()  # if more sessions arrive, `_begin` returns them
+
+    @property
+    def load(self) -> tuple[int, int]:
+        """The number of sessions that are being handled, and their maximum. Not for users."""
+        busy = [held for held in [*self._tasks.values()] if held not in self.hung]
+        # A function that stays in memory for its next message uses no slot.
+        active = sum(held.stay is None for held in busy)
+        return active + self.hung.blocked, self._options.concurrency
+
+    async def _work(self, loop: asyncio.AbstractEventLoop) -> None:
+        """Connect, and accept sessions until `stop`. Then wait for the handlers, and disconnect."""
+        mailbox = Mailbox(loop)
+        core = self._client.core
+
+        def on_session(held: Held, view: SessionView) -> None:
+            here = running_loop()
+            if here is loop:
+                mailbox.post_from_loop(self._begin, (held, view))
+            elif core.owns(here):
+                core.reply(mailbox, self._begin, (held, view))
+            else:  # a thread of a `MixedWorker` has freed the slot
+                mailbox.post(self._begin, (held, view))
+
+        def on_refused(error: RitornelloError) -> None:
+            with suppress(RuntimeError):  # the loop may be closed
+                mailbox.post(self._on_refused, error)
+
+        intake = self._open(on_session, on_refused)
+        self.intake = intake
+        try:
+            self.add_slots(self._options.concurrency)
+            await self._stopping.wait()
+        finally:
+            self.stop()
+            try:
+                await self._finish()
+            finally:  # close the connection even if the task is cancelled again
+                with suppress(RitornelloError):
+                    await asyncio.shield(asyncio.wrap_future(intake.close(core.options.close_s)))
+
+    def _open(self, on_session: OnSession, on_refused: Callable[[RitornelloError], None]) -> Intake:
+        return self._client.core.intake(
+            on_session, on_refused, self.worker_id, lambda: self.is_stopping
+        )
+
+    async def _finish(self) -> None:
+        """Let handlers finish, and cancel them after `grace_s`."""
+        grace_s = self._options.grace_s
+        try:
+            busy = [task for task, held in self._tasks.items() if held not in self.hung]
+            if busy:
+                await asyncio.wait(busy, timeout=grace_s)
+        finally:
+            for task in self._tasks:
+                task.cancel()
+            if self._tasks:
+                await asyncio.wait(self._tasks, timeout=self._client.core.options.close_s)
+
+    # Sessions
+
+    def _begin(self, delivery: tuple[Held, SessionView]) -> None:
+        """Start the handler of a pushed session in a new task, or give the session back."""
+        held, view = delivery
+        handle = self._by_theme.get(view.theme)
+        if self.is_stopping or handle is None or held.is_gone_at(now_s()):
+            self._client.core.give_back(held)
+            self._free_slot(held)
+            return
+
+        session = Session(self._client.front, held, view)
+        is_admitted = self._admit_at_once(session)
+        task = asyncio.get_running_loop().create_task(
+            self._handle(session, handle, is_admitted=is_admitted),
+            name=f"ritornello-session-{session.id}",
+            context=self._new_context(),
+        )
+        self._tasks[task] = held
+        task.add_done_callback(self._on_task_done)
+
+        if not session.has_handler:
+            self._watch_for_hang(task, held)
+
+    def _watch_for_hang(self, task: asyncio.Task[None], held: Held) -> None:
+        """Free a session's slot if its task outlasts its time limit."""
+        held.watch(partial(self._on_lost, ref(task)))
+
+    def _on_task_done(self, task: asyncio.Task[None]) -> None:
+        held = self._tasks.pop(task)
+        if held in self.hung:
+            self.hung.discard(held)
+        self._free_slot(held)
+
+    def _on_lost(self, task_ref: "ref[asyncio.Task[None]]", _: LeaseLost) -> None:
+        """Watch the task of a lost run, which may hang although it was cancelled.
+
+        Called in the core's thread.
+        """
+        task = task_ref()
+        if task is None:
+            return
+        held = self._tasks.get(task)
+        if held is None:
+            return
+
+        left_s = held.hangs_in_s(now_s()) + _CANCEL_S
+        if left_s < FOREVER:
+            with suppress(RuntimeError):  # the loop is closed
+                self._loop.call_soon_threadsafe(
+                    self._loop.call_later, left_s, self._mark_as_hung, task
+                )
+
+    def _mark_as_hung(self, task: asyncio.Task[None]) -> None:
+        """Free the slot of a run that hangs, for example in a step that runs in a thread."""
+        held = self._tasks.get(task)
+        if held is not None and held not in self.hung:
+            self.hung.add(held)
+            self._free_slot(held)
+
+    async def _handle(self, session: Session, handle: Handle, *, is_admitted: bool) -> None:
+        """Call the handler, give its verdict, and report the outcome."""
+        begun_s = time.monotonic()
+        verdict: Verdict | None = None
+        error: BaseException | None = None
+        lacks_verdict = False
+
+        try:
+            async with session:
+                if not is_admitted and not await self._admit_after_death(session):
+                    return
+                try:
+                    verdict = await self._wrap_in_middleware(handle)(session)
+                except Park as parked:
+                    verdict = parked
+                await session.give(verdict)
+                lacks_verdict = session.is_held
+        except (KeyboardInterrupt, SystemExit) as fatal:
+            self._log_exit(session, fatal)
+            raise
+        except BaseException as failure:  # noqa: BLE001 - the user's code
+            error = failure
+
+        # Only `cancel` on this task is a request to stop. Any other CancelledError is a failure.
+        task = asyncio.current_task()
+        was_told_to_stop = isinstance(error, asyncio.CancelledError) and (
+            task is not None and task.cancelling() > 0
+        )
+
+        duration_s = time.monotonic() - begun_s
+        self._report_outcome(
+            session,
+            duration_s,
+            verdict,
+            error,
+            was_told_to_stop=was_told_to_stop,
+            lacks_verdict=lacks_verdict,
+        )
+        if was_told_to_stop and error is not None:
+            if session.has_handler and not self.is_stopping:
+                self._log_repeated_cancel(session)
+            raise error

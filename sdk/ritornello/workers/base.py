@@ -1,0 +1,493 @@
+"""The base of both workers: handlers, middleware, hooks, and the limit for failures in a row."""
+
+import inspect
+import logging
+import os
+import socket
+import sys
+import threading
+from collections.abc import Callable, Collection, Iterable
+from contextlib import suppress
+from contextvars import Context, copy_context
+from dataclasses import dataclass, replace
+from enum import IntEnum
+from math import inf
+from typing import Any, ClassVar, Generic, TypeVar
+
+from ritornello import fields as build
+from ritornello import limits
+from ritornello.common.origins import Origin
+from ritornello.errors import RitornelloError
+from ritornello.fields import Theme
+from ritornello.runs.lines import one_line
+from ritornello.sessions.session_base import (
+    TOLD_TO_STOP,
+    HeldSession,
+    NotAVerdict,
+    is_left_too_often,
+)
+from ritornello.transport.core import Intake
+from ritornello.transport.requests import Held
+from ritornello.verdicts import Finish, Remove, Store, Verdict
+from ritornello.workers import poison_isolation
+from ritornello.workers.hung_threads import HungThreads, hung_threads
+from ritornello.workers.tracebacks import drop_frames, hide_ours
+
+_log = logging.getLogger("ritornello.worker")
+
+_KEPT_APART = (
+    "%s has lost its worker, like another session in this process. One of them may kill its "
+    "process, so this one waits for the other, or for another worker, for ten minutes at most"
+)
+
+Handle = TypeVar("Handle", bound=Callable[[Any], Any])
+Around = TypeVar("Around", bound=Callable[[Any, Any], Any])
+Call = TypeVar("Call", bound=Callable[..., Any])
+
+
+class TooManyFailures(RitornelloError):
+    """The worker stopped because too many consecutive sessions failed."""
+
+    code = "too_many_failures"
+
+
+class _DifferentSessions(IntEnum):
+    """Marks the default of `failures_max`, so that a few bad sessions never stop a worker.
+
+    It is an enum, because msgspec rejects other subclasses of `int`.
+    """
+
+    DEFAULT = 100
+
+    __repr__ = int.__repr__
+
+    def __deepcopy__(self, memo: dict[int, object]) -> Any:  # noqa: ANN401 - `Enum` declares Self
+        """Keep the mark in a copy of the options, but give `asdict` an `int`, which YAML needs."""
+        return self if memo else int(self)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class WorkerOptions:
+    """Worker options. All times are in seconds.
+
+    By default, a worker stops after 100 different sessions have failed in a row. If you set
+    `failures_max`, each failed attempt counts.
+    """
+
+    concurrency: int = 10  # concurrent sessions
+    grace_s: float = 30.0  # when the worker stops, handlers that take longer are cancelled
+    handler_timeout_s: float | None = None  # time limit for a session
+    progress_s: float | None = None  # maximum time between two operations on a session
+    failures_max: int | None = _DifferentSessions(100)
+
+    def __post_init__(self) -> None:
+        if not 1 <= self.concurrency <= limits.COUNT_MAX:
+            maximum = limits.COUNT_MAX
+            raise ValueError(f"concurrency is {self.concurrency}; it must be from 1 to {maximum}")
+        for name in ("handler_timeout_s", "progress_s", "failures_max"):
+            limit = getattr(self, name)
+            if limit is not None and not 0 < limit < inf:
+                raise ValueError(f"{name} is {limit}; it must be more than 0, or None")
+        if not 0 <= self.grace_s < inf:
+            raise ValueError(f"grace_s is {self.grace_s}; it must be 0 or more")
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Handled:
+    """A session that a worker has handled, for metrics."""
+
+    session_id: str
+    theme: int
+    epoch: int
+    attempts: int
+    duration_s: float
+    verdict: Verdict | None  # what the handler returned; `Store` if a message prevented the end
+    error: BaseException | None  # what the handler raised
+    is_lost: bool  # the lease was lost
+    key: str | None = None
+    theme_name: str = ""
+
+
+Hook = Callable[[Handled], None]  # A callback after each handled session.
+
+
+class WorkerBase(Generic[Handle, Around]):
+    """The handlers, middleware and hooks of a worker."""
+
+    _is_async: ClassVar[bool]  # whether handlers are coroutine functions
+
+    is_of_app = False  # whether an `App` has made the worker. Not for users
+    run_themes: Collection[int] = ()  # the themes of durable functions. Not for users
+    worker_id = ""  # the id under which the worker declares functions. Not for users
+    is_held_back = False  # whether the worker asks for no sessions yet. Not for users
+
+    def __init__(self, concurrency: int | None, options: WorkerOptions | None) -> None:
+        options = options or WorkerOptions()
+        if concurrency is not None:
+            options = replace(options, concurrency=concurrency)
+        self._options = options
+        self.name = f"{socket.gethostname()}:{os.getpid()}"  # recorded in runs. Not for users
+
+        self._by_theme: dict[int, Handle] = {}
+        self._names: dict[int, Theme] = {}  # names of themes, as the user wrote them
+        self._origins: dict[int, Origin] = {}  # where the handlers were defined, by theme
+        self._middleware: list[tuple[Origin, Around]] = []
+        self._hooks: list[tuple[Origin, Hook]] = []
+
+        self._failures = 0  # number of attempts that have failed in a row
+        self._failed_ids: set[str] = set()  # their sessions, for the default of `failures_max`
+        self._slots = 0  # current maximum of sessions at a time
+        self._has_started = False
+        self.is_stopping = False  # Not for users
+        self._count_lock = threading.Lock()  # guards the counts of failures and slots
+
+        self._error: RitornelloError | None = None
+        self.intake: Intake | None = None  # the connection, once the worker runs. Not for users
+        self._context = Context()  # the program's context when it called `run`
+        self.hung = HungThreads(options.concurrency, self._adjust_slots)  # Not for users
+
+    def middleware(self, call: Around) -> Around:
+        """Wrap all handlers. The middleware that is added first is the outermost."""
+        _add_or_replace(self._middleware, call)
+        return call
+
+    def on_handled(self, call: Hook) -> Hook:
+        """Call a function after each handled session. The function must not block.
+
+        If handlers run in threads, several threads may call the function at the same time. A
+        worker with such a hook does not prefetch, so each session needs two commits.
+        """
+        _add_or_replace(self._hooks, call)
+        return call
+
+    @property
+    def node(self) -> str:
+        """The current or last node; empty before the first connection."""
+        return "" if self.intake is None else self.intake.node
+
+    def stop(self) -> None:
+        raise NotImplementedError
+
+    @property
+    def load(self) -> tuple[int, int]:
+        """The number of sessions that are being handled, and their maximum. Not for users."""
+        raise NotImplementedError
+
+    @property
+    def _themes(self) -> list[int]:
+        return [*self._by_theme]
+
+    @property
+    def progress_s(self) -> float | None:
+        """The option with this name. Not for users."""
+        return self._options.progress_s
+
+    def join_app(self, worker_id: str, run_themes: Collection[int]) -> None:
+        """Make this the worker of an app, with functions for these themes. Not for users."""
+        self.is_of_app = True
+        self.worker_id = worker_id
+        self.run_themes = run_themes
+
+    def add_slots(self, count: int) -> None:
+        """Add `count` to the number of sessions that are handled at a time. Not for users.
+
+        Raises RuntimeError if the system cannot start more threads.
+        """
+        with self._count_lock, suppress(RitornelloError):
+            self._prepare(self._slots + count)
+            self._slots += count
+            if self.intake is not None and not self.is_held_back:
+                # Only functions need pushed messages: see `Held.has_mail`.
+                self.intake.subscribe(self._themes, self._slots, messages=bool(self.run_themes))
+
+    def _adjust_slots(self, count: int) -> None:
+        """Add or remove slots as threads hang or return. Stops if no new thread can start."""
+        if self.is_stopping:
+            return
+        try:
+            self.add_slots(count)
+        except RuntimeError as error:
+            self._give_up(TooManyFailures(f"{len(self.hung)} threads hang: {error}"))
+
+    def _prepare(self, slots: int) -> None:
+        """Prepare for this number of sessions at a time."""
+
+    def skip_grace(self) -> None:
+        """Give handlers no time to finish when the worker stops. Not for users."""
+        self._options = replace(self._options, grace_s=0)
+
+    def _handler_decorator(self, themes: tuple[Theme, ...]) -> Callable[[Any], Any]:
+        """A decorator that adds a handler for these themes."""
+        build.themes_of(themes)  # raises for invalid themes
+
+        def add(handle: Handle) -> Handle:
+            self._add(themes, handle, "the handler")
+            return handle
+
+        return add
+
+    def _add(self, themes: Theme | Iterable[Theme], handle: Handle, name: str) -> None:
+        if self._is_async and not inspect.iscoroutinefunction(handle):
+            raise TypeError(f"write {name} as `async def`, or use ritornello.sync.Worker")
+        if not self._is_async and inspect.iscoroutinefunction(handle):
+            raise TypeError(f"write {name} without `async`, or use ritornello.Worker")
+
+        # A theme has one handler. Only a new definition of the same function may replace it, as
+        # after a module was reloaded or a notebook's cell was run again.
+        theme_list = (themes,) if isinstance(themes, int | str) else tuple(themes)
+        origin = Origin(handle)
+        for theme in build.themes_of(theme_list):
+            earlier = self._origins.get(theme)
+            if earlier is not None and not origin.is_again(earlier):
+                raise ValueError(
+                    f"theme {self._names[theme]} already has a handler, at {earlier}; the second "
+                    f"one is at {origin}"
+                )
+            self._by_theme[theme] = handle
+            self._origins[theme] = origin
+        self._names.update((build.theme_of(theme), theme) for theme in theme_list)
+
+    def _wrap_in_middleware(self, handle: Handle) -> Handle:
+        """Wrap a handler in all middleware."""
+        for _, middleware in reversed(self._middleware):
+            handle = _around(middleware, handle)
+        return handle
+
+    def _start(self) -> None:
+        if self._has_started:
+            raise RuntimeError("a worker can run only once: create another one")
+        if not self._themes:
+            raise ValueError("a worker needs at least one handler")
+
+        self._has_started = True
+        self._context = copy_context()
+        if self.is_of_app:
+            self._context.run(hung_threads.set, self.hung)
+
+    def _new_context(self) -> Context:
+        """A copy of the program's context, for one session."""
+        context = self._context.copy()
+        if "decimal" in sys.modules:
+            context.run(_copy_decimal_context)
+        return context
+
+    def _free_slot(self, held: Held) -> None:
+        """Free a session's slot, so that the server can push the next session."""
+        if self.intake is not None:
+            with suppress(RitornelloError):
+                self.intake.free_slot(held)
+
+    def _give_up(self, error: RitornelloError) -> None:
+        """Stop the worker. `run` raises the first error that has stopped it."""
+        if self._error is None:
+            self._error = error
+            _log.error("the worker stops: %s", one_line(error))
+        self.stop()
+
+    def _on_refused(self, error: RitornelloError) -> None:
+        if not self.is_stopping:
+            self._give_up(error)
+
+    def _count_outcome(self, session: HeldSession, failure: str | None) -> None:
+        """Count failures in a row, and stop at the limit. `failure` is None after a success."""
+        limit = self._options.failures_max
+        with self._count_lock:
+            if failure is None:
+                self._failures = 0
+                self._failed_ids.clear()
+                return
+
+            self._failures += 1
+            count = self._failures
+            if isinstance(limit, _DifferentSessions):
+                self._failed_ids.add(session.id)
+                count = len(self._failed_ids)
+
+        if count >= (limit or inf):
+            detail = f"{count} {self._noun_of(session)}s failed in a row, the last with {failure}"
+            self._give_up(TooManyFailures(detail))
+
+    def _log_exit(self, session: HeldSession, error: BaseException) -> None:
+        name = type(error).__name__
+        _log.error("the worker stops: the handler of %s raised %s", self._name_of(session), name)
+
+    def _admit_at_once(self, session: HeldSession) -> bool:
+        """Begin an attempt. Returns False if `_admit_after_death` must decide."""
+        session.has_hook = bool(self._hooks)
+        # Functions apply `poison_isolation` themselves, because their journals count their
+        # attempts.
+        if session.theme not in self.run_themes:
+            session.has_handler = True
+            if poison_isolation.has_lost_worker(session.view):
+                return False
+        self._set_time_limits(session)
+        return True
+
+    async def _admit_after_death(self, session: HeldSession) -> bool:
+        """Begin an attempt, or hand the session back. No middleware or hook sees a hand-back."""
+        if await poison_isolation.admit_to_handler(session, only_last_attempts=not self.is_of_app):
+            if session.is_lost:
+                raise session.core_held.over()
+            self._set_time_limits(session)
+            return True
+
+        if not poison_isolation.hand_backs_of(session.view):
+            _log.warning(_KEPT_APART, self._name_of(session))
+        await session.give(poison_isolation.hand_back(session.core_held, session.view))
+        return False
+
+    def _set_time_limits(self, session: HeldSession) -> None:
+        options = self._options
+        if options.progress_s is not None or options.handler_timeout_s is not None:
+            session.bound(progress=options.progress_s, total=options.handler_timeout_s)
+
+    def _report_outcome(
+        self,
+        session: HeldSession,
+        duration_s: float,
+        verdict: Verdict | None,
+        error: BaseException | None,
+        *,
+        was_told_to_stop: bool,
+        lacks_verdict: bool,
+    ) -> None:
+        """Log and count the outcome of a session, and call the hooks.
+
+        `was_told_to_stop` and `lacks_verdict` describe how the handler ended.
+        """
+        # A late message that aborts the handler's transaction is no failure.
+        if session.inbox.is_overtaken(error):
+            error = None
+            verdict = session.verdict
+
+        # A lost session is no failure, because another worker may already have it. But a session
+        # that has exceeded its time limit has failed.
+        is_lost = session.is_lost and not session.is_overdue
+        failure = None if is_lost or was_told_to_stop else error
+        if isinstance(error, NotAVerdict) or (lacks_verdict and error is None):
+            self._log_no_verdict(session, error)
+        elif failure is not None:
+            hide_ours(failure)
+            if not session.is_reported:
+                _log.warning(
+                    "handler failed: %s, attempt %d",
+                    self._name_of(session),
+                    session.attempts,
+                    exc_info=failure,
+                )
+
+        # Lost and stopped sessions neither add to the failures in a row, nor reset their count.
+        if failure is not None or lacks_verdict:
+            self._count_outcome(
+                session, "no verdict" if error is None else type(error).__qualname__
+            )
+        elif error is None and not is_lost:
+            self._count_outcome(session, None)
+
+        for _, hook in self._hooks:
+            handled = Handled(
+                session_id=session.id,
+                theme=session.theme,
+                epoch=session.epoch,
+                attempts=session.attempts,
+                duration_s=duration_s,
+                verdict=_applied(verdict, session, error),
+                error=error,
+                is_lost=is_lost,
+                key=session.key,
+                theme_name=session.theme_name,
+            )
+            try:
+                hook(handled)
+            except Exception:  # noqa: BLE001 - the user's code
+                _log.exception("a hook of the worker failed")
+
+        # Free the error's frames, unless a hook may have kept the error for later use.
+        if error is not None and not was_told_to_stop and not self._hooks:
+            drop_frames(error)
+
+    def _log_repeated_cancel(self, session: HeldSession) -> None:
+        """Warn if the program keeps cancelling a handler, which causes retries without backoff.
+
+        It is no failure, because programs also cancel tasks to shut down, or to preempt work.
+        """
+        if session.verdict != Store(None, TOLD_TO_STOP, "shutdown") or not session.history:
+            return
+        last = session.history[-1]
+        times = last.times + 1
+        # Only at powers of two, because such a loop can be very fast.
+        if last.reason == TOLD_TO_STOP and times.bit_count() == 1:
+            _log.warning(
+                "the handler of %s was cancelled %d times in a row, and this worker is not "
+                "stopping. Such retries have no backoff, and ignore max_attempts. To fail the "
+                "attempt, raise an exception or use asyncio.timeout() instead of task.cancel()",
+                self._name_of(session),
+                times,
+            )
+
+    def _noun_of(self, session: HeldSession) -> str:
+        return "session" if session.has_handler else "run"
+
+    def _name_of(self, session: HeldSession) -> str:
+        """Describe a session for the log."""
+        key = "" if session.key is None else f", key {session.key!r}"
+        theme = self._names[session.theme]
+        if not session.has_handler:
+            return f"run {session.id} of {theme}{key}"
+        return f"session {session.id} of theme {theme}{key}"
+
+    def _log_no_verdict(self, session: HeldSession, error: NotAVerdict | None) -> None:
+        """Log each missing verdict, because the handler will do the same work again."""
+        handle = self._by_theme[session.theme]
+        if is_left_too_often(session.history):
+            new_state = f"parked, because it got no verdict {limits.NO_VERDICT_MAX} times in a row"
+        elif session.is_exhausted:
+            new_state = "parked: it has reached its theme's max_attempts"
+        else:
+            new_state = "stored, and the handler will run again"
+
+        name = getattr(handle, "__qualname__", None) or one_line(repr(handle))
+        returned = "None" if error is None else error.answer
+        has_own_middleware = self._middleware and not self.is_of_app
+        advice = "; a middleware must return the handler's verdict" if has_own_middleware else ""
+        _log.error(
+            "handler %s returned %s instead of a verdict for %s, which is %s: "
+            "return ritornello.Remove() when the work is done, or else Store() or Park()%s",
+            name,
+            returned,
+            self._name_of(session),
+            new_state,
+            advice,
+        )
+
+
+AnyWorker = WorkerBase[Any, Any]  # a worker with or without an event loop
+
+
+def _applied(
+    returned: Verdict | None, session: HeldSession, error: BaseException | None
+) -> Verdict | None:
+    """The handler's verdict, or the `Store` that replaced it because of a late message."""
+    is_replaced = isinstance(returned, Remove | Finish) and isinstance(session.verdict, Store)
+    return session.verdict if is_replaced and error is None else returned
+
+
+def _copy_decimal_context() -> None:
+    """Give a session its own context of `decimal`, because programs change it in place."""
+    with suppress(AttributeError):  # another thread is still importing the module
+        decimal = sys.modules["decimal"]
+        decimal.setcontext(decimal.getcontext().copy())
+
+
+def _add_or_replace(calls: list[tuple[Origin, Call]], call: Call) -> None:
+    """Add a function, or replace it if it was defined again."""
+    origin = Origin(call)
+    for position, (earlier, _) in enumerate(calls):
+        if origin.is_again(earlier):
+            calls[position] = origin, call
+            return
+    calls.append((origin, call))
+
+
+def _around(middleware: Callable[[Any, Any], Any], handle: Callable[[Any], Any]) -> Any:  # noqa: ANN401 - a handler, with or without a loop
+    return lambda session: middleware(session, handle)

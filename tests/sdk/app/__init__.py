@@ -1,0 +1,1 @@
+"""One suite for handlers and functions, so that their workers cannot drift apart."""
