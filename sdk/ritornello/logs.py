@@ -13,7 +13,7 @@ from collections.abc import MutableMapping
 from typing import Any
 
 from ritornello.functions.attempts.attempt import attempting
-from ritornello.functions.execution.activation import current_step
+from ritornello.functions.execution.context import current_step
 from ritornello.functions.log import handled_session
 from ritornello.runs.lines import one_line
 

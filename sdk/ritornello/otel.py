@@ -30,7 +30,7 @@ from opentelemetry.baggage.propagation import W3CBaggagePropagator
 from opentelemetry.context import Context, attach, detach
 from opentelemetry.trace.propagation.tracecontext import TraceContextTextMapPropagator
 
-from ritornello.functions.execution.activation import current_step
+from ritornello.functions.execution.context import current_step
 from ritornello.functions.execution.current import CurrentRun
 from ritornello.functions.hooks import Hooks
 from ritornello.models import Trace

@@ -39,7 +39,8 @@ from ritornello.app.base import AppBase
 from ritornello.functions.backend.output import CHUNK_BYTES
 from ritornello.functions.core.interruptions import Later
 from ritornello.functions.event_loop.tasks import TaskActivation
-from ritornello.functions.execution.activation import Activation, current, current_step, refuse
+from ritornello.functions.execution.activation import Activation
+from ritornello.functions.execution.context import current, current_step, refuse
 from ritornello.functions.values.final import error_of, mark_final, raised_of, summary_of
 from ritornello.runs.records import Raised
 from ritornello.verdicts import Park

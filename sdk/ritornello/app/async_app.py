@@ -34,7 +34,8 @@ from ritornello.functions.definition import Definition
 from ritornello.functions.event_loop.loop import WatchedLoop
 from ritornello.functions.event_loop.tasks import TaskActivation
 from ritornello.functions.execution import operations
-from ritornello.functions.execution.activation import Activation, Task, current, current_step
+from ritornello.functions.execution.activation import Activation
+from ritornello.functions.execution.context import Task, current, current_step
 from ritornello.functions.execution.current import step_key
 from ritornello.functions.execution.own_thread import check_thread, refuse_elsewhere
 from ritornello.functions.execution.unrecorded import (

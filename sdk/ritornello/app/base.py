@@ -18,7 +18,7 @@ from ritornello.functions.calling.function import KINDS as FUNCTION_KINDS
 from ritornello.functions.calling.function import FunctionBase
 from ritornello.functions.definition import Definition
 from ritornello.functions.execution import operations
-from ritornello.functions.execution.activation import current, current_step
+from ritornello.functions.execution.context import current, current_step
 from ritornello.functions.execution.own_thread import refuse_elsewhere
 from ritornello.functions.execution.unrecorded import refuse_without_run
 from ritornello.functions.hooks import Hooks, check_hooks

@@ -13,7 +13,6 @@ from ritornello.functions.backend.testing import in_test
 from ritornello.functions.backend.time_limit import TimeLimit, log_hang
 from ritornello.functions.event_loop.handler_threads import HandlerThreads, handler_threads
 from ritornello.functions.event_loop.loop import WatchedLoop
-from ritornello.functions.execution.activation import exit_error
 from ritornello.functions.execution.frames import stack_of_task, stack_of_thread
 from ritornello.functions.execution.source_lines import hang_in
 from ritornello.functions.hooks import AroundHandler, Hooks
@@ -25,6 +24,7 @@ from ritornello.sessions.session_base import HeldSession, NotAVerdict
 from ritornello.verdicts import Park, Verdict
 from ritornello.workers.async_worker import Worker
 from ritornello.workers.base import AnyWorker
+from ritornello.workers.tracebacks import exit_error
 
 
 def handle_for(

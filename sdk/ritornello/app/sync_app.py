@@ -23,8 +23,8 @@ from ritornello.functions.calling.results import Ends, results_of
 from ritornello.functions.calling.styles import check_style, operation
 from ritornello.functions.calling.sync_functions import Function, Run
 from ritornello.functions.definition import Definition
-from ritornello.functions.execution.activation import current
 from ritornello.functions.execution.blocking import ThreadActivation
+from ritornello.functions.execution.context import current
 from ritornello.functions.execution.unrecorded import expecting_runs
 from ritornello.functions.options import FunctionOptions
 from ritornello.functions.sync_steps import Step

@@ -24,7 +24,7 @@ from ritornello.functions.core.ending import last_end
 from ritornello.functions.core.interruptions import Later, found_in
 from ritornello.functions.core.retry_budget import RetryBudget
 from ritornello.functions.definition import Definition
-from ritornello.functions.execution.activation import current, within
+from ritornello.functions.execution.context import current, within
 from ritornello.functions.execution.current import step_key
 from ritornello.functions.execution.leaks import (
     hand_back_before,

@@ -10,7 +10,7 @@ from ritornello.errors import InvalidMessage
 from ritornello.fields import Seconds
 from ritornello.functions.core.waits import For, Wait
 from ritornello.functions.execution import operations
-from ritornello.functions.execution.activation import Task, refuse
+from ritornello.functions.execution.context import Task, refuse
 from ritornello.functions.execution.guard.watching import look, warn_always
 from ritornello.functions.execution.leaks import warn_if_plain_run, warn_if_sealed_run
 from ritornello.functions.values.encoding import check_kind, decode

@@ -25,8 +25,9 @@ from ritornello.functions.core.reports import Report
 from ritornello.functions.core.waits import Asleep, Pace, Wait
 from ritornello.functions.definition import Definition
 from ritornello.functions.event_loop.tasks import TaskActivation
-from ritornello.functions.execution.activation import Activation, current
+from ritornello.functions.execution.activation import Activation
 from ritornello.functions.execution.blocking import ThreadActivation
+from ritornello.functions.execution.context import current
 from ritornello.functions.execution.effects import watch_databases, watch_sends
 from ritornello.functions.values.encoding import encode
 from ritornello.functions.values.final import summary_of

@@ -10,7 +10,7 @@ from typing import Any, ParamSpec, Self, TypeVar, overload
 from ritornello.common.times import duration_of
 from ritornello.fields import Seconds
 from ritornello.functions.event_loop.thread_steps import InThread, may_block
-from ritornello.functions.execution.activation import Task, current, refuse
+from ritornello.functions.execution.context import Task, current, refuse
 from ritornello.functions.execution.operations import do, step_of
 from ritornello.functions.execution.own_thread import refuse_elsewhere
 from ritornello.functions.execution.tries import ONCE, Tries

@@ -5,7 +5,7 @@ from collections.abc import Callable
 from typing import ParamSpec, TypeVar
 
 from ritornello.functions.calling.styles import check_style
-from ritornello.functions.execution.activation import current, refuse
+from ritornello.functions.execution.context import current, refuse
 from ritornello.functions.execution.own_thread import check_thread
 from ritornello.functions.execution.unrecorded import warn_of_plain_call
 from ritornello.functions.steps import StepBase, bind_call, check_timeout

@@ -13,7 +13,7 @@ import msgspec
 from ritornello.app.base import AppBase
 from ritornello.functions.backend.large_values import ADVICE
 from ritornello.functions.calling.starter import Startable
-from ritornello.functions.execution.activation import current, current_step
+from ritornello.functions.execution.context import current, current_step
 from ritornello.models import Trace
 
 TABLE = "ritornello_outbox"

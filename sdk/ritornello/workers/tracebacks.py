@@ -1,4 +1,4 @@
-"""Shortens tracebacks to the user's own frames, unless the error is a bug of the client."""
+"""Prepares a failed call's error. It keeps only the user's frames, unless the client has a bug."""
 
 from collections.abc import Iterator
 from types import TracebackType
@@ -14,6 +14,11 @@ def hide_ours(error: BaseException) -> None:
     """Remove the client's frames from an error and from its causes."""
     for cause in causes_of(error):
         cause.__traceback__ = _shorten(cause)
+
+
+def exit_error(error: SystemExit, caller: str = "a function") -> RuntimeError:
+    """Turn a `SystemExit` into an error: otherwise each attempt would end another worker."""
+    return RuntimeError(f"{caller} must not call exit({error}): return, or raise an error")
 
 
 def drop_frames(error: BaseException) -> None:

@@ -15,7 +15,7 @@ import pytest
 import ritornello
 import ritornello.sync
 from ritornello.errors import DeadlineExceeded, RunParked, SessionNotFound, WrongPhase
-from ritornello.functions.execution.activation import current, within
+from ritornello.functions.execution.context import current, within
 from ritornello.testing import LocalServer
 from ritornello_state.operations import Finish
 from tests import waiting

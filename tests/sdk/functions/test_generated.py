@@ -24,7 +24,8 @@ from ritornello.functions.event_loop.cancelling import Cancellation
 from ritornello.functions.event_loop.loop import WatchedLoop
 from ritornello.functions.event_loop.tasks import TaskActivation
 from ritornello.functions.event_loop.timers import Timers
-from ritornello.functions.execution.activation import Activation, Work
+from ritornello.functions.execution.activation import Activation
+from ritornello.functions.execution.context import Work
 from ritornello.functions.values.arguments import Arguments, Known
 from tests.sdk.functions.generator import endings
 from tests.sdk.functions.generator.changed import trials as changed

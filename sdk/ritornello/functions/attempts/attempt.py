@@ -43,7 +43,7 @@ from ritornello.functions.core.journal import Journal
 from ritornello.functions.core.reports import Misfit, Report, unreadable
 from ritornello.functions.core.retry_budget import DEATH, TIMEOUT, kind_of
 from ritornello.functions.definition import Definition, time_text
-from ritornello.functions.execution.activation import Activation, exit_error
+from ritornello.functions.execution.activation import Activation
 from ritornello.functions.execution.current import CurrentRun
 from ritornello.functions.execution.guard.watching import warn
 from ritornello.functions.execution.leaks import needs_sealed_worker
@@ -62,7 +62,7 @@ from ritornello.runs.records import (
     Trouble,
 )
 from ritornello.verdicts import Park, Remove, Store, Verdict
-from ritornello.workers.tracebacks import hide_ours
+from ritornello.workers.tracebacks import exit_error, hide_ours
 
 _TRACE_CHARS = 8_000
 

@@ -23,7 +23,7 @@ from ritornello.functions.calling.repeats import has_other_arguments, warn_of_ot
 from ritornello.functions.calling.run import RunBase, step_for
 from ritornello.functions.calling.stray_starts import warn_if_stray
 from ritornello.functions.definition import Definition, time_text
-from ritornello.functions.execution.activation import Task, Work, current, current_step
+from ritornello.functions.execution.context import Task, Work, current, current_step
 from ritornello.functions.execution.leaks import (
     hand_back_before,
     refuse_plain_caller,

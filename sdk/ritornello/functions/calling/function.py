@@ -21,7 +21,7 @@ from ritornello.functions.calling.run import (
 )
 from ritornello.functions.calling.starter import StartBase, Starter
 from ritornello.functions.definition import Definition
-from ritornello.functions.execution.activation import current
+from ritornello.functions.execution.context import current
 from ritornello.functions.execution.leaks import refuse_plain_caller
 from ritornello.functions.execution.operations import calling_line
 from ritornello.models import SessionView

@@ -5,7 +5,7 @@ from contextlib import suppress
 from ritornello.errors import Forbidden, LimitExceeded, TxnAborted
 from ritornello.fields import Fields
 from ritornello.functions.backend.access import Access
-from ritornello.functions.execution.activation import current_step
+from ritornello.functions.execution.context import current_step
 from ritornello.transport.frames import Message
 
 

@@ -9,7 +9,7 @@ from msgspec import Struct, to_builtins
 
 from ritornello.common.times import warn_if_months
 from ritornello.functions.backend.routes import Routes, parsed
-from ritornello.functions.execution.activation import current, refuse
+from ritornello.functions.execution.context import current, refuse
 from ritornello.runs.answers import EndedPhase, OpenPhase, RunPhase
 
 

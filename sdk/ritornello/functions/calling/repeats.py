@@ -11,7 +11,7 @@ from ritornello.functions.backend.access import Access
 from ritornello.functions.backend.routes import Answer, path_of
 from ritornello.functions.backend.unsealing import Unsealer
 from ritornello.functions.definition import LOOKS_MAX, Definition
-from ritornello.functions.execution.activation import current
+from ritornello.functions.execution.context import current
 from ritornello.functions.execution.guard.watching import warn
 from ritornello.functions.execution.operations import calling_line
 from ritornello.functions.log import warn_once

@@ -19,8 +19,8 @@ from ritornello.functions.backend.access import AppBackend, OtherRun, state_of
 from ritornello.functions.backend.testing import VirtualTimeTest
 from ritornello.functions.calling.run import WAIT_S, RunBase, advance_until, until_ms_of
 from ritornello.functions.core.journal import Diverged, is_same_cluster
-from ritornello.functions.execution.activation import Task, current
 from ritornello.functions.execution.awaited import Next, Page, cluster_of_all
+from ritornello.functions.execution.context import Task, current
 from ritornello.functions.execution.operations import OF_RUNS, await_runs
 from ritornello.functions.execution.unrecorded_children import PAGE
 from ritornello.functions.values.arguments import Arguments

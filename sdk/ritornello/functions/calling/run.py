@@ -41,8 +41,8 @@ from ritornello.functions.calling.seals import seal_for, seals_to_try
 from ritornello.functions.calling.stray_starts import warn_if_stray
 from ritornello.functions.core.waits import Wait
 from ritornello.functions.definition import Definition
-from ritornello.functions.execution.activation import Task, current, current_step, refuse
 from ritornello.functions.execution.awaited import One
+from ritornello.functions.execution.context import Task, current, current_step, refuse
 from ritornello.functions.execution.leaks import (
     hand_back_before,
     refuse_plain_caller,

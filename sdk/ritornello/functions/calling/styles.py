@@ -5,7 +5,7 @@ from functools import wraps
 from typing import Any, Concatenate, ParamSpec, TypeVar
 
 from ritornello.functions.calling.run import CallerBase
-from ritornello.functions.execution.activation import Task, current, refuse
+from ritornello.functions.execution.context import Task, current, refuse
 from ritornello.sessions.bridge import run
 from ritornello.verdicts import Park
 

@@ -11,7 +11,7 @@ from ritornello.functions.calling.run import RunBase
 from ritornello.functions.calling.starter import StartBase, StarterBase
 from ritornello.functions.calling.starter import Starter as LoopStarter
 from ritornello.functions.calling.styles import operation
-from ritornello.functions.execution.activation import current, within
+from ritornello.functions.execution.context import current, within
 from ritornello.sessions import blocking_methods
 
 A = ParamSpec("A")

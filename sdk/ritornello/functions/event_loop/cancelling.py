@@ -12,7 +12,8 @@ from typing import Any
 from ritornello.functions.core.interruptions import Cancelled, follows_cancel, found_in
 from ritornello.functions.event_loop import internals
 from ritornello.functions.event_loop.unread_errors import Unread
-from ritornello.functions.execution.activation import Activation, Task
+from ritornello.functions.execution.activation import Activation
+from ritornello.functions.execution.context import Task
 from ritornello.functions.execution.frames import (
     caller,
     handled_in,

@@ -10,8 +10,8 @@ from collections.abc import Callable
 from contextvars import ContextVar
 
 from ritornello.functions.event_loop.thread_steps import THREADS_PER_RUN, pool
-from ritornello.functions.execution.activation import exit_error
 from ritornello.workers.hung_threads import HungThreads
+from ritornello.workers.tracebacks import exit_error
 
 
 class HandlerThreads:

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any, cast
 
 from ritornello.functions.event_loop import internals
 from ritornello.functions.event_loop.handler_threads import handler_threads
-from ritornello.functions.execution.activation import Task, current
+from ritornello.functions.execution.context import Task, current
 from ritornello.functions.execution.frames import (
     caller,
 )

@@ -11,7 +11,8 @@ from typing import Any
 
 from ritornello.functions.core.journal import Diverged
 from ritornello.functions.event_loop.internals import WAIT_FOR_HAS_TASK, is_inline_wait_for
-from ritornello.functions.execution.activation import Activation, Task, current
+from ritornello.functions.execution.activation import Activation
+from ritornello.functions.execution.context import Task, current
 
 
 def listed_in(awaitables: object) -> list[Any] | None:

@@ -5,7 +5,7 @@ from contextvars import Context
 from types import coroutine
 from typing import Any
 
-from ritornello.functions.execution.activation import current, current_step
+from ritornello.functions.execution.context import current, current_step
 
 
 @coroutine

@@ -37,22 +37,16 @@ from ritornello.functions.event_loop.thread_steps import (
 )
 from ritornello.functions.event_loop.timers import Timers
 from ritornello.functions.event_loop.unread_errors import Unread
-from ritornello.functions.execution.activation import (
-    Activation,
-    C,
-    Left,
-    Task,
-    Work,
-    current,
-    exit_error,
-)
+from ritornello.functions.execution.activation import Activation, C
 from ritornello.functions.execution.clean_ups import pass_on_finally
+from ritornello.functions.execution.context import Left, Task, Work, current
 from ritornello.functions.execution.frames import frames_of, stack_of_task, stack_of_thread
 from ritornello.functions.execution.unrecorded import warn_of_left_task
 from ritornello.functions.log import log
 from ritornello.runs.records import IO, Record
 from ritornello.sessions.bridge import running_loop
 from ritornello.verdicts import Park
+from ritornello.workers.tracebacks import exit_error
 
 _BLOCKED_S = 1.0  # steps that block the event loop for longer get a warning
 _DONE = Record()

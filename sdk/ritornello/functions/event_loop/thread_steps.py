@@ -17,7 +17,7 @@ from contextvars import copy_context
 from functools import cache, partial
 from typing import Any
 
-from ritornello.functions.execution.activation import current_step
+from ritornello.functions.execution.context import current_step
 
 THREADS_PER_RUN = 16  # each may have a connection to a database
 

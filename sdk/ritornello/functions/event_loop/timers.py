@@ -18,7 +18,8 @@ from typing import Any, NamedTuple
 from ritornello.functions.core.waits import For, Wait
 from ritornello.functions.event_loop import internals
 from ritornello.functions.event_loop.numbering import enter_wait_for
-from ritornello.functions.execution.activation import Activation, Task
+from ritornello.functions.execution.activation import Activation
+from ritornello.functions.execution.context import Task
 from ritornello.functions.execution.frames import is_of_program, line_of, package_of
 from ritornello.functions.execution.guard.watching import warn
 from ritornello.runs.records import Alarm

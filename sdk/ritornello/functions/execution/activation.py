@@ -12,14 +12,11 @@ import time
 from abc import ABC, abstractmethod
 from collections.abc import Awaitable, Callable, Coroutine, Iterable, Iterator, Sequence
 from contextlib import contextmanager, nullcontext, suppress
-from contextvars import ContextVar
 from functools import partial
-from hashlib import blake2b
 from inspect import CORO_CREATED, getcoroutinestate, isawaitable, iscoroutinefunction
 from math import inf
 from types import CodeType, CoroutineType, FrameType
 from typing import Any, NoReturn, TypeVar
-from zlib import crc32
 
 import msgspec
 from msgspec.structs import replace
@@ -30,14 +27,13 @@ from ritornello.errors import NotConnected, RitornelloError
 from ritornello.functions.backend.interface import CANCEL_S, Hang, Interrupted, RunBackend
 from ritornello.functions.core.divergence import HAND_BACK
 from ritornello.functions.core.event_scheduler import EventScheduler, Phase
-from ritornello.functions.core.interruptions import Later, follows_cancel
+from ritornello.functions.core.interruptions import Later
 from ritornello.functions.core.journal import Diverged, Journal
 from ritornello.functions.core.reports import RETURNED, Misfit, Report, report_of
 from ritornello.functions.core.retry_budget import TIMEOUT
 from ritornello.functions.core.waits import (
     Asleep,
     Begin,
-    Branch,
     Decision,
     Deliver,
     End,
@@ -53,6 +49,12 @@ from ritornello.functions.core.waits import (
 from ritornello.functions.definition import Definition
 from ritornello.functions.execution.children import Children
 from ritornello.functions.execution.clean_ups import cleans_up
+from ritornello.functions.execution.context import (
+    Left,
+    Work,
+    current,
+    current_step,
+)
 from ritornello.functions.execution.frames import (
     Line,
     callers,
@@ -67,37 +69,27 @@ from ritornello.functions.execution.tries import ONCE, PutOff, Tries
 from ritornello.functions.hooks import Around
 from ritornello.functions.log import log, never_failing
 from ritornello.functions.values.arguments import Known
-from ritornello.functions.values.exact import exact_checksums
 from ritornello.functions.values.final import raised_of, summary_of, with_shapes
 from ritornello.functions.values.mutations import (
     Contents,
     changed_in,
     reachable_by,
-    surroundings_in,
 )
 from ritornello.models import SessionMessage, SessionView
 from ritornello.runs import questions
-from ritornello.runs.checksums import call_key
 from ritornello.runs.failures import is_death, is_timeout
 from ritornello.runs.lines import one_line
 from ritornello.runs.records import CANCEL, DESCENDANTS, ENDED, SLEEPS, Call, Record, is_hand_back
 from ritornello.runs.values import reference_in
 from ritornello.sessions.session_base import TOLD_TO_STOP
 from ritornello.verdicts import Park, Store
+from ritornello.workers.tracebacks import exit_error
 
 _NOTED_BYTES = 256  # longer published values would fill the journal
 _NOTABLE_S = 0.1  # a step's function that takes longer to return may have blocked other runs
 _OTHERS_MS = 120_000  # how long a run is left to workers that may know more of its code
 _REPORTED_MAX = 5  # slow steps that a run shows at a time
 _LOOK_S = 0.25  # how often a pausing step checks whether it may still go on
-_OTHER_KEY = (
-    "%s of run %s has other arguments than in its failed attempt, so it gets another key. To keep "
-    "the key, give the step a name, with app.step.options(name=...)"
-)
-_SAME_KEY = (
-    "%s of run %s keeps its key after the rewind, although a new id, a time or the state of an "
-    "object differs. If such a value must count, let a step return it, and pass it as an argument"
-)
 _CUT_OFF = (
     "the step %s of run %s may be done once more than attempts=%s allows: the run's last attempt "
     "was cut off, and an unfinished call does not count. Let the provider recognise repeats by "
@@ -109,181 +101,10 @@ OWN_THREAD = (
     "a function can use steps, sleeps, messages and other runs only in its own thread, where they "
     "are recorded: do the threads' work in a step, or start other functions"
 )
-_UNORDERED = (
-    "asyncio.as_completed got a set or an iterator of coroutines, so a replay could mix up their "
-    "results: give it a list, as in as_completed([work(one) for one in items])"
-)
 _STOPPING = Store(0, "its worker is stopping", "shutdown")
 _WAS_SUSPENDED = Store(0, WAS_SUSPENDED, "shutdown")
 
 C = TypeVar("C", bound=Coroutine[Any, Any, Any])
-
-
-class Left(BaseException):
-    """Interrupts a function. Not an `Exception`, so that the function does not catch it."""
-
-
-class Task(Branch):
-    """A task of a function, in an activation."""
-
-    __slots__ = ("activation", "has_operations", "is_unordered")
-
-    def __init__(self, activation: "Activation", parent: "Task | None" = None) -> None:
-        super().__init__(parent)
-        self.activation = activation
-        self.has_operations = False
-        self.is_unordered = False  # whether the task may have another number in a replay
-        if parent is not None:
-            self.undoes = parent.is_undoing()
-            self.is_aside = parent.is_aside or (self.undoes and parent.parent is None)
-            self.is_unordered = parent.is_unordered
-
-    def begin(self) -> None:
-        """Call this for each operation. Raises RuntimeError in another thread."""
-        if threading.get_ident() != self.activation.thread:
-            self.activation.refuse_thread(self.activation.program_line())
-        self.has_operations = True
-
-    def count(self) -> int:
-        """Like `begin`, and return the number of the operation."""
-        self.begin()
-        if self.is_unordered:
-            self.activation.park(_UNORDERED)
-        self.asked += 1
-        while (self.path, self.asked) in self.activation.journal.claimed:
-            self.asked += 1
-        return self.asked
-
-    def is_undoing(self) -> bool:
-        """Whether a step or sleep that the function calls now must not raise `Cancelled`.
-
-        While the function handles any exception, its steps may be undoing others.
-        """
-        return self.handles_error() or self.undoes
-
-    def handles_error(self) -> bool:
-        """Whether the task is in an `except` block. If that is for `Cancelled`, sets `undoes`.
-
-        If a wait ends with an exception, Python hides the `except` blocks of the callers until the
-        task waits again. So call this before such waits too.
-        """
-        error = sys.exception()
-        if error is None or error is self.activation.outer_error:
-            return False
-        self.undoes = self.undoes or follows_cancel(error)
-        return True
-
-
-class Work(msgspec.Struct, eq=False):
-    """What a step does."""
-
-    activation: "Activation"
-    call: Callable[[], Any]
-    tries: Tries
-    kind: Any  # the annotated type of the result
-    record: Record = Record()  # set when the step begins; the step may add to its record
-    # For a step that starts runs: returns their function and keys, given the step's key
-    starts: Callable[[str], tuple[Definition, list[str]]] | None = None
-    before: dict[str, Contents] | None = None  # a snapshot of what the step may change
-    # All arguments, or none if the record's checksums cover them
-    values: tuple[Any, ...] = ()
-    attempt: int = 0  # only counted if the step has `attempts` of its own
-    _is_doubtful: bool = False  # whether the step keeps its key after a rewind despite other values
-    _key: str = ""
-
-    def compare(self) -> None:
-        """Add the `variant` to the record. Call this before the step can change its arguments."""
-        record = self.record
-        activation = self.activation
-        if record.name is not None or record.variant is not None:
-            return
-
-        if self.values or self.before:
-            state = surroundings_in(self.before or {})
-            checksums = exact_checksums(self.values, state, activation.known)
-            number, self._is_doubtful = activation.journal.variant_of(record, checksums)
-            self.record = replace(record, variant=(*checksums, number))
-
-    @property
-    def key(self) -> str:
-        """An idempotency key, which stays the same even if the step moves in the code."""
-        if not self._key:
-            self.compare()
-            self._key = self._new_key()
-            if self._is_doubtful:
-                log.warning(_SAME_KEY, self.record, self.activation.run_backend.view.id)
-
-            # Warn if the step at the same position had another key when it failed.
-            trouble = self.activation.journal.trouble
-            new_key = self.used_key
-            old_key = trouble.key if trouble and trouble.step == self.record.step else None
-            if old_key and new_key and old_key[:2] == new_key[:2] and old_key != new_key:
-                log.warning(_OTHER_KEY, self.record, self.activation.run_backend.view.id)
-        return self._key
-
-    @property
-    def used_key(self) -> tuple[str, int, int] | None:
-        """`Trouble.key`, for a step without a name that has asked for its key."""
-        record = self.record
-        if not record.n or not self._key:
-            return None
-        return record.task, record.n, crc32(self._key.encode())
-
-    def _new_key(self) -> str:
-        view = self.activation.run_backend.view
-        journal = self.activation.journal
-        record = self.record
-        step = record.name or (call_key(record), record.times)
-        parts: tuple[object, ...] = view.created_ms, journal.call.at, journal.anew, step
-
-        if record.name is None and journal.has_other_amounts(record):
-            parts = (*parts, record.amounts)
-        if record.variant and record.variant[2]:
-            parts = (*parts, "variant", record.variant[2])
-        # Nodes may see this key, for example as the key of a child. So hash it with the secret.
-        if (seal := self.activation.run_backend.seal) is not None:
-            parts = (seal.hashed("key", parts),)
-        return f"{view.id}-{blake2b(msgspec.json.encode(parts), digest_size=10).hexdigest()}"
-
-
-current: ContextVar[Task | None] = ContextVar("ritornello_task", default=None)
-"""The current task. None outside a run, and inside a step."""
-
-current_step: ContextVar[Work | None] = ContextVar("ritornello_step", default=None)
-"""The current step."""
-
-
-@contextmanager
-def within(task: Task | None) -> Iterator[None]:
-    token = current.set(task)
-    try:
-        yield
-    finally:
-        current.reset(token)
-
-
-def refuse(error: Exception) -> NoReturn:
-    """Refuse a call that can never work. End the attempt, so that no `except` can hide that."""
-    task = current.get()
-    if task is None:
-        raise error
-
-    # Earlier releases let a function catch the error, so a replay must be able to do that again.
-    activation = task.activation
-    if threading.get_ident() != activation.thread or not activation.scheduler.is_new:
-        activation.warn_of_refusal(error)
-        raise error
-    if isinstance(error, Park):
-        activation.park(error.reason)
-    line = activation.program_line()
-    error.add_note(f"in {line.file}, line {line.number}")
-    activation.own_refusal = activation.own_refusal or error
-    activation.stop(activation.own_refusal)
-
-
-def exit_error(error: SystemExit, caller: str = "a function") -> RuntimeError:
-    """Turn a `SystemExit` into an error: otherwise each attempt would end another worker."""
-    return RuntimeError(f"{caller} must not call exit({error}): return, or raise an error")
 
 
 class Activation(ABC):

@@ -8,10 +8,12 @@ from typing import Any, NoReturn
 
 from ritornello.errors import RitornelloError
 from ritornello.functions.core.waits import Stop, Wait
-from ritornello.functions.execution.activation import Activation, Left, Task, exit_error, within
+from ritornello.functions.execution.activation import Activation
+from ritornello.functions.execution.context import Left, Task, within
 from ritornello.functions.execution.own_thread import blocking
 from ritornello.sessions.bridge import running_loop
 from ritornello.verdicts import Park
+from ritornello.workers.tracebacks import exit_error
 
 _IDLE_MAX_S = 60.0
 _LEFT_MAX = 1_000

@@ -4,7 +4,8 @@ from collections.abc import Mapping
 from datetime import UTC, datetime
 from types import MappingProxyType
 
-from ritornello.functions.execution.activation import Activation, current, current_step
+from ritornello.functions.execution.activation import Activation
+from ritornello.functions.execution.context import current, current_step
 from ritornello.models import Trace
 
 

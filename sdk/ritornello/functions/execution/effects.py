@@ -17,7 +17,8 @@ from subprocess import Popen
 from types import FrameType
 from typing import Any
 
-from ritornello.functions.execution.activation import Activation, current
+from ritornello.functions.execution.activation import Activation
+from ritornello.functions.execution.context import current
 from ritornello.functions.execution.frames import (
     Line,
     caller,

@@ -8,7 +8,8 @@ from ritornello.functions.backend.declared import is_seal_taken_back
 from ritornello.functions.backend.interface import Interrupted
 from ritornello.functions.core.divergence import HAND_BACK
 from ritornello.functions.definition import Definition
-from ritornello.functions.execution.activation import Activation, current, current_step
+from ritornello.functions.execution.activation import Activation
+from ritornello.functions.execution.context import current, current_step
 from ritornello.functions.log import log
 
 _HANDED_BACK = "sealed runs of {0} wait for a worker whose code has sealed=True for {0}"

@@ -19,7 +19,7 @@ from ritornello.errors import DeadlineExceeded, RunParked, SessionNotFound
 from ritornello.fields import Seconds
 from ritornello.functions.core.interruptions import Cancelled
 from ritornello.functions.core.waits import For, State, Wait
-from ritornello.functions.execution.activation import Activation, Task, Work, refuse
+from ritornello.functions.execution.activation import Activation
 from ritornello.functions.execution.children import Awaited
 from ritornello.functions.execution.clean_ups import (
     cleans_up,
@@ -27,6 +27,7 @@ from ritornello.functions.execution.clean_ups import (
     place_in_finally,
     works_for_finally,
 )
+from ritornello.functions.execution.context import Task, Work, refuse
 from ritornello.functions.execution.frames import (
     Line,
     callers,

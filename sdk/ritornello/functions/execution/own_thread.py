@@ -14,13 +14,8 @@ from types import MethodType
 from typing import Any, NamedTuple
 from weakref import ref
 
-from ritornello.functions.execution.activation import (
-    OWN_THREAD,
-    Activation,
-    current,
-    current_step,
-    within,
-)
+from ritornello.functions.execution.activation import OWN_THREAD, Activation
+from ritornello.functions.execution.context import current, current_step, within
 from ritornello.functions.execution.frames import Line, callers, module_of
 
 _UNSET = object()

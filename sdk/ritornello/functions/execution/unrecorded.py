@@ -7,7 +7,8 @@ from types import FrameType
 from typing import NoReturn
 
 from ritornello.functions.backend.access import AppBackend
-from ritornello.functions.execution.activation import Activation, Work, current_step
+from ritornello.functions.execution.activation import Activation
+from ritornello.functions.execution.context import Work, current_step
 from ritornello.functions.execution.frames import (
     callers,
     first_line_of,
