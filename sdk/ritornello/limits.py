@@ -1,9 +1,9 @@
 """All limits and defaults of the client. Callers can change the limits in `Options`."""
 
-import random
 from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass
 from math import inf
+from random import Random
 from typing import Literal, TypeVar
 
 from ritornello.models import Trace
@@ -81,9 +81,9 @@ class Options:
             raise ValueError(f"prefer is {self.prefer!r}; it must be any, leader or nearest")
 
 
-def pause_s(options: Options, failures: int, chance: random.Random) -> float:
+def pause_s(options: Options, failures: int, random: Random) -> float:
     """How long to wait before a retry: exponential backoff with full jitter."""
-    return chance.uniform(
+    return random.uniform(
         0, min(options.backoff_min_s * 2 ** min(failures, 32), options.backoff_max_s)
     )
 

@@ -9,7 +9,7 @@ import sys
 import threading
 import time
 
-_LOOK_S = 0.2
+_POLL_S = 0.2
 
 
 def end_with(parent: int) -> None:
@@ -23,7 +23,7 @@ def end_with(parent: int) -> None:
 
     def watch() -> None:
         while os.getppid() == parent:
-            time.sleep(_LOOK_S)
+            time.sleep(_POLL_S)
         os.kill(os.getpid(), signal.SIGTERM)
 
     threading.Thread(target=watch, name="parent", daemon=True).start()

@@ -12,7 +12,7 @@ from ritornello_api.commands.refusals import CommandError
 from ritornello_cluster.storage.errors import disk_errors
 
 SOCKET = "server.sock"  # relative, because the folder's path may be too long for an address
-_LOOK_S = 0.05
+_POLL_S = 0.05
 
 
 @contextlib.contextmanager
@@ -35,7 +35,7 @@ def inside(folder: Path) -> Iterator[bool]:
                 if idle.connect_ex(SOCKET) == 0:
                     yield True
                     return
-            time.sleep(_LOOK_S)
+            time.sleep(_POLL_S)
         yield False
 
 

@@ -25,7 +25,7 @@ _DEFAULTS: dict[str, str | int] = {
     "http.drain_ms": 500,
     "operation.log_format": "console",
 }
-_LOOK_S = 0.25
+_POLL_S = 0.25
 # The server ends after this many idle polls. The delay lets consecutive commands, or a program
 # that restarts, keep their server.
 _IDLE_POLLS = 8
@@ -85,7 +85,7 @@ class FolderServer(Server):
         while self._idle_polls < _IDLE_POLLS and _SOCKET.exists():  # noqa: ASYNC240 - it may be deleted
             is_used = self._listener is not None and self._listener.has_owner
             self._idle_polls = 0 if is_used else self._idle_polls + 1
-            await asyncio.sleep(_LOOK_S)
+            await asyncio.sleep(_POLL_S)
             if self._idle_polls == _IDLE_POLLS:
                 await self.gateway.scrub()  # Scrub before the stop, which has a time limit.
         _SOCKET.unlink(missing_ok=True)  # noqa: ASYNC240 - newcomers wait for the next server

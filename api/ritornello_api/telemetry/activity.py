@@ -32,7 +32,7 @@ THEMES_MAX = 100  # themes that are counted separately; each takes 300 bytes in 
 _MINUTE_STEPS = 60_000 // STEP_MS
 _FAILED_MIN = 50  # failures in a minute from which their share can be a warning
 _FAILED_SHARE = 0.9  # of the deliveries
-_LOOK_S = 0.1
+_POLL_S = 0.1
 _LATE_S = 0.01  # a timer can fire early, and then the same step would end again, empty
 _TURN = 4096  # counters to add up before other tasks may run
 _KINDS = (
@@ -132,7 +132,7 @@ class Activity:
         """Add a step every 10 s, until the task is cancelled."""
         # Until the node is ready, it applies old entries, which would count as current activity.
         while not self._gateway.is_ready:  # noqa: ASYNC110 - rare, and short
-            await asyncio.sleep(_LOOK_S)
+            await asyncio.sleep(_POLL_S)
         self.begin()
         while True:
             await asyncio.sleep((STEP_MS - wall_ms() % STEP_MS) / 1000 + _LATE_S)

@@ -36,9 +36,9 @@ from ritornello_state.limits import MINUTE_MS
 
 THEMES_MAX = 100  # maximum number of themes with warnings in one list
 
-_LOOK_S = 2.0
+_POLL_S = 2.0
 _THEMES_SHARE = 0.02  # reading all themes takes at most this share of the time
-_MINUTE = round(60 / _LOOK_S)  # number of samples in a minute
+_MINUTE = round(60 / _POLL_S)  # number of samples in a minute
 _WRITES_MIN = 10  # minimum number of writes in a minute for a useful average
 _LASTING_MS = 10_000  # warnings are logged if they last this long; a restart takes less
 _GAP_MS = 5_000  # a warning that returns after a longer gap counts as new
@@ -265,7 +265,7 @@ class WarningList:
                 await self._read_themes()
             except Exception:  # noqa: BLE001 - continue, even after a bug
                 _log.exception("cannot list warnings")
-            await asyncio.sleep(_LOOK_S)
+            await asyncio.sleep(_POLL_S)
 
     async def _read_themes(self) -> None:
         """Find the themes to check. The longer this takes, the less often it is done."""

@@ -12,7 +12,7 @@ from ritornello.functions.calling.stray_starts import warn_of_stray_write
 from ritornello.functions.execution.effects import on_client_write
 from ritornello.functions.values.encoding import set_type_of_answer
 from ritornello.models import Created, Trace
-from ritornello.sessions.bridge import Front
+from ritornello.sessions.bridge import Bridge
 from ritornello.sessions.calls import Calls
 from ritornello.sessions.client import Client, ClientBase
 from ritornello.sessions.session import Session
@@ -58,8 +58,8 @@ class AppClientBase(ClientBase[S]):
         return self._access.client.node
 
     @property
-    def front(self) -> Front:
-        return self._access.client.front
+    def bridge(self) -> Bridge:
+        return self._access.client.bridge
 
     @property
     def _open_core(self) -> Core | None:

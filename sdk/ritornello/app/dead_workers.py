@@ -92,7 +92,7 @@ async def store_loss(client: Client, loss: Loss, cluster: str, timeout_s: float 
     for record in records:
         request = rest_calls.remove_worker(record.removeprefix(WORKER_RECORD))
         with suppress(RitornelloError):  # the record expires anyway
-            await client.front.wait(client.core.rest(request, dict, timeout_s))
+            await client.bridge.wait(client.core.rest(request, dict, timeout_s))
     return sum(counts)
 
 
@@ -101,8 +101,8 @@ async def _store(client: Client, view: SessionView, consumer: str, loss: Loss) -
     fields = {"op": "resume", "sessions": [{"id": view.id, "epoch": _NO_EPOCH}], "was": [consumer]}
     request = Request(fields, client.core.now_s() + TIMEOUT_S, gives=True)
     try:
-        await client.front.ask(request)
-        session = Session(client.front, resumed(request), view)
+        await client.bridge.ask(request)
+        session = Session(client.bridge, resumed(request), view)
         client.core.give_back_all(request)
 
         is_first = failures_in_a_row(view.history, view.attempts) == 1

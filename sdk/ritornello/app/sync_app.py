@@ -31,7 +31,7 @@ from ritornello.functions.sync_steps import Step
 from ritornello.functions.values.encoding import set_type_of_answer
 from ritornello.models import Created
 from ritornello.sessions.blocking_methods import blocking, iterating
-from ritornello.sessions.bridge import LOOK_S, run, running_loop
+from ritornello.sessions.bridge import POLL_S, run, running_loop
 from ritornello.sessions.sync_client import Client
 from ritornello.sessions.sync_session import Session
 from ritornello.verdicts import Verdict
@@ -162,7 +162,7 @@ class App(AppBase):
             finally:
                 worker.stop()
                 while thread.is_alive():
-                    thread.join(LOOK_S)  # a signal does not always interrupt `join`
+                    thread.join(POLL_S)  # a signal does not always interrupt `join`
         if errors:
             raise errors[0]
 

@@ -25,7 +25,7 @@ if TYPE_CHECKING:
     from ritornello.functions.backend.access import AppBackend
 
 STORE_S = 10  # time for storing the sessions, after which they wait for their leases
-_LOOK_S = 0.2
+_POLL_S = 0.2
 _TOKEN_S = 60.0  # interval for passing on a token that a function returns
 _SEND_WAIT = struct.pack("ll", 0, 50_000)  # seconds and microseconds
 _SEND_BYTES = 256 * 1024  # the default of macOS is 8 KiB
@@ -143,7 +143,7 @@ def _listen(worker: int) -> _Fields:
         has_ended = os.getppid() != worker if is_child else not (is_open and _exists(worker))
 
         # After the worker's end, read the lines that are left, but wait for no more.
-        if select.select([0] if is_open else [], [], [], 0 if has_ended else _LOOK_S)[0]:
+        if select.select([0] if is_open else [], [], [], 0 if has_ended else _POLL_S)[0]:
             piece = os.read(0, 1 << 16)
             is_open = bool(piece)
             *lines, rest = (rest + piece).split(b"\n")

@@ -106,7 +106,7 @@ class WorkerShell(Generic[A]):
 
         is_declared = False
         while not is_declared and not self._is_stopped:
-            is_declared = await client.front.wait(presence.renew())
+            is_declared = await client.bridge.wait(presence.renew())
             # The server of a new folder is still starting, and its history needs the declaration.
             if not (has_folder or any(definition.newest.schedule for definition in definitions)):
                 break  # the worker can connect while its declaration is repeated
@@ -133,7 +133,7 @@ class WorkerShell(Generic[A]):
         try:
             if presence is not None:
                 with suppress(ClientClosed):
-                    await self._client.front.wait(presence.leave())
+                    await self._client.bridge.wait(presence.leave())
         finally:
             release_threads()
             if self._around is not None:

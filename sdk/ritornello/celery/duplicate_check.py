@@ -71,9 +71,9 @@ def _try_to_remove(broker: Broker, id: str, epoch: int, wait_s: float) -> Outcom
 
 
 def _remove(broker: Broker, id: str, epoch: int, wait_s: float) -> None:
-    front = broker.client.front
+    bridge = broker.client.bridge
     fields = {"op": "remove", "id": id, "epoch": epoch, "remember_for": _DOUBT_S + REMEMBER_SLACK_S}
-    run(front.ask(Calls(front.core.options).once(fields, f"begin-{id}.{epoch}", wait_s)))
+    run(bridge.ask(Calls(bridge.core.options).once(fields, f"begin-{id}.{epoch}", wait_s)))
 
 
 def _give_back(

@@ -64,7 +64,7 @@ class Delivery:
         if not self.is_handed_over:
             self._end({"op": "remove"})
         elif not self.held.is_gone:
-            self.core.post(lambda held: held.home.bound(held, FOREVER, _HAND_OVER_S), self.held)
+            self.core.post(lambda held: held.consumer.bound(held, FOREVER, _HAND_OVER_S), self.held)
 
     def requeue(self) -> None:
         after = None if self.count("failed") else 0
@@ -91,10 +91,10 @@ class Delivery:
             lends_slot=True,
             is_unconditional=True,
         )
-        self.core.post_if_open(held.home.ask, request)
+        self.core.post_if_open(held.consumer.ask, request)
 
     def _on_answer(self, answer: Message | RitornelloError) -> None:
-        self.held.home.free_slot(self.held)
+        self.held.consumer.free_slot(self.held)
         if isinstance(answer, RitornelloError):
             _log.warning("%s may be delivered again: %s", self.name, answer)
         elif answer.parked:
@@ -105,7 +105,7 @@ def take(broker: Broker, queue: str) -> Delivery | None:
     """Take one ready message, without a consumer."""
     core = broker.client.core
     request = Calls(core.options).acquire(broker.queue_theme(queue), 1, 0, None)
-    run(broker.client.front.ask(request))
+    run(broker.client.bridge.ask(request))
     return next((Delivery(core, held, view) for held, view in request.given if view), None)
 
 
@@ -154,7 +154,7 @@ class Receiver:
         self._inbox.put(partial(self._deliver, self._queues[view.theme], delivery))
 
     def _on_loss(self, held: Held, loss: LeaseLost) -> None:
-        held.home.free_slot(held)
+        held.consumer.free_slot(held)
         if loss.cause not in {"removed", "overdue"} and not self._is_over:
             # Celery then drops its prefetched tasks, which other workers may have by now.
             self._is_over = True

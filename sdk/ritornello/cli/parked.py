@@ -16,7 +16,7 @@ from ritornello.errors import RequestError
 from ritornello.models import Phase, SessionView
 from ritornello.sync import Client
 
-# Shorter than the interval of `front.wait`, in which thousands of sessions could be removed.
+# Shorter than the interval of `bridge.wait`, in which thousands of sessions could be removed.
 _POLL_S = 0.01
 
 

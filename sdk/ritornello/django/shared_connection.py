@@ -20,7 +20,7 @@ from django.db import OperationalError, connections
 from django.db.backends.base.base import BaseDatabaseWrapper
 
 _WAIT_S = 20.0
-_LOOK_S = 0.002
+_POLL_S = 0.002
 _SAVEPOINT = "SAVEPOINT ritornello"
 
 Execute = Callable[..., Any]
@@ -103,12 +103,12 @@ class Host:
 
     def wait_for_turn(self, *, is_guest: bool) -> None:
         """Acquire `turn`. Raises `OperationalError`."""
-        for _ in range(round(_WAIT_S / _LOOK_S)):  # tests may freeze the clocks
-            if self.turn.acquire(timeout=_LOOK_S):
+        for _ in range(round(_WAIT_S / _POLL_S)):  # tests may freeze the clocks
+            if self.turn.acquire(timeout=_POLL_S):
                 if not (is_guest and self._is_busy):
                     return
                 self.turn.release()
-                time.sleep(_LOOK_S)
+                time.sleep(_POLL_S)
         raise OperationalError(
             f"the test and its runs share one connection, and one of them has been in a "
             f"transaction for {_WAIT_S:.0f} s. Do not wait for a run inside `transaction.atomic()`"

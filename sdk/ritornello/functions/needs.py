@@ -65,7 +65,7 @@ class Need(Hooks):
             (_WAIT_S, "this worker takes %ss, but hands back those that cannot connect: %s"),
         ):
             while time.monotonic() < begun_s + after_s:
-                await client.front.wait(client.core.run(lambda: asyncio.sleep(_POLL_S)))
+                await client.bridge.wait(client.core.run(lambda: asyncio.sleep(_POLL_S)))
                 if not self.trouble or is_stopped():
                     return
             log.warning(text, noun, self.trouble)

@@ -282,8 +282,8 @@ class Relay:
         }
 
         try:
-            request = Request(fields, deadline_s, is_once=True, waits_for_room=False)
-            run(client.front.ask(request))
+            request = Request(fields, deadline_s, is_unsafe_to_retry=True, waits_for_room=False)
+            run(client.bridge.ask(request))
         except TxnAborted as error:
             cause = error.cause or error
             position = error.position
@@ -338,7 +338,7 @@ class Relay:
 
 def _cluster_of(client: Client) -> str:
     """The id of the cluster that the client has last connected to."""
-    return client.front.core.cluster or UNKNOWN
+    return client.bridge.core.cluster or UNKNOWN
 
 
 def _foreign_entries(entries: list[str], own_place: str) -> list[str]:

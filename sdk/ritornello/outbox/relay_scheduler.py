@@ -18,7 +18,7 @@ from ritornello.outbox.rows import TABLE, Row, Table
 from ritornello.outbox.schemas import Schemas
 from ritornello.transport.core import process
 
-_LOOK_S = 1.0
+_POLL_S = 1.0
 _SOON_S = 0.004  # the first pause if a commit is about to happen, or after an error
 _IDLE_S = 5.0  # without a worker, the thread ends after this time without commits
 _STRANGERS_S = 60.0  # how often a worker looks for rows of unknown functions
@@ -138,7 +138,7 @@ class RelayScheduler(Hooks):
 
     def _work(self, table: Table) -> None:
         relay = Relay(self._app, table)
-        pause_s = _LOOK_S
+        pause_s = _POLL_S
         failures = 0
         last_busy_s = now_s()
         next_check_s = last_busy_s
@@ -177,7 +177,7 @@ class RelayScheduler(Hooks):
             # doubles.
             with self._changed:
                 self._changed.wait_for(lambda: self._is_woken or self._is_stopped, pause_s)
-            pause_s = min(2 * pause_s, _LOOK_S)
+            pause_s = min(2 * pause_s, _POLL_S)
 
 
 def _complain(relay: Relay, error: Exception) -> None:

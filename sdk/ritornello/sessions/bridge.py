@@ -19,7 +19,7 @@ T = TypeVar("T")
 
 # Maximum duration of one wait for a lock. CPython can miss an interrupt at the beginning of a wait,
 # and then handles it only at the end.
-LOOK_S = 0.5
+POLL_S = 0.5
 
 _Answer = tuple[asyncio.Future[Message], Request, Message | RitornelloError]
 
@@ -52,7 +52,7 @@ class LoopBridge:
             self._mailboxes = {**open_mailboxes, loop: mailbox}
         return mailbox
 
-    async def ask(self, request: Request, home: Consumer | None = None) -> Message:
+    async def ask(self, request: Request, consumer: Consumer | None = None) -> Message:
         loop = asyncio.get_running_loop()
         future: asyncio.Future[Message] = loop.create_future()
         mailbox = self._mailboxes.get(loop) or self._mailbox_of(loop)
@@ -71,13 +71,13 @@ class LoopBridge:
         request.done = done
         del done
 
-        self.core.ask(request, home, loop)
+        self.core.ask(request, consumer, loop)
         try:
             return await future
         except asyncio.CancelledError:
             if request.is_kept:
                 raise
-            self.core.cancel(request, home)
+            self.core.cancel(request, consumer)
             self.core.give_back_all(request)  # the answer may have just arrived
             raise
         finally:
@@ -113,21 +113,21 @@ class ThreadBridge:
     def __init__(self, core: Core) -> None:
         self.core = core
 
-    async def ask(self, request: Request, home: Consumer | None = None) -> Message:
+    async def ask(self, request: Request, consumer: Consumer | None = None) -> Message:
         """Send a request, and return the answer. Raises `RitornelloError`."""
         answer: queue.SimpleQueue[Message | RitornelloError] = queue.SimpleQueue()
         request.done = answer.put
         try:
-            self.core.ask(request, home)
+            self.core.ask(request, consumer)
             try:
-                reply = answer.get(timeout=LOOK_S)
+                reply = answer.get(timeout=POLL_S)
             except queue.Empty:
                 # The caller may be a signal handler that has interrupted another request while that
                 # request was waking the core. So wake the core again.
                 self.core.wake()
                 reply = _get(answer)
         except BaseException:
-            self.core.cancel(request, home)
+            self.core.cancel(request, consumer)
             self.core.give_back_all(request)
             raise
 
@@ -140,7 +140,7 @@ class ThreadBridge:
         try:
             while True:
                 try:
-                    return future.result(LOOK_S)
+                    return future.result(POLL_S)
                 except TimeoutError:
                     # The future has failed with a TimeoutError, or has finished just now.
                     if future.done():
@@ -150,14 +150,14 @@ class ThreadBridge:
             raise
 
 
-Front = LoopBridge | ThreadBridge
+Bridge = LoopBridge | ThreadBridge
 
 
 def _get(answer: queue.SimpleQueue[T]) -> T:
     """Wait for a slow answer. Only the main thread wakes up in between, to handle interrupts."""
     while threading.current_thread() is threading.main_thread():
         with contextlib.suppress(queue.Empty):
-            return answer.get(timeout=LOOK_S)
+            return answer.get(timeout=POLL_S)
     return answer.get()
 
 

@@ -15,7 +15,7 @@ from ritornello.errors import (
 from ritornello.fields import Data, Fields, OnConflict, Seconds, Target, Theme
 from ritornello.limits import Options
 from ritornello.models import Created, SessionView, Stored, Trace
-from ritornello.sessions.bridge import Front
+from ritornello.sessions.bridge import Bridge
 from ritornello.sessions.session_base import HeldSession
 from ritornello.transport.core import Core
 from ritornello.transport.frames import Message, Result
@@ -50,7 +50,7 @@ class Calls:
         timeout_s = self.timeout_s(timeout)
 
         remember_s = limits.REMEMBER_S
-        is_once = False
+        is_unsafe_to_retry = False
         if key is not None:
             fields["idempotency_key"] = key
             remember_s = fields.get("remember_for", remember_s)
@@ -61,10 +61,15 @@ class Calls:
             if fields["op"] == "new":
                 fields["until_used"] = True
         else:
-            is_once = True
+            is_unsafe_to_retry = True
 
         known_until_s = now_s + remember_s - limits.LATE_S
-        return Request(fields, now_s + timeout_s, is_once=is_once, known_until_s=known_until_s)
+        return Request(
+            fields,
+            now_s + timeout_s,
+            is_unsafe_to_retry=is_unsafe_to_retry,
+            known_until_s=known_until_s,
+        )
 
     def acquire(
         self,
@@ -173,10 +178,10 @@ class Operations(LazyBase):
     waits_for_room = True  # see `Request.waits_for_room`. Not for users
 
     def __init__(
-        self, front: Callable[[], Front], calls: Calls, key: str | None, timeout: Seconds | None
+        self, bridge: Callable[[], Bridge], calls: Calls, key: str | None, timeout: Seconds | None
     ) -> None:
         """Not for users: call `Client.txn` instead."""
-        self._front = front
+        self._bridge = bridge
         self._calls = calls
         self._key = key
         self._timeout = timeout
@@ -194,12 +199,12 @@ class Operations(LazyBase):
         self._is_used = True
 
         request = self._request()
-        homes = {held.home for held in request.held}
-        if len(homes) > 1:
+        consumers = {held.consumer for held in request.held}
+        if len(consumers) > 1:
             raise ValueError("one client or worker must hold all sessions of a transaction")
 
         try:
-            await self._front().ask(request, homes.pop() if homes else None)
+            await self._bridge().ask(request, consumers.pop() if consumers else None)
         except RitornelloError as error:
             # The transaction can be committed again, unless it may have been done.
             self._is_committed = error.outcome is Outcome.UNKNOWN
@@ -247,22 +252,22 @@ class Operations(LazyBase):
         if not self._sessions:
             return
         session = self._sessions[0]
-        front = self._front()
-        if not set(front.core.urls).isdisjoint(session.front.core.urls):
+        bridge = self._bridge()
+        if not set(bridge.core.urls).isdisjoint(session.bridge.core.urls):
             return
 
-        identity = await self._identify(session.front, session.id)
-        if identity is not None and identity != await self._identify(front, session.id):
+        identity = await self._identify(session.bridge, session.id)
+        if identity is not None and identity != await self._identify(bridge, session.id):
             raise ValueError(
                 "the sessions are in another cluster than this client's: begin the transaction "
                 "with the client that holds them"
             )
 
-    async def _identify(self, front: Front, id: str) -> tuple[int, int, str | None] | None:
+    async def _identify(self, bridge: Bridge, id: str) -> tuple[int, int, str | None] | None:
         """Read what distinguishes a session from those of other clusters. None if it is missing."""
         request = self._calls.get(id, stale=False, timeout=self._timeout)
         try:
-            view = session_of(await front.ask(request))
+            view = session_of(await bridge.ask(request))
         except SessionNotFound:
             return None
         return view.created_ms, view.theme, view.key

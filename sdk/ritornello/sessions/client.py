@@ -46,7 +46,7 @@ from ritornello.models import (
     Transferred,
 )
 from ritornello.sessions import rest_calls
-from ritornello.sessions.bridge import Front, LoopBridge, ThreadBridge
+from ritornello.sessions.bridge import Bridge, LoopBridge, ThreadBridge
 from ritornello.sessions.calls import (
     Calls,
     Operations,
@@ -86,7 +86,7 @@ class ClientBase(Generic[S]):
     """The base of both clients, with and without asyncio."""
 
     _blocks = False  # whether the coroutines block their thread, and need no event loop
-    _front: Front | None = None  # set at first use
+    _bridge: Bridge | None = None  # set at first use
     _session: type[S]
     _is_entered = False
     _owner: "ClientBase[Any] | None" = None  # the client that shares its core with this client
@@ -144,35 +144,35 @@ class ClientBase(Generic[S]):
     @property
     def core(self) -> Core:
         """The thread with the connections. Not for users."""
-        return self.front.core
+        return self.bridge.core
 
     @property
-    def front(self) -> Front:
+    def bridge(self) -> Bridge:
         """Passes requests to the core. Opened at first use, and after a fork. Not for users."""
         forks.notice()
-        front = self._front
-        return self._open() if front is None or front.core.is_in_parent else front
+        bridge = self._bridge
+        return self._open() if bridge is None or bridge.core.is_in_parent else bridge
 
-    def _open(self) -> Front:
-        """Open the front, unless another thread was faster. A forked child gets a new front."""
+    def _open(self) -> Bridge:
+        """Open the bridge, unless another thread was faster. A forked child gets a new bridge."""
         with process.opening:
-            front = self._front
-            if front is None or (front.core.is_in_parent and not front.core.is_closed):
+            bridge = self._bridge
+            if bridge is None or (bridge.core.is_in_parent and not bridge.core.is_closed):
                 core = self._make_core() if self._owner is None else self._owner.core
-                front = ThreadBridge(core) if self._blocks else LoopBridge(core)
-                self._front = front
-                # The client and its sessions have references to the front. So when the front is
+                bridge = ThreadBridge(core) if self._blocks else LoopBridge(core)
+                self._bridge = bridge
+                # The client and its sessions have references to the bridge. So when the bridge is
                 # garbage-collected, nothing uses the core any longer, and the core can be closed.
                 if self._owner is None:
-                    weakref.finalize(front, core.close_soon).atexit = False
-            return front
+                    weakref.finalize(bridge, core.close_soon).atexit = False
+            return bridge
 
     @property
     def _used_core(self) -> Core | None:
         """The core, even if it is closed. None before the first use."""
         forks.notice()
-        front = (self._owner or self)._front  # noqa: SLF001
-        return None if front is None else front.core
+        bridge = (self._owner or self)._bridge  # noqa: SLF001
+        return None if bridge is None else bridge.core
 
     @property
     def _open_core(self) -> Core | None:
@@ -188,9 +188,9 @@ class ClientBase(Generic[S]):
     async def _request_sessions(self, request: Request) -> list[S]:
         """Request sessions, and return them to the cluster if the caller fails or is cancelled."""
         try:
-            await self.front.ask(request)
+            await self.bridge.ask(request)
             return [
-                self._session(self.front, held, view or view_of_new(held, request.fields))
+                self._session(self.bridge, held, view or view_of_new(held, request.fields))
                 for held, view in request.given
             ]
         except BaseException:
@@ -218,7 +218,7 @@ class ClientBase(Generic[S]):
     async def ask_all(self, changes: Iterable[Fields]) -> list[Message | RitornelloError]:
         """Send changes concurrently. Returns the answer or error of each request. Not for users."""
         answers = [self.core.submit(self._calls.once(change, None, None)) for change in changes]
-        return [await self.front.wait(answer) for answer in answers]
+        return [await self.bridge.wait(answer) for answer in answers]
 
     async def ask(
         self, fields: Fields, wait_s: float = 0, timeout_s: float | None = None
@@ -238,7 +238,7 @@ class ClientBase(Generic[S]):
         if wait_s:
             fields = {**fields, "wait": wait_s}
         request = Request(fields, self.core.now_s() + timeout_s, weight=0 if wait_s else 1)
-        return await self.front.ask(request)
+        return await self.bridge.ask(request)
 
     def _was_stopped(self, deadline_s: float) -> bool:
         """Whether a timeout is so late that the process must have been stopped, as by Ctrl-Z."""
@@ -250,7 +250,7 @@ class ClientBase(Generic[S]):
         """Send a request with an idempotency key, so that it is done only once. Not for users."""
         request = self._calls.once(fields, key, None)
         request.waits_for_room = waits_for_room
-        return await self.front.ask(request)
+        return await self.bridge.ask(request)
 
     def current_trace(self) -> Trace | None:
         """The trace context for a new session. Not for users."""
@@ -285,7 +285,7 @@ class ClientBase(Generic[S]):
 
     async def _created(self, fields: Fields, key: str | None, timeout: Seconds | None) -> Created:
         """Create a session that is stored for a worker."""
-        return created_of(await self.front.ask(self._calls.once(fields, key, timeout)))
+        return created_of(await self.bridge.ask(self._calls.once(fields, key, timeout)))
 
     async def _create_and_hold(self, fields: Fields, key: str | None, timeout: Seconds | None) -> S:
         request = self._calls.once({**fields}, key, timeout)
@@ -299,19 +299,19 @@ class ClientBase(Generic[S]):
     async def _resume(self, id: str, epoch: int, timeout: Seconds | None) -> S:
         request = self._calls.resume(id, epoch, timeout)
         try:
-            await self.front.ask(request)
+            await self.bridge.ask(request)
             held = resumed(request)
 
             # The answer to `resume` lacks the session's data. Read the data by the same deadline.
             get_request = self._calls.get(id, stale=False, timeout=timeout)
             get_request.deadline_s = request.deadline_s
-            return self._session(self.front, held, session_of(await self.front.ask(get_request)))
+            return self._session(self.bridge, held, session_of(await self.bridge.ask(get_request)))
         finally:
             # This only gives the session back if no `Session` object has begun to use it.
             self.core.give_back_all(request)
 
     async def _rest(self, ask: Ask, kind: type[T], timeout: Seconds | None) -> T:
-        return await self.front.wait(self.core.rest(ask, kind, self._calls.timeout_s(timeout)))
+        return await self.bridge.wait(self.core.rest(ask, kind, self._calls.timeout_s(timeout)))
 
     async def pages(
         self, ask: Ask, kind: type[Page], timeout: Seconds | None
@@ -483,7 +483,7 @@ class Client(ClientBase[Session]):
         many seconds (at most 50).
         """
         request = self._calls.get(target, stale=stale, timeout=timeout, wait=wait)
-        return session_of(await self.front.ask(request))
+        return session_of(await self.bridge.ask(request))
 
     async def follow(self, target: Target, *, ended: bool = False) -> AsyncIterator[Any]:
         """Yield the live output of a session, until it is done, parked or removed.
@@ -494,7 +494,7 @@ class Client(ClientBase[Session]):
         """
         cursor: str | None = None
         while True:
-            answer = await self.front.ask(self._calls.follow(target, cursor))
+            answer = await self.bridge.ask(self._calls.follow(target, cursor))
             target = answer.id
             cursor = answer.place
 
@@ -518,7 +518,7 @@ class Client(ClientBase[Session]):
     ) -> int:
         """Add a chunk to a session that nobody holds. Returns the new revision."""
         fields = build.change("append", target, data, if_revision)
-        return (await self.front.ask(self._calls.once(fields, idempotency_key, timeout))).revision
+        return (await self.bridge.ask(self._calls.once(fields, idempotency_key, timeout))).revision
 
     async def replace(
         self,
@@ -531,7 +531,7 @@ class Client(ClientBase[Session]):
     ) -> int:
         """Replace all chunks of a session that nobody holds with a single chunk."""
         fields = build.change("replace", target, data, if_revision)
-        return (await self.front.ask(self._calls.once(fields, idempotency_key, timeout))).revision
+        return (await self.bridge.ask(self._calls.once(fields, idempotency_key, timeout))).revision
 
     async def remove(
         self,
@@ -546,7 +546,7 @@ class Client(ClientBase[Session]):
         fields = build.named("remove", target, if_revision)
         if epoch is not None:
             fields["epoch"] = epoch
-        await self.front.ask(self._calls.once(fields, idempotency_key, timeout))
+        await self.bridge.ask(self._calls.once(fields, idempotency_key, timeout))
 
     async def store(
         self,
@@ -560,7 +560,7 @@ class Client(ClientBase[Session]):
     ) -> Stored:
         """Reschedule a session that nobody holds."""
         fields = build.store(build.named("store", target, if_revision), after, "requested", reason)
-        return stored_of(await self.front.ask(self._calls.once(fields, idempotency_key, timeout)))
+        return stored_of(await self.bridge.ask(self._calls.once(fields, idempotency_key, timeout)))
 
     async def unpark(
         self,
@@ -572,7 +572,7 @@ class Client(ClientBase[Session]):
     ) -> Stored:
         """Make a parked session due now, and reset its attempt count to 0."""
         fields = build.named("unpark", target, if_revision)
-        return stored_of(await self.front.ask(self._calls.once(fields, idempotency_key, timeout)))
+        return stored_of(await self.bridge.ask(self._calls.once(fields, idempotency_key, timeout)))
 
     async def unpark_all(
         self,
@@ -615,11 +615,11 @@ class Client(ClientBase[Session]):
         session's holder ends it without having received this message.
         """
         fields = build.send(target, name, data, start)
-        return (await self.front.ask(self._calls.once(fields, idempotency_key, timeout))).number
+        return (await self.bridge.ask(self._calls.once(fields, idempotency_key, timeout))).number
 
     def txn(self, *, idempotency_key: str | None = None, timeout: Seconds | None = None) -> "Txn":
         """Begin a transaction. Its operations are committed atomically at the end of the block."""
-        return Txn(lambda: self.front, self._calls, idempotency_key, timeout)
+        return Txn(lambda: self.bridge, self._calls, idempotency_key, timeout)
 
     async def list(
         self,
@@ -734,13 +734,13 @@ class Client(ClientBase[Session]):
         if kind_filter := ",".join(kinds):
             query["kind"] = kind_filter
 
-        front = self.front
+        bridge = self.bridge
         core = self.core
         stream = core.follow(query, after)
         try:
-            await front.wait(core.run(stream.begin))
+            await bridge.wait(core.run(stream.begin))
             while True:
-                for event in await front.wait(core.run(stream.read)):
+                for event in await bridge.wait(core.run(stream.read)):
                     yield event
         finally:
             core.post_if_open(EventStream.end, stream)
@@ -752,7 +752,7 @@ class Client(ClientBase[Session]):
     async def transfer(self, to: str = "", *, timeout: Seconds | None = None) -> Transferred:
         """Transfer leadership to the named member, or to the most suitable one."""
         # Not repeated, because a retry would transfer leadership once more.
-        ask = Ask("POST", "/v1/cluster/transfer", fields={"to": to}, is_once=True)
+        ask = Ask("POST", "/v1/cluster/transfer", fields={"to": to}, is_unsafe_to_retry=True)
         return await self._rest(ask, Transferred, timeout)
 
     async def members(self, *, timeout: Seconds | None = None) -> builtins.list[MemberView]:

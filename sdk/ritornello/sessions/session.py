@@ -9,7 +9,7 @@ from ritornello.common.lazy import LazyBase
 from ritornello.errors import LeaseLost
 from ritornello.fields import Data, Seconds, StoreCause
 from ritornello.models import SessionView, Stored
-from ritornello.sessions.bridge import Front, LoopBridge
+from ritornello.sessions.bridge import Bridge, LoopBridge
 from ritornello.sessions.session_base import HeldSession
 from ritornello.transport.requests import Held
 from ritornello.verdicts import Park, Remove, Store
@@ -38,11 +38,11 @@ class Session(HeldSession):
         SystemExit,
     )
 
-    def __init__(self, front: Front, held: Held, view: SessionView) -> None:
+    def __init__(self, bridge: Bridge, held: Held, view: SessionView) -> None:
         """Not for users: a `Client` or a `Worker` makes it."""
-        super().__init__(front, held, view)
-        assert isinstance(front, LoopBridge)  # noqa: S101 - mypy needs the type
-        self._watch = front.watch
+        super().__init__(bridge, held, view)
+        assert isinstance(bridge, LoopBridge)  # noqa: S101 - mypy needs the type
+        self._watch = bridge.watch
 
         self._task: asyncio.Task[Any] | None = None
         self._cancelling = 0  # `task.cancelling()` when the `with` block began

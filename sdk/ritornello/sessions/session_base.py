@@ -17,7 +17,7 @@ from ritornello.fields import Fields, Seconds
 from ritornello.models import Cause, SessionMessage, SessionView, Trace, json_of
 from ritornello.runs.failures import PAUSES
 from ritornello.runs.lines import one_line
-from ritornello.sessions.bridge import Front
+from ritornello.sessions.bridge import Bridge
 from ritornello.sessions.chunks import Chunks
 from ritornello.sessions.inbox import OVERTAKEN, Inbox
 from ritornello.transport.frames import Message, Result
@@ -96,13 +96,13 @@ class HeldSession:
     # limit, or removes it if `seconds` is None.
     limiter: Callable[[Hashable, float | None, str], None] | None = None  # Not for users
 
-    def __init__(self, front: Front, held: Held, view: SessionView) -> None:
+    def __init__(self, bridge: Bridge, held: Held, view: SessionView) -> None:
         """Not for users: a `Client` or a `Worker` makes it."""
-        self.front = front  # the front of the client that holds the session. Not for users
-        self._core = front.core
+        self.bridge = bridge  # the bridge of the client that holds the session. Not for users
+        self._core = bridge.core
         self.view = view  # the session as it was handed out. Not for users
         self._chunks = list(view.chunks)
-        self.inbox = Inbox(view, front.core.warned)  # Not for users
+        self.inbox = Inbox(view, bridge.core.warned)  # Not for users
         self._has_verdict = False
         self.seen_failures = held.failures  # failures that the caller knows of. Not for users
         self.core_held = held  # the core's record of the session. Not for users
@@ -196,7 +196,7 @@ class HeldSession:
         `pause_group`. The call does not wait, and always returns the same messages. It raises
         `BadRequest` if the cluster is below level 12.
         """
-        return self.inbox.receive(self.core_held.home.level)
+        return self.inbox.receive(self.core_held.consumer.level)
 
     @property
     def data(self) -> bytes:
@@ -249,7 +249,7 @@ class HeldSession:
         progress_s = FOREVER if progress is None else build.seconds_of(progress, "progress")
         total_s = FOREVER if total is None else build.seconds_of(total, "total")
         total_s = min(total_s, round(max(self.timeout_ends_s - awake_s(), 0), 3))
-        self._core.post(lambda held: held.home.bound(held, progress_s, total_s), self.core_held)
+        self._core.post(lambda held: held.consumer.bound(held, progress_s, total_s), self.core_held)
 
     # Requests
 
@@ -417,14 +417,14 @@ class HeldSession:
         """
         requests = (self._change_request("append", chunk, timeout_s) for chunk in chunks)
         pending = [
-            (request, self._core.submit(request, self.core_held.home)) for request in requests
+            (request, self._core.submit(request, self.core_held.consumer)) for request in requests
         ]
-        await self.front.wait(pending[-1][1])
+        await self.bridge.wait(pending[-1][1])
 
         count = 0
         error = None
         for request, answer in pending:
-            reply = answer.result() if answer.done() else await self.front.wait(answer)
+            reply = answer.result() if answer.done() else await self.bridge.wait(answer)
             if isinstance(reply, RitornelloError):
                 self._note_failure(request, reply)
                 error = error or reply
@@ -436,7 +436,7 @@ class HeldSession:
     async def ask_about(self, fields: Fields) -> Message:
         """Send a request about this session that changes no revision. Not for users."""
         request = Request({**fields, "id": self.id}, self._deadline_s(None))
-        return await self.front.ask(request)
+        return await self.bridge.ask(request)
 
     async def _end(self, request: Request) -> Message:
         """Give a verdict.
@@ -495,7 +495,7 @@ class HeldSession:
 
     async def _ask(self, request: Request) -> Message:
         try:
-            return await self.front.ask(request, self.core_held.home)
+            return await self.bridge.ask(request, self.core_held.consumer)
         except RitornelloError as error:
             self._note_failure(request, error)
             raise
@@ -526,7 +526,7 @@ class HeldSession:
         held.stay = stay
         try:
             await self._end(self._last_request(verdict))
-            if view := await self.front.wait(stay.back):
+            if view := await self.bridge.wait(stay.back):
                 self._has_verdict = False
             return view
         finally:

@@ -1,14 +1,14 @@
 """Free ports for servers that tests start later, or restart on the same port."""
 
 import atexit
-import random
 import socket
 from collections import deque
+from random import Random
 
 # Below the ephemeral ports, so that no outgoing connection takes the port during a restart.
 _PORTS = range(20_000, 32_000)
 _CLAIMS_MAX = 32
-_chance = random.Random()  # noqa: S311 - tests may seed the global generator
+_random = Random()  # noqa: S311 - tests may seed the global generator
 # The UDP ports with the same numbers. They tell parallel tests that a port is taken, also while
 # its server is not running.
 _claims: deque[socket.socket] = deque()
@@ -17,7 +17,7 @@ _claims: deque[socket.socket] = deque()
 def free_ports(count: int) -> list[int]:
     """Find ports of 127.0.0.1 that are not in use, and that no process has found recently."""
     ports: list[int] = []
-    for port in _chance.sample(_PORTS, len(_PORTS)):
+    for port in _random.sample(_PORTS, len(_PORTS)):
         if len(ports) == count:
             break
         if _claim(port):

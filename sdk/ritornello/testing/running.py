@@ -22,7 +22,7 @@ from ritornello.functions.definition import Definition
 from ritornello.limits import Options
 from ritornello.models import SessionView
 from ritornello.runs.records import SCHEDULE, Record
-from ritornello.sessions.bridge import Front, ThreadBridge, run, running_loop
+from ritornello.sessions.bridge import Bridge, ThreadBridge, run, running_loop
 from ritornello.sessions.calls import Calls
 from ritornello.sessions.client import Client, ClientBase
 from ritornello.sessions.session_base import HeldSession
@@ -38,7 +38,7 @@ A = TypeVar("A", bound=AppBase)
 T = TypeVar("T")
 
 _ADVANCE_MAX_S = 100 * 365 * 86_400.0
-_LOOK_S = 0.001
+_POLL_S = 0.001
 _BUSY_MAX_S = 30.0  # a test that waits longer in real time seems to hang
 # Runs count as endless if they have woken more often than this, and for longer than `_BUSY_MAX_S`.
 # With fewer wake-ups, they are only slow.
@@ -101,7 +101,7 @@ class ClockDriver:
                 busy = ", ".join(await self._busy(themes))
                 noun = "run" if any(app.definitions for app in self.apps) else "session"
                 raise TimeoutError(f"after {_BUSY_MAX_S:.0f} s, {noun}s are still busy: {busy}")
-            await asyncio.sleep(_LOOK_S)
+            await asyncio.sleep(_POLL_S)
 
     def name_of(self, view: SessionView) -> str:
         return name_of(view, self.nouns.get(view.theme, "run"))
@@ -260,13 +260,13 @@ class RunningBase(Generic[A]):
         return await self._wait(partial(self._clock_driver.advance_to_next, until_ms, SCHEDULE))
 
     @property
-    def _front(self) -> Front:
+    def _bridge(self) -> Bridge:
         """How the caller waits. An `async def` test may call `def` code in a thread."""
         has_loop = running_loop() is not None
-        return self._client.front if has_loop else ThreadBridge(self._client.core)
+        return self._client.bridge if has_loop else ThreadBridge(self._client.core)
 
     async def _wait(self, work: Callable[[], Awaitable[T]]) -> T:
-        return await self._front.wait(self._server.submit(work))
+        return await self._bridge.wait(self._server.submit(work))
 
     async def _advance(self, time: Seconds | None) -> None:
         await self.settle()
@@ -291,7 +291,7 @@ class RunningBase(Generic[A]):
         self._renewed_ms = self.now_ms
         for app in [*self._clock_driver.apps]:
             if (renewal := app.renew()) is not None:
-                await self._client.front.wait(renewal)
+                await self._client.bridge.wait(renewal)
 
     async def _meet_others(self) -> None:
         """Let the workers of all open `with` blocks learn which other workers are alive."""

@@ -119,19 +119,21 @@ class Connection:
 
     def __init__(self, rest: Rest) -> None:
         self._rest = rest
-        self._home = rest.nodes.home
-        self._nodes = Nodes(rest.nodes.urls, rest.chance, self._home)  # each link has its own order
+        self._pinning = rest.nodes.pinning
+        self._nodes = Nodes(
+            rest.nodes.urls, rest.random, self._pinning
+        )  # each link has its own order
         self._options = rest.options
         self._prefer = rest.options.prefer if len(rest.nodes.urls) > 1 else "any"
         self._outage = rest.outage
 
         self._loop = asyncio.get_running_loop()
         self._changed = asyncio.Event()  # set when there may be requests to send
-        self.conversation = Consumer(
+        self.consumer = Consumer(
             rest.options,
             now=clock.now_s,
             suspended=clock.suspended_s,
-            chance=rest.chance,
+            random=rest.random,
             wake=self._changed.set,
         )
 
@@ -157,8 +159,8 @@ class Connection:
     async def close(self, within_s: float) -> None:
         """Wait up to `within_s` for pending requests, then disconnect."""
         end_s = self._loop.time() + within_s
-        self.conversation.is_awaited = True
-        while self._running is not None and not self.conversation.is_idle:
+        self.consumer.is_awaited = True
+        while self._running is not None and not self.consumer.is_idle:
             if self._loop.time() >= end_s:
                 break
             self._changed.clear()
@@ -166,8 +168,8 @@ class Connection:
                 async with asyncio.timeout(min(0.05, within_s)):
                     await self._changed.wait()
 
-        if not self.conversation.is_idle:
-            self.conversation.flush_verdicts()
+        if not self.consumer.is_idle:
+            self.consumer.flush_verdicts()
             await asyncio.sleep(_HURRY_S)
 
         self.abort()
@@ -182,7 +184,7 @@ class Connection:
         """Fail all pending requests, and begin to disconnect."""
         self._is_closing = True
         self._outage.over(self)
-        self.conversation.close()
+        self.consumer.close()
         if self._timer is not None:
             self._timer.cancel()
         self._changed.set()
@@ -190,13 +192,13 @@ class Connection:
     # Time
 
     def _tick(self) -> None:
-        """Let the conversation do what is due, and set the timer for its next event."""
+        """Let the consumer do what is due, and set the timer for its next event."""
         if self._is_closing:
             return
         now_s = clock.now_s()
         next_s = now_s + _TICK_S
         try:
-            next_s = min(self.conversation.tick(), next_s)
+            next_s = min(self.consumer.tick(), next_s)
         except Exception:  # noqa: BLE001 - a bug must not stop the timer
             _log.exception("internal error in a timer of the client")
 
@@ -210,9 +212,9 @@ class Connection:
         self._timer = None  # this timer may fire early, so `_tick` starts a new one
         self.timed_s = clock.now_s()
         if self._socket is not None:
-            self._home.on_served(self._socket.cluster)
+            self._pinning.on_served(self._socket.cluster)
         self._tick()
-        if self.conversation.leases.is_unheard() or self.conversation.has_to_end:
+        if self.consumer.leases.is_unheard() or self.consumer.has_to_end:
             self._interrupt(self._socket)  # otherwise, only a message would wake the task
 
     def _interrupt(self, socket: Socket | None) -> None:
@@ -248,7 +250,7 @@ class Connection:
                 if socket is not None:
                     continue
                 if not self._is_closing:
-                    self._outage.begun(self, self.conversation.trouble)
+                    self._outage.begun(self, self.consumer.trouble)
 
                 # A connection that ends soon counts as a failure to connect, so a pause follows.
                 if self._loop.time() - begun_s >= limits.STEADY_S:
@@ -263,25 +265,25 @@ class Connection:
     def _pause_s(self, failures: int) -> float:
         """The backoff before the next attempt to connect. It is short while leases are at stake."""
         pause_s = self._rest.pause_s(None, failures)
-        sessions = self.conversation.held.values()
+        sessions = self.consumer.held.values()
         if not sessions or self._is_refused:
             return pause_s
 
         share_s = min(held.lease_s for held in sessions) / limits.CONNECTS_PER_LEASE
         limit_s = max(share_s, limits.CONNECT_PAUSE_S, self._options.backoff_min_s)
         # With jitter, because all workers of a node lose their connections together.
-        return min(pause_s, self._rest.chance.uniform(limit_s / 2, limit_s))
+        return min(pause_s, self._rest.random.uniform(limit_s / 2, limit_s))
 
     async def _try_to_connect(self, nodes: Nodes, failures: int) -> Socket | None:
         """Connect to the preferred node. Returns None if that fails."""
         self._is_refused = False
 
         # The client's cluster may have come back during the last pause.
-        if self._home.is_overdue():
+        if self._pinning.is_overdue():
             try:
-                return await self._race(tuple(filter(self._home.includes, nodes.urls)))
+                return await self._race(tuple(filter(self._pinning.includes, nodes.urls)))
             except RitornelloError:
-                self._home.on_unreachable()
+                self._pinning.on_unreachable()
 
         try:
             if self._prefer == "nearest":
@@ -299,14 +301,14 @@ class Connection:
             self._is_refused = not error.retryable or isinstance(error, Overloaded)
             self._outage.begun(self, error.detail, lasts=not error.retryable)
             nodes.avoid(nodes.first)
-            self.conversation.unreachable(error)
+            self.consumer.unreachable(error)
             return None
 
     async def _connect(self, url: str) -> Socket:
         """Open a WebSocket to one node. Raises `RitornelloError`."""
         headers = await self._rest.credentials()
-        if self.conversation.worker_id:
-            headers = {**headers, "Ritornello-Worker": self.conversation.worker_id}
+        if self.consumer.worker_id:
+            headers = {**headers, "Ritornello-Worker": self.consumer.worker_id}
 
         silence_s = self._options.silence_s
         try:
@@ -334,15 +336,15 @@ class Connection:
             raise ProtocolError(f"{url} does not support the protocol {frames.SUBPROTOCOL}")
 
         socket = Socket(url, ws)
-        if not self._home.admit(url, socket.cluster):
+        if not self._pinning.admit(url, socket.cluster):
             self._in_background(socket.leave(WSCloseCode.OK))
             raise NotConnected(f"{url} belongs to another cluster")
         return socket
 
     async def _race(self, urls: tuple[str, ...]) -> Socket:
         """Connect to these nodes, and use the fastest. Raises `RitornelloError`."""
-        if not self.conversation.trouble:
-            self.conversation.trouble = f"{', '.join(urls)}: no answer yet"
+        if not self.consumer.trouble:
+            self.consumer.trouble = f"{', '.join(urls)}: no answer yet"
 
         pending = {self._loop.create_task(self._connect(url)) for url in urls}
         error: RitornelloError = NotConnected("there is no node")
@@ -384,12 +386,12 @@ class Connection:
 
     async def _serve(self, socket: Socket) -> Socket | None:
         """Use a connection until it ends. Returns the next connection if it is already open."""
-        conversation = self.conversation
+        consumer = self.consumer
         self._note_cluster(socket)
         self._check_addresses(socket)
         self.url = socket.url
         self._socket = socket
-        conversation.begin_connection()
+        consumer.begin_connection()
         reading = self._loop.create_task(self._read(socket))
 
         # `moving` connects to the next node: to the leader if `prefer` says so, or to any other
@@ -410,17 +412,17 @@ class Connection:
                     close_code = WSCloseCode.OK
                     reason = _CLOSED
                     break
-                if conversation.has_to_end:
+                if consumer.has_to_end:
                     reason = "it would renew the lease of a lost session"
                     break
 
                 await self._send(socket)
-                if conversation.leases.is_unheard():
+                if consumer.leases.is_unheard():
                     reason = _UNHEARD
                     break
 
                 # If the node is about to stop, any other node will do, so stop seeking the leader.
-                if conversation.is_draining and not (is_draining and moving):
+                if consumer.is_draining and not (is_draining and moving):
                     is_draining = True
                     if moving is not None:
                         self._give_up(moving)
@@ -430,7 +432,7 @@ class Connection:
                     next_socket = moving.result()
                     moving = None
                     if next_socket is not None:
-                        conversation.credit.pause()
+                        consumer.credit.pause()
                         await self._wait_until_quiet(socket, reading)
                         self._in_background(self._leave_later(socket))
                         close_code = 0  # `_leave_later` closes this connection
@@ -447,12 +449,12 @@ class Connection:
             reason = self._reason_after_send_error(error, reading)
         finally:
             self._socket = None
-            self._home.on_served(socket.cluster)
+            self._pinning.on_served(socket.cluster)
             reading.cancel()
             if moving is not None:
                 self._give_up(moving)
-            conversation.end_connection(reason)
-            conversation.trouble = f"{socket.url}: {reason}"
+            consumer.end_connection(reason)
+            consumer.trouble = f"{socket.url}: {reason}"
             self._nodes.avoid(socket.url)
             if close_code:
                 self._in_background(socket.leave(close_code))
@@ -467,7 +469,7 @@ class Connection:
         """
         if reading.done():
             return reading.result()
-        return _UNHEARD if self.conversation.leases.is_unheard() else cause_of(error)
+        return _UNHEARD if self.consumer.leases.is_unheard() else cause_of(error)
 
     def _note_cluster(self, socket: Socket) -> None:
         """Give up the held sessions if a new connection leads to another cluster."""
@@ -480,7 +482,7 @@ class Connection:
                 one_line(self.cluster),
                 self.url,
             )
-            self.conversation.forget_cluster()
+            self.consumer.forget_cluster()
         self.cluster = socket.cluster or self.cluster
 
     def _check_addresses(self, socket: Socket) -> None:
@@ -488,7 +490,7 @@ class Connection:
         if not socket.cluster or len(self._nodes.urls) == 1:
             return
         # An address that has never answered may come back as a node of an old cluster.
-        self._rest.nodes.order.sort(key=lambda url: not self._home.includes(url))
+        self._rest.nodes.order.sort(key=lambda url: not self._pinning.includes(url))
         if self._identifying is None:
             self._identifying = self._loop.create_task(self._rest.identify_all())
 
@@ -496,7 +498,7 @@ class Connection:
         """Send all queued requests, as fast as the node reads."""
         socket.is_sending = True
         try:
-            while (frame := self.conversation.take(is_own=is_own)) is not None:
+            while (frame := self.consumer.take(is_own=is_own)) is not None:
                 await socket.ws.send_bytes(frame)
         finally:
             socket.is_sending = False
@@ -504,7 +506,7 @@ class Connection:
     async def _read(self, socket: Socket) -> str:
         """Process messages until the connection ends. Returns the reason."""
         ws = socket.ws
-        conversation = self.conversation
+        consumer = self.consumer
         while True:
             message = await ws.receive()
             socket.received_s = clock.now_s()
@@ -513,7 +515,7 @@ class Connection:
             match message.type:
                 case WSMsgType.BINARY:
                     try:
-                        conversation.received(frames.decode(message.data))
+                        consumer.received(frames.decode(message.data))
                     except ProtocolError as error:
                         _log.error("%s: %s", socket.url, error)
                         return error.detail
@@ -541,7 +543,7 @@ class Connection:
     async def _follow_leader(self, socket: Socket) -> Socket | None:
         """Wait until another node is the leader, and connect to it."""
         while True:
-            pause_s = self._rest.chance.uniform(0.5, 1.5) * self._options.follow_s
+            pause_s = self._rest.random.uniform(0.5, 1.5) * self._options.follow_s
             with contextlib.suppress(TimeoutError):
                 async with asyncio.timeout(pause_s):
                     # Ping the node. If the leader's machine fails, all clients would otherwise wait
@@ -568,10 +570,10 @@ class Connection:
 
     async def _wait_until_quiet(self, socket: Socket, reading: asyncio.Task[str]) -> None:
         """Wait for pending answers, before moving to another node."""
-        self.conversation.is_awaited = True
+        self.consumer.is_awaited = True
         with contextlib.suppress(aiohttp.ClientError, OSError):  # includes TimeoutError
             async with asyncio.timeout(_QUIET_S):
-                while not (self.conversation.is_quiet or reading.done() or socket.is_silent):
+                while not (self.consumer.is_quiet or reading.done() or socket.is_silent):
                     self._changed.clear()
                     await self._send(socket, is_own=True)
                     with contextlib.suppress(TimeoutError):
@@ -581,9 +583,9 @@ class Connection:
     async def _leave_later(self, socket: Socket) -> None:
         """Close a connection once its sessions are resumed over the next one."""
         end_s = self._loop.time() + _RESUMED_S
-        while not self.conversation.is_resumed and self._loop.time() < end_s:  # noqa: ASYNC110
+        while not self.consumer.is_resumed and self._loop.time() < end_s:  # noqa: ASYNC110
             await asyncio.sleep(0.01)  # polling is good enough: this wait is rare and short
-        is_resumed = self.conversation.is_resumed
+        is_resumed = self.consumer.is_resumed
         await socket.leave(WSCloseCode.OK if is_resumed else _LEFT)
 
 

@@ -12,11 +12,11 @@ Any other request has an idempotency key, or is not repeated.
 import heapq
 import itertools
 import logging
-import random
 from collections import deque
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import KW_ONLY, dataclass, field
 from functools import partial
+from random import Random
 from typing import Any
 
 from ritornello import limits
@@ -71,7 +71,7 @@ class Consumer:
     options: Options
     _: KW_ONLY
     now: Callable[[], float]  # a clock in seconds, which never goes back
-    chance: random.Random
+    random: Random
     wake: Callable[[], None]  # called when there may be work
     suspended: Callable[[], float] = float  # the total time that the machine was suspended
 
@@ -344,7 +344,7 @@ class Consumer:
         # If the run has no attempts left after this timeout, make it due at once. A worker will
         # only give the run up, so a pause is of no use.
         self._store_unconditionally(
-            held, "failed", reason, at_once=is_over_total and "timeout" in held.last_ones
+            held, "failed", reason, at_once=is_over_total and "timeout" in held.exhausted_failures
         )
         held.loss = held.lost("overdue", reason)  # the error for later requests
         held.tell_loss(held.loss)
@@ -439,13 +439,13 @@ class Consumer:
         to_repeat: list[Request] = []
         for request in sent:
             request.is_sent = False
-            request.doubts += 1
+            request.unanswered_copies += 1
             self._note_claims(request)
-            if request.held and request.is_once:
+            if request.held and request.is_unsafe_to_retry:
                 self._request_order.fail(request, _not_answered(why))
             if request.held or request.is_over or request.is_own:
                 continue
-            if not request.is_once and self.options.retries:
+            if not request.is_unsafe_to_retry and self.options.retries:
                 request.is_queued = True
                 to_repeat.append(request)
             else:
@@ -522,7 +522,7 @@ class Consumer:
                 break
 
             # If the cluster may have forgotten the idempotency key, a repeat could be done twice.
-            if request.doubts and now_s >= request.known_until_s:
+            if request.unanswered_copies and now_s >= request.known_until_s:
                 fail = self._request_order.fail if request.held else self.answer
                 fail(request, _not_answered("it is too late to repeat the request"))
                 continue
@@ -655,12 +655,12 @@ class Consumer:
         elif request.changes:
             # If an earlier copy may have been done, expect the same revision as that copy did. The
             # cluster then refuses to do the change twice.
-            if not request.doubts and request.held[0].current is request:
+            if not request.unanswered_copies and request.held[0].current is request:
                 request.expected = request.held[0].revision
             fields["if_revision"] = request.expected
-        elif request.held and not request.doubts and request.op == "txn":
+        elif request.held and not request.unanswered_copies and request.op == "txn":
             _add_revisions(request)
-        if request.doubts:
+        if request.unanswered_copies:
             fields.pop("until_used", None)  # the cluster may still apply an earlier copy
 
         if request.op in theme_names.OPS:
@@ -707,7 +707,7 @@ class Consumer:
 
         error = request_error(request.results[0].error)
         if error.outcome is Outcome.UNKNOWN:
-            request.doubts += 1
+            request.unanswered_copies += 1
             self._note_claims(request)
         if request.is_over or not self.may_try_again(request, error):
             return False
@@ -731,7 +731,7 @@ class Consumer:
 
     def _on_failure(self, request: Request, error: RequestError) -> None:
         if error.outcome is Outcome.UNKNOWN:
-            request.doubts += 1
+            request.unanswered_copies += 1
             self._note_claims(request)
 
         if request.is_own:
@@ -772,11 +772,11 @@ class Consumer:
             return False
         if not request.waits_for_room and error.code in ("txn_aborted", "limit_exceeded"):
             return False
-        return error.outcome is Outcome.NOT_APPLIED or not request.is_once
+        return error.outcome is Outcome.NOT_APPLIED or not request.is_unsafe_to_retry
 
     def try_later(self, request: Request, error: RequestError | None = None) -> None:
         """Repeat a request after a pause: exponential backoff with full jitter."""
-        pause_s = limits.pause_s(self.options, request.failures, self.chance)
+        pause_s = limits.pause_s(self.options, request.failures, self.random)
         request.failures += 1
         if error is not None:
             request.last_refusal = error
@@ -864,8 +864,8 @@ class Consumer:
             case "new" if message.epoch:
                 held = self._hold(message, since_s)
                 # A copy that was sent over a lost connection may still claim the session.
-                if request.doubts:
-                    held.claimed(request.doubts, self.now() + limits.CLAIM_S)
+                if request.unanswered_copies:
+                    held.claimed(request.unanswered_copies, self.now() + limits.CLAIM_S)
                 request.given.append((held, None))
             case "resume":
                 request.results = frames.results_of(message.sessions)
@@ -1144,7 +1144,7 @@ class Consumer:
         if current is not None and is_asked_again(current):
             held.presumed_loss = held.lost(message.cause, "the session was taken away")
             return
-        if current is None or not current.is_verdict or not current.doubts:
+        if current is None or not current.is_verdict or not current.unanswered_copies:
             detail = f"the session was taken away ({message.cause})"
             self._request_order.lose(held, held.lost(message.cause, detail))
 

@@ -4,13 +4,13 @@ import asyncio
 import atexit
 import contextlib
 import itertools
-import random
 import ssl
 import sys
 import threading
 from collections.abc import Awaitable, Callable, Iterable
 from concurrent.futures import Future, wait
 from functools import partial
+from random import Random
 from typing import Any, TypeVar
 
 import aiohttp
@@ -75,10 +75,10 @@ class Process:
         self.on_connected = None
         self._has_finalizer = False
 
-    def connected(self, link: int, addresses: str, consumer: str) -> None:
+    def connected(self, link: int, addresses: str, name: str) -> None:
         """Report the name of a link's new connection, or "" when the link is closed."""
         if self.on_connected is not None:
-            self.on_connected(link, addresses, consumer)
+            self.on_connected(link, addresses, name)
 
     def add(self, core: "Core") -> None:
         """Close a core at the end of the process, if it is still open."""
@@ -118,12 +118,12 @@ class Intake:
     @property
     def node(self) -> str:
         """The current or last node; empty before the first connection."""
-        return self._link.conversation.node
+        return self._link.consumer.node
 
     @property
     def trouble(self) -> str:
         """Why the cluster may not push sessions at this moment. Empty if it does."""
-        return self._link.conversation.why_no_pushes
+        return self._link.consumer.why_no_pushes
 
     @property
     def silent_s(self) -> float:
@@ -137,21 +137,21 @@ class Intake:
 
     def note_level(self, level: int) -> None:
         """Note that the cluster has reached a level. Call this in the core's thread."""
-        conversation = self._link.conversation
-        conversation.level = max(conversation.level, level)
+        consumer = self._link.consumer
+        consumer.level = max(consumer.level, level)
 
     def subscribe(self, themes: Iterable[int], slots: int, *, messages: bool = False) -> None:
         """Accept sessions of these themes, up to `slots` at a time."""
         self._core.post(self._subscribe, (tuple(themes), slots, messages))
 
     def _subscribe(self, subscription: tuple[tuple[int, ...], int, bool]) -> None:
-        if self._link.conversation.on_session is not None:  # `end` was not called
+        if self._link.consumer.on_session is not None:  # `end` was not called
             themes, slots, messages = subscription
-            self._link.conversation.credit.subscribe(themes, slots, messages=messages)
+            self._link.consumer.credit.subscribe(themes, slots, messages=messages)
 
     def fetch(self, request: Request) -> None:
         """Send a `take`. Its session arrives like a pushed one."""
-        self._core.post(self._link.conversation.fetch, request)
+        self._core.post(self._link.consumer.fetch, request)
 
     def end(self) -> "Future[None]":
         """Accept no more sessions.
@@ -160,7 +160,7 @@ class Intake:
         """
 
         async def end() -> None:
-            self._link.conversation.unsubscribe()
+            self._link.consumer.unsubscribe()
 
         return self._core.run(end)
 
@@ -168,8 +168,8 @@ class Intake:
         """Give back the sessions on which no work has begun."""
 
         async def give() -> None:
-            for held in list(self._link.conversation.held.values()):
-                self._link.conversation.give_back_unused(held)
+            for held in list(self._link.consumer.held.values()):
+                self._link.consumer.give_back_unused(held)
 
         self._core.run(give)
 
@@ -177,20 +177,20 @@ class Intake:
         """Give back all sessions without a verdict, even those in use. Returns how many."""
 
         async def give() -> int:
-            conversation = self._link.conversation
-            unfinished = [held for held in conversation.held.values() if held.stage is Stage.HELD]
+            consumer = self._link.consumer
+            unfinished = [held for held in consumer.held.values() if held.stage is Stage.HELD]
             for held in unfinished:
-                conversation.give_back(held, reason)
+                consumer.give_back(held, reason)
             return len(unfinished)
 
         return self._core.run(give)
 
     def free_slot(self, held: Held) -> None:
         """Report that the work on a session has ended, so that the next session can come."""
-        conversation = self._link.conversation
-        if not self._core.is_open or not conversation.slots.hand_over(held):
-            self._core.post(conversation.free_slot, held)
-        elif not conversation.slots.waiting:
+        consumer = self._link.consumer
+        if not self._core.is_open or not consumer.slots.hand_over(held):
+            self._core.post(consumer.free_slot, held)
+        elif not consumer.slots.waiting:
             self._core.wake()  # see `Core._ask_together`
 
     def close(self, within_s: float) -> "Future[None]":
@@ -247,10 +247,10 @@ class Core:
             trace_configs=[redirects.refusing()],
         )
 
-        chance = random.Random()  # noqa: S311 - jitter needs no secure randomness
-        nodes = Nodes(self.urls, chance, PinnedCluster())
+        random = Random()  # noqa: S311 - jitter needs no secure randomness
+        nodes = Nodes(self.urls, random, PinnedCluster())
         outage = Outage(_FOLDER_S if folder_of(self.urls[0]) else 0)
-        self._rest = Rest(self._http, nodes, self.options, self._token, chance, outage)
+        self._rest = Rest(self._http, nodes, self.options, self._token, random, outage)
         self._main = self._new_link()
 
     def close(self) -> "Future[None]":
@@ -302,7 +302,7 @@ class Core:
 
     def _new_link(self) -> Connection:
         link = Connection(self._rest)
-        link.conversation.on_connected = partial(
+        link.consumer.on_connected = partial(
             process.connected, next(process.links), ",".join(self.urls)
         )
         self._links.append(link)
@@ -311,7 +311,7 @@ class Core:
     async def close_link(self, link: Connection, within_s: float) -> None:
         """Give idle sessions back, and close their connection. Runs in the core's thread."""
         self._thread.mailbox.run_calls()  # a verdict may still be in the mailbox
-        link.conversation.give_back_idle()
+        link.consumer.give_back_idle()
         try:
             await link.close(within_s)
         finally:  # keep the link until now, because `Core.close` must wait for it
@@ -326,7 +326,7 @@ class Core:
     @property
     def node(self) -> str:
         """The current or last node of the main connection."""
-        return self._main.conversation.node
+        return self._main.consumer.node
 
     @property
     def folder_loss(self) -> str:
@@ -413,7 +413,7 @@ class Core:
     def ask(
         self,
         request: Request,
-        home: Consumer | None = None,
+        consumer: Consumer | None = None,
         here: asyncio.AbstractEventLoop | None = None,
     ) -> None:
         """Send a request, over the connection that holds its session or over the main one.
@@ -422,58 +422,58 @@ class Core:
         """
         if self.is_closed:
             raise ClientClosed("the client is closed")
-        if home is None:
+        if consumer is None:
             self.post(self._ask, request, here)
-        elif here is None and request.lends_slot and home.slots.waiting:
-            self._ask_together(request, home)
+        elif here is None and request.lends_slot and consumer.slots.waiting:
+            self._ask_together(request, consumer)
         else:  # urgent: the work is repeated if the program dies before the request is sent
-            self.post(home.ask, request, here, is_urgent=True)
+            self.post(consumer.ask, request, here, is_urgent=True)
 
-    def _ask_together(self, verdict: Request, home: Consumer) -> None:
+    def _ask_together(self, verdict: Request, consumer: Consumer) -> None:
         """Let a thread's verdict share a frame with those of sessions that are about to start.
 
         The last thread wakes the core before its handler starts, so no verdict waits for a handler.
         """
         self._check_process()
         try:
-            self._thread.mailbox.post_gathered(home.ask, verdict)
+            self._thread.mailbox.post_gathered(consumer.ask, verdict)
         except RuntimeError as error:
             raise ClientClosed("the client is closed") from error
-        if not home.slots.waiting:  # the last session has started meanwhile
+        if not consumer.slots.waiting:  # the last session has started meanwhile
             self.wake()
 
     def submit(
-        self, request: Request, home: Consumer | None = None
+        self, request: Request, consumer: Consumer | None = None
     ) -> "Future[Message | RitornelloError]":
         """Like `ask`. Returns a future for the answer or the error, which cannot be cancelled."""
         answer: Future[Message | RitornelloError] = Future()
         answer.set_running_or_notify_cancel()
         request.done = answer.set_result
-        self.ask(request, home)
+        self.ask(request, consumer)
         return answer
 
     def _ask(self, request: Request) -> None:
         self._main.start()
-        self._main.conversation.ask(request)
+        self._main.consumer.ask(request)
 
-    def cancel(self, request: Request, home: Consumer | None = None) -> None:
+    def cancel(self, request: Request, consumer: Consumer | None = None) -> None:
         """Stop waiting for a request. An unsent request is dropped."""
-        self.post_if_open((home or self._main.conversation).cancel, request)
+        self.post_if_open((consumer or self._main.consumer).cancel, request)
 
     def give_back(self, held: Held, reason: str = "") -> None:
         """Give a session back to the cluster, without counting the attempt."""
-        self.post_if_open(lambda session: session.home.give_back(session, reason), held)
+        self.post_if_open(lambda session: session.consumer.give_back(session, reason), held)
 
     def give_back_unused(self, held: Held, reason: str = "") -> None:
         """Give a session back to the cluster, unless it has a user or is about to get one."""
-        self.post_if_open(lambda session: session.home.give_back_unused(session, reason), held)
+        self.post_if_open(lambda session: session.consumer.give_back_unused(session, reason), held)
 
     def give_back_all(self, request: Request) -> None:
         """Give back the sessions of an answered request, unless they have a user."""
 
         def give(request: Request) -> None:
             for held in request.take_given():
-                held.home.give_back_unused(held)
+                held.consumer.give_back_unused(held)
 
         self.post_if_open(give, request)
 
@@ -496,11 +496,11 @@ class Core:
 
         async def begin() -> Intake:
             link = self._new_link()
-            link.conversation.worker_id = worker_id
-            link.conversation.on_session = on_session
-            link.conversation.credit.on_refused = on_refused
-            link.conversation.credit.is_stopping = is_stopping
-            link.conversation.slots.on_several_waiting = self._thread.mailbox.gather
+            link.consumer.worker_id = worker_id
+            link.consumer.on_session = on_session
+            link.consumer.credit.on_refused = on_refused
+            link.consumer.credit.is_stopping = is_stopping
+            link.consumer.slots.on_several_waiting = self._thread.mailbox.gather
             link.start()
             return Intake(self, link)
 

@@ -36,7 +36,7 @@ _WRITTEN = (
     "console.token",
     "console.url",
 )
-_LOOK_S = 0.05
+_POLL_S = 0.05
 _STARTS = 2  # the first server may be killed, or give way to a server that is ending
 _ADDRESS_BYTES_MAX = 103  # the longest socket address on macOS, without the final zero
 # SQLite opens no path above 504 bytes. A new folder leaves room for the names of temporary files.
@@ -205,7 +205,7 @@ async def _start(folder: Path) -> None:
                     raise FolderError(f"the server cannot start; {log.name} says: {last_line}")
                 log_offset = log.seek(0, os.SEEK_END)
                 children.append(_spawn(folder, log.fileno()))
-            await asyncio.sleep(_LOOK_S)
+            await asyncio.sleep(_POLL_S)
     connected.close()
 
 

@@ -1,11 +1,11 @@
 """The addresses of the nodes, and which one to try next."""
 
 import os
-import random
 import re
 import sys
 from collections.abc import Iterable
 from pathlib import Path
+from random import Random
 from urllib.parse import SplitResult, unquote, urlsplit
 
 from ritornello.transport.cluster_pinning import PinnedCluster
@@ -87,15 +87,15 @@ def _is_sound(url: SplitResult) -> bool:
 class Nodes:
     """The nodes, in the order in which to try them."""
 
-    def __init__(self, urls: tuple[str, ...], chance: random.Random, home: PinnedCluster) -> None:
+    def __init__(self, urls: tuple[str, ...], random: Random, pinning: PinnedCluster) -> None:
         self.urls = urls
-        self.home = home
+        self.pinning = pinning
         self.order = list(urls)
-        chance.shuffle(self.order)
+        random.shuffle(self.order)
 
     @property
     def first(self) -> str:
-        return next(url for url in self.order if not self.home.excludes(url))
+        return next(url for url in self.order if not self.pinning.excludes(url))
 
     def avoid(self, url: str) -> None:
         """Try all other nodes before this one."""

@@ -139,7 +139,7 @@ class RequestOrder:
         request = None
         while held.ahead and (request is None or request is not first):
             request = held.ahead.pop()
-            request.doubts += is_doubtful and request.is_sent
+            request.unanswered_copies += is_doubtful and request.is_sent
             self._host.recall(request)
             held.waiting.appendleft(request)
 
@@ -205,7 +205,7 @@ class RequestOrder:
             held.is_resumed = True  # lets the transaction be sent again
             if all(session.is_resumed for session in current.held):
                 self._host.queue(current)
-        elif current is not None and current.is_verdict and current.doubts:
+        elif current is not None and current.is_verdict and current.unanswered_copies:
             self._settle(held, current, error)
         else:
             self.lose(held, loss)
@@ -301,7 +301,9 @@ class RequestOrder:
                 held.revision = result.revision
                 # An answered change ends the doubt. Only an operation with data is a change.
                 held.is_doubtful &= not operation.get("data")
-                if not request.doubts:  # a repeat may get an old answer, which renews no lease
+                if (
+                    not request.unanswered_copies
+                ):  # a repeat may get an old answer, which renews no lease
                     held.lasts_until(request.sent_s + held.lease_s)
                 if operation["op"] in VERDICTS:
                     self._end(held)
@@ -335,7 +337,7 @@ class RequestOrder:
             # Earlier copies of the request name an old revision, so the server will refuse them
             # if they still arrive. Their outcome is no longer in doubt.
             request.mismatches += 1
-            request.doubts = 0
+            request.unanswered_copies = 0
             for held in request.held:
                 if held.id == cause.fields.get("id") and cause.current is not None:
                     held.revision = cause.current
@@ -443,13 +445,18 @@ def _goes_ahead(request: Request | None) -> bool:
     """
     if request is None or request.changes != 1:
         return False
-    return not (request.is_once or request.doubts or request.mismatches or request.is_over)
+    return not (
+        request.is_unsafe_to_retry
+        or request.unanswered_copies
+        or request.mismatches
+        or request.is_over
+    )
 
 
 def _seems_done(request: Request, revision: int) -> bool:
     """Whether the current revision shows that an earlier copy of a change was done."""
     return (
-        request.doubts > 0
+        request.unanswered_copies > 0
         and request.changes > 0
         and request.expected is not None
         and revision > request.expected
@@ -461,7 +468,7 @@ def is_asked_again(request: Request) -> bool:
 
     This is the case for a transaction, because the cluster remembers its idempotency key.
     """
-    return request.op == "txn" and request.doubts > 0 and not request.is_once
+    return request.op == "txn" and request.unanswered_copies > 0 and not request.is_unsafe_to_retry
 
 
 def count_failure(request: Request) -> None:

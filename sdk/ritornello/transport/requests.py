@@ -45,7 +45,7 @@ class Request:
     done: Done = ignore
     _: KW_ONLY
     op: str = field(init=False)
-    is_once: bool = False  # if its answer is lost, a repeat could do it twice
+    is_unsafe_to_retry: bool = False  # if its answer is lost, a repeat could do it twice
     held: "tuple[Held, ...]" = ()  # the request's sessions; several only for a transaction
     is_verdict: bool = False
     lends_slot: bool = False  # the work is over, so credit follows this verdict: see `slots`
@@ -74,7 +74,7 @@ class Request:
     is_queued: bool = False  # waiting to be sent
     is_sent: bool = False  # the request is in flight over the current connection
     is_over: bool = False  # the caller has the answer, or no longer waits
-    doubts: int = 0  # number of unanswered copies that may have been done
+    unanswered_copies: int = 0  # number of unanswered copies that may have been done
     failures: int = 0  # number of temporary refusals
     last_refusal: RequestError | None = None
     mismatches: int = 0
@@ -99,7 +99,7 @@ class Request:
     @property
     def may_be_done(self) -> bool:
         """Whether an unanswered request may have been applied, or may still be."""
-        return self.is_sent or self.doubts > 0
+        return self.is_sent or self.unanswered_copies > 0
 
     @property
     def outcome(self) -> Outcome:
@@ -108,7 +108,7 @@ class Request:
 
     def refused(self, error: RequestError) -> RequestError:
         """The error for the caller. The outcome is unknown if an earlier copy may be applied."""
-        if not self.doubts or error.outcome is Outcome.UNKNOWN or self.op in _HARMLESS:
+        if not self.unanswered_copies or error.outcome is Outcome.UNKNOWN or self.op in _HARMLESS:
             return error
         return with_unknown_outcome(error)
 
@@ -139,7 +139,7 @@ class Held:
     changes were done.
     """
 
-    home: "Consumer"  # call its methods in the core's thread
+    consumer: "Consumer"  # call its methods in the core's thread
     id: str
     epoch: int
     revision: int  # last known revision
@@ -192,7 +192,7 @@ class Held:
     total_s: float = FOREVER  # time limit for all work on the session
     # The kinds of failures for which the run has no attempts left. After such a failure, the run
     # needs no pause, because a worker will only give it up.
-    last_ones: tuple[str, ...] = ()
+    exhausted_failures: tuple[str, ...] = ()
     # Completes the reason when a time limit is exceeded. Also gets the limit's key, if it has one.
     explain: Callable[[str, Any], str] | None = None
 
@@ -271,7 +271,7 @@ class Held:
 
         This happens after a suspend of the machine, because timers fire late then.
         """
-        if now_s >= self.expires_s and self.stage is Stage.HELD and not self.home.is_waking:
+        if now_s >= self.expires_s and self.stage is Stage.HELD and not self.consumer.is_waking:
             self.is_expired = True
         return self.is_gone or self.is_expired
 

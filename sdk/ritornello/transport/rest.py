@@ -6,10 +6,10 @@ request is sent once, and the client waits for its answer.
 
 import asyncio
 import contextlib
-import random
 import time
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, replace
+from random import Random
 from typing import Any, TypeVar
 
 import aiohttp
@@ -55,7 +55,7 @@ class Ask:
     path: str
     query: Mapping[str, str] | None = None
     fields: Mapping[str, Any] | None = None
-    is_once: bool = False  # do not repeat the request if its answer was lost
+    is_unsafe_to_retry: bool = False  # do not repeat the request if its answer was lost
     old_path: str = ""  # used for older servers, which do not know `path`
     final: tuple[str, ...] = ()  # codes of refusals that are not worth a retry
     body: bytes | None = None  # sent as it is, instead of `fields`
@@ -76,7 +76,7 @@ class Rest:
     nodes: Nodes
     options: Options
     token: str | Callable[[], str | None] | None
-    chance: random.Random
+    random: Random
     outage: Outage
 
     async def call(self, ask: Ask, kind: type[T], timeout_s: float) -> T:
@@ -131,12 +131,12 @@ class Rest:
     def _may_try_again(self, ask: Ask, error: RitornelloError) -> bool:
         if not self.options.retries or not error.retryable:
             return False
-        return error.outcome is Outcome.NOT_APPLIED or not ask.is_once
+        return error.outcome is Outcome.NOT_APPLIED or not ask.is_unsafe_to_retry
 
     def pause_s(self, error: RitornelloError | None, failures: int) -> float:
         """How long to wait before the next attempt: exponential backoff with full jitter."""
         after_s = error.retry_after_s if isinstance(error, RequestError) else None
-        return limits.pause_s(self.options, failures, self.chance) + (after_s or 0)
+        return limits.pause_s(self.options, failures, self.random) + (after_s or 0)
 
     async def credentials(self) -> dict[str, str]:
         """The header with the current token, if there is one. Raises `NotConnected`."""
@@ -165,7 +165,9 @@ class Rest:
             headers["Content-Type"] = _MSGPACK
 
         # Give up on a silent node only if the request can be repeated at another node.
-        silence_s = self.options.silence_s if self.options.retries and not ask.is_once else None
+        silence_s = (
+            self.options.silence_s if self.options.retries and not ask.is_unsafe_to_retry else None
+        )
         timeout = aiohttp.ClientTimeout(sock_connect=self.options.connect_s, sock_read=silence_s)
         try:
             async with self.http.request(
@@ -189,14 +191,14 @@ class Rest:
             cluster = _decode(await self._once(url, ask), _Leading, ask)
         except RitornelloError:
             return None
-        self.nodes.home.learn(url, cluster.id)
+        self.nodes.pinning.learn(url, cluster.id)
         return cluster
 
     async def identify_all(self) -> None:
         """Find the addresses that lead to another cluster."""
         nodes = self.nodes
         await asyncio.gather(
-            *(self._identify(url) for url in nodes.urls if not nodes.home.includes(url))
+            *(self._identify(url) for url in nodes.urls if not nodes.pinning.includes(url))
         )
 
     async def leader(self, nodes: Nodes, near: str = "") -> str | None:
@@ -209,7 +211,7 @@ class Rest:
 
         async def if_leader(url: str) -> str | None:
             cluster = await self._identify(url)
-            if cluster is None or nodes.home.excludes(url):
+            if cluster is None or nodes.pinning.excludes(url):
                 return None
             answered.add(url)
             return url if cluster.node == cluster.leader else None

@@ -186,7 +186,7 @@ class Worker(WorkerBase[Handle, Middleware]):
             self._free_slot(held)
             return
 
-        session = Session(self._client.front, held, view)
+        session = Session(self._client.bridge, held, view)
         is_admitted = self._admit_at_once(session)
         task = asyncio.get_running_loop().create_task(
             self._handle(session, handle, is_admitted=is_admitted),

@@ -22,7 +22,7 @@ _log = logging.getLogger("ritornello.functions")  # an app's worker has always l
 if sys.platform != "win32":
     import resource
 
-_LOOK_S = 0.5
+_POLL_S = 0.5
 _OF_STEPS = (
     "Ctrl-C in a terminal also ends the subprocesses of steps, so the last runs may have recorded "
     "half a result. Check them, and let such steps raise an error, as with "
@@ -65,7 +65,7 @@ class CtrlC:
         while not self._has_met_runs:
             self._earlier_children = latest
             latest = _ended_children()
-            await asyncio.sleep(_LOOK_S)
+            await asyncio.sleep(_POLL_S)
 
 
 @contextmanager

@@ -2,9 +2,9 @@
 
 Python cannot end a thread, and each may keep a connection to a database. Closing that connection is
 no option: slow code that has charged a card could no longer save the order. So a worker bears a
-limited number of such threads. Each further one blocks a place, until any of them returns.
+limited number of such threads. Each further one blocks a slot, until any of them returns.
 
-The limit is low only in a process that restarts when a place stays blocked. Without a restart, a
+The limit is low only in a process that restarts when a slot stays blocked. Without a restart, a
 few hung threads would block the worker for good.
 """
 
@@ -27,9 +27,9 @@ class HungThreads:
     # Whether the process restarts to end hung threads. Set this before the worker runs.
     will_restart = False
 
-    def __init__(self, places: int, add_places: Callable[[int], None]) -> None:
-        self._places = places
-        self._add_places = add_places
+    def __init__(self, slots: int, add_slots: Callable[[int], None]) -> None:
+        self._slots = slots
+        self._add_slots = add_slots
         self._since_s: dict[Hashable, float] = {}  # since when each thread hangs, oldest first
         self._lock = threading.Lock()
 
@@ -41,38 +41,38 @@ class HungThreads:
 
     @property
     def limit(self) -> int:
-        """The number of hung threads that block no place."""
-        return self._places if self.will_restart else max(_HUNG_MAX, 2 * self._places)
+        """The number of hung threads that block no slot."""
+        return self._slots if self.will_restart else max(_HUNG_MAX, 2 * self._slots)
 
     @property
     def blocked(self) -> int:
-        """The number of places that are blocked."""
+        """The number of slots that are blocked."""
         return max(len(self) - self.limit, 0)
 
     @property
     def blocked_s(self) -> float:
-        """How long the same threads have blocked a place, or 0."""
+        """How long the same threads have blocked a slot, or 0."""
         with self._lock:
             if not self.blocked:
                 return 0
             return time.monotonic() - [*self._since_s.values()][self.limit]
 
     def add(self, key: Hashable) -> None:
-        """Count a thread. Call this before the place of its run is freed."""
+        """Count a thread. Call this before the slot of its run is freed."""
         with self._lock:
             self._since_s[key] = time.monotonic()
             count = len(self)
             blocked = self.blocked
             if blocked:
-                self._add_places(-1)
+                self._add_slots(-1)
 
         if blocked:
             _log.warning(
                 "%d threads hang, and block %d of this worker's %d places until they return. "
                 "Give the calls that hang a timeout of their own",
                 count,
-                min(blocked, self._places),
-                self._places,
+                min(blocked, self._slots),
+                self._slots,
             )
 
     def discard(self, key: Hashable) -> None:
@@ -82,7 +82,7 @@ class HungThreads:
                 was_blocked = self.blocked
                 del self._since_s[key]
                 if was_blocked:
-                    self._add_places(1)
+                    self._add_slots(1)
 
 
 hung_threads: ContextVar[HungThreads] = ContextVar("ritornello_hung_threads")

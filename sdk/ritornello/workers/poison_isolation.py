@@ -75,14 +75,14 @@ def enter(held: Held, view: SessionView, *, is_suspect: bool, has_handler: bool 
                 return False
         _here[held] = _Entry(is_suspect, has_handler)
 
-    held.home.kept_out.discard(held)
+    held.consumer.kept_out.discard(held)
     return True
 
 
 def hand_back(held: Held, view: SessionView) -> Store:
     """The verdict for a session that must stay out."""
     held.is_isolating = False
-    return Store(held.home.kept_out.add(held, view.theme, now_s()), ISOLATED, "shutdown")
+    return Store(held.consumer.kept_out.add(held, view.theme, now_s()), ISOLATED, "shutdown")
 
 
 async def pause(session: HeldSession) -> None:
@@ -93,9 +93,9 @@ async def pause(session: HeldSession) -> None:
     """
     held = session.core_held
     held.is_isolating = True
-    front = session.front
-    if pause_s := held.home.kept_out.pause_s(held, now_s()):
-        await front.wait(front.core.run(lambda: asyncio.sleep(pause_s)))
+    bridge = session.bridge
+    if pause_s := held.consumer.kept_out.pause_s(held, now_s()):
+        await bridge.wait(bridge.core.run(lambda: asyncio.sleep(pause_s)))
 
 
 async def admit_to_handler(session: HeldSession, *, only_last_attempts: bool) -> bool:
@@ -121,10 +121,10 @@ async def admit_to_handler(session: HeldSession, *, only_last_attempts: bool) ->
 
 async def _read_max_attempts(session: HeldSession) -> int:
     """Ask the cluster, because an administrator may have changed it. 0 if there is no response."""
-    front = session.front
+    bridge = session.bridge
     with suppress(RitornelloError):
         request = rest_calls.of_theme("GET", session.theme)
-        theme = await front.wait(front.core.rest(request, ThemeView, _POLICY_TIMEOUT_S))
+        theme = await bridge.wait(bridge.core.rest(request, ThemeView, _POLICY_TIMEOUT_S))
         return theme.policy.max_attempts
     return 0
 

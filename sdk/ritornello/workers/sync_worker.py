@@ -30,7 +30,7 @@ from ritornello.common.signals import on_signals
 from ritornello.errors import RitornelloError
 from ritornello.fields import Theme
 from ritornello.models import SessionView
-from ritornello.sessions.bridge import LOOK_S, run
+from ritornello.sessions.bridge import POLL_S, run
 from ritornello.sessions.session_base import TOLD_TO_STOP
 from ritornello.sessions.sync_client import Client
 from ritornello.sessions.sync_session import Session
@@ -155,10 +155,10 @@ class Worker(WorkerBase[Handle, Middleware]):
                         intake.close(core.options.close_s).result()
 
     def _watch(self) -> None:
-        """Wait for `stop`, `LOOK_S` at a time, so that a signal is never missed for long."""
+        """Wait for `stop`, `POLL_S` at a time, so that a signal is never missed for long."""
         while True:
             try:
-                call = self._calls.get(timeout=LOOK_S)
+                call = self._calls.get(timeout=POLL_S)
             except queue.Empty:
                 call = self._look_for_hanging
             if call is None:
@@ -241,9 +241,9 @@ class Worker(WorkerBase[Handle, Middleware]):
         try:
             self._deliveries.put(None)
             for thread in self._threads:
-                # Wait `LOOK_S` at a time, because a signal does not always interrupt `join`.
+                # Wait `POLL_S` at a time, because a signal does not always interrupt `join`.
                 while thread.is_alive() and (left_s := end_s - time.monotonic()) > 0:
-                    thread.join(min(left_s, LOOK_S))
+                    thread.join(min(left_s, POLL_S))
         finally:
             self._give_back(begun_s)
 
@@ -290,7 +290,7 @@ class Worker(WorkerBase[Handle, Middleware]):
         self._deliveries.put(None)  # tells the next thread to stop
 
     def _handle(self, held: Held, view: SessionView, handle: Handle) -> None:
-        session = Session(self._client.front, held, view)
+        session = Session(self._client.bridge, held, view)
         is_admitted = self._admit_at_once(session)
         with self._lock:
             self._busy[held] = session, threading.current_thread()

@@ -27,7 +27,7 @@ pytestmark = pytest.mark.live
 
 @pytest.fixture
 async def memory(monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Node]:
-    monkeypatch.setattr(warning_list, "_LOOK_S", 0.02)
+    monkeypatch.setattr(warning_list, "_POLL_S", 0.02)
     monkeypatch.setattr(warning_list, "_THEMES_SHARE", 1)
     async with in_memory() as found:
         yield found

@@ -99,7 +99,7 @@ class Shop:
 @pytest.fixture
 async def shop(monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Shop]:
     monkeypatch.setattr(warning_list, "_THEMES_SHARE", float("inf"))
-    monkeypatch.setattr(warning_list, "_LOOK_S", 3600.0)
+    monkeypatch.setattr(warning_list, "_POLL_S", 3600.0)
     async with in_memory() as node, client(node) as http:
         await until(lambda: node.front.activity.is_counting)
         await asyncio.sleep(0)
@@ -516,7 +516,7 @@ async def test_the_log_names_the_session_but_not_its_error(shop: Shop) -> None:
 async def test_each_node_warns_also_after_a_restart(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(warning_list, "_LOOK_S", 0.05)
+    monkeypatch.setattr(warning_list, "_POLL_S", 0.05)
     monkeypatch.setattr(stalls, "_CHECK_MS", 0)
     monkeypatch.setattr(stalls, "_WARM_UP_MS", 0)
     settings = three_nodes(tmp_path)

@@ -39,7 +39,7 @@ NOW_MS = 1_800_000_000_000
 
 @pytest.fixture(autouse=True)
 def quick(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(warning_list, "_LOOK_S", 0.05)
+    monkeypatch.setattr(warning_list, "_POLL_S", 0.05)
     monkeypatch.setattr(warning_list, "_LASTING_MS", 0)
 
 
@@ -148,7 +148,7 @@ async def test_a_slow_disk_is_listed_and_counted(
         sync(file)
 
     async with server(tmp_path) as node, client(node) as caller:
-        monkeypatch.setattr(warning_list, "_LOOK_S", 0.5)
+        monkeypatch.setattr(warning_list, "_POLL_S", 0.5)
         monkeypatch.setattr(OsFile, "sync", sync_slowly)
         for _ in range(15):
             await caller.stored()

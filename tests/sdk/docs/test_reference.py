@@ -27,7 +27,7 @@ def test_the_reference_has_inherited_members_and_no_internal_ones() -> None:
     assert not {"core_held", "keep_up", "catch_up"} & session.keys()
     client = {one.name: one for one in thing("ritornello", "Client").members}
     assert len(client["new"].shown) == 2  # overloads with and without `after`
-    assert not {"core", "front"} & client.keys()
+    assert not {"core", "bridge"} & client.keys()
     error = {one.name: one.shown for one in thing("ritornello", "RitornelloError").members}
     assert error["outcome"] == ("outcome: Outcome",)
 

@@ -27,7 +27,7 @@ def connection_count(client: Client) -> int:
     """The number of connections so far."""
     main = client.core._main  # noqa: SLF001
     assert main is not None
-    return main.conversation._connections  # noqa: SLF001
+    return main.consumer._connections  # noqa: SLF001
 
 
 def try_first(client: Client, url: str) -> None:
@@ -181,4 +181,4 @@ async def test_a_client_closes_even_if_its_token_function_swallows_the_cancellat
         assert await asyncio.to_thread(is_asked.wait, 20)
         async with asyncio.timeout(60):
             await client.close()
-        assert not main.conversation.is_connected
+        assert not main.consumer.is_connected

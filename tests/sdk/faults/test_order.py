@@ -237,9 +237,9 @@ def test_a_verdict_is_done_even_if_its_call_is_interrupted(
     core = sync_client.core
     ask = core.ask
 
-    def interrupted(request: Request, home: Consumer | None = None) -> None:
+    def interrupted(request: Request, consumer: Consumer | None = None) -> None:
         if is_posted:
-            ask(request, home)
+            ask(request, consumer)
         raise KeyboardInterrupt
 
     session = sync_client.new(THEME)
@@ -432,12 +432,12 @@ async def test_the_body_is_cancelled_if_its_verdict_fails_as_the_session_is_lost
                 await asyncio.gather(touching, return_exceptions=True)
 
     def suspend(held: Held) -> None:
-        home = held.home
-        assert isinstance(home, Consumer)
+        consumer = held.consumer
+        assert isinstance(consumer, Consumer)
         past_s = time.monotonic() - 1
         held.waiting[0].deadline_s = held.expires_s = past_s
-        home._soonest_s = home._expiring_s = past_s  # noqa: SLF001 - saves waiting for the lease
-        home.tick()
+        consumer._soonest_s = consumer._expiring_s = past_s  # noqa: SLF001 - saves waiting for the lease
+        consumer.tick()
 
     sessions: list[Session] = []
     with local.faults.withhold(of="touch"):

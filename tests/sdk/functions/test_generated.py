@@ -167,7 +167,11 @@ RULES: dict[str, tuple[Any, Check, int]] = {
     "6: failure": (patch.object(Branch, "failure", _NO_FAILURE), oracle.check, 0),
     "6: unread": (patch.object(TaskActivation, "unread", lambda _: None), endings.check, 155),
     "7: timeouts": (_around(Unwritten, "add", _timeouts_are_written), oracle.check, 65),
-    "8: cancellation": (patch.object(EventScheduler, "_doom", lambda *_: None), oracle.check, 12),
+    "8: cancellation": (
+        patch.object(EventScheduler, "_mark_for_cancellation", lambda *_: None),
+        oracle.check,
+        12,
+    ),
     "8: other waits": (
         patch.object(EventScheduler, "_to_interrupt", lambda *_: None),
         endings.check,

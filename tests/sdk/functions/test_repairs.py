@@ -275,7 +275,7 @@ async def test_the_status_names_a_slow_step(
     app: ritornello.App, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("ritornello.functions.backend.slow_steps.SLOW_S", 0)
-    monkeypatch.setattr("ritornello.functions.backend.slow_steps._LOOK_S", 0.01)
+    monkeypatch.setattr("ritornello.functions.backend.slow_steps._POLL_S", 0.01)
     is_done = asyncio.Event()
 
     @app.function

@@ -54,7 +54,7 @@ def database(request, tmp_path):
 @pytest.fixture(params=each("sqlite", "postgres", "mariadb"))
 def opened(request, database, ritornello_server, monkeypatch):
     """Opens the shop of a parameter from `each`."""
-    monkeypatch.setattr(relay_scheduler, "_LOOK_S", 0.02)
+    monkeypatch.setattr(relay_scheduler, "_POLL_S", 0.02)
     monkeypatch.setattr(relay, "_FUNCTION_PAUSE_S", 0.02)
     library, kind = request.param
     url, entry = database(kind)

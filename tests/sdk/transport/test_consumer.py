@@ -55,8 +55,8 @@ class History:
         self.retries = self.chance.random() < 0.8
         self.away_until_s = 0.0  # the client cannot connect before this time
         options = Options(backoff_max_s=1.0, retries=self.retries)
-        self.conversation = Consumer(
-            options, now=lambda: self.now_s, chance=self.chance, wake=lambda: None
+        self.consumer = Consumer(
+            options, now=lambda: self.now_s, random=self.chance, wake=lambda: None
         )
         self.asked: list[Asked] = []
         self.known_failures: dict[Held, int] = {}  # the latest failure that the caller knows of
@@ -76,13 +76,13 @@ class History:
             fields = {**fields, "idempotency_key": new_key(), "remember_for": remember_s}
             how["known_until_s"] = self.now_s + remember_s - LATE_S
         elif is_keyed:
-            how["is_once"] = True
+            how["is_unsafe_to_retry"] = True
         asked = Asked(Request(dict(fields), deadline_s, lambda _: None, **how))  # type: ignore[arg-type]
         asked.data = fields.get("data", b"")
         asked.held = held[0] if len(held) == 1 else None
         asked.request.done = lambda answer: self.answered(asked, answer)
         self.asked.append(asked)
-        self.conversation.ask(asked.request)
+        self.consumer.ask(asked.request)
         return asked
 
     def answered(self, asked: Asked, answer: Message | RitornelloError) -> None:
@@ -107,7 +107,7 @@ class History:
         self.mine.remove(held)
         held.users -= 1
         if not held.users and not held.is_gone:
-            self.conversation.give_back_unused(held)
+            self.consumer.give_back_unused(held)
 
     def act(self) -> None:
         held = self.chance.choice(self.mine) if self.mine else None
@@ -125,13 +125,13 @@ class History:
                 self.ask(fields, gives=True, until_s=until_s)
             case 2:
                 fields = {"op": "new", "theme": 9, "data": self.token(), "repeat_after": 0.0}
-                self.ask(fields, is_once=True)
+                self.ask(fields, is_unsafe_to_retry=True)
             case 3 if self.asked:
                 asked = self.chance.choice(self.asked)
                 if not (asked.answers or asked.is_cancelled):
                     asked.is_cancelled = True
                     asked.is_withdrawn = not asked.request.may_be_done
-                    self.conversation.cancel(asked.request)
+                    self.consumer.cancel(asked.request)
                     if asked.request.is_verdict and asked.held in self.mine:
                         self.forget(asked.held)
             case 4 if held is not None and self.chance.random() < 0.7:
@@ -188,7 +188,7 @@ class History:
     # Running
 
     def step(self, *, faults: bool) -> None:
-        chance, cluster, conversation = self.chance, self.cluster, self.conversation
+        chance, cluster, consumer = self.chance, self.cluster, self.consumer
         if faults and chance.random() < 0.4:
             self.act()
         if cluster.current is None:
@@ -196,14 +196,14 @@ class History:
                 pass
             elif not faults or chance.random() < 0.3:
                 cluster.connect()
-                conversation.begin_connection()
-        elif conversation.has_to_end or (faults and chance.random() < 0.03):
+                consumer.begin_connection()
+        elif consumer.has_to_end or (faults and chance.random() < 0.03):
             cluster.disconnect()
-            conversation.end_connection("chance")
+            consumer.end_connection("chance")
             if chance.random() < 0.3:
                 self.away_until_s = self.now_s + chance.uniform(0, 6)
         else:
-            while (frame := conversation.take()) is not None:
+            while (frame := consumer.take()) is not None:
                 cluster.send(frame)
         for _ in range(chance.randint(0, 4) if faults else 20):
             cluster.step()
@@ -211,9 +211,9 @@ class History:
             active = [one for one in cluster.sessions.values() if one.is_active]
             if active:
                 cluster.reap(chance.choice(active))
-        conversation.received(cluster.received())
+        consumer.received(cluster.received())
         self.now_s += chance.uniform(0, 0.05)
-        conversation.tick()
+        consumer.tick()
 
     def run(self) -> None:
         chance = self.chance
@@ -223,7 +223,7 @@ class History:
         self.cluster.trouble = 0.0
         for _ in range(4000):
             self.step(faults=False)
-            if self.now_s > 1200 and self.conversation.is_resumed and self.is_answered:
+            if self.now_s > 1200 and self.consumer.is_resumed and self.is_answered:
                 break
 
     @property
@@ -290,9 +290,9 @@ class History:
                 assert session.holder == self.cluster.current.number
                 assert held.revision == session.revision or self.is_in_doubt(held)
             assert self.lost.count(held) <= 1
-        for held in self.conversation.held.values():
+        for held in self.consumer.held.values():
             assert held.users or held.stage is not Stage.HELD, f"{held.id} has no user"
-        known = {(held.id, held.epoch) for held in self.conversation.held.values()}
+        known = {(held.id, held.epoch) for held in self.consumer.held.values()}
         for session in self.cluster.sessions.values():
             if session.is_active and session.holder == self.cluster.current.number:
                 assert (session.id, session.epoch) in known, f"the client does not know {session}"
@@ -356,7 +356,7 @@ def test_the_histories_have_all_kinds_of_outcomes() -> None:
             answer = asked.answers[0]
             outcomes[type(answer).__name__ if isinstance(answer, LeaseLost | Skipped) else ""] += 1
             outcomes[asked.outcome] += 1
-            outcomes["again"] += asked.request.doubts > 0
+            outcomes["again"] += asked.request.unanswered_copies > 0
     for kind in ("applied", "not_applied", "unknown", "again", "cancelled", "LeaseLost", "Skipped"):
         assert outcomes[kind] > 10, outcomes
 
@@ -365,15 +365,15 @@ def test_only_the_first_copy_of_a_new_has_until_used() -> None:
     """The cluster must remember the key of a resent request, as the first copy may still arrive."""
     responses: list[object] = []
     fields = {"op": "new", "theme": 7, "data": b"", "idempotency_key": "a", "until_used": True}
-    conversation = Consumer(Options(), now=lambda: 0.0, chance=random.Random(0), wake=lambda: None)
-    conversation.ask(Request(fields, 60.0, responses.append))
+    consumer = Consumer(Options(), now=lambda: 0.0, random=random.Random(0), wake=lambda: None)
+    consumer.ask(Request(fields, 60.0, responses.append))
 
     def sent() -> Fields:
-        conversation.begin_connection()
-        frame = conversation.take()
+        consumer.begin_connection()
+        frame = consumer.take()
         assert frame is not None
         asked = msgspec.msgpack.decode(frame)
-        conversation.end_connection("it broke")
+        consumer.end_connection("it broke")
         found: Fields = next(
             one for one in (asked if isinstance(asked, list) else [asked]) if one["op"] == "new"
         )

@@ -42,34 +42,34 @@ class Talk:
 
     def __init__(self, *, retries: bool = True) -> None:
         self.now_s, self.skew_s = 1000.0, 5_000_000.0
-        self.conversation = Consumer(
+        self.consumer = Consumer(
             Options(retries=retries),
             now=lambda: self.now_s,
-            chance=random.Random(0),
+            random=random.Random(0),
             wake=lambda: None,
         )
-        self.conversation.begin_connection()
+        self.consumer.begin_connection()
         self.answer(HELLO)
         self.losses: list[RitornelloError] = []
 
     def has_to_end(self) -> bool:
-        return self.conversation.has_to_end
+        return self.consumer.has_to_end
 
     def is_quiet(self) -> bool:
-        return self.conversation.is_quiet
+        return self.consumer.is_quiet
 
     @property
     def now_ms(self) -> int:
         return int((self.now_s + self.skew_s) * 1000)
 
     def answer(self, *fields: dict[str, Any]) -> None:
-        self.conversation.received(frames.decode(msgspec.msgpack.encode(list(fields))))
+        self.consumer.received(frames.decode(msgspec.msgpack.encode(list(fields))))
 
     def sent(self) -> list[dict[str, Any]]:
         """Return the requests that the client sends now."""
-        self.conversation.tick()
+        self.consumer.tick()
         found: list[dict[str, Any]] = []
-        while (frame := self.conversation.take()) is not None:
+        while (frame := self.consumer.take()) is not None:
             said = msgspec.msgpack.decode(frame)
             found += said if isinstance(said, list) else [said]
         return found
@@ -84,13 +84,13 @@ class Talk:
                 if one["op"] == "heartbeat" and answers:
                     self.answer({"seq": one["seq"], "held": 0, "now_ms": self.now_ms})
             self.now_s += 0.05
-        self.conversation.tick()
+        self.consumer.tick()
         return seen
 
     def take(self, id: str = "1a", lease_ms: int = LEASE_MS) -> Held:
         """Let the client take a session now."""
         asked = Request({"op": "take", "id": id}, self.now_s + 10, lambda _: None, gives=True)
-        self.conversation.ask(asked)
+        self.consumer.ask(asked)
         lease = {"lease_ms": lease_ms, "deadline_ms": self.now_ms + lease_ms}
         view = {**VIEW, "id": id, **lease}
         for one in self.sent():
@@ -156,8 +156,8 @@ def test_a_client_stops_heartbeats_that_are_forbidden(talk: Talk) -> None:
 
 def reconnect(talk: Talk) -> list[dict[str, Any]]:
     """Open another connection, and return the first requests that the client sends there."""
-    talk.conversation.end_connection("it broke")
-    talk.conversation.begin_connection()
+    talk.consumer.end_connection("it broke")
+    talk.consumer.begin_connection()
     talk.answer(HELLO)
     return talk.sent()
 
@@ -214,7 +214,7 @@ def test_a_connection_ends_if_a_touch_has_renewed_a_lost_session(
     held = talk.take(lease_ms=60_000)
     touch: dict[str, Any] = {"op": "touch", "id": "1a", "epoch": 1}
     fields = {"op": "txn", "operations": [touch]} if is_txn else touch
-    talk.conversation.ask(Request(fields, talk.now_s + 10, lambda _: None, held=(held,)))
+    talk.consumer.ask(Request(fields, talk.now_s + 10, lambda _: None, held=(held,)))
     (sent,) = (one for one in talk.sent() if one["op"] == fields["op"])
     lost_to_another(talk)
     assert not talk.has_to_end()
@@ -229,7 +229,7 @@ def test_a_session_is_resumed_again_only_if_this_client_may_have_caused_its_loss
 ) -> None:
     held = talk.take(lease_ms=60_000)
     touch = {"op": "touch", "id": "1a", "epoch": 1}
-    talk.conversation.ask(Request(touch, talk.now_s + 10, lambda _: None, held=(held,)))
+    talk.consumer.ask(Request(touch, talk.now_s + 10, lambda _: None, held=(held,)))
     talk.sent()
     for one in reconnect(talk):
         if one["op"] == "resume":
@@ -253,7 +253,7 @@ def test_an_uncertain_claim_counts_only_for_its_session(talk: Talk) -> None:
 def test_a_new_session_that_has_no_lease_left_is_lost(talk: Talk) -> None:
     fields = {"op": "new", "theme": 7, "data": b"", "idempotency_key": "a"}
     asked = Request(fields, talk.now_s + 10, lambda _: None, gives=True)
-    talk.conversation.ask(asked)
+    talk.consumer.ask(asked)
     (sent,) = (one for one in talk.sent() if one["op"] == "new")
     talk.answer({"seq": sent["seq"], "id": "1a", "epoch": 1, "revision": 1, "lease_ms": 0})
     ((held, _),) = asked.given
@@ -271,19 +271,19 @@ def test_a_transaction_is_not_repeated_when_its_key_may_be_forgotten() -> None:
     asked = Request(
         fields, known_until_s, responses.append, held=(held,), known_until_s=known_until_s
     )
-    talk.conversation.ask(asked)
+    talk.consumer.ask(asked)
     assert "txn" in {one["op"] for one in talk.sent()}
-    talk.conversation.end_connection("it broke")
+    talk.consumer.end_connection("it broke")
     talk.now_s += 6
-    talk.conversation.tick()
-    talk.conversation.begin_connection()
+    talk.consumer.tick()
+    talk.consumer.begin_connection()
     talk.answer(HELLO)
     answer_resume(talk, resume_in(talk.sent()))
     assert "txn" not in {one["op"] for one in talk.sent()}
     (error,) = responses
     assert isinstance(error, RitornelloError)
     assert error.outcome is Outcome.UNKNOWN
-    talk.conversation.ask(
+    talk.consumer.ask(
         Request({**append}, talk.now_s + 5, responses.append, held=(held,), changes=1)
     )
     assert "append" in {one["op"] for one in talk.sent()}
@@ -293,9 +293,9 @@ def test_a_transaction_is_not_repeated_when_its_key_may_be_forgotten() -> None:
 
 
 def test_pushes_stop_before_the_client_leaves_a_connection(talk: Talk) -> None:
-    talk.conversation.credit.subscribe([7], 5)
+    talk.consumer.credit.subscribe([7], 5)
     (given,) = (one for one in talk.sent() if one["op"] == "credit")
-    talk.conversation.credit.pause()
+    talk.consumer.credit.pause()
     assert not talk.is_quiet()
     (ended,) = (one for one in talk.sent() if one["op"] == "credit")
     assert (list(ended["themes"]), ended["count"]) == ([], 0)
@@ -313,9 +313,7 @@ def ask(
     talk: Talk, fields: dict[str, Any], responses: list[Any], held: Held, **how: Any
 ) -> dict[str, Any]:
     """Make a request, and return the fields that the client sends."""
-    talk.conversation.ask(
-        Request(dict(fields), talk.now_s + 60, responses.append, held=(held,), **how)
-    )
+    talk.consumer.ask(Request(dict(fields), talk.now_s + 60, responses.append, held=(held,), **how))
     (sent,) = (one for one in talk.sent() if one["op"] == fields["op"])
     return sent
 
@@ -338,9 +336,9 @@ def test_an_unknown_outcome_stays_unknown_if_the_next_transaction_changes_nothin
     """A revision of 2 may come from the first transaction, so the append's outcome is unknown."""
     talk, responses = Talk(), list[Any]()
     held = talk.take(lease_ms=60_000)
-    ask(talk, {"op": "txn", "operations": [APPEND]}, [], held, is_once=True)
+    ask(talk, {"op": "txn", "operations": [APPEND]}, [], held, is_unsafe_to_retry=True)
     answer_resume(talk, resume_in(reconnect(talk)))
-    sent = ask(talk, {"op": "txn", "operations": [operation]}, [], held, is_once=True)
+    sent = ask(talk, {"op": "txn", "operations": [operation]}, [], held, is_unsafe_to_retry=True)
     talk.answer({"seq": sent["seq"], "results": [{"revision": 1}]})
     ask(talk, APPEND, responses, held, changes=1)
     asked = resume_in(reconnect(talk))
@@ -430,7 +428,7 @@ def test_a_lease_that_expired_during_a_verdict_is_watched_again() -> None:
 def resume(talk: Talk, responses: list[Any]) -> dict[str, Any]:
     """Resume a session, as users do, and return the fields that the client sends."""
     fields = {"op": "resume", "sessions": [{"id": "1a", "epoch": 1}]}
-    talk.conversation.ask(Request(fields, talk.now_s + 10, responses.append, gives=True))
+    talk.consumer.ask(Request(fields, talk.now_s + 10, responses.append, gives=True))
     return resume_in(talk.sent())
 
 
@@ -440,7 +438,7 @@ def test_an_unused_session_is_returned_only_if_its_resume_fails(*, is_refused: b
     held = talk.take()
     asked = resume(talk, responses)
     held.users -= 1
-    talk.conversation.give_back_unused(held)
+    talk.consumer.give_back_unused(held)
     assert held.stage is Stage.HELD
     if is_refused:
         error = {**LATE, "code": "forbidden", "outcome": "not_applied", "retryable": False}
@@ -467,13 +465,13 @@ def test_a_resume_with_an_unknown_outcome_is_repeated() -> None:
 def test_a_new_is_not_repeated_when_its_key_may_be_forgotten() -> None:
     talk, responses = Talk(), list[Any]()
     fields = {"op": "new", "theme": 7, "data": b"", "idempotency_key": "a"}
-    talk.conversation.ask(
+    talk.consumer.ask(
         Request(fields, talk.now_s + 60, responses.append, gives=True, known_until_s=talk.now_s + 5)
     )
     assert "new" in {one["op"] for one in talk.sent()}
-    talk.conversation.end_connection("it broke")
+    talk.consumer.end_connection("it broke")
     talk.now_s += 6
-    talk.conversation.begin_connection()
+    talk.consumer.begin_connection()
     talk.answer(HELLO)
     assert "new" not in {one["op"] for one in talk.sent()}
     assert responses[0].outcome is Outcome.UNKNOWN

@@ -41,12 +41,12 @@ class Worker:
         self.refused: set[str] = set()  # sessions whose verdict the server has seen, and refused
         self.responses: deque[Message] = deque()
 
-        self.conversation = Consumer(
-            Options(), now=lambda: self.now_s, chance=random.Random(1), wake=self.wake
+        self.consumer = Consumer(
+            Options(), now=lambda: self.now_s, random=random.Random(1), wake=self.wake
         )
-        self.conversation.on_session = self.start
-        self.conversation.credit.subscribe([7], slots)
-        self.conversation.begin_connection()
+        self.consumer.on_session = self.start
+        self.consumer.credit.subscribe([7], slots)
+        self.consumer.begin_connection()
         self.exchange()
 
     def wake(self) -> None:
@@ -64,20 +64,20 @@ class Worker:
     def ask(self, held: Held, op: str, *, is_returned: bool = False) -> None:
         fields = {"op": op, "id": held.id, "epoch": 1}
         request = Request(fields, held=(held,), is_verdict=op == "remove", lends_slot=is_returned)
-        self.conversation.ask(request)
+        self.consumer.ask(request)
 
     def leave(self, held: Held) -> None:
         self.working.remove(held)
-        if not self.conversation.slots.hand_over(held):
-            self.conversation.free_slot(held)
+        if not self.consumer.slots.hand_over(held):
+            self.consumer.free_slot(held)
 
     def wait(self, seconds: float) -> None:
         self.now_s += seconds
-        self.conversation.tick()
+        self.consumer.tick()
 
     def serve(self, refusal: dict[str, object] | None = None) -> list[str]:
         """Let the server handle one frame. Returns the names of its requests."""
-        frame = self.conversation.take()
+        frame = self.consumer.take()
         requests = [] if frame is None else msgspec.msgpack.decode(frame)
         requests = requests if isinstance(requests, list) else [requests]
         for request in requests:
@@ -110,16 +110,16 @@ class Worker:
         while self.credit:
             self.push()
         while self.responses:
-            self.conversation.received([self.responses.popleft()])
+            self.consumer.received([self.responses.popleft()])
         return names
 
     def reconnect(self) -> None:
-        self.conversation.take()  # this frame is lost
-        self.conversation.end_connection("cut")
+        self.consumer.take()  # this frame is lost
+        self.consumer.end_connection("cut")
         self.responses.clear()
         self.credit = 0
-        self.active &= self.conversation.held.keys()
-        self.conversation.begin_connection()
+        self.active &= self.consumer.held.keys()
+        self.consumer.begin_connection()
 
     def take_away(self, id: str) -> None:
         self.active.remove(id)
@@ -135,7 +135,7 @@ def test_one_credit_follows_the_returned_verdicts_in_their_frame() -> None:
     assert worker.started == [1, 2, 3]
 
     worker.leave(second)
-    worker.conversation.free_slot(second)  # no effect: it is free already
+    worker.consumer.free_slot(second)  # no effect: it is free already
     assert worker.started == [1, 2, 3, 4]
     assert worker.exchange() == []
 
@@ -190,7 +190,7 @@ def take_step(worker: Worker, chance: random.Random) -> None:
         case "push" if worker.credit:
             worker.push()
         case "read" if worker.responses:
-            worker.conversation.received([worker.responses.popleft()])
+            worker.consumer.received([worker.responses.popleft()])
         case "refuse":
             code, retryable = chance.choice([("overloaded", True), ("unseen_messages", False)])
             worker.serve({"code": code, "retryable": retryable, "outcome": "not_applied"})
@@ -212,7 +212,7 @@ def test_random_events_keep_the_limit_the_order_and_the_credit(slots: int) -> No
             take_step(worker, chance)
             if number == stop_at:
                 worker.is_stopped = True
-                worker.conversation.unsubscribe()
+                worker.consumer.unsubscribe()
 
         for _ in range(20):
             worker.wait(100)

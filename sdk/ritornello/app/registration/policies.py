@@ -107,7 +107,7 @@ async def _send_defaults(
             (definition, _put(client, definition, TIMEOUT_S)) for definition in unsent
         ]:
             try:
-                await client.front.wait(answer)
+                await client.bridge.wait(answer)
             except RitornelloError as error:
                 # Try again during an outage, and until the cluster is upgraded.
                 if not error.retryable and error.code not in TOO_OLD:
@@ -125,7 +125,7 @@ async def _send_defaults(
                 unsent.remove(definition)
 
         if unsent:
-            await client.front.wait(client.core.run(lambda: asyncio.sleep(_AGAIN_S)))
+            await client.bridge.wait(client.core.run(lambda: asyncio.sleep(_AGAIN_S)))
 
 
 async def watch_limits(client: Client, definitions: list[AnyDefinition]) -> None:

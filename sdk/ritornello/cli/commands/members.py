@@ -14,7 +14,7 @@ from ritornello.sessions.bridge import run
 from ritornello.sync import Client
 from ritornello.transport.rest import Ask
 
-_LOOK_S = 0.5
+_POLL_S = 0.5
 _PEERS_MIN = 3  # a voter refuses a `node.peers` with two entries
 _CURRENT_LIST = Ask("GET", "/v1/members", {"consistency": "linearizable"})
 _CURRENT_LIST_TIMEOUT_S = 5.0
@@ -120,7 +120,7 @@ def _wait(nodes: list[Client], member: MemberView) -> MemberView:
             output.note(f"{member.id}: {progress}")
             last_progress = progress
         if not _is_added(member):
-            time.sleep(_LOOK_S)
+            time.sleep(_POLL_S)
     return member
 
 
@@ -155,7 +155,7 @@ def _is_removed(nodes: list[Client], node_id: str) -> bool:
     for node in nodes:
         with contextlib.suppress(RitornelloError):
             response = node.core.rest(_CURRENT_LIST, MemberList, _CURRENT_LIST_TIMEOUT_S)
-            current = run(node.front.wait(response))
+            current = run(node.bridge.wait(response))
             return all(member.id != node_id for member in current.members)
     return False
 

@@ -25,7 +25,7 @@ from ritornello.cli.processes.reloading import Reloader
 from ritornello.cli.processes.restarting import Restart
 from ritornello.cli.processes.serving import Runs
 from ritornello.cli.processes.stopping import announce, grace, tell, when_told_to_end
-from ritornello.cli.processes.supervisor import WorkerProcess, Workers, take_place
+from ritornello.cli.processes.supervisor import WorkerProcess, Workers, claim_process
 from ritornello.cli.processes.wording import wording
 from ritornello.cli.processes.work_selection import choose, warn_of_untaken
 from ritornello.common.signals import on_signal
@@ -140,8 +140,8 @@ def run(
     # With several processes or --isolate, this process becomes the parent of the workers. Each
     # worker runs the same command again, and gets a `WorkerProcess`: its number and a socket to the
     # parent.
-    place = take_place()
-    if (processes > 1 or isolates) and place is None:
+    process = claim_process()
+    if (processes > 1 or isolates) and process is None:
         team = Team(processes)
         if health_bind:
             serve(health_bind, team.health)
@@ -151,9 +151,9 @@ def run(
     # and the program may change the environment, the directory or the terminal.
     isolation = Isolation(grace_s, runs_max) if isolates else None
     watch = Watch("importing the app")
-    if health_bind and place is None:
+    if health_bind and process is None:
         serve(health_bind, lambda: watch.health)
-    watch.start(place.report if place and health_bind else None)
+    watch.start(process.report if process and health_bind else None)
     restart = Restart()
     reloader = Reloader(restart) if reloads else None
 
@@ -168,8 +168,8 @@ def run(
     urls = app.join(cluster.urls, global_options.token(cluster), cluster.tls())
     _check_cluster(app, urls)
 
-    label = f"worker {place.number}: " if place else ""
-    if place is None or place.number == 1:
+    label = f"worker {process.number}: " if process else ""
+    if process is None or process.number == 1:
         _print_summary(name, app, urls, global_options)
 
     show_log(label)
@@ -184,7 +184,7 @@ def run(
     if isolation:
         tell_cluster(app.parts, isolation.tell)
 
-    _handle_stop_and_death(app, runs, place, watch, restart)
+    _handle_stop_and_death(app, runs, process, watch, restart)
     return _work_for_developer(app, runs, reloader) if reloader else runs.work()
 
 
@@ -235,15 +235,15 @@ def _print_summary(
 
 
 def _handle_stop_and_death(
-    app: AppBase, runs: Runs, place: WorkerProcess | None, watch: Watch, restart: Restart
+    app: AppBase, runs: Runs, process: WorkerProcess | None, watch: Watch, restart: Restart
 ) -> None:
     """Handle the signals to stop, and arrange that the runs of a dead worker are returned."""
-    if place:
+    if process:
         # Only the parent counts signals, because systemd sends SIGTERM to each worker too.
         for number in (signal.SIGTERM, signal.SIGINT):
             on_signal(number, lambda: runs.end(1))
         watch.on_stuck = lambda: os._exit(1)  # the parent then replaces this worker
-        place.loaded(partial(take_over, app.parts), 2 * app.parts.options.close_s)
+        process.loaded(partial(take_over, app.parts), 2 * app.parts.options.close_s)
     else:
         when_told_to_end(lambda times: _end(runs, times))
         _start_watchdog(app, restart)

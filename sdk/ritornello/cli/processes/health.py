@@ -23,7 +23,7 @@ _log = logging.getLogger("ritornello")
 OUTAGE_S = 15.0
 # This is twice the default lease. By then, other workers have taken a stuck worker's runs.
 STUCK_S = 60.0
-_LOOK_S = 0.25
+_POLL_S = 0.25
 _SILENT_S = 5.0  # the client's thread normally wakes twice a second
 
 
@@ -69,7 +69,7 @@ class Watch:
                     report(self.health)
 
                 before_s = time.monotonic()
-                time.sleep(_LOOK_S)
+                time.sleep(_POLL_S)
                 if time.monotonic() - before_s > _SILENT_S:  # no thread could run meanwhile
                     self._moving_s = time.monotonic()
 

@@ -28,7 +28,7 @@ from ritornello.transport.requests import Held, Stage
 from ritornello.workers.base import AnyWorker
 
 VARIABLE = "RITORNELLO_ISOLATION"  # the descriptor of the socket to the parent
-LOOK_S = 0.1
+POLL_S = 0.1
 SPARE_S = 1.0  # if a kill is this late, the parent is gone, and the worker kills itself
 _EXPLAIN_S = 0.5  # how long the parent waits after a time limit, to learn where the run hangs
 _LEASE_ENDS = "its lease has ended, because its process was blocked or cut off from the cluster"
@@ -121,7 +121,7 @@ class Isolation:
 
     def _watch(self, worker: AnyWorker) -> None:
         while True:
-            time.sleep(LOOK_S)
+            time.sleep(POLL_S)
             if worker.is_stopping:
                 self.stop_s = min(self.stop_s, now_s() + self._grace_s)
             with self._lock:
@@ -144,7 +144,13 @@ class Isolation:
             kill = Kill(now_s() + held.lease_s, _LEASE_ENDS)
 
         busy = Busy(session.id, label, kill)
-        self.tell({"busy": busy, "last_ones": held.last_ones, "suspended_s": self._suspended_s})
+        self.tell(
+            {
+                "busy": busy,
+                "exhausted_failures": held.exhausted_failures,
+                "suspended_s": self._suspended_s,
+            }
+        )
         if kill.at_s <= now_s():
             time.sleep(SPARE_S)
             kill_session(os.getpgrp())  # the worker's session has the same id

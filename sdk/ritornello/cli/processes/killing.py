@@ -15,7 +15,7 @@ import msgspec
 
 from ritornello.app.dead_workers import Loss, store_loss
 from ritornello.app.watchdog import backend_of
-from ritornello.cli.processes.isolation import CANCELLED, LOOK_S, Busy, Kill
+from ritornello.cli.processes.isolation import CANCELLED, POLL_S, Busy, Kill
 from ritornello.cli.processes.process_table import groups_of, kill_session, signal_groups
 from ritornello.cli.processes.stopping import tell
 from ritornello.common.clock import SUSPEND_S, WAS_SUSPENDED, now_s, suspended_s
@@ -69,7 +69,7 @@ class Killer:
 
     async def _watch(self) -> None:
         while True:
-            await asyncio.sleep(LOOK_S / 2)
+            await asyncio.sleep(POLL_S / 2)
             if self.busy is not None:
                 kill = min(self.busy.kill, Kill(self.stop_s, TOLD_TO_STOP, "shutdown"))
                 if kill.at_s <= now_s():
@@ -117,7 +117,7 @@ class Killer:
         """
         signal_groups([self._pid], signal.SIGKILL)
         if not self.is_killed:  # the worker's last lines say whether it had a run
-            await asyncio.wait(self._tasks[:1], timeout=LOOK_S)
+            await asyncio.wait(self._tasks[:1], timeout=POLL_S)
         for task in self._tasks:
             task.cancel()
         if self.busy is not None:
@@ -138,7 +138,9 @@ class Killer:
                 self.busy = self.busy._replace(kill=_SUSPENDED)
             loss = Loss(loss.consumers, self.busy.kill.reason, self.busy.id, self.busy.kill.cause)
         if self.busy is not None:
-            loss.is_last = kind_of(loss.cause, loss.reason) in self._reported.get("last_ones", ())
+            loss.is_last = kind_of(loss.cause, loss.reason) in self._reported.get(
+                "exhausted_failures", ()
+            )
 
         backend = backend_of(self._reported)
         try:

@@ -16,7 +16,7 @@ from queue import SimpleQueue
 from ritornello import sync
 from ritornello.cli.processes.stopping import soon
 from ritornello.runs.records import UNSTARTED
-from ritornello.sessions.bridge import LOOK_S
+from ritornello.sessions.bridge import POLL_S
 from ritornello.verdicts import Store, Verdict
 from ritornello.workers.base import AnyWorker
 
@@ -51,7 +51,7 @@ class MainThread:
         self._jobs.put(partial(copy_context().run, _do, job, partial(handle, session)))
         self._wake()
 
-        while not wait([job], LOOK_S).done:
+        while not wait([job], POLL_S).done:
             # While the worker stops, the main thread may be waiting for this thread.
             if self._worker.is_stopping and job.cancel():
                 return Store(0, UNSTARTED, "shutdown")

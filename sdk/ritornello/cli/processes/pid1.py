@@ -14,7 +14,7 @@ from ritornello.cli import INTERRUPTED
 
 _FIRST = 1
 _ORPHANS_S = 5.0
-_LOOK_S = 0.05
+_POLL_S = 0.05
 
 
 def work_in_a_child() -> None:
@@ -64,4 +64,4 @@ def _wait_for_orphans() -> None:
     with suppress(ChildProcessError):  # no child is left
         while time.monotonic() < end_s:
             if not os.waitpid(-1, os.WNOHANG)[0]:
-                time.sleep(_LOOK_S)
+                time.sleep(_POLL_S)

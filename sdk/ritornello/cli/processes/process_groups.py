@@ -15,7 +15,7 @@ OWN_GROUP: Mapping[str, Any]
 """Arguments that start a command in a process group of its own, which Ctrl-C does not reach."""
 
 _KILL_AFTER_S = 3.0  # delay between SIGTERM and SIGKILL
-_LOOK_S = 0.1  # interval for checking whether a process group has ended
+_POLL_S = 0.1  # interval for checking whether a process group has ended
 
 if sys.platform == "win32":
     OWN_GROUP = {"creationflags": subprocess.CREATE_NEW_PROCESS_GROUP}
@@ -40,7 +40,7 @@ else:
                 # Also wait for the return code. If the pipes are closed first, asyncio misses the
                 # code, and warns.
                 while process.returncode is None or groups_of(process.pid):  # noqa: ASYNC110
-                    await asyncio.sleep(_LOOK_S)
+                    await asyncio.sleep(_POLL_S)
         except TimeoutError:
             kill_session(process.pid)
         except BaseException:  # cancelled again: do not wait

@@ -12,7 +12,7 @@ from typing import NoReturn
 from ritornello.cli.processes.restarting import Restart
 from ritornello.cli.processes.stopping import tell
 
-_LOOK_S = 0.5
+_POLL_S = 0.5
 # Time for returning the current runs; longer than `ShutdownDeadline` needs by default
 _END_S = 12.0
 
@@ -52,7 +52,7 @@ class Reloader:
 
     def _wait(self) -> None:
         while (file := self._find_changed_file()) is None:
-            time.sleep(_LOOK_S)
+            time.sleep(_POLL_S)
         tell(f"{os.path.relpath(self._folder / file, self._folder)} has changed: restarting")
 
     def _find_changed_file(self) -> str | None:

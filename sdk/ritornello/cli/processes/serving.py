@@ -45,7 +45,7 @@ _NOT_NOW = Store(0, cause="shutdown")  # not `UNSTARTED`, because it can repeat 
 _NAMED_MAX = 10  # maximum of runs in a list; the others are only counted
 BLOCKED_S = 30.0  # if hung threads block a slot for this long, only a restart is likely to help
 LONG_S = 2.0  # a run that has lasted this long delays the restart, which might interrupt it
-_LOOK_S = 0.5
+_POLL_S = 0.5
 _TOGETHER_S = 0.02  # concurrent handlers that begin within this time share one `restore`
 
 
@@ -123,7 +123,7 @@ class Runs:
 
     def _stop_when_blocked(self, worker: AnyWorker) -> None:
         while worker.hung.blocked_s < BLOCKED_S or self._has_long_run():
-            time.sleep(_LOOK_S)
+            time.sleep(_POLL_S)
 
         if not worker.is_stopping:
             self._blocked_process = os.getpid()

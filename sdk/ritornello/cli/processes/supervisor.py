@@ -18,7 +18,6 @@ With `--isolate`, a worker tells its connections to a `Killer` instead, over a s
 
 import asyncio
 import os
-import random
 import signal
 import socket
 import sys
@@ -27,6 +26,7 @@ import time
 from asyncio.subprocess import DEVNULL, Process
 from collections.abc import Callable
 from contextlib import suppress
+from random import Random
 from typing import NoReturn
 
 import msgspec
@@ -55,7 +55,7 @@ _HEALTH = b"health "  # followed by JSON
 # Timeout for reading the last lines of a dead worker. Without it, the parent could wait for ever,
 # because a child process of the worker may keep the socket open.
 _LAST_S = 0.5
-_LOOK_S = 1.0  # interval for checking whether a worker is stopped
+_POLL_S = 1.0  # interval for checking whether a worker is stopped
 _STEADY_S = 60.0  # if a worker lives longer, the next restart delay is short again
 _SIGNALLED = 128  # a killed process exits with this status plus the signal's number
 _PAUSES = Options(backoff_min_s=1.0, backoff_max_s=60.0)
@@ -115,7 +115,7 @@ class WorkerProcess:
             os.kill(os.getpid(), signal.SIGTERM)
 
 
-def take_place() -> WorkerProcess | None:
+def claim_process() -> WorkerProcess | None:
     """The place of this process among the workers, or None if there is only one worker."""
     # Remove the variable, because the program's child processes must not inherit it.
     variable = os.environ.pop(_VARIABLE, None)
@@ -162,7 +162,7 @@ class Workers:
 
     async def _keep(self, number: int) -> int:
         """Run a worker, and replace it when it dies. Returns the last status, as in a shell."""
-        chance = random.Random()  # noqa: S311 - jitter needs no secure numbers
+        random = Random()  # noqa: S311 - jitter needs no secure numbers
         failures = 0
         while not self._is_ending.is_set():
             begun_s = time.monotonic()
@@ -179,7 +179,7 @@ class Workers:
                 continue
 
             failures = 0 if time.monotonic() - begun_s > _STEADY_S else failures
-            wait_s = pause_s(_PAUSES, failures, chance)
+            wait_s = pause_s(_PAUSES, failures, random)
             failures += 1
             tell(f"worker {number} {_describe_exit(status)}; restarting it in {wait_s:.1f} s")
             with suppress(TimeoutError):
@@ -311,7 +311,7 @@ class Workers:
             killer.stop_s = now_s() + self._grace_s * (times == 1)
         for process in self._running:
             self._signal(process)
-        wait_s = self._grace_s * (times == 1) + self._exit_s + _LOOK_S
+        wait_s = self._grace_s * (times == 1) + self._exit_s + _POLL_S
         asyncio.get_running_loop().call_later(wait_s, self._kill)
 
     def _kill(self) -> None:
@@ -341,7 +341,7 @@ async def _report_stops(number: int, process: Process) -> None:
     """Print a note when a signal has suspended a worker, which cannot report that itself."""
     with suppress(ChildProcessError):  # the worker has ended
         while hasattr(os, "waitid"):  # macOS has it from Python 3.13 on
-            await asyncio.sleep(_LOOK_S)
+            await asyncio.sleep(_POLL_S)
             if os.waitid(os.P_PID, process.pid, os.WSTOPPED | os.WNOHANG):  # noqa: ASYNC222 - never blocks
                 tell(f"worker {number} is stopped by a signal, until: kill -CONT {process.pid}")
 

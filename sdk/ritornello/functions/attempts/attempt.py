@@ -352,8 +352,8 @@ class Attempt:
             await open_questions.close_all(activation, but=activation.questions)
         await self._run_backend.close_output()
         # The report of a function that has caught `Cancelled`, and has returned, is empty.
-        is_told = not activation.is_blank and activation.scheduler.is_told
-        if is_told or activation.refused_clean_up or activation.journal.clean_up:
+        has_raised_cancelled = not activation.is_blank and activation.scheduler.has_raised_cancelled
+        if has_raised_cancelled or activation.refused_clean_up or activation.journal.clean_up:
             await leftovers.report_on(activation, report)
 
         has_ended = report.verdict is None and report.error is None
@@ -369,7 +369,7 @@ class Attempt:
             report = replace(report, has_new_cancel=await facts.has_cancel(activation))
         if await facts.has_cancel(activation):
             await activation.cancel_others([])  # also if no operation has raised `Cancelled`
-        if report.is_told:
+        if report.has_raised_cancelled:
             report = replace(report, overdue=facts.why_overdue(activation))
 
         if isinstance(report.verdict, Store) and report.verdict.cause == "failed":
@@ -387,9 +387,9 @@ class Attempt:
             subject = f"failure of {failure.record.step} in {function}"
             warn(activation, subject, text, leftovers.first_line(activation), UserWarning)
         elif activation.finally_step and scheduler.has_reached_cancel:
-            if not scheduler.is_told and activation.anew is None:
+            if not scheduler.has_raised_cancelled and activation.anew is None:
                 log.warning(_RETURNED_DESPITE_CANCEL, self._run, one_line(activation.finally_step))
-        elif arrival.has_cancel and not scheduler.is_told:
+        elif arrival.has_cancel and not scheduler.has_raised_cancelled:
             journal = activation.journal
             if not journal.has_operations and scheduler.length == journal.length:
                 log.warning(_RAN_DESPITE_CANCEL, self._run)

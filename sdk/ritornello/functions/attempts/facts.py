@@ -66,7 +66,7 @@ async def has_missed_cancel(activation: Activation | None, error: Exception | No
         return False
 
     scheduler = activation.scheduler
-    if scheduler.is_told or scheduler.failure is not None or scheduler.is_replaying:
+    if scheduler.has_raised_cancelled or scheduler.failure is not None or scheduler.is_replaying:
         return False
     # If the cleanup had failed before, the cancellation is meant to remove the failed run.
     if error is not None and scheduler.has_reached_cancel and _is_from_clean_up(activation, error):

@@ -26,7 +26,7 @@ _OVERLAP = (
 async def report_on(activation: Activation, report: Report) -> None:
     """Call this when the function has unwound."""
     has_ended = report.verdict is None and report.error is None
-    if activation.scheduler.is_told and (has_ended or isinstance(report.error, Park)):
+    if activation.scheduler.has_raised_cancelled and (has_ended or isinstance(report.error, Park)):
         await _warn_of_children(activation)
     # A function that ends at its deadline has ended, but its run stays, parked.
     if not has_ended or report.is_cancelled:

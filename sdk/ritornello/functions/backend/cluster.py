@@ -64,7 +64,7 @@ class ClusterBackend(RunBackend):
         self.can_kill = session.limiter is not None
         self._worker = worker
         self._held = session.core_held
-        self.level = self._held.home.level
+        self.level = self._held.consumer.level
 
         self._behind_ms = self.view.updated_ms - now_s() * 1000
         self._suspended_s = suspended_s()
@@ -200,7 +200,7 @@ class ClusterBackend(RunBackend):
 
     async def end(self, verdict: Finish | Remove, handled: int) -> int | None:
         # The level may have risen since the worker got the run.
-        if self._held.home.level >= VERDICTS_LEVEL and self.session.is_held:
+        if self._held.consumer.level >= VERDICTS_LEVEL and self.session.is_held:
             with suppress(UnseenMessages):  # the cluster does not know that this session is a run
                 return (await self.session.end_run(verdict, handled)).dropped_messages
         return await super().end(verdict, handled)
@@ -216,7 +216,7 @@ class ClusterBackend(RunBackend):
         )
         if len(chunks) >= _LONG_CHUNKS:  # older servers refuse this request, which does no harm
             fields = {"op": "stay", "id": held.id, "epoch": held.epoch, "seen": verdict.seen}
-            self.session.front.core.ask(Request(fields, stay.until_s), held.home)
+            self.session.bridge.core.ask(Request(fields, stay.until_s), held.consumer)
 
         self.is_stored = True  # also if the wait is cancelled
         with suppress(RitornelloError):  # the worker repeats a refused verdict
@@ -230,7 +230,7 @@ class ClusterBackend(RunBackend):
         return None
 
     async def decline(self, unknown: str = "") -> int | None:
-        worker = self._held.home.worker_id
+        worker = self._held.consumer.worker_id
         unknown = one_line(unknown)[:200]
         fields = {"op": "decline", "worker": worker, "unknown": unknown}
         with suppress(RitornelloError):
@@ -290,9 +290,9 @@ class ClusterBackend(RunBackend):
 
     def allow(self, retry_budget: RetryBudget) -> None:
         self.retry_budget = retry_budget
-        last_ones = retry_budget.last_ones(self.failures)
-        if last_ones != self._held.last_ones:
-            self._held.last_ones = last_ones
+        exhausted_failures = retry_budget.exhausted_failures(self.failures)
+        if exhausted_failures != self._held.exhausted_failures:
+            self._held.exhausted_failures = exhausted_failures
             if self.session.limiter is not None:
                 # This call changes no limit. It only informs the parent process at once.
                 self.session.limiter(self, None, "")

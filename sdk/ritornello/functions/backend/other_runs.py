@@ -34,7 +34,7 @@ async def read_all(targets: Sequence[tuple[Client, str]]) -> list[SessionView | 
         client.when_ended(id, 0, answers[-1].set_result)
     views: list[SessionView | None] = []
     for (client, _), future in zip(targets, answers, strict=True):
-        answer = await client.front.wait(future)
+        answer = await client.bridge.wait(future)
         if isinstance(answer, RitornelloError) and not isinstance(answer, SessionNotFound):
             raise answer
         views.append(answer.session if isinstance(answer, Message) else None)

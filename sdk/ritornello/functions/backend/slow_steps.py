@@ -14,7 +14,7 @@ from ritornello.functions.core.waits import Wait
 from ritornello.runs.records import SLOW_MS
 
 SLOW_S = SLOW_MS / 1000
-_LOOK_S = 1.0
+_POLL_S = 1.0
 
 
 class SlowSteps:
@@ -40,7 +40,7 @@ class SlowSteps:
 
     def _watch(self) -> None:
         while True:
-            time.sleep(_LOOK_S)
+            time.sleep(_POLL_S)
             now_s = time.monotonic()
             for step, (since_s, if_slow) in self._since_s.copy().items():
                 if now_s - since_s >= SLOW_S:

@@ -112,7 +112,7 @@ class Ends(Generic[R]):
             if not self._asked:
                 raise self._timeout_error()
             if not self._answers:
-                await self._accesses[0].client.front.wait(self._answered)
+                await self._accesses[0].client.bridge.wait(self._answered)
             while self._answers:
                 self._process_answer(*self._answers.popleft())
         return self._ended.popleft()

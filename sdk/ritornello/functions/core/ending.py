@@ -216,7 +216,7 @@ def _without_error(report: Report, run: Circumstances) -> AttemptEnding | Need:
         return _give_up(report.spent, run)
 
     # A cancelled run must not restart: it would be cancelled again and again.
-    if report.is_cancelled or (report.restarts and report.is_told):
+    if report.is_cancelled or (report.restarts and report.has_raised_cancelled):
         return _after_deadline(report.overdue, run) if report.overdue else _REMOVE
     if report.restarts:
         return AttemptEnding(Next.RESTART)

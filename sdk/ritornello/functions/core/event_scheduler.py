@@ -167,7 +167,7 @@ class EventScheduler:
 
     # Cancellation
     cancel_ms: int | None = field(init=False)
-    is_told: bool = False  # whether an operation has raised `Cancelled`
+    has_raised_cancelled: bool = False  # whether an operation has raised `Cancelled`
     _is_cancelled: bool = False  # whether the cancellation has had its turn
     _is_passed_on: bool = False  # whether the cancellation was propagated to the children
     # Waits that are to be cancelled, and that no `PropagateCancel` has listed yet
@@ -342,7 +342,7 @@ class EventScheduler:
 
     def has_undoing(self, driver: Driver) -> bool:
         """Rule 8: whether the function must not be closed yet, although its main task has ended."""
-        if not self.is_told or self.phase is not Phase.OPEN:
+        if not self.has_raised_cancelled or self.phase is not Phase.OPEN:
             return False
         is_busy = bool(self._dropped) or any(map(_is_undoing, self._waits.open))
         return (is_busy or self._to_interrupt(driver) is not None) and self.use_format_9()
@@ -514,13 +514,13 @@ class EventScheduler:
         # A step stops trying if the run must leave its worker (rule 10) or is cancelled (rule 8).
         is_cancelled = self.cancel_ms is not None and self.cancel_ms <= now_ms
         is_shielded = step.is_spared or step.is_in_finally
-        is_doomed = is_cancelled and not is_shielded and self.phase is Phase.OPEN
-        if self._leaving is None and (not is_doomed or self.is_replaying):
+        is_marked = is_cancelled and not is_shielded and self.phase is Phase.OPEN
+        if self._leaving is None and (not is_marked or self.is_replaying):
             return True
 
         self._waits.move(step, State.STARTING)
         if self._is_cancelled:
-            self._doom(step)
+            self._mark_for_cancellation(step)
         return False
 
     # A fast path for the usual case. It does the same as `ask`, `on_ended` and `decide`.
@@ -834,8 +834,8 @@ class EventScheduler:
             self._moved_ms = now_ms
             self._ticks = 0
         if wait.event is not None and wait.event.cancelled == "run":
-            self.is_told = True
-            wait.branch.is_told = True
+            self.has_raised_cancelled = True
+            wait.branch.has_raised_cancelled = True
             self.last_wait.note(wait, self.cancel_ms or 0)
         self._unwritten.follow()
         return Deliver(wait)
@@ -886,7 +886,7 @@ class EventScheduler:
         self._is_cancelled = True
         for wait in [*self._waits.open]:
             if wait.state in {State.WAITING, State.STARTING}:
-                self._doom(wait)
+                self._mark_for_cancellation(wait)
 
         # The cancellation needs no note if the next record is of a wait that raises `Cancelled`.
         is_raised_next = (
@@ -903,7 +903,7 @@ class EventScheduler:
         elif not wait.is_spared and not wait.is_in_finally:
             self._shielded.clear()
 
-    def _doom(self, wait: Wait) -> None:
+    def _mark_for_cancellation(self, wait: Wait) -> None:
         """Let a wait raise `Cancelled` when no step runs, unless the wait is shielded."""
         if wait.is_spared or wait.is_in_finally:
             return
@@ -919,7 +919,7 @@ class EventScheduler:
             return None
         # Steps in `finally` go first. So the journal looks as if the cancellation had come later,
         # and workers without this rule can replay it.
-        if not self.is_told and any(step.is_in_finally for step in waits.starting):
+        if not self.has_raised_cancelled and any(step.is_in_finally for step in waits.starting):
             return None
 
         wait = next(iter(waits.to_cancel), None)
@@ -928,7 +928,11 @@ class EventScheduler:
         if wait is None:
             return None
 
-        if not self.is_told and self.failure is not None and self.failure.error is not None:
+        if (
+            not self.has_raised_cancelled
+            and self.failure is not None
+            and self.failure.error is not None
+        ):
             self.stop(self.failure.error)  # a replay lacks the error, so it would undo differently
             return Idle(0)
 
@@ -985,7 +989,7 @@ class EventScheduler:
             for wait in waits:
                 self._admit_one(wait)
                 if self._is_cancelled and wait.state is not State.RECORDED:
-                    self._doom(wait)
+                    self._mark_for_cancellation(wait)
         except Diverged as error:
             self.stop(error)
 
@@ -1113,7 +1117,7 @@ class EventScheduler:
         wait.until_ms = entry.record.sleep or entry.record.until
         self._await(wait, is_noted=True)
         if self._is_cancelled:
-            self._doom(wait)
+            self._mark_for_cancellation(wait)
 
     def _put_back(self, wait: Wait, now_ms: int) -> None:
         """Free a recorded message that the function has not got: it has cancelled the wait.
@@ -1316,7 +1320,7 @@ def _is_undoing(wait: Wait) -> bool:
         return False
     if wait.is_spared:
         return branch.undoes or wait.kind is For.STEP
-    return wait.is_in_finally or not branch.is_told
+    return wait.is_in_finally or not branch.has_raised_cancelled
 
 
 def _is_before(step: Wait, event: Event | None) -> bool:

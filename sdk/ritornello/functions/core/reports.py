@@ -31,7 +31,7 @@ class Report(Struct, frozen=True):
     verdict: Store | Park | None = None  # the function waits, or its result was not stored
     spent: str = ""  # how the run has used up its attempts before this one
     restarts: bool = False
-    is_told: bool = False  # an operation has raised `Cancelled`
+    has_raised_cancelled: bool = False  # an operation has raised `Cancelled`
     is_cancelled: bool = False  # the function has let `Cancelled` pass
     has_new_cancel: bool = False  # the run was cancelled while the function failed
     overdue: str = ""  # the reason, if a deadline has caused `Cancelled`
@@ -66,7 +66,7 @@ def report_of(
         None if has_left else _misfit_of(scheduler, error),
         leaves,
         restarts=restarts,
-        is_told=scheduler.is_told,
+        has_raised_cancelled=scheduler.has_raised_cancelled,
         is_cancelled=is_cancelled,
     )
 

@@ -34,9 +34,9 @@ class RetryBudget(Struct, frozen=True):
         kind = OTHER if last is None else kind_of(last.cause, last.reason)
         if last is not None and kind == DEATH and min(last.times, failures) >= self.same_death:
             return True
-        return kind in self.last_ones(failures)
+        return kind in self.exhausted_failures(failures)
 
-    def last_ones(self, failures: int) -> tuple[str, ...]:
+    def exhausted_failures(self, failures: int) -> tuple[str, ...]:
         """The kinds of failures that use up the allowance, as the last of this many in a row."""
         if failures < min(self.timeout, self.death, self.other):
             return ()

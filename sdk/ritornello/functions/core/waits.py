@@ -24,7 +24,7 @@ class Branch:
     # The failed step of this task or of a child task, with its error
     failure: tuple[str, BaseException] | None = None
     undoes: bool = False  # whether no later operation of this task raises `Cancelled`
-    is_told: bool = False  # whether one of its waits has raised `Cancelled`
+    has_raised_cancelled: bool = False  # whether one of its waits has raised `Cancelled`
     is_aside: bool = False  # whether this task or an ancestor began in the main task's clean-up
 
     def __post_init__(self) -> None:

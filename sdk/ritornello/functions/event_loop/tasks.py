@@ -381,7 +381,7 @@ class TaskActivation(Activation):
 
             # A final error is recorded. It does not count if it has lost a race, or is from before
             # a cancellation.
-            is_past = self.scheduler.is_told and not follows_cancel(error)
+            is_past = self.scheduler.has_raised_cancelled and not follows_cancel(error)
             if not is_past and task not in (self._hidden or ()):
                 return error
         return None
@@ -424,7 +424,7 @@ class TaskActivation(Activation):
         return is_main and self.anew is None
 
     async def wait(self, wait: Wait) -> None:
-        if self.scheduler.is_told and not wait.is_spared:
+        if self.scheduler.has_raised_cancelled and not wait.is_spared:
             await self._spare_undoing(wait)
 
         # Nothing can overtake the only task of a function, so that task drives the run itself.

@@ -89,7 +89,7 @@ _NOTED_BYTES = 256  # longer published values would fill the journal
 _NOTABLE_S = 0.1  # a step's function that takes longer to return may have blocked other runs
 _OTHERS_MS = 120_000  # how long a run is left to workers that may know more of its code
 _REPORTED_MAX = 5  # slow steps that a run shows at a time
-_LOOK_S = 0.25  # how often a pausing step checks whether it may still go on
+_POLL_S = 0.25  # how often a pausing step checks whether it may still go on
 _CUT_OFF = (
     "the step %s of run %s may be done once more than attempts=%s allows: the run's last attempt "
     "was cut off, and an unfinished call does not count. Let the provider recognise repeats by "
@@ -516,7 +516,8 @@ class Activation(ABC):
             # If this timeout uses up the attempts, the run comes back at once to be given up.
             after = (
                 0
-                if TIMEOUT in self.run_backend.retry_budget.last_ones(self.run_backend.failures)
+                if TIMEOUT
+                in self.run_backend.retry_budget.exhausted_failures(self.run_backend.failures)
                 else None
             )
             self._hang = self._hang or self._find_hang(None)
@@ -571,7 +572,7 @@ class Activation(ABC):
         is_asked = any(
             message.name == CANCEL and message.data == DESCENDANTS for message in messages
         )
-        if (is_asked or definition.cancels_descendants) and not self.scheduler.is_told:
+        if (is_asked or definition.cancels_descendants) and not self.scheduler.has_raised_cancelled:
             await self.run_backend.cancel_descendants(definition.access.client)
         if definition.cancels_children:
             await self.children.cancel(to_cancel)
@@ -803,7 +804,7 @@ class Activation(ABC):
     async def check_hold(self) -> None:
         """Before an effect: make sure that the worker still has the run, and will keep it."""
         while self.run_backend.is_in_doubt:
-            await self.pause(_LOOK_S)
+            await self.pause(_POLL_S)
         if (loss := self.run_backend.loss) is not None:
             self.scheduler.stop(loss, at_once=True)
             raise PutOff
@@ -826,7 +827,7 @@ class Activation(ABC):
             await self.check_hold()
             if now_ms >= end_ms:
                 return
-            await self.pause(min((end_ms - now_ms) / 1000, _LOOK_S))
+            await self.pause(min((end_ms - now_ms) / 1000, _POLL_S))
 
     async def _record_slow(self, step: Wait) -> None:
         """Record that a slow step is in progress, so that `Run.status` shows it."""

@@ -233,5 +233,5 @@ class Children:
             await self._run_backend.cancel_runs(
                 client, definition.name, ids, can_undo=definition.can_undo
             )
-        if not self._scheduler.is_told:
+        if not self._scheduler.has_raised_cancelled:
             await self.unrecorded.cancel_rewound()

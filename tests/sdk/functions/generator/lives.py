@@ -215,7 +215,7 @@ class Life(RunBackend):
 life: ContextVar[Life] = ContextVar("life")
 
 
-class Front:
+class Bridge:
     """Connects the app's client to the cluster, through the current worker."""
 
     def __init__(self) -> None:
@@ -241,5 +241,5 @@ class _Core:
         return page
 
     def ask(self, request: Request) -> None:
-        """Read a run. `Front.wait` then lets the time for the answer pass."""
+        """Read a run. `Bridge.wait` then lets the time for the answer pass."""
         request.done(life.get().stage.cluster.do(request))

@@ -26,7 +26,7 @@ from ritornello.sessions.bridge import run
 from ritornello.verdicts import Verdict
 from tests.sdk.functions.generator.clock import Clock, Loop, Wrong
 from tests.sdk.functions.generator.cluster import Cluster, Session
-from tests.sdk.functions.generator.lives import Front, Life, life
+from tests.sdk.functions.generator.lives import Bridge, Life, life
 
 _log = logging.getLogger("ritornello.functions")
 
@@ -119,7 +119,7 @@ class Stage:
             _URL, guard=0.4 < copy(random).random() < 0.6
         )  # it must change nothing
         client = self.app.parts.client(is_async=not is_blocking)
-        vars(client)["_front"] = Front()
+        vars(client)["_bridge"] = Bridge()
         self.activate = ThreadActivation if is_blocking else TaskActivation
         self.writes = 0
         self.excuses: list[tuple[int, int]] = []  # periods in which runs could not act

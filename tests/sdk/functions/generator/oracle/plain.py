@@ -134,7 +134,7 @@ class Plain(Clock):
             self.now_ms = max(self.now_ms, int(cancel_ms))
             self._is_cancelled = True
             for one in waits:
-                self._doom(one)
+                self._mark_for_cancellation(one)
         elif first is not None and due_ms < inf:
             self.now_ms = max(self.now_ms, int(due_ms))
             first.future.set_result(None)
@@ -146,7 +146,7 @@ class Plain(Clock):
         is_result = text.startswith((f"{wait.name} returns", f"{wait.name} raises Declined"))
         return is_result and wait.due_ms() < inf
 
-    def _doom(self, wait: _Wait) -> None:
+    def _mark_for_cancellation(self, wait: _Wait) -> None:
         step = wait.step
         is_running = step is not None and (step.end_ms is not None or step.was_cancelled)
         wait.is_doomed = not is_running and "undo" not in wait.name
@@ -178,7 +178,7 @@ class Plain(Clock):
     async def _wait(self, due_ms: Callable[[], float], step: Step | None = None) -> None:
         wait = _Wait(self._notes[self._place - 1][0].removesuffix(" begins"), due_ms, step)
         if self._is_cancelled:
-            self._doom(wait)
+            self._mark_for_cancellation(wait)
         self._waits.append(wait)
         try:
             await wait.future
