@@ -25,6 +25,7 @@ from django.db.backends.base.base import BaseDatabaseWrapper
 from django.db.utils import DatabaseErrorWrapper
 
 from ritornello.django import shared_connection
+from ritornello.django.internals import is_testing, shared_pools
 from ritornello.functions.execution.current import CurrentRun
 from ritornello.functions.hooks import Hooks, NotDone
 from ritornello.functions.log import log
@@ -61,13 +62,15 @@ class Connections(Hooks):
     def __init__(self) -> None:
         self._inherited: list[object] = []  # pools of the parent process
         if sys.platform != "win32":
-            os.register_at_fork(after_in_child=lambda: self._inherited.extend(_pools().values()))
+            os.register_at_fork(
+                after_in_child=lambda: self._inherited.extend(shared_pools().values())
+            )
 
     @contextmanager
     def worker(self) -> Iterator[None]:
         # An inherited pool has no threads, and shares its sockets. To close it would end the
         # parent's connections, so it is only set aside.
-        pools = _pools()
+        pools = shared_pools()
         for alias in [alias for alias, pool in pools.items() if pool in self._inherited]:
             del pools[alias]
         yield
@@ -107,7 +110,7 @@ def has_default_database() -> bool:
 
 def ask_default_database() -> None:
     """Raise an error unless the default database answers. This closes the thread's connection."""
-    if shared_connection.is_testing():  # the test runner may forbid queries
+    if is_testing():  # the test runner may forbid queries
         return
     connection = connections[DEFAULT_DB_ALIAS]
     try:
@@ -287,9 +290,3 @@ def _is_in_transaction(connection: BaseDatabaseWrapper) -> bool:
         status = raw.info.transaction_status
         return status in {2, 3} or (status == 4 and not connection.autocommit)  # noqa: PLR2004
     return not connection.autocommit
-
-
-def _pools() -> dict[str, object]:
-    """Django's pools for PostgreSQL, by alias."""
-    backend = sys.modules.get("django.db.backends.postgresql.base")
-    return {} if backend is None else backend.DatabaseWrapper._connection_pools  # noqa: SLF001

@@ -12,8 +12,8 @@ from django.db import DEFAULT_DB_ALIAS, IntegrityError, connections, transaction
 
 from ritornello.django.conf import project_app, setting
 from ritornello.django.connections import has_default_database
+from ritornello.django.internals import hide_shared_pools, is_testing, program_blocks
 from ritornello.django.nested_transactions import drop_rolled_back, follow
-from ritornello.django.shared_connection import is_testing
 from ritornello.functions.calling.starter import Startable
 from ritornello.outbox.databases import LIMIT_LOCKS
 from ritornello.outbox.marks import refusal_in
@@ -193,18 +193,13 @@ def _has_own_block(connection: Any) -> bool:  # noqa: ANN401 - Django has no typ
 
 def _is_of_request(connection: Any) -> bool:  # noqa: ANN401 - Django has no types
     """Whether the only open block is that of `ATOMIC_REQUESTS`."""
-    blocks = [
-        block for block in connection.atomic_blocks if not getattr(block, "_from_testcase", False)
-    ]
-    return connection.settings_dict["ATOMIC_REQUESTS"] and len(blocks) == 1
+    return connection.settings_dict["ATOMIC_REQUESTS"] and len(program_blocks(connection)) == 1
 
 
 def is_open(connection: Any) -> bool:  # noqa: ANN401 - Django has no types
     """Whether the program has a transaction. A test has one in each database."""
     if connection.in_atomic_block:
-        return any(
-            not getattr(block, "_from_testcase", False) for block in connection.atomic_blocks
-        )
+        return bool(program_blocks(connection))
     return connection.connection is not None and not connection.autocommit
 
 
@@ -232,7 +227,7 @@ def _own_pool(connection: Any) -> Iterator[None]:  # noqa: ANN401 - Django has n
     configured = {} if options["pool"] is True else options["pool"]
     pool = configured | {"min_size": 1, "max_size": 1, "num_workers": 1}
     connection.settings_dict["OPTIONS"] = options | {"pool": pool}
-    connection._connection_pools = {}  # noqa: SLF001 - hides the pools of its class
+    hide_shared_pools(connection)
     try:
         yield
     finally:

@@ -5,7 +5,7 @@ Django gives a test its own database, so the workers of that cluster would work 
 
 import os
 
-from ritornello.django.shared_connection import is_testing
+from ritornello.django.internals import is_testing
 from ritornello.functions.log import kit_urls
 from ritornello.sessions.client import DEFAULT_URL
 from ritornello.sync import App

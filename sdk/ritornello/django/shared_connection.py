@@ -7,7 +7,6 @@ guest is a connection of its own: an error does not break the test's transaction
 works. If guests shared Django's object for the connection, their `atomic` blocks would mix.
 """
 
-import sys
 import threading
 import time
 from collections.abc import Callable, Iterator
@@ -19,6 +18,8 @@ from typing import Any
 from django.db import OperationalError, connections
 from django.db.backends.base.base import BaseDatabaseWrapper
 
+from ritornello.django.internals import is_testing
+
 _WAIT_S = 20.0
 _POLL_S = 0.002
 _SAVEPOINT = "SAVEPOINT ritornello"
@@ -26,12 +27,6 @@ _SAVEPOINT = "SAVEPOINT ritornello"
 Execute = Callable[..., Any]
 
 _hosts: dict[str, "Host"] = {}  # by alias
-
-
-def is_testing() -> bool:
-    """Whether a test runner has called `setup_test_environment`."""
-    state = getattr(sys.modules.get("django.test.utils"), "_TestState", None)
-    return hasattr(state, "saved_data")
 
 
 def notice(connection: BaseDatabaseWrapper, **_: object) -> None:

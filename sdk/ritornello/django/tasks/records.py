@@ -14,6 +14,7 @@ from typing import Any
 from django.conf import settings
 from msgspec import Struct
 
+from ritornello.django.internals import set_return_value
 from ritornello.django.tasks.library import (
     Task,
     TaskError,
@@ -102,7 +103,7 @@ def result_of(
         ],
         worker_ids=[*progress.workers],
     )
-    object.__setattr__(task_result, "_return_value", value)  # Django's own backends do this too
+    set_return_value(task_result, value)
     return task_result
 
 

@@ -1,0 +1,37 @@
+"""The private members of Django that we use. None has a public alternative.
+
+Besides these, `shared_connection.Guest` overrides the hooks of a database backend.
+"""
+
+import sys
+
+from django.db.backends.base.base import BaseDatabaseWrapper
+
+
+def is_testing() -> bool:
+    """Whether a test runner has called `setup_test_environment`."""
+    state = getattr(sys.modules.get("django.test.utils"), "_TestState", None)
+    return hasattr(state, "saved_data")
+
+
+def program_blocks(connection: BaseDatabaseWrapper) -> list[object]:
+    """The open `atomic` blocks, except for those of a `TestCase`."""
+    return [
+        block for block in connection.atomic_blocks if not getattr(block, "_from_testcase", False)
+    ]
+
+
+def shared_pools() -> dict[str, object]:
+    """Django's pools for PostgreSQL, by alias."""
+    backend = sys.modules.get("django.db.backends.postgresql.base")
+    return {} if backend is None else backend.DatabaseWrapper._connection_pools  # noqa: SLF001
+
+
+def hide_shared_pools(connection: BaseDatabaseWrapper) -> None:
+    """Make a connection to PostgreSQL open a pool of its own."""
+    connection._connection_pools = {}  # noqa: SLF001
+
+
+def set_return_value(task_result: object, value: object) -> None:
+    """Complete a frozen `TaskResult`, as Django's own backends do."""
+    object.__setattr__(task_result, "_return_value", value)
