@@ -70,7 +70,8 @@ class WorkerShell(Generic[A]):
     async def _begin(self, worker: AnyWorker, access: Access) -> None:
         """Prepare the worker for its first run. `access` is async or blocking, like the caller."""
         self._worker = worker
-        watch_threads()
+        if self._parts.served_functions:
+            watch_threads()
         self._around = Around(self._parts.hooks, lambda hooks: hooks.worker())
         self._around.enter()
         client = access.client
