@@ -13,6 +13,7 @@ that are redelivered until they are done:
 `ritornello.sync` has the same classes for programs without an event loop.
 """
 
+from ritornello import old_paths as _old_paths
 from ritornello import sync as sync  # every app has the view `app.sync`
 from ritornello.app.async_app import App, FunctionWorker
 from ritornello.common.names import theme_number
@@ -144,3 +145,5 @@ __all__ = [
     "step_key",
     "theme_number",
 ]
+
+_old_paths.register()

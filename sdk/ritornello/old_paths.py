@@ -1,0 +1,38 @@
+"""Lets pickles of earlier releases load. A pickle names the module that defined each class."""
+
+import sys
+from types import ModuleType
+
+from ritornello import sync
+from ritornello.app.async_app import App, FunctionWorker
+from ritornello.functions.backend.large_values import Cleaned
+from ritornello.sessions.client import Client, Txn
+from ritornello.sessions.session import Opening, Session
+from ritornello.sessions.session_base import HeldSession, NoVerdictWarning
+from ritornello.workers.async_worker import Handler, Worker
+from ritornello.workers.base import Handled, TooManyFailures, WorkerOptions, _DifferentSessions
+
+_CLASSES: dict[str, tuple[type, ...]] = {
+    "client": (Client, Txn),
+    "functions.app": (App, FunctionWorker),
+    "functions.world": (),  # Python imports the parent of the next module first
+    "functions.world.large": (Cleaned,),
+    "handlers": (Handled, TooManyFailures, WorkerOptions, _DifferentSessions),
+    "held": (HeldSession, NoVerdictWarning),
+    "session": (Opening, Session),
+    "sync.app": (sync.App, sync.FunctionWorker),
+    "sync.client": (sync.Client, sync.Txn),
+    "sync.functions": (sync.Function, sync.Run, sync.Starter),
+    "sync.session": (sync.Session,),
+    "sync.steps": (sync.Step,),
+    "sync.worker": (sync.Handler, sync.Worker),
+    "worker": (Handler, Worker),
+}
+
+
+def register() -> None:
+    """Add a module for each old path. It has only these classes."""
+    for path, classes in _CLASSES.items():
+        module = ModuleType(f"ritornello.{path}")
+        vars(module).update({kind.__name__: kind for kind in classes})
+        sys.modules[module.__name__] = module
