@@ -38,7 +38,27 @@ def ignore(_result: Message | RitornelloError) -> None:
 
 @dataclass(slots=True, eq=False, repr=False)
 class Request:
-    """One request, until its caller gets the answer. Times are those of `common.clock`."""
+    """One request, until its caller gets the answer. Times are those of `common.clock`.
+
+    Its creator chooses one of these kinds, and no flag of another kind:
+
+        own      `is_own`: it ends with its connection, and is never repeated
+        plain    no `held`: it is repeated until its deadline, unless `is_unsafe_to_retry`
+        change   `held`: `RequestOrder` sends it after the earlier requests of its sessions
+        verdict  `held` and `is_verdict`: it is repeated even after its caller has left. Only a
+                 verdict can have `lends_slot` or `is_unconditional`
+
+    `Consumer` then moves it through these states. `is_queued` and `is_sent` exclude each other:
+
+        new      not `is_asked`
+        waiting  neither flag: behind a request of its session, or in the backoff before a retry
+        queued   `is_queued`: it goes into the next frame that has room. Own requests skip this flag
+        sent     `is_sent`, until a response or the end of the connection
+
+    Two more fields are independent of these states. `is_over` is set once, when the caller gets
+    its answer or leaves; a verdict, or a request that may be done, can still be sent after that.
+    `unanswered_copies` rises with each lost response, and makes the outcome of a failure unknown.
+    """
 
     fields: dict[str, Any]  # sent unchanged
     deadline_s: float = FOREVER

@@ -6,7 +6,30 @@ driver calls `decide`, and carries out the decision.
 
 The promise: events reach a run in the order in which they happened, one at a time, and a replay
 sees the same order. So a run does what its function would do in one asyncio process that was
-sometimes paused. The rules:
+sometimes paused.
+
+A *wait* is one call in which a task waits: for a step, a timer, a message or another run. An
+*event* ends a wait, and is *given* when its task continues. A function is *at rest* when all its
+tasks wait. The *journal* has the records that were *written*, and a *replay* is an activation
+that still has records to give.
+
+For example, task 1 calls the step `pack`. Task 2 calls the step `weigh`, and then `pay`:
+
+    What happens                       What `decide` returns
+    both tasks call their steps        begin pack and weigh
+    weigh ends                         write its record; then give it to task 2
+    task 2 calls pay                   begin pay
+    pay ends                           write its record; then give it to task 2
+    the worker dies during pack
+    another worker calls the function
+    both tasks call their steps        give weigh from its record; pack must wait (rule 5)
+    task 2 calls pay                   give pay from its record
+    no record is left                  begin pack again
+
+If pack began earlier in the replay, it could end before weigh or pay was given. The function would
+then see an order that contradicts its journal.
+
+The rules:
 
 1. Events come in the order of their times. But a wait with a timeout of its own takes a message or
    a result that is there, even a late one.
@@ -34,7 +57,8 @@ sometimes paused. The rules:
     has ended is recorded, unless the function has cancelled it and gone on.
 11. The run gets no marker that workers of the cluster's level refuse. Rules that need one are off.
 
-`states` has the table of a wait's states. `tests/sdk/functions/transcripts` shows each rule.
+`states` has the table of a wait's states. `tests/sdk/functions/transcripts` shows each rule,
+and `details/example.txt` there runs the example.
 """
 
 from collections.abc import Iterable
