@@ -3,7 +3,7 @@
 The results of `StateMachine.apply` depend only on the state and the batch. Two machines that
 applied the same batches in the same order have the same state, the same results and equal digests.
 This module decodes batches, recognises repeated ones, and calls the method for each operation.
-These methods are in `session_operations`, `admin_operations` and `worker_operations`.
+These methods are in the modules of `apply/`.
 """
 
 from collections.abc import Callable, Container, Iterable, Iterator, Mapping, Sequence
@@ -16,6 +16,9 @@ from ritornello_state import codec
 from ritornello_state import operations as op
 from ritornello_state.apply.admin_operations import AdminOperations
 from ritornello_state.apply.inboxes import Loss, RemovedRun
+from ritornello_state.apply.lifecycle import Lifecycle
+from ritornello_state.apply.message_operations import MessageOperations
+from ritornello_state.apply.retention import Retention
 from ritornello_state.apply.session_operations import SessionOperations
 from ritornello_state.apply.worker_operations import WorkerOperations
 from ritornello_state.checkpoints import layout
@@ -161,8 +164,12 @@ class StateMachine:
         """Start with an empty state, or take over `tables` from the caller."""
         tables = Tables(limits) if tables is None else tables
         self._tables = tables
-        executor = SessionOperations(tables)
-        self._executor = executor
+        lifecycle = Lifecycle(tables)
+        self._lifecycle = lifecycle
+        session_operations = SessionOperations(tables, lifecycle)
+        message_operations = MessageOperations(tables, lifecycle, session_operations)
+        retention = Retention(tables, lifecycle)
+        self._retention = retention
         admin_operations = AdminOperations(tables)
         self._admin_operations = admin_operations
         worker_operations = WorkerOperations(tables, admin_operations)
@@ -172,32 +179,32 @@ class StateMachine:
 
         # Some operations contain others. Each has a table of the operations that it may contain.
         acquires: dict[type[Operation], Handler] = {
-            op.Acquire: executor.acquire,
-            op.AcquireSession: executor.acquire_session,
+            op.Acquire: session_operations.acquire,
+            op.AcquireSession: session_operations.acquire_session,
         }
         self._in_without_messages = _by_shape(acquires, LEVEL)
         verdicts: dict[type[Operation], Handler] = {
-            op.Remove: executor.remove,
-            op.Finish: executor.finish,
-            op.Store: executor.store_handled,
+            op.Remove: session_operations.remove,
+            op.Finish: session_operations.finish,
+            op.Store: message_operations.store_handled,
         }
         in_txn: dict[type[Operation], Handler] = {
-            op.New: executor.new,
-            op.Append: executor.append,
-            op.Replace: executor.replace,
-            op.Remove: executor.remove,
-            op.Store: executor.store,
+            op.New: session_operations.new,
+            op.Append: session_operations.append,
+            op.Replace: session_operations.replace,
+            op.Remove: session_operations.remove,
+            op.Store: session_operations.store,
             **acquires,
-            op.Touch: executor.touch,
-            op.Park: executor.park,
-            op.Unpark: executor.unpark,
-            op.Finish: executor.finish,
-            op.Send: executor.send,
-            op.Await: executor.await_message,
-            op.Link: executor.link,
-            op.Publish: executor.publish,
-            op.SetValues: executor.set_values,
-            op.ResetFailures: executor.reset_failures,
+            op.Touch: session_operations.touch,
+            op.Park: session_operations.park,
+            op.Unpark: session_operations.unpark,
+            op.Finish: session_operations.finish,
+            op.Send: message_operations.send,
+            op.Await: message_operations.await_message,
+            op.Link: message_operations.link,
+            op.Publish: message_operations.publish,
+            op.SetValues: message_operations.set_values,
+            op.ResetFailures: session_operations.reset_failures,
             op.Handled: self._apply_handled,
         }
         repeatable: dict[type[Operation], Handler] = {
@@ -208,7 +215,7 @@ class StateMachine:
             op.Pause: admin_operations.pause,
             op.Resume: admin_operations.resume,
             op.Txn: self._apply_txn,
-            op.Abandon: partial(executor.remove, is_abandoned=True),
+            op.Abandon: partial(session_operations.remove, is_abandoned=True),
             op.Declare: worker_operations.declare,
             op.Renew: worker_operations.renew,
             op.Leave: worker_operations.leave,
@@ -225,10 +232,10 @@ class StateMachine:
             op.WithoutMessages: self._apply_without_messages,
             op.SetLimits: admin_operations.set_limits,
             op.ForgetProposer: admin_operations.forget_proposer,
-            op.Release: executor.release,
-            op.Claim: executor.claim,
-            op.Erase: executor.erase,
-            op.ShortenKeep: executor.shorten_keep,
+            op.Release: session_operations.release,
+            op.Claim: session_operations.claim,
+            op.Erase: retention.erase,
+            op.ShortenKeep: retention.shorten_keep,
             op.NameTheme: admin_operations.name_theme,
         }
         signable = {**repeatable, op.Idempotent: self._apply_idempotent}
@@ -297,16 +304,16 @@ class StateMachine:
             return Applied(index, (), failure)
 
         # Reset what the handlers know about the batch, and what they collect for it.
-        executor = self._executor
+        lifecycle = self._lifecycle
         admin_operations = self._admin_operations
         events: list[RawEvent] = []
-        executor.events = events
+        lifecycle.events = events
         admin_operations.events = events
-        executor.term = header.term
+        lifecycle.term = header.term
         admin_operations.term = header.term
-        executor.handed_out = 0
+        lifecycle.handed_out = 0
         moved: list[int] = []
-        executor.moved = moved
+        lifecycle.moved = moved
         admin_operations.proposer = header.proposer
         before_bytes = tables.total_bytes
 
@@ -329,8 +336,8 @@ class StateMachine:
 
         answers = tuple(results)
         tables.answer(window, header.sequence, answers)
-        evicted = executor.evict(before_bytes)
-        executor.capacity.end_overflows()
+        evicted = self._retention.evict(before_bytes)
+        lifecycle.capacity.end_overflows()
         awake = tables.end_batch()
         applied = Applied(index, answers, awake=awake, raw_events=tuple(events), moved=tuple(moved))
         applied.evicted = evicted
@@ -339,22 +346,22 @@ class StateMachine:
 
     def _take_reports(self, applied: Applied, header: codec.Header) -> None:
         """Move the batch's ended sessions, runs, lost messages and deletions into `applied`."""
-        executor = self._executor
-        if executor.ended:
-            applied.ended = tuple(executor.ended)
-            executor.ended = []
-        if executor.runs:
-            applied.runs = tuple(executor.runs)
-            executor.runs = []
+        lifecycle = self._lifecycle
+        if lifecycle.ended:
+            applied.ended = tuple(lifecycle.ended)
+            lifecycle.ended = []
+        if lifecycle.runs:
+            applied.runs = tuple(lifecycle.runs)
+            lifecycle.runs = []
             applied.proposer = header.proposer, header.incarnation
         self.last_runs = applied.runs
 
-        if executor.inboxes.losses:
-            applied.losses = tuple(executor.inboxes.losses)
-            executor.inboxes.losses.clear()
-        if executor.inboxes.removed_runs:
-            applied.removed_runs = tuple(executor.inboxes.removed_runs)
-            executor.inboxes.removed_runs.clear()
+        if lifecycle.inboxes.losses:
+            applied.losses = tuple(lifecycle.inboxes.losses)
+            lifecycle.inboxes.losses.clear()
+        if lifecycle.inboxes.removed_runs:
+            applied.removed_runs = tuple(lifecycle.inboxes.removed_runs)
+            lifecycle.inboxes.removed_runs.clear()
         if self._tables.deletions.fresh:
             applied.deleted = self._tables.deletions.take_fresh()
 
@@ -385,7 +392,7 @@ class StateMachine:
 
     def _apply_tick(self, operation: tuple[Any, ...]) -> int:
         now_ms = self._worker_operations.tick(operation)
-        self._executor.expire_parked()
+        self._retention.expire_parked()
         return now_ms
 
     def _apply_txn(self, operation: tuple[Any, ...]) -> Done:
@@ -396,15 +403,15 @@ class StateMachine:
             raise Refused(LimitExceeded("txn_operations", len(operations), limits.txn_operations))
 
         # Remember how much the batch has collected so far, for a rollback.
-        executor = self._executor
-        event_count = len(executor.events)
-        handed_out = executor.handed_out
-        end_count = len(executor.ended)
-        run_count = len(executor.runs)
-        loss_count = len(executor.inboxes.losses)
-        removed_count = len(executor.inboxes.removed_runs)
+        lifecycle = self._lifecycle
+        event_count = len(lifecycle.events)
+        handed_out = lifecycle.handed_out
+        end_count = len(lifecycle.ended)
+        run_count = len(lifecycle.runs)
+        loss_count = len(lifecycle.inboxes.losses)
+        removed_count = len(lifecycle.inboxes.removed_runs)
 
-        executor.last_before_txn = tables.last_session_id
+        lifecycle.last_before_txn = tables.last_session_id
         scalars = tables.scalars()
         undos = tables.change_tracker.begin()
 
@@ -413,22 +420,22 @@ class StateMachine:
         except Refused:
             tables.change_tracker.end()
             tables.undo(undos, scalars)
-            del executor.events[event_count:]
-            del executor.ended[end_count:]
-            del executor.runs[run_count:]
-            del executor.inboxes.losses[loss_count:]
-            del executor.inboxes.removed_runs[removed_count:]
-            executor.inboxes.resends.clear()
-            executor.handed_out = handed_out
+            del lifecycle.events[event_count:]
+            del lifecycle.ended[end_count:]
+            del lifecycle.runs[run_count:]
+            del lifecycle.inboxes.losses[loss_count:]
+            del lifecycle.inboxes.removed_runs[removed_count:]
+            lifecycle.inboxes.resends.clear()
+            lifecycle.handed_out = handed_out
             raise
 
         tables.change_tracker.end()
-        executor.settle_messages()
+        lifecycle.settle_messages()
         return Done(tuple(results))
 
     def _perform_all(self, operations: tuple[Any, ...]) -> list[Result]:
         """Apply the operations of a transaction. Raises `Refused` with `TxnAborted`."""
-        capacity = self._executor.capacity
+        capacity = self._lifecycle.capacity
         capacity.txn = operations
         before_bytes = self._tables.used_bytes
         results: list[Result] = []
@@ -470,7 +477,7 @@ class StateMachine:
         if not 0 < expires_after_ms <= limits.receipt_expires_after_ms:
             bound_ms = limits.receipt_expires_after_ms
             raise Refused(LimitExceeded("receipt_expires_after_ms", expires_after_ms, bound_ms))
-        capacity = self._executor.capacity
+        capacity = self._lifecycle.capacity
         is_full = receipt is None and tables.receipts.size >= limits.receipts
         if inner[:1] not in self._endings:
             if is_full:
@@ -482,7 +489,7 @@ class StateMachine:
             is_full = True
 
         before_bytes = tables.used_bytes
-        event_count = len(self._executor.events)
+        event_count = len(self._lifecycle.events)
         answer = self._perform(inner, self._in_idempotent)
         if is_full:
             # Operations that end a session are never refused, so this operation succeeds, but its
@@ -497,29 +504,29 @@ class StateMachine:
         tables.keep_receipt(Receipt(key, fingerprint, expires_ms, answer, unused_id))
         if capacity.has_too_many_receipts():
             # A transaction keeps its key anyway, or a retry could not tell its outcome.
-            capacity.on_verdicts(self._executor.events[event_count:], before_bytes)
+            capacity.on_verdicts(self._lifecycle.events[event_count:], before_bytes)
         return answer
 
     def _apply_signed(self, operation: tuple[Any, ...]) -> Result:
-        _, self._executor.signed_by, inner = operation
+        _, self._lifecycle.signed_by, inner = operation
         try:
             return self._perform(inner, self._in_signed)
         finally:
-            self._executor.signed_by = ""
+            self._lifecycle.signed_by = ""
 
     def _apply_handled(self, operation: tuple[Any, ...]) -> Result:
-        _, self._executor.handled, verdict = operation
+        _, self._lifecycle.handled, verdict = operation
         try:
             return self._perform(verdict, self._in_handled)
         finally:
-            self._executor.handled = None
+            self._lifecycle.handled = None
 
     def _apply_without_messages(self, operation: tuple[Any, ...]) -> Result:
-        self._executor.with_messages = False
+        self._lifecycle.with_messages = False
         try:
             return self._perform(operation[1], self._in_without_messages)
         finally:
-            self._executor.with_messages = True
+            self._lifecycle.with_messages = True
 
     def _perform(self, operation: Any, handlers: Handlers) -> Result:  # noqa: ANN401
         """Apply an operation that is inside another operation. Raises `Refused`."""
@@ -637,7 +644,7 @@ class StateMachine:
     @property
     def overflow_bytes(self) -> int:
         """The size above which a theme gets no deliveries if its verdicts add data."""
-        return self._executor.capacity.overflow_bytes
+        return self._lifecycle.capacity.overflow_bytes
 
     def overflowing(self) -> Iterator[Theme]:
         """The themes that get no deliveries for that reason, in no particular order."""

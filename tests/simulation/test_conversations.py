@@ -7,7 +7,7 @@ import pytest
 from ritornello.functions.attempts import unreceived
 from ritornello_cluster.replica import ReplicaSettings
 from ritornello_state.apply import inboxes
-from ritornello_state.apply.session_operations import SessionOperations
+from ritornello_state.apply.lifecycle import Lifecycle
 from ritornello_state.levels import VERDICTS_LEVEL
 from ritornello_state.tables import Tables
 from tests.simulation.checks import ViolationError
@@ -27,7 +27,7 @@ SEEDS = range(10)
 
 # Bugs, each with the violation that it causes.
 BUGS = [
-    ("some silently", SessionOperations, "_resend", lambda *_: None),
+    ("some silently", Lifecycle, "resend", lambda *_: None),
     ("some silently", inboxes.Inboxes, "report_removal", lambda *_: None),
     ("some silently", unreceived, "_report", lambda *_: None),
     ("no holder has got", inboxes.Inboxes, "keeps_start", lambda *_: False),

@@ -12,7 +12,7 @@ import pytest
 
 from ritornello_cluster.consensus.guards import Guards
 from ritornello_cluster.membership import Change
-from ritornello_state.apply import session_operations
+from ritornello_state.apply import lifecycle
 from tests.simulation.__main__ import guards_without
 from tests.simulation.checks import ViolationError
 from tests.simulation.cluster import Cluster, Plan, simulate
@@ -61,11 +61,9 @@ def test_every_promise_holds(seed: int) -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.skipif(
-    session_operations.__file__.endswith(".so"), reason="compiled methods stay as they are"
-)
+@pytest.mark.skipif(lifecycle.__file__.endswith(".so"), reason="compiled methods stay as they are")
 def test_a_message_that_a_run_never_gets_is_detected(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(session_operations.SessionOperations, "_has_unseen", lambda *_: False)
+    monkeypatch.setattr(lifecycle.Lifecycle, "has_unseen", lambda *_: False)
     with pytest.raises(ViolationError, match=r"message|was sent"):
         for seed in (17, 20, 24, 30):
             simulate(seed)

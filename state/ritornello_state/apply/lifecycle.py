@@ -1,0 +1,567 @@
+"""The steps that operations on sessions share: finding, checking, changing and ending a session.
+
+`session_operations`, `message_operations` and `retention` hold one `Lifecycle`, which calls none of
+them. They do not inherit from it, because a compiled class cannot be a base in another module.
+"""
+
+from itertools import groupby
+from typing import Any, Final, Never
+
+from ritornello_state.apply import histories
+from ritornello_state.apply.capacity import Capacity
+from ritornello_state.apply.inboxes import Inboxes, Resend
+from ritornello_state.ended import End, Ended
+from ritornello_state.errors import (
+    LeaseLost,
+    LimitExceeded,
+    Malformed,
+    Refused,
+    RevisionMismatch,
+    SessionNotFound,
+    WrongPhase,
+)
+from ritornello_state.events import EventKind, Move, RawEvent
+from ritornello_state.indexes.links import NO_NOTICE, ON_END
+from ritornello_state.levels import HEADROOM_LEVEL, VERDICTS_LEVEL
+from ritornello_state.limits import (
+    CHUNK_OVERHEAD_BYTES,
+    FREE_NOTES_MAX,
+    NOTICE_BYTES,
+    PRIORITY_DEFAULT,
+    REMOVED_CALL_BYTES_MAX,
+    SESSION_OVERHEAD_BYTES,
+    UNREAD_NOTICES_MAX,
+)
+from ritornello_state.operations import Cause
+from ritornello_state.policy import History
+from ritornello_state.records import (
+    CANCEL,
+    CANCELLED_BY,
+    HELD_MS,
+    NOTICE,
+    SCHEDULE_KEY,
+    Consumer,
+    Deletion,
+    HistoryEntry,
+    Removal,
+    Session,
+    SessionLink,
+    Theme,
+)
+from ritornello_state.results import Acquired
+from ritornello_state.tables import Tables
+from ritornello_state.transitions import (
+    ACTIVE,
+    DONE,
+    NOTHING,
+    PARKED,
+    READY,
+    RULES,
+    STORED,
+    WAITING,
+    Act,
+    Phase,
+    Rule,
+)
+
+_NEW: Final = RULES[Act.NEW]
+_REMOVE: Final = RULES[Act.REMOVE]
+_SEND: Final = RULES[Act.SEND]
+_CREATED: Final = EventKind.CREATED
+_ACQUIRED: Final = EventKind.ACQUIRED
+_STORED: Final = EventKind.STORED
+_READY: Final = EventKind.READY
+_PARKED: Final = EventKind.PARKED
+_REMOVED: Final = EventKind.REMOVED
+_DONE: Final = EventKind.DONE
+_MESSAGE: Final = EventKind.MESSAGE
+_FULL: Final = int(History.FULL)
+
+
+def raise_exceeded(limit: str, value: int, bound: int) -> Never:
+    raise Refused(LimitExceeded(limit, value, bound))
+
+
+class Lifecycle:
+    """Changes the sessions of `tables`, and collects what the current batch reports."""
+
+    def __init__(self, tables: Tables) -> None:
+        self._tables = tables
+        self._change_tracker = tables.change_tracker
+        self._unpacked = tables.unpacked
+        self._links = tables.links
+        self._functions = tables.functions
+        self.inboxes = Inboxes(tables)
+        self.capacity = Capacity(tables)
+
+        self.last_before_txn = 0  # the last session id when the current transaction began
+        self.with_messages = True  # False while a `WithoutMessages` is applied
+
+        # Reset for each batch:
+        self.events: list[RawEvent] = []
+        self.term = 0
+        self.handed_out = 0
+        self.moved: list[int] = []
+        self.signed_by = ""  # the sender's name, while a `Signed` is applied
+        # The number of handled messages, while a `Handled` is applied.
+        self.handled: int | None = None
+        self.ended: list[Ended] = []
+        self.runs: list[Move | Ended] = []
+
+    # Finding sessions
+
+    def find(
+        self, target: int | tuple[Any, ...], epoch: int | None, rule: Rule, if_revision: int | None
+    ) -> Session:
+        """Find the target of an operation, and check epoch, phase and revision."""
+        session = self.session_at(target)
+
+        if epoch is not None:
+            if session.epoch != epoch or session.phase is not ACTIVE:
+                raise Refused(LeaseLost(session.session_id, epoch, session.epoch))
+            allowed = rule.by_holder[ACTIVE]
+        else:
+            allowed = rule.by_producer[session.phase]
+        if not allowed:
+            raise Refused(
+                WrongPhase(session.session_id, session.phase.name.lower(), rule.act.value)
+            )
+
+        if if_revision is not None and if_revision != session.revision:
+            raise Refused(RevisionMismatch(session.session_id, if_revision, session.revision))
+        return session
+
+    def session_at(self, target: int | tuple[Any, ...]) -> Session:
+        """Find the session of a target. Raises `Refused`."""
+        if type(target) is int:
+            session = self._unpacked.get(target)
+            if session is None and target in self._tables.packed:
+                session = self._tables.open_session(target)
+        else:
+            session = self.by_key(target)
+        if session is None:
+            raise Refused(SessionNotFound())
+        return session
+
+    def by_key(self, target: Any) -> Session | None:  # noqa: ANN401 - a decoded tuple
+        session_id = self.id_by_key(target)
+        return self._tables.open_session(session_id) if session_id else None
+
+    def id_by_key(self, target: Any) -> int:  # noqa: ANN401 - any decoded value
+        """The id of the session with this theme and key, or 0."""
+        if type(target) is not tuple or tuple(map(type, target)) != (int, bytes):
+            raise Refused(Malformed("a target is an id, or a theme and a key"))
+        theme_id, key = target
+        theme = self._tables.themes.get(theme_id)
+        return 0 if theme is None else self._tables.id_by_key(theme, key) or 0
+
+    # Checks
+
+    def notice_count(self, session: Session) -> int:
+        return self._tables.notices.get(session.session_id) or 0
+
+    def limited_bytes(self, session: Session) -> int:
+        """The size that `session_bytes` limits. Notices do not count."""
+        return session.data_bytes - NOTICE_BYTES * self.notice_count(session)
+
+    def check_session_bytes(self, session: Session, growth_bytes: int) -> None:
+        """Check `session_bytes` for a change of the chunks or values."""
+        tables = self._tables
+        bound = tables.limits.session_bytes
+        size_bytes = self.limited_bytes(session) + growth_bytes
+        if size_bytes > bound and tables.level >= VERDICTS_LEVEL:
+            # Senders must not use up the capacity that the holder needs to handle their messages.
+            messages_bytes = sum([message.size_bytes for message in tables.messages_of(session)])
+            size_bytes = session.data_bytes - messages_bytes + growth_bytes
+        if size_bytes > bound:
+            raise_exceeded("session_bytes", size_bytes, bound)
+
+    def check_repeat_ms(self, repeat_after_ms: int) -> None:
+        bound_ms = self._tables.limits.repeat_after_ms
+        if not 0 <= repeat_after_ms <= bound_ms:
+            raise_exceeded("repeat_after_ms", repeat_after_ms, bound_ms)
+
+    def check_reason(self, reason: str) -> None:
+        bound = self._tables.limits.reason_chars
+        if len(reason) > bound:
+            raise_exceeded("reason_chars", len(reason), bound)
+
+    def check_capacity(self, theme: Theme, group: str) -> None:
+        if not theme.has_room:
+            raise_exceeded("max_active", theme.counts[ACTIVE] + 1, theme.policy.max_active)
+        bound = theme.policy.max_active_per_group
+        if group and 0 < bound <= theme.groups.active(group):
+            raise_exceeded("max_active_per_group", theme.groups.active(group) + 1, bound)
+
+    def check_only_chunk(self, chunk_bytes: int, messages_bytes: int = 0) -> None:
+        """Check the size of a session with a single chunk and its messages."""
+        limits = self._tables.limits
+        if chunk_bytes > limits.chunk_bytes:
+            raise_exceeded("chunk_bytes", chunk_bytes, limits.chunk_bytes)
+        if chunk_bytes + messages_bytes > limits.session_bytes:
+            raise_exceeded("session_bytes", chunk_bytes + messages_bytes, limits.session_bytes)
+
+    def _free_notes(self, session: Session) -> int:
+        """How many chunks of a run are a worker's cleanup notes, which `session_chunks` ignores."""
+        tables = self._tables
+        chunks = session.chunks
+        if tables.level < VERDICTS_LEVEL or not tables.is_declared_call(
+            session.theme.theme_id, chunks[0]
+        ):
+            return 0
+        count = sum(chunk.startswith(b'{"n":0,') and b'"clean_up":"' in chunk for chunk in chunks)
+        return min(count, FREE_NOTES_MAX)
+
+    def check_growth(self, session: Session, chunk_bytes: int) -> None:
+        """Check the limits for one more chunk."""
+        limits = self._tables.limits
+        if chunk_bytes > limits.chunk_bytes:
+            raise_exceeded("chunk_bytes", chunk_bytes, limits.chunk_bytes)
+        if len(session.chunks) >= limits.session_chunks:
+            count = len(session.chunks) - self._free_notes(session)
+            if count >= limits.session_chunks:
+                raise_exceeded("session_chunks", count + 1, limits.session_chunks)
+
+        # `data_bytes` is slow to compute, and never above `size_bytes`.
+        if session.size_bytes + chunk_bytes > limits.session_bytes:
+            self.check_session_bytes(session, chunk_bytes)
+
+        growth_bytes = chunk_bytes + CHUNK_OVERHEAD_BYTES
+        if self._tables.used_bytes + growth_bytes > limits.state_bytes:
+            self.capacity.check(growth_bytes, has_headroom=session.phase is ACTIVE)
+
+    # Changes
+
+    def revise_and_renew(self, session: Session) -> None:
+        """Raise the revision of a session before it changes. Renews its lease if it is active."""
+        if session.mark != self._change_tracker.mark:
+            self._change_tracker.will_change(session)
+        now_ms = self._tables.now_ms
+        session.revision += 1
+        session.updated_ms = now_ms
+        if session.phase is ACTIVE:
+            session.touched_ms = now_ms
+
+    def revise(self, session: Session) -> None:
+        """Raise the revision of a session before it changes, without renewing its lease."""
+        if session.mark != self._change_tracker.mark:
+            self._change_tracker.will_change(session)
+        session.revision += 1
+        session.updated_ms = self._tables.now_ms
+
+    def renew(self, session: Session) -> None:
+        if session.mark != self._change_tracker.mark:
+            self._change_tracker.will_change(session)
+        session.touched_ms = self._tables.now_ms
+
+    def reschedule(self, session: Session, rule: Rule, phase: Phase, after_ms: int) -> None:
+        """Give a new due time to a session that is not active."""
+        source = session.phase
+        self.revise(session)
+        self._tables.leave(session)
+        session.phase = phase
+        session.due_ms = self._tables.now_ms + after_ms
+        if self._tables.is_handed_back(session):
+            if after_ms:  # it is postponed, so it must not return to its place
+                self._set_history(session, session.history[:-1])
+            else:
+                session.due_ms = session.touched_ms
+        self._tables.enter(session)
+        rule.check(source, session.phase)
+        self.emit_stored(session)
+
+    def activate(self, session: Session, rule: Rule, consumer: Consumer | None) -> Acquired:
+        rule.check(session.phase, ACTIVE)
+        if session.theme.theme_id in self._functions:
+            self._report_move(session, ACTIVE, 0)
+
+        policy = session.theme.policy
+        self.revise(session)
+        self._tables.leave(session)
+        session.phase = ACTIVE
+        session.epoch += 1
+        session.attempts += 1
+        session.touched_ms = self._tables.now_ms
+        session.consumer = consumer
+        session.lease_ms = policy.lease_ms
+        session.progress_ms = policy.progress_ms
+        self._tables.enter(session)
+
+        if self.has_mail(session):
+            # The response to a transaction has no messages.
+            with_messages = self.with_messages and self._change_tracker.undo is None
+            self.inboxes.hand_out(session, with_messages=with_messages)
+        self.emit(_ACQUIRED, session)
+        return Acquired(session.session_id, session.epoch, session.revision)
+
+    def deactivate(
+        self, session: Session, rule: Rule, phase: Phase, cause: Cause, reason: str
+    ) -> None:
+        """Take a session from its holder. `settle` must follow, to index the session again."""
+        rule.check(session.phase, phase)
+        if session.theme.theme_id in self._functions and phase is not DONE:
+            self._report_move(session, phase, int(cause))
+
+        self.revise(session)
+        self._tables.leave(session)
+        session.phase = phase
+        session.due_ms = self._tables.now_ms
+        session.consumer = None
+        session.lease_ms = 0
+        session.progress_ms = 0
+        self.add_history(session, cause, reason)
+
+    def settle(self, session: Session, rule: Rule) -> None:
+        """Index a session again after `deactivate`, and report its new phase."""
+        self._tables.enter(session)
+        rule.check(ACTIVE, session.phase)
+        if session.phase is PARKED or session.phase is DONE:
+            self.emit(_PARKED if session.phase is PARKED else _DONE, session)
+            if self._links.parents.size:
+                self.notify_parents(session, ON_END)
+        else:
+            self.emit_stored(session)
+
+    def add_history(self, session: Session, cause: Cause, reason: str) -> None:
+        self._set_history(session, histories.with_entry(self._tables, session, cause, reason))
+
+    def _set_history(self, session: Session, history: tuple[HistoryEntry, ...]) -> None:
+        before_bytes = session.history_bytes
+        session.history = history
+        growth_bytes = session.history_bytes - before_bytes
+        self._tables.resize(session, growth_bytes)
+        self._tables.histories_bytes += growth_bytes
+
+    # Endings
+
+    def remove(self, session: Session, epoch: int | None, *, is_abandoned: bool) -> int:
+        _REMOVE.check(session.phase, NOTHING)
+        if session.phase is DONE:
+            self._delete_details(session)
+        else:
+            if session.theme.history or session.theme.theme_id in self._functions:
+                self.report_end(session, End.REMOVED, epoch, b"", session.theme.keep_ms)
+            if session.key is not None and session.key == SCHEDULE_KEY:
+                self.end_schedule(session, is_abandoned=is_abandoned)
+
+        if self._tables.unused:
+            self._tables.mark_used(session, epoch)
+        return self.end(session)
+
+    def _delete_details(self, done: Session) -> None:
+        """Delete a removed result's details from the history, unless the theme keeps them."""
+        tables = self._tables
+        theme = done.theme
+        # The theme may have had a history when the session ended, even if it has none now.
+        may_have_details = theme.policy.history != 0 or theme.theme_id in tables.functions
+        if may_have_details and theme.history != _FULL and done.due_ms != HELD_MS:
+            index = tables.applied_index
+            tables.delete(Deletion(done.session_id, index, done.due_ms, only_details=True))
+
+    def end_schedule(self, session: Session, *, is_abandoned: bool) -> None:
+        """Record how the schedule of a declared function ends."""
+        tables = self._tables
+        function = tables.functions.get(session.theme.theme_id)
+        if function is None:
+            return
+
+        self._change_tracker.will_change(function)
+        is_cancelled = CANCEL in [message.name for message in tables.messages_of(session)]
+        call = session.chunks[0] if session.chunks else b""
+        function.removal = Removal(
+            is_abandoned and not is_cancelled,
+            tables.now_ms,
+            len(session.chunks) > 1,
+            call if len(call) <= REMOVED_CALL_BYTES_MAX else b"",
+        )
+
+    def free_key(self, done: Session, *, keeps_result: bool) -> None:
+        """Free the key of a session that is done. It stays with `keeps_result`, or for a parent."""
+        if keeps_result or self._links.holds(done.session_id):
+            _NEW.check(DONE, DONE)
+            self._change_tracker.will_change(done)
+            key = done.key
+            self._tables.free_key(done)
+            if keeps_result and key is not None and self._tables.level >= HEADROOM_LEVEL:
+                self._tables.add(self._tables.as_superseded(done, key))
+        else:
+            _NEW.check(DONE, NOTHING)
+            self.end(done)
+
+    def end(self, session: Session) -> int:
+        """Remove a session, and return its last revision."""
+        revision = session.revision
+        self.emit(_REMOVED, session)
+        if self._links.parents.size:
+            self._tables.end_links(session.session_id)
+            self.notify_parents(session, ON_END)
+        self._tables.drop(session)
+        return revision
+
+    # Messages
+
+    def has_mail(self, session: Session) -> bool:
+        """Whether a session has messages or an inbox."""
+        tables = self._tables
+        if tables.inboxes.size and session.session_id in tables.inboxes:
+            return True
+        return tables.messages.size > 0 and session.session_id in tables.messages
+
+    def has_unseen(self, session: Session, seen: int) -> bool:
+        """Whether a session has more messages than its holder has seen."""
+        count = self._tables.next_message(session.session_id)
+        if not 0 <= seen <= count:
+            raise Refused(Malformed("seen is beyond the messages that there are"))
+        # If all messages are handled and deleted, the next holder cannot know their count.
+        return seen < count and session.session_id in self._tables.messages
+
+    def settle_messages(self) -> None:
+        """Delete handled messages, and give unseen ones to the next sessions with their keys.
+
+        Does nothing during a transaction, which may still create a session with such a key.
+        The messages were acknowledged, so no limit refuses them or their new session.
+        """
+        if self._change_tracker.undo is not None:
+            return
+        if self._tables.handled and self._tables.level >= VERDICTS_LEVEL:
+            self._tables.forget_handled()  # level 12 waits until the end of the batch
+
+        for resend in self.inboxes.resends:
+            session = self.by_key((resend.theme_id, resend.key))
+            if session is not None and session.phase is DONE:
+                # The result stays for the clients that wait for it.
+                self.free_key(session, keeps_result=True)
+                session = None
+            if session is None:
+                session = self._start_session(resend)
+                resend.starts[0] = None  # a message begins only one session
+            self.resend(resend, session)
+        self.inboxes.resends.clear()
+
+    def resend(self, resend: Resend, session: Session) -> None:
+        first = 0
+        for start, equal_starts in groupby(resend.starts):
+            count = len(list(equal_starts))
+            self.inboxes.expect_message(session, start, count)
+            for message in resend.messages[first : first + count]:
+                self.deliver(session, message.name, message.data)
+            first += count
+
+    def _start_session(self, resend: Resend) -> Session:
+        """Create the session that a Send with `start` would create, but check no limit."""
+        tables = self._tables
+        tables.last_session_id += 1
+        session = Session(
+            session_id=tables.last_session_id,
+            theme=tables.themes[resend.theme_id],
+            key=resend.key,
+            chunks=[],
+            size_bytes=SESSION_OVERHEAD_BYTES + len(resend.key),
+            priority=PRIORITY_DEFAULT,
+            now_ms=tables.now_ms,
+        )
+        session.epoch = tables.key_epoch
+        session.phase = STORED
+        tables.keep(session)
+        start = resend.starts[0]
+        if start:
+            tables.add_chunk(session, start)
+
+        self.emit(_CREATED, session)
+        if session.phase is READY:
+            self.emit(_READY, session)
+        return session
+
+    def deliver(self, session: Session, name: str, data: bytes) -> int:
+        """Add a message, and wake the session if it waits for one. Returns the message's number."""
+        self._change_tracker.will_change(session)
+        number = self._tables.add_message(session, name, data)
+        self.emit(_MESSAGE, session)
+        if session.phase is WAITING:
+            self.reschedule(session, _SEND, STORED, 0)
+        return number
+
+    def set_notify(self, link: SessionLink, notify: int) -> None:
+        self._change_tracker.will_change(link)
+        link.notify = notify
+
+    def notify_parents(self, child: Session, occasion: int) -> None:
+        """Send a notice to each parent that has asked for one on this occasion."""
+        for link in self._links.of(child.session_id):
+            if link.notify >= occasion and self._links.counts(link):
+                self.set_notify(link, NO_NOTICE)
+                parent = self._tables.open_session(link.parent_id)
+
+                # A parent that is neither active nor waiting gets a limited number of notices.
+                # Nothing is lost, because its next holder asks about the children with Link.
+                listens = parent.phase is ACTIVE or parent.phase is WAITING
+                if listens or self.notice_count(parent) < UNREAD_NOTICES_MAX:
+                    self.deliver(parent, NOTICE, f"{child.session_id:x}".encode())
+
+    # Reports
+
+    def emit(self, kind: EventKind, session: Session) -> None:
+        self.events.append(
+            (kind, session.session_id, session.theme.theme_id, session.key, session.revision)
+        )
+
+    def emit_stored(self, session: Session) -> None:
+        self.emit(_STORED, session)
+        if session.phase is READY:
+            self.emit(_READY, session)
+
+    def _report_move(self, session: Session, phase: Phase, cause: int) -> None:
+        theme_id = session.theme.theme_id
+        now_ms = self._tables.now_ms
+        waited_ms = max(now_ms - session.due_ms, 0)
+        move = session.session_id, theme_id, phase, cause, waited_ms, now_ms, session.group
+        self.runs.append(move)
+
+    def report_end(
+        self, session: Session, how: End, epoch: int | None, data: bytes, keep_ms: int
+    ) -> None:
+        """Report the end of a session. Call this after all checks, before the first change."""
+        tables = self._tables
+        theme = session.theme
+        name = tables.names.get(theme.theme_id)
+        messages = [
+            (message.number, message.name, message.data, message.at_ms)
+            for message in tables.messages_of(session)
+        ]
+
+        # Add a last `CANCEL` message, which tells the history who removed the session.
+        if self.signed_by and how is End.REMOVED:
+            number = tables.next_message(session.session_id)
+            messages.append((number, CANCEL, CANCELLED_BY + self.signed_by.encode(), tables.now_ms))
+        values = [
+            (value.name, value.data, value.at_ms)
+            for value in tables.values_of(session.session_id).values()
+        ]
+
+        ended = Ended(
+            how,
+            session.session_id,
+            theme.theme_id,
+            "" if name is None else name.name,
+            session.key,
+            session.group,
+            session.created_ms,
+            tables.now_ms,
+            session.phase,
+            epoch is not None,
+            session.attempts,
+            session.history,
+            tuple(session.chunks),
+            tuple(messages),
+            tuple(sorted(values)),  # the order of the values differs between nodes
+            data,
+            keep_ms,
+            theme.history,
+            session.trace,
+            session.size_bytes + len(data),
+        )
+
+        if theme.history:
+            self.ended.append(ended)
+        if theme.theme_id in self._functions:
+            self.runs.append(ended)
