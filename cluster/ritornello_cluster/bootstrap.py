@@ -33,7 +33,7 @@ class Bootstrap:
     host: Host
     random: Random
     # Returns the introductions of this node and of all connected nodes.
-    introductions: Callable[[], Mapping[str, NodeInfo]]
+    node_infos: Callable[[], Mapping[str, NodeInfo]]
     unreached: Callable[[Sequence[str]], str]
     is_new: bool
     agreement_s: float
@@ -74,12 +74,12 @@ class Bootstrap:
     def _why_waiting(self) -> str:
         """Why this node, which has no cluster yet, cannot join or begin one now."""
         others = [name for name in self.named if name != self.member.node_id]
-        introductions = self.introductions()
-        missing = [name for name in others if name not in introductions]
-        older = [name for name in others if name in introductions and not introductions[name].disk]
+        node_infos = self.node_infos()
+        missing = [name for name in others if name not in node_infos]
+        older = [name for name in others if name in node_infos and not node_infos[name].disk]
 
         # If a peer is in a cluster already, this node must join it, and not begin another.
-        if any(node.cluster for node in introductions.values()):
+        if any(node.cluster for node in node_infos.values()):
             return (
                 "the node is empty and waits to join its cluster; if it was never added, use "
                 "`ritornello members add`"
@@ -94,7 +94,7 @@ class Bootstrap:
                 reason += " (to join a running cluster, use `ritornello members add`)"
             return reason
 
-        with_data = [name for name in others if not introductions[name].is_waiting]
+        with_data = [name for name in others if not node_infos[name].is_waiting]
         if with_data:
             return f"the node is empty and waits to join the cluster of {', '.join(with_data)}"
         return self._standby_problem or "a new cluster is about to begin"
@@ -129,15 +129,15 @@ class Bootstrap:
 
     def _everyone(self) -> dict[str, NodeInfo | None]:
         """All nodes in `node.peers`, each with its introduction, or None if not connected."""
-        introductions = self.introductions()
-        return {name: introductions.get(name) for name in self.named}
+        node_infos = self.node_infos()
+        return {name: node_infos.get(name) for name in self.named}
 
     def _begin(self) -> None:
         member = self.member
         everyone = self._everyone()
         if not all(node is not None and node.is_waiting for node in everyone.values()):
             return  # a node is missing, or is already in a cluster, which will add this node
-        if any(node.cluster for node in self.introductions().values()):
+        if any(node.cluster for node in self.node_infos().values()):
             return  # a standby may have outlived its voters, and must keep its data
 
         members = self._first_list()
@@ -165,14 +165,14 @@ class Bootstrap:
 
     def _first_list(self) -> Members:
         """The first list: all nodes in `node.peers`, each with its current disk."""
-        introductions = {name: node for name, node in self._everyone().items() if node is not None}
+        node_infos = {name: node for name, node in self._everyone().items() if node is not None}
 
         # Only nodes with the data get a vote. After a restore, these have the highest index. In a
         # cluster of an earlier release, they are the nodes whose disks are not new.
-        last_index = max(node.log_index for node in introductions.values())
+        last_index = max(node.log_index for node in node_infos.values())
         with_data = {
             name
-            for name, node in introductions.items()
+            for name, node in node_infos.items()
             if (node.log_index == last_index if self.is_new else not node.is_new)
         }
 
@@ -184,10 +184,10 @@ class Bootstrap:
                 is_voter=name in with_data and not node.is_standby,
                 is_standby=node.is_standby,
             )
-            for name, node in introductions.items()
+            for name, node in node_infos.items()
         )
 
-        level = max(min(node.level for node in introductions.values()), self.least_level)
+        level = max(min(node.level for node in node_infos.values()), self.least_level)
         cluster = self.random.getrandbits(64)
         if not self.skips_ids:
             cluster -= cluster % (1 << SPREAD_BITS)

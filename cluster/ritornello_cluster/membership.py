@@ -127,39 +127,39 @@ class Membership:
             places=self.places,
         )
 
-    def objection(self, peer: str, introduction: NodeInfo) -> str:
+    def objection(self, peer: str, node_info: NodeInfo) -> str:
         """Why a node is refused as a peer; empty if it is accepted."""
         members = self._member.log.members
-        problem = self._standby_problem(peer, introduction)
+        problem = self._standby_problem(peer, node_info)
         if problem or members is None:
             return problem
 
-        if introduction.cluster and introduction.cluster != members.cluster:
+        if node_info.cluster and node_info.cluster != members.cluster:
             return (
-                f"{peer} belongs to cluster {introduction.cluster}, this is {members.cluster}: "
+                f"{peer} belongs to cluster {node_info.cluster}, this is {members.cluster}: "
                 "to join another cluster, a node needs an empty data directory"
             )
-        if not introduction.disk or introduction.level < members.level:
+        if not node_info.disk or node_info.level < members.level:
             return f"{peer} runs an earlier release, which can no longer join this cluster"
 
         # A node without a list of members must be empty, or have the disk that this list names.
         entry = members.get(peer)
-        is_listed = entry is not None and entry.disk == introduction.disk
-        if not (introduction.cluster or introduction.is_new or is_listed):
+        is_listed = entry is not None and entry.disk == node_info.disk
+        if not (node_info.cluster or node_info.is_new or is_listed):
             return f"{peer} has data from elsewhere: start it with an empty data directory"
         return ""
 
-    def _standby_problem(self, peer: str, introduction: NodeInfo) -> str:
+    def _standby_problem(self, peer: str, node_info: NodeInfo) -> str:
         """Why a peer is refused because it or this node is a standby; empty if it is not."""
         member = self._member
         self._early_standbys.discard(peer)
-        if introduction.is_standby:
+        if node_info.is_standby:
             if self._is_too_early(peer):
                 self._early_standbys.add(peer)
             problem = standbys.vote_problem(peer, member.voters)
             return problem or standbys.level_problem(peer, self.introduce())
         if self._own.is_standby:
-            self._level_problem = standbys.level_problem(member.node_id, introduction)
+            self._level_problem = standbys.level_problem(member.node_id, node_info)
         return self._level_problem
 
     def _is_too_early(self, standby: str) -> bool:
@@ -195,8 +195,8 @@ class Membership:
         members = self._member.log.members
         return members is not None and disk in members.removed
 
-    def on_connected(self, peer: str, introduction: NodeInfo) -> None:
-        self._peers[peer] = introduction
+    def on_connected(self, peer: str, node_info: NodeInfo) -> None:
+        self._peers[peer] = node_info
 
     def on_disconnected(self, peer: str) -> None:
         self._peers.pop(peer, None)
@@ -357,17 +357,14 @@ class Membership:
         A standby counts only while it is connected. The same holds for a node that has never
         joined, because it may be a standby that waits for this level.
         """
-        introductions = {**self._peers, self._member.node_id: self._own}
+        node_infos = {**self._peers, self._member.node_id: self._own}
         connected = [
-            introductions[entry.node_id]
-            for entry in members.listed
-            if entry.node_id in introductions
+            node_infos[entry.node_id] for entry in members.listed if entry.node_id in node_infos
         ]
         needed = [entry for entry in members.listed if _has_joined(entry) and not entry.is_standby]
-        missing = [entry for entry in needed if entry.node_id not in introductions]
+        missing = [entry for entry in needed if entry.node_id not in node_infos]
         levels = [
-            members.level if introduction.holds_level else introduction.level
-            for introduction in connected
+            members.level if node_info.holds_level else node_info.level for node_info in connected
         ]
 
         now_s = self._host.time()
@@ -432,15 +429,15 @@ def _has_joined(entry: MemberEntry) -> bool:
     return entry.is_voter or entry.disk != 0
 
 
-def _is_removed(members: Members, node_id: str, introduction: NodeInfo) -> bool:
+def _is_removed(members: Members, node_id: str, node_info: NodeInfo) -> bool:
     """Whether a node must not join, because its disk was removed from the cluster.
 
     The disk still has its votes and entries. So it may join as a learner if the node was added
     again, at the same address, and no other disk has joined in its place. The node must have been
     restarted since, because the cluster has forgotten the results of its earlier incarnation.
     """
-    if introduction.disk not in members.removed:
+    if node_info.disk not in members.removed:
         return False
     entry = members.get(node_id)
-    is_awaited = entry is not None and not entry.disk and entry.address == introduction.address
-    return not (is_awaited and introduction.is_returning)
+    is_awaited = entry is not None and not entry.disk and entry.address == node_info.address
+    return not (is_awaited and node_info.is_returning)

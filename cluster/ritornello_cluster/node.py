@@ -522,7 +522,7 @@ class Node(Greeter):
 
         payload = messages.encode(messages.Relay(0, data))
         for peer in transport.connected_peers:
-            knows_relays = transport.introduction(peer).level >= DEFAULTS_LEVEL
+            knows_relays = transport.node_info(peer).level >= DEFAULTS_LEVEL
             if knows_relays and transport.buffered_bytes(peer) <= _RELAY_BUFFER_BYTES:
                 transport.send(peer, payload, may_wait=True)
 
@@ -767,8 +767,8 @@ class Node(Greeter):
     def introduce(self) -> NodeInfo:
         return self.replica.introduce()
 
-    def check_unknown(self, node_id: str, introduction: NodeInfo) -> None:
-        if self.replica.membership.has_removed(introduction.disk):
+    def check_unknown(self, node_id: str, node_info: NodeInfo) -> None:
+        if self.replica.membership.has_removed(node_info.disk):
             raise Refused(Reason.REMOVED, f"{node_id!a} was removed from the cluster")
 
     def renew_incarnation(self, seen: int) -> int | None:
@@ -783,16 +783,16 @@ class Node(Greeter):
         _log.info("the clock was corrected: %s tries to join again", self.settings.node_id)
         return incarnation
 
-    def check_peer(self, peer: str, introduction: NodeInfo) -> None:
-        objection = self.replica.membership.objection(peer, introduction)
+    def check_peer(self, peer: str, node_info: NodeInfo) -> None:
+        objection = self.replica.membership.objection(peer, node_info)
         if objection:
             members = self.replica.member.log.members
-            is_stranger = members and introduction.cluster not in ("", members.cluster)
+            is_stranger = members and node_info.cluster not in ("", members.cluster)
             raise Refused(Reason.CLUSTER if is_stranger else Reason.UNFIT, objection)
 
     def on_connected(self, peer: str, incarnation: int) -> None:
         if self._transport is not None:
-            self.replica.on_connected(peer, incarnation, self._transport.introduction(peer))
+            self.replica.on_connected(peer, incarnation, self._transport.node_info(peer))
             if self.replica.member.log.members is None:
                 self._follow_members()  # this peer may know other members
 

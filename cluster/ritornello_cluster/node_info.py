@@ -40,9 +40,9 @@ class NodeInfo(NamedTuple):
 NOBODY = NodeInfo("", 0, is_waiting=False)
 
 
-def pack(introduction: NodeInfo) -> dict[str, Any]:
+def pack(node_info: NodeInfo) -> dict[str, Any]:
     """Convert to the map to send. The wall clock has its own field in the message."""
-    values = introduction._asdict()
+    values = node_info._asdict()
     del values["wall_ms"]
     return values
 

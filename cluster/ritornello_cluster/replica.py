@@ -392,27 +392,25 @@ class Replica:
         condition = pack(self.describe().without_moment()._replace(notes=None))
         return self.membership.introduce()._replace(condition=condition)
 
-    def on_connected(self, peer: str, incarnation: int, introduction: NodeInfo = NOBODY) -> None:
+    def on_connected(self, peer: str, incarnation: int, node_info: NodeInfo = NOBODY) -> None:
         self._streams.pop(peer, None)
-        self.membership.on_connected(peer, introduction)
-        if introduction.wall_ms:
-            self.clock.add_reading(peer, introduction.wall_ms)
+        self.membership.on_connected(peer, node_info)
+        if node_info.wall_ms:
+            self.clock.add_reading(peer, node_info.wall_ms)
 
         self.conditions.pop(peer, None)  # the peer may now run an earlier release
-        if introduction.condition:
-            self.conditions[peer] = unpack(introduction.condition)
+        if node_info.condition:
+            self.conditions[peer] = unpack(node_info.condition)
             # Report before sending any entries, so that the peer knows which voters to wait for
             # once it has caught up.
             self._report_to([peer])
 
-        self.member.on_connected(
-            peer, incarnation, introduction.disk, has_new_disk=introduction.is_new
-        )
+        self.member.on_connected(peer, incarnation, node_info.disk, has_new_disk=node_info.is_new)
         if peer == self.member.leader:
             self.queue.restart()
         if self._backfill is not None:
-            is_standby = introduction.is_standby or peer in self.member.standbys
-            self._backfill.connected(peer, introduction.level, is_standby=is_standby)
+            is_standby = node_info.is_standby or peer in self.member.standbys
+            self._backfill.connected(peer, node_info.level, is_standby=is_standby)
 
     def on_disconnected(self, peer: str) -> None:
         self._streams.pop(peer, None)

@@ -11,7 +11,7 @@ from ritornello_state.members import decode_members
 
 def test_empty_nodes_beside_a_restored_one_neither_begin_nor_vote():
     log_indexes = {"a-empty": 1, "b-empty": 1, "c-restored": 500}
-    introductions = {
+    node_infos = {
         name: NodeInfo("", disk, is_waiting=True, log_index=log_indexes[name], level=LEVEL)
         for disk, name in enumerate(log_indexes, 1)
     }
@@ -24,7 +24,7 @@ def test_empty_nodes_beside_a_restored_one_neither_begin_nor_vote():
             named=tuple(log_indexes),
             host=Mock(),
             random=Random(1),
-            introductions=lambda: introductions,
+            node_infos=lambda: node_infos,
             unreached=Mock(),
             is_new=True,
             agreement_s=0,

@@ -184,7 +184,7 @@ class VirtualNetwork:
     def incarnation(self, name: str) -> int:
         return self._ends[name].incarnation
 
-    def introduction(self, name: str) -> NodeInfo:
+    def node_info(self, name: str) -> NodeInfo:
         return self._ends[name].introduce()
 
     def is_cut(self, sender: str, receiver: str) -> bool:

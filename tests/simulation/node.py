@@ -271,13 +271,13 @@ class SimNode:
     def introduce(self) -> NodeInfo:
         if self.replica is None or self.host is None:
             return NOBODY
-        introduction = self.replica.membership.introduce()
-        return introduction._replace(wall_ms=self.host.wall_ms(self.skew_ms))
+        node_info = self.replica.membership.introduce()
+        return node_info._replace(wall_ms=self.host.wall_ms(self.skew_ms))
 
     def on_connected(self, peer: str) -> None:
         incarnation = self.network.incarnation(peer)
-        introduction = self.network.introduction(peer)
-        self._run(lambda replica: replica.on_connected(peer, incarnation, introduction))
+        node_info = self.network.node_info(peer)
+        self._run(lambda replica: replica.on_connected(peer, incarnation, node_info))
 
     def on_disconnected(self, peer: str) -> None:
         self._run(lambda replica: replica.on_disconnected(peer))

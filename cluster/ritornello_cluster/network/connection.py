@@ -122,7 +122,7 @@ class Connection(asyncio.BufferedProtocol):
         self.role = role
         self.peer = ""  # the peer's id, set when the connection opens
         self.incarnation = 0
-        self.introduction = NOBODY  # the peer's introduction
+        self.node_info = NOBODY  # the peer's introduction
         self.is_open = False  # True from the end of the handshake until the close.
         self.is_closed = False  # Once true, nothing is sent or delivered.
         self.refused: Reason | None = None  # why this side refused the handshake
@@ -147,7 +147,7 @@ class Connection(asyncio.BufferedProtocol):
             hub.secret,
             vet=partial(hub.vet, self),
             admit=partial(hub.admit, self),
-            introduction=hub.introduce(),
+            node_info=hub.introduce(),
         )
         hello_bytes = hub.settings.hello_bytes
         self._reader = FrameReader(hello_bytes, hello_bytes + HEADER_BYTES)
@@ -357,7 +357,7 @@ class Connection(asyncio.BufferedProtocol):
         if handshake.is_done and handshake.peer is not None:
             self.peer = handshake.peer.node_id
             self.incarnation = handshake.peer.incarnation
-            self.introduction = handshake.peer.introduction
+            self.node_info = handshake.peer.node_info
             self.is_open = True
             settings = self._settings
             self._reader.widen(settings.frame_bytes, settings.read_buffer_bytes)

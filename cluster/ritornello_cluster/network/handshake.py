@@ -76,7 +76,7 @@ class Hello:
     node_id: str
     incarnation: int
     nonce: bytes
-    introduction: NodeInfo = NOBODY
+    node_info: NodeInfo = NOBODY
 
 
 def encode_hello(hello: Hello) -> bytes:
@@ -89,8 +89,8 @@ def encode_hello(hello: Hello) -> bytes:
             hello.node_id,
             hello.incarnation,
             hello.nonce,
-            hello.introduction.wall_ms,
-            pack(hello.introduction),
+            hello.node_info.wall_ms,
+            pack(hello.node_info),
         ]
     )
 
@@ -124,7 +124,7 @@ class Handshake:
         *,
         vet: Callable[[Hello], None],
         admit: Callable[[Hello], None],
-        introduction: NodeInfo = NOBODY,
+        node_info: NodeInfo = NOBODY,
     ) -> None:
         """Both callbacks may raise `Refused`.
 
@@ -145,7 +145,7 @@ class Handshake:
             identity.node_id,
             identity.incarnation,
             secrets.token_bytes(NONCE_BYTES),
-            introduction._replace(wall_ms=time.time_ns() // 1_000_000),
+            node_info._replace(wall_ms=time.time_ns() // 1_000_000),
         )
         self._hellos = {role: encode_hello(hello)}
 
@@ -259,8 +259,8 @@ def _hello(values: list[Any]) -> Hello:
             )
             if is_good:
                 wall_ms, about, *_ = (*values[_HELLO_FIELDS:], None, None)
-                introduction = unpack(about, wall_ms)
-                return Hello(major, minor, cluster_id, node_id, incarnation, nonce, introduction)
+                node_info = unpack(about, wall_ms)
+                return Hello(major, minor, cluster_id, node_id, incarnation, nonce, node_info)
         case _:
             pass
     raise Refused(Reason.MALFORMED, "a hello has an invalid field")

@@ -103,10 +103,10 @@ class Greeter:
         """Return this node's current introduction."""
         return NOBODY
 
-    def check_peer(self, peer: str, introduction: NodeInfo) -> None:
+    def check_peer(self, peer: str, node_info: NodeInfo) -> None:
         """Raise `Refused` to refuse a connection with this peer."""
 
-    def check_unknown(self, node_id: str, introduction: NodeInfo) -> None:
+    def check_unknown(self, node_id: str, node_info: NodeInfo) -> None:
         """Called before a node that is not a peer is refused as `UNKNOWN_NODE`.
 
         Raise `Refused` here to give a more precise reason.
@@ -277,10 +277,10 @@ class Transport:
         connection = self._connection_of(peer)
         return 0 if connection is None else connection.buffered_bytes
 
-    def introduction(self, peer: str) -> NodeInfo:
+    def node_info(self, peer: str) -> NodeInfo:
         """The introduction that a peer sent when it connected."""
         connection = self._connection_of(peer)
-        return NOBODY if connection is None else connection.introduction
+        return NOBODY if connection is None else connection.node_info
 
     def is_connected(self, peer: str) -> bool:
         return self._connection_of(peer) is not None
@@ -318,7 +318,7 @@ class Transport:
         if connection.dialed not in {None, node_id}:
             raise Refused(Reason.UNKNOWN_NODE, f"it is {node_id!a}, not {connection.dialed!a}")
         if link is None:
-            self._greeter.check_unknown(node_id, hello.introduction)
+            self._greeter.check_unknown(node_id, hello.node_info)
             raise Refused(Reason.UNKNOWN_NODE, f"{node_id!a} is not a peer")
 
         if self.tls is not None and connection.transport is not None:
@@ -329,7 +329,7 @@ class Transport:
                     f"{node_id!a} has a certificate for {names_of(certificate)}",
                 )
 
-        self._greeter.check_peer(node_id, hello.introduction)
+        self._greeter.check_peer(node_id, hello.node_info)
         if connection.role is Role.DIALER:
             # The handshake calls `admit` after the proofs, but then the acceptor expects payloads,
             # and would not understand a refusal. So call `admit` here too.

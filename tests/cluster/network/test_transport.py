@@ -141,7 +141,7 @@ async def test_three_nodes_have_one_connection_for_each_pair() -> None:
             await node.wait_connected(*others)
             for other in others:
                 node.transport.send(other, f"{node_id} to {other}".encode())
-                assert abs(node.transport.introduction(other).wall_ms / 1000 - time.time()) < 60
+                assert abs(node.transport.node_info(other).wall_ms / 1000 - time.time()) < 60
         for node_id, node in nodes.items():
             await node.wait_for_payloads(2)
             told = {f"{other} to {node_id}".encode() for other in nodes if other != node_id}
