@@ -26,13 +26,13 @@ _CHANGES = frozenset(
 )
 
 
-def refusal_for(voters: Sequence[str], conditions: Mapping[str, PeerStatus]) -> NoRoom | None:
+def refusal_for(voters: Sequence[str], peer_statuses: Mapping[str, PeerStatus]) -> NoRoom | None:
     """Return the answer to operations with new data, or None if a majority has room for it.
 
-    `conditions` has the voters that can be reached. Unreachable voters cannot acknowledge anything.
+    `peer_statuses` has the reachable voters. Unreachable voters cannot acknowledge anything.
     """
-    reachable = {voter: conditions[voter] for voter in voters if voter in conditions}
-    shortages = sorted(condition.shortage or Shortage.NONE for condition in reachable.values())
+    reachable = {voter: peer_statuses[voter] for voter in voters if voter in peer_statuses}
+    shortages = sorted(peer_status.shortage or Shortage.NONE for peer_status in reachable.values())
     majority = len(voters) // 2 + 1
     # A commit needs only a majority. So take the majority with the mildest shortages, and let the
     # worst of these shortages decide.
@@ -40,9 +40,9 @@ def refusal_for(voters: Sequence[str], conditions: Mapping[str, PeerStatus]) -> 
         return None
 
     free = " and ".join(
-        f"{voter} ({(condition.disk_free_bytes or 0) // MIB} MiB free)"
-        for voter, condition in sorted(reachable.items())
-        if condition.shortage
+        f"{voter} ({(peer_status.disk_free_bytes or 0) // MIB} MiB free)"
+        for voter, peer_status in sorted(reachable.items())
+        if peer_status.shortage
     )
     cure = f"there is too little space on the disk of {free}: enlarge it, or remove sessions"
     if shortages[majority - 1] == Shortage.ALL_DATA:

@@ -256,7 +256,7 @@ class Node(Greeter):
             reports.free_goals, replica, recovered.space, recovered.state_file, journal
         )
         describe = partial(
-            reports.condition, replica, _wall_ms(), recovered.space, recovered.state_file, journal
+            reports.peer_status, replica, _wall_ms(), recovered.space, recovered.state_file, journal
         )
         replica.describe = lambda: describe()._replace(notes=self.notes)
         if self._listener is not None:

@@ -34,7 +34,7 @@ class NodeInfo(NamedTuple):
     is_standby: bool = False  # the node has `node.standby`
     cluster_level: int = 0  # the level of the node's cluster; 0: unknown
     # See `peer_status`; a node that sends this also understands `StatusReport` messages.
-    condition: bytes = b""
+    condition: bytes = b""  # the name is a key on the wire
 
 
 NOBODY = NodeInfo("", 0, is_waiting=False)

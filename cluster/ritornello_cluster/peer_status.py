@@ -55,8 +55,8 @@ def version() -> str:
         return "unknown"
 
 
-def pack(condition: PeerStatus) -> bytes:
-    packed: bytes = msgpack.packb(condition._asdict())
+def pack(peer_status: PeerStatus) -> bytes:
+    packed: bytes = msgpack.packb(peer_status._asdict())
     return packed
 
 

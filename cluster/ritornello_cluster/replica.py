@@ -297,8 +297,8 @@ class Replica:
         self._had_clients = False  # what `has_clients` has last returned
 
         # Peers
-        self.conditions: dict[str, PeerStatus] = {}  # by peer, if the peer sends its condition
-        self.startup = Startup(self.member, self.conditions, host)
+        self.peer_statuses: dict[str, PeerStatus] = {}  # by peer, if the peer sends its condition
+        self.startup = Startup(self.member, self.peer_statuses, host)
         self.standby_lags = Lags(self.member)
         self._has_reported_removal = False
         self._forgotten_for: Members | None = None  # the last list that `_forget_removed` finished
@@ -389,8 +389,8 @@ class Replica:
 
     def introduce(self) -> NodeInfo:
         """Build the introduction for a peer. It must be short, so details follow in reports."""
-        condition = pack(self.describe().without_moment()._replace(notes=None))
-        return self.membership.introduce()._replace(condition=condition)
+        peer_status = pack(self.describe().without_moment()._replace(notes=None))
+        return self.membership.introduce()._replace(condition=peer_status)
 
     def on_connected(self, peer: str, incarnation: int, node_info: NodeInfo = NOBODY) -> None:
         self._streams.pop(peer, None)
@@ -398,9 +398,9 @@ class Replica:
         if node_info.wall_ms:
             self.clock.add_reading(peer, node_info.wall_ms)
 
-        self.conditions.pop(peer, None)  # the peer may now run an earlier release
+        self.peer_statuses.pop(peer, None)  # the peer may now run an earlier release
         if node_info.condition:
-            self.conditions[peer] = unpack(node_info.condition)
+            self.peer_statuses[peer] = unpack(node_info.condition)
             # Report before sending any entries, so that the peer knows which voters to wait for
             # once it has caught up.
             self._report_to([peer])
@@ -414,8 +414,8 @@ class Replica:
 
     def on_disconnected(self, peer: str) -> None:
         self._streams.pop(peer, None)
-        if peer in self.conditions:
-            self.conditions[peer] = self.conditions[peer].without_moment()
+        if peer in self.peer_statuses:
+            self.peer_statuses[peer] = self.peer_statuses[peer].without_moment()
         self.snapshots.on_disconnected(peer)
         self.membership.on_disconnected(peer)
         self.member.on_disconnected(peer)
@@ -569,9 +569,9 @@ class Replica:
             case messages.ClockSample():
                 self.clock.add_reading(peer, message.wall_ms)
             case messages.StatusReport():
-                self.conditions[peer] = unpack(message.data)
+                self.peer_statuses[peer] = unpack(message.data)
                 # An earlier release does not report this, so assume that it has clients.
-                has_clients = self.conditions[peer].has_clients is not False
+                has_clients = self.peer_statuses[peer].has_clients is not False
                 self.member.replication.on_reported(peer, has_clients=has_clients)
             case messages.Relay():
                 self.on_relayed(message.data)
@@ -1007,7 +1007,7 @@ class Replica:
             reading = messages.ClockSample(member.term, self.clock.wall_ms())
             for peer in member.others:
                 member.send(peer, reading)
-        self._report_to(list(self.conditions))
+        self._report_to(list(self.peer_statuses))
         self._check_free_space()
 
         if self.is_leader:
@@ -1020,12 +1020,12 @@ class Replica:
         """Tell the peers if the first client has come, or the last one has left."""
         if self.has_clients() != self._had_clients:
             self._had_clients = not self._had_clients
-            self._report_to(list(self.conditions))
+            self._report_to(list(self.peer_statuses))
 
     def _report_to(self, peers: list[str]) -> None:
         if peers:
-            condition = self.describe()._replace(has_clients=self._had_clients)
-            report = messages.StatusReport(self.member.term, pack(condition))
+            peer_status = self.describe()._replace(has_clients=self._had_clients)
+            report = messages.StatusReport(self.member.term, pack(peer_status))
             for peer in peers:
                 self.member.send(peer, report)
 
@@ -1035,7 +1035,7 @@ class Replica:
         last_failure = self.queue.no_room
         progress = member.replication.progress
         connected = {
-            peer: self.conditions.get(peer, UNKNOWN)
+            peer: self.peer_statuses.get(peer, UNKNOWN)
             for peer in member.others
             if peer in progress and progress[peer].is_connected
         }

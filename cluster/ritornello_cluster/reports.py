@@ -46,7 +46,7 @@ class MemberStatus:
     is_leader: bool
     log_index: int | None  # last index of the member's log; None if unknown
     clock_off_ms: int | None = None  # how far the member's wall clock is ahead of the median
-    condition: PeerStatus = UNKNOWN  # what the member has last reported
+    peer_status: PeerStatus = UNKNOWN  # what the member has last reported
     is_standby: bool = False
     is_in_other_cluster: bool = False  # what its address claims, without authentication
 
@@ -75,9 +75,9 @@ def members(
         listed = list(member_list.listed)
 
     clocks = replica.clock.offsets_ms()
-    conditions = {**replica.conditions, settings.node_id: replica.describe()}
+    peer_statuses = {**replica.peer_statuses, settings.node_id: replica.describe()}
     for node_id, problem in replica.membership.refusals().items():
-        conditions[node_id] = UNKNOWN._replace(problem=problem)
+        peer_statuses[node_id] = UNKNOWN._replace(problem=problem)
 
     statuses: list[MemberStatus] = []
     for entry in listed:
@@ -97,7 +97,7 @@ def members(
                 is_leader=entry.node_id == member.leader,
                 log_index=index,
                 clock_off_ms=clocks.get(entry.node_id),
-                condition=conditions.get(entry.node_id, UNKNOWN),
+                peer_status=peer_statuses.get(entry.node_id, UNKNOWN),
                 is_standby=entry.is_standby,
                 # A node that has never joined has none of this cluster's work.
                 is_in_other_cluster=bool(entry.disk) and entry.node_id in strangers,
@@ -106,7 +106,7 @@ def members(
     return statuses
 
 
-def condition(
+def peer_status(
     replica: Replica, started_ms: int, space: Space, file: StateFile, journal: Journal
 ) -> PeerStatus:
     """This node's condition, to send to its peers."""
@@ -139,7 +139,7 @@ def free_goals(replica: Replica, space: Space, file: StateFile, journal: Journal
     """
     needs = _needs(replica, file, journal)
     offered_bytes = replica.snapshots.offered_bytes
-    state_sizes = [peer.state_bytes or 0 for peer in replica.conditions.values()]
+    state_sizes = [peer.state_bytes or 0 for peer in replica.peer_statuses.values()]
     copy_bytes = max([replica.machine.size_bytes, offered_bytes, *state_sizes])
     goals = [space.enough_bytes(*needs), space.wanted_bytes(*needs) + copy_bytes]
     if offered_bytes:

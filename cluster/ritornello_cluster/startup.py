@@ -24,10 +24,10 @@ WAIT_MAX_S = 60.0
 class Startup:
     """A node's wait for its connections, from its start until it is ready for the first time."""
 
-    def __init__(self, member: Member, conditions: Mapping[str, PeerStatus], host: Host) -> None:
-        """`conditions` always has the latest condition of each peer."""
+    def __init__(self, member: Member, peer_statuses: Mapping[str, PeerStatus], host: Host) -> None:
+        """`peer_statuses` always has the latest condition of each peer."""
         self._member = member
-        self._conditions = conditions
+        self._peer_statuses = peer_statuses
         self._host = host
         self._until_s = host.time() + WAIT_MAX_S
 
@@ -39,9 +39,9 @@ class Startup:
 
         others = self._member.others
         reports = [
-            condition.connected
-            for condition in self._conditions.values()
-            if condition.connected is not None
+            peer_status.connected
+            for peer_status in self._peer_statuses.values()
+            if peer_status.connected is not None
         ]
         running = set(others)
         if reports:

@@ -29,7 +29,7 @@ VOTERS = ("node-1", "node-2", "node-3")
 NOTHING, SESSIONS, ALL = Shortage
 
 
-def conditions(*shortages: int | None) -> dict[str, PeerStatus]:
+def peer_statuses(*shortages: int | None) -> dict[str, PeerStatus]:
     """The voters' disk space conditions. A shortage of None means that a voter is unreachable."""
     return {
         voter: PeerStatus(disk_free_bytes=5 * MIB, shortage=shortage)
@@ -53,7 +53,7 @@ def conditions(*shortages: int | None) -> dict[str, PeerStatus]:
 def test_a_majority_with_space_is_enough(
     shortages: tuple[Shortage | None, ...], refused: Shortage
 ) -> None:
-    failure = refusal_for(VOTERS, conditions(*shortages))
+    failure = refusal_for(VOTERS, peer_statuses(*shortages))
     if refused is NOTHING:
         assert failure is None
     else:
@@ -63,7 +63,7 @@ def test_a_majority_with_space_is_enough(
 
 
 def test_a_refusal_names_the_nodes_that_lack_space() -> None:
-    failure = refusal_for(VOTERS, conditions(SESSIONS, NOTHING, ALL))
+    failure = refusal_for(VOTERS, peer_statuses(SESSIONS, NOTHING, ALL))
     assert "the disk of node-1 (5 MiB free) and node-3 (5 MiB free): enlarge" in str(failure)
 
 

@@ -67,7 +67,7 @@ async def test_the_second_moved_node_waits_until_it_is_connected_to_the_first(po
     second = await pods.move(1)
     assert second.replica.startup.awaited == ["node-3"]
     await second.submit(New(7))
-    await until(lambda: "node-2" in first.replica.conditions["node-1"].connected)
+    await until(lambda: "node-2" in first.replica.peer_statuses["node-1"].connected)
     assert first.replica.startup.awaited == []
     pods.expire_cache()
     await until(lambda: not second.replica.startup.awaited)

@@ -85,7 +85,7 @@ class Quiet:
     def set_clients(self, *, are_waiting: bool) -> None:
         """Let clients wait at all followers, or leave them."""
         for node in self.followers:
-            node.replica.conditions[self.leader.name] = UNKNOWN  # simulated nodes send none
+            node.replica.peer_statuses[self.leader.name] = UNKNOWN  # simulated nodes send none
             node.replica.has_clients = lambda: are_waiting
 
     def lags(self) -> dict[SimNode, int]:
@@ -159,7 +159,7 @@ def test_a_follower_with_a_visitor_keeps_up_beside_a_spare_one(visitor: str) -> 
         lags = quiet.lags()
         node = min(lags, key=lags.get)
         if visitor == "client":
-            node.replica.conditions[quiet.leader.name] = UNKNOWN
+            node.replica.peer_statuses[quiet.leader.name] = UNKNOWN
             node.replica.has_clients = lambda: True
         quiet.write(node if visitor == "caller" else quiet.leader, STORED)
 

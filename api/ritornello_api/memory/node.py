@@ -128,7 +128,7 @@ class MemoryNode:
 
     def members(self) -> list[MemberStatus]:
         """The status of this node, the only member."""
-        condition = PeerStatus(
+        peer_status = PeerStatus(
             version=version(),
             started_ms=self._started_ms,
             is_ready=True,
@@ -145,7 +145,7 @@ class MemoryNode:
                 is_leader=True,
                 log_index=self.machine.applied_index,
                 clock_off_ms=0,
-                condition=condition,
+                peer_status=peer_status,
             )
         ]
 

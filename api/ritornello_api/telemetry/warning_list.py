@@ -160,7 +160,7 @@ class WarningList:
         samples = self._samples
         for member in members:
             if member.node_id == node:
-                yield from warnings.of_condition(member, has_leader=gateway.leader is not None)
+                yield from warnings.of_peer_status(member, has_leader=gateway.leader is not None)
 
         # Average the last minute's writes, but only if there are enough for a useful figure.
         last = samples[-1]
@@ -363,7 +363,7 @@ def _notes_of(member: MemberStatus) -> _Notes:
     If the member is not connected, only the warning about its certificate still matters.
     """
     try:
-        notes = msgspec.msgpack.decode(member.condition.notes or b"", type=_Notes)
+        notes = msgspec.msgpack.decode(member.peer_status.notes or b"", type=_Notes)
     except msgspec.DecodeError:
         return _Notes([], 0)  # the member has sent no notes, or runs another release
 

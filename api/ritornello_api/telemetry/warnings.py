@@ -120,26 +120,26 @@ def text_for_log(warning: ClusterWarning) -> str:
 # About one node
 
 
-def of_condition(member: MemberStatus, *, has_leader: bool) -> Found:
+def of_peer_status(member: MemberStatus, *, has_leader: bool) -> Found:
     """Check the condition that a node reports to its peers."""
     node = member.node_id
-    condition = member.condition
-    if condition.problem:
+    peer_status = member.peer_status
+    if peer_status.problem:
         yield ClusterWarning(
             "node_unavailable",
             "warn" if has_leader else "bad",
-            f"{node} refuses requests: {condition.problem}",
+            f"{node} refuses requests: {peer_status.problem}",
             "Its log has more. If there is no leader, start the nodes that are missing.",
             node,
         )
 
-    free = condition.disk_free_bytes
-    total = condition.disk_bytes
+    free = peer_status.disk_free_bytes
+    total = peer_status.disk_bytes
     # A node that reports a shortage of space gets the warning, whatever share is free.
-    if free is not None and total and (condition.shortage or free < _DISK_LOW * total):
+    if free is not None and total and (peer_status.shortage or free < _DISK_LOW * total):
         yield ClusterWarning(
             "disk_full",
-            "bad" if condition.shortage or free < _DISK_FULL * total else "warn",
+            "bad" if peer_status.shortage or free < _DISK_FULL * total else "warn",
             f"The disk of {node} is nearly full: {_size(free)} of {_size(total)} are free",
             "Enlarge it, or delete other files. If the disks of most nodes are full, the cluster "
             "refuses new data.",
@@ -338,7 +338,9 @@ def of_members(members: Sequence[MemberStatus]) -> Found:
             text = f"{member.node_id} does not answer"
             yield ClusterWarning("member_unreachable", level, text, cure, member.node_id)
 
-    versions = sorted({member.condition.version for member in members if member.condition.version})
+    versions = sorted(
+        {member.peer_status.version for member in members if member.peer_status.version}
+    )
     if len(versions) > 1:
         yield ClusterWarning(
             "versions_differ",

@@ -264,8 +264,8 @@ def test_a_member_is_checked_by_its_condition() -> None:
         ({"problem": "no leader"}, 0, [("node_unavailable", "bad")]),
         ({}, -1500, [("clock_wrong", "warn")]),
     ):
-        one = member("a", condition=well._replace(**change), clock_off_ms=off_ms)
-        assert codes_of(warnings.of_condition(one, has_leader=False)) == expected, change
+        one = member("a", peer_status=well._replace(**change), clock_off_ms=off_ms)
+        assert codes_of(warnings.of_peer_status(one, has_leader=False)) == expected, change
 
 
 def test_a_lost_member_is_urgent_if_no_majority_is_left() -> None:

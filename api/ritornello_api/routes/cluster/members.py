@@ -127,7 +127,7 @@ def _find(call: Call, node_id: str) -> MemberStatus:
 
 
 def _answer(member: MemberStatus) -> ListedMember:
-    status = member.condition._asdict()
+    status = member.peer_status._asdict()
     # Only other nodes need these fields.
     for name in ("shortage", "notes", "connected", "has_clients"):
         del status[name]
