@@ -490,7 +490,7 @@ class DoubleQueue:
         """The number of operations in the intake."""
         return len(self._intake)
 
-    def meters(self) -> dict[str, Any]:
+    def metrics(self) -> dict[str, Any]:
         """The queue's part of `NodeMetrics`."""
         return {
             "intake_operations": self.depth,

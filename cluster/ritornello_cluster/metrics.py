@@ -1,7 +1,7 @@
 """Metrics of a node, independent of any format: histograms, and all values at one moment.
 
 Each module has plain integers as counters, and updates them once per batch, not per operation.
-`Node.meters` reads these counters on request.
+`Node.metrics` reads these counters on request.
 
 There may be a million themes. So `survey` reads them a few at a time, and lets the event loop run
 in between.
@@ -188,11 +188,11 @@ async def survey(machine: StateMachine, now_ms: int, *, busiest: int) -> Survey:
         parked,
         done,
         oldest_ms / 1000,
-        tuple(sorted(_meters(theme, due_ms) for *_, theme, due_ms in best)),
+        tuple(sorted(_theme_metrics(theme, due_ms) for *_, theme, due_ms in best)),
     )
 
 
-def _meters(theme: Theme, oldest_due_ms: int) -> ThemeMetrics:
+def _theme_metrics(theme: Theme, oldest_due_ms: int) -> ThemeMetrics:
     counts = theme.counts
     return ThemeMetrics(
         theme.theme_id,

@@ -729,9 +729,9 @@ class Node(Greeter):
     def status(self) -> Status:
         return reports.status(self.replica, self.journal)
 
-    def meters(self) -> NodeMetrics:
+    def metrics(self) -> NodeMetrics:
         """All metrics of this node. Cheap."""
-        metrics = reports.meters(self.replica, self.journal, self._transport, self.members())
+        metrics = reports.metrics(self.replica, self.journal, self._transport, self.members())
         return replace(metrics, has_erased_data=bool(self._scrubber and self._scrubber.is_due))
 
     async def survey(self, *, busiest: int) -> Survey:

@@ -180,7 +180,7 @@ def status(replica: Replica, journal: Journal) -> Status:
     )
 
 
-def meters(
+def metrics(
     replica: Replica,
     journal: Journal,
     transport: Transport | None,
@@ -206,7 +206,7 @@ def meters(
         level=_level(replica),
         members=Counter("standby" if node.is_standby else node.role for node in listed),
         standby_lag_s=replica.standby_lags.seconds,
-        **replica.queue.meters(),
+        **replica.queue.metrics(),
         apply_s=replica.apply_s.values(),
         journal_bytes=journal.size_bytes,
         journal_segments=journal.segments,
@@ -227,11 +227,11 @@ def meters(
         state_limit_bytes=machine.limits.state_bytes,
         reaped={"stale": replica.reaper.reaped, "disconnected": replica.reaper.released},
         transport={} if transport is None else transport.counters.values(),
-        peers=_peer_meters(replica, transport),
+        peers=_peer_metrics(replica, transport),
     )
 
 
-def _peer_meters(replica: Replica, transport: Transport | None) -> dict[str, PeerMetrics]:
+def _peer_metrics(replica: Replica, transport: Transport | None) -> dict[str, PeerMetrics]:
     return {
         peer: PeerMetrics(
             progress.is_connected,

@@ -510,7 +510,7 @@ class SessionBench(Bench):
     def finish(self) -> None:
         """Apply batches until all are answered."""
         self.run()
-        while self.queue.meters()["unanswered_batches"]:
+        while self.queue.metrics()["unanswered_batches"]:
             self.apply(self.queue.unanswered_batches()[0])
 
     @property
@@ -546,7 +546,7 @@ def test_operations_behind_a_failure_are_skipped_and_all_others_applied_in_order
     bench.finish()
     assert sorted(bench.told) == sorted(["0", "1", "2", "revision_mismatch", *["skipped"] * 4, "6"])
     assert bench.chunks == [b"0", b"1", b"2", b"6"]
-    assert bench.queue.depth == bench.queue.meters()["intake_bytes"] == 0
+    assert bench.queue.depth == bench.queue.metrics()["intake_bytes"] == 0
 
 
 def test_operations_behind_others_share_their_batch() -> None:

@@ -92,9 +92,9 @@ def test_failures_of_the_queue_are_counted_by_code() -> None:
     bench.submit(3)
     assert queue.depth == 2
     bench.run(2.0)
-    assert queue.meters()["intake_oldest_s"] == pytest.approx(2.0)
+    assert queue.metrics()["intake_oldest_s"] == pytest.approx(2.0)
     queue.expire(is_lagging=False)
-    assert (queue.depth, queue.meters()["intake_oldest_s"]) == (0, 0.0)
+    assert (queue.depth, queue.metrics()["intake_oldest_s"]) == (0, 0.0)
     queue.submit(bytes(queue.limits.batch_bytes), lambda _: None, 1.0)
     bench.send(4)
     queue.fail("of the test")
@@ -126,12 +126,12 @@ def test_reads_are_counted_when_they_are_answered() -> None:
 @pytest.mark.live
 async def test_the_metrics_of_a_node_follow_its_work(tmp_path: Path) -> None:
     async with ready_node(single_node(tmp_path)) as node:
-        before = node.meters()
+        before = node.metrics()
         for number in range(50):
             await node.submit(New(number % 5, b"%d" % number, bytes(200)))
-        batches = node.meters().batches
+        batches = node.metrics().batches
         await node.read()
-        after = node.meters()
+        after = node.metrics()
 
         def gain(read: Callable[[NodeMetrics], float]) -> float:
             return read(after) - read(before)
@@ -167,11 +167,11 @@ async def test_checkpoints_are_measured(tmp_path: Path) -> None:
     async with ready_node(single_node(tmp_path)) as node:
         await asyncio.sleep(0.15)
         # Before the first checkpoint, `checkpoint_age_s` is the time since the node started.
-        aged_s = node.meters().checkpoint_age_s
+        aged_s = node.metrics().checkpoint_age_s
         assert aged_s >= 0.1
         await node.submit(New(7, b"a"))
-        await until(lambda: node.meters().checkpoint_s.count >= 1)
-        found = node.meters()
+        await until(lambda: node.metrics().checkpoint_s.count >= 1)
+        found = node.metrics()
         assert found.checkpoint_index >= 2
         assert found.checkpoint_age_s < 10
         assert 0 < found.checkpoint_s.total < 10
@@ -183,8 +183,8 @@ async def test_reaped_stale_sessions_are_counted(tmp_path: Path) -> None:
         await node.submit(SetPolicy(7, (("lease_ms", 100),)))
         for number in range(3):
             await node.submit(New(7, b"%d" % number))
-        await until(lambda: node.meters().reaped["stale"] == 3)
-        assert node.meters().reaped["disconnected"] == 0
+        await until(lambda: node.metrics().reaped["stale"] == 3)
+        assert node.metrics().reaped["disconnected"] == 0
 
 
 @pytest.mark.live
@@ -193,8 +193,8 @@ async def test_released_sessions_of_an_earlier_incarnation_are_counted(tmp_path:
         for number in range(4):
             await node.submit(New(7, b"%d" % number, consumer=node.consumer(b"worker")))
     async with Node(single_node(tmp_path)) as node:
-        await until(lambda: node.meters().reaped["disconnected"] == 4)
-        assert node.meters().reaped["stale"] == 0
+        await until(lambda: node.metrics().reaped["disconnected"] == 4)
+        assert node.metrics().reaped["stale"] == 0
 
 
 @pytest.mark.live
@@ -206,26 +206,26 @@ async def test_members_have_metrics_of_their_peers(tmp_path: Path) -> None:
         (follower, _) = [node for node in nodes if node is not leader]
         await follower.submit(New(7, b"b"))
         await until(lambda: leader.replica.lag == follower.replica.lag == 0)
-        led = leader.meters()
-        assert {len(node.meters().peers) for node in nodes} == {2}
+        led = leader.metrics()
+        assert {len(node.metrics().peers) for node in nodes} == {2}
         assert led.transport["frames_in"] > 0
         assert led.transport["bytes_out"] > led.transport["frames_out"]
         assert all(one.is_connected for one in led.peers.values())
         indexes = [one.match_index or 0 for one in led.peers.values()]
         # The leader and at least one follower have all committed entries.
         assert max(indexes) >= led.committed_index
-        followed = follower.meters()
+        followed = follower.metrics()
         assert not followed.is_leader
         assert followed.has_leader
         assert {one.match_index for one in followed.peers.values()} == {None}
         assert followed.leader_commit_index >= followed.applied_index
 
-        changes = [node.meters().leader_changes for node in nodes]
+        changes = [node.metrics().leader_changes for node in nodes]
         assert await leader.transfer()
         await until(
-            lambda: [n.meters().leader_changes for n in nodes] >= [one + 1 for one in changes]
+            lambda: [n.metrics().leader_changes for n in nodes] >= [one + 1 for one in changes]
         )
-        terms = {node.meters().term for node in nodes}
+        terms = {node.metrics().term for node in nodes}
         assert terms == {max(terms)} != {led.term}
 
 
@@ -236,8 +236,8 @@ async def test_a_node_without_a_majority_says_how_long_operations_wait(tmp_path:
         with pytest.raises(OperationError, match="timed_out"):
             await node.submit(New(7, b"a"), timeout_ms=50)
         waiting = asyncio.ensure_future(node.submit(New(7, b"b"), timeout_ms=60_000))
-        await until(lambda: node.meters().intake_oldest_s >= 0.2)
-        found = node.meters()
+        await until(lambda: node.metrics().intake_oldest_s >= 0.2)
+        found = node.metrics()
         assert not found.has_leader
         assert (found.intake_operations, found.committed_index) == (1, 1)
         assert found.intake_bytes > 0

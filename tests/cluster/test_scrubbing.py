@@ -66,7 +66,7 @@ async def write_late(node, erased):
 
 async def until_scrubbed(node):
     await node.read()
-    await until(lambda: not node.meters().has_erased_data)
+    await until(lambda: not node.metrics().has_erased_data)
 
 
 @pytest.mark.usefixtures("usual_umask")
@@ -82,7 +82,7 @@ async def test_each_erasure_replaces_all_files_and_spares_other_sessions(
         kept = await end(node)
         await node.submit(New(7, b"other", b"kept"))
         await until(lambda: places(settings) == {"journal", "state", "history"})
-        assert not node.meters().has_erased_data
+        assert not node.metrics().has_erased_data
 
         # Whether unused parts of its pages have the secret is a matter of chance.
         old_history = (tmp_path / "history.db").stat().st_ino
@@ -154,7 +154,7 @@ async def test_a_scrub_is_not_done_while_an_old_segment_is_left(tmp_path, monkey
         try:
             await erase(node, (await write_secret(node)).session_id)
             await asyncio.sleep(0.5)  # the databases would be done by now
-            assert node.meters().has_erased_data
+            assert node.metrics().has_erased_data
         finally:
             may_reclaim.set()
         await until_scrubbed(node)
@@ -168,7 +168,7 @@ async def test_a_single_node_scrubs_before_it_stops_and_not_again(tmp_path, monk
         erased = await write_secret(node)
         await until(lambda: "state" in places(settings))
         await erase(node, erased.session_id)
-        assert node.meters().has_erased_data
+        assert node.metrics().has_erased_data
     assert not places(settings)
 
     async with ready_node(settings) as node:
@@ -229,7 +229,7 @@ async def test_a_scrub_that_lacks_space_says_so_and_is_tried_again(tmp_path, mon
         await until(lambda: "state" in places(settings))
         await erase(node, erased.session_id)
         await until(lambda: "still have erased runs: rewriting them needs" in caplog.text)
-        assert node.meters().has_erased_data
+        assert node.metrics().has_erased_data
 
         monkeypatch.setattr(scrubbing, "shutil", shutil)
         await until_scrubbed(node)
@@ -249,7 +249,7 @@ async def test_no_checkpoint_follows_a_scrub_whose_file_may_not_be_durable(tmp_p
             await node.submit(New(7, b"other", b"kept"))
             await erase(node, (await write_secret(node)).session_id)
             await node.scrub()
-            assert node.meters().has_erased_data
+            assert node.metrics().has_erased_data
             with suppress(OperationError):  # the node may have failed already
                 await node.submit(New(7, b"next"))
             async with asyncio.timeout(60):

@@ -234,7 +234,7 @@ class Server:
             case "startup":
                 return {"awaited": node.replica.startup.awaited}
             case "transport":
-                return dict(node.meters().transport)
+                return dict(node.metrics().transport)
             case "barrier":
                 await node.read(timeout_ms=request["timeout_ms"])
                 return {"applied_index": node.replica.applied_index}

@@ -341,7 +341,7 @@ class MemoryNode:
         """The current time of the cluster."""
         return max(self.clock.now_ms, self.machine.now_ms)
 
-    def meters(self) -> NodeMetrics:
+    def metrics(self) -> NodeMetrics:
         """The node's counters. Values of parts that it does not have, such as a disk, are 0."""
         machine = self.machine
         index = machine.applied_index
@@ -357,7 +357,7 @@ class MemoryNode:
             "level": LEVEL,
             "members": {"voter": 1},
             "standby_lag_s": {},
-            **self.queue.meters(),
+            **self.queue.metrics(),
             "apply_s": self._apply_s.values(),
             "fsync_s": empty_histogram,
             "checkpoint_s": empty_histogram,

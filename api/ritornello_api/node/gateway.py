@@ -132,7 +132,7 @@ class Gateway:
         self.stop = node.stop
         self.failure = node.failure
         self.status = node.status
-        self.meters = node.meters
+        self.metrics = node.metrics
         self.survey = node.survey
         self.copy_state = node.copy_state
         self.transfer = node.transfer

@@ -732,7 +732,7 @@ class Metrics:
             survey = await self._node.survey(busiest=THEMES_MAX)
             history = self._node.history.status()
             functions = self.functions.by_label()
-            reading = Reading(self, self._front, self._node.meters(), survey, history, functions)
+            reading = Reading(self, self._front, self._node.metrics(), survey, history, functions)
         else:
             nothing: Any = _Nothing()
             reading = Reading(self, self._front, nothing, nothing, nothing, {})

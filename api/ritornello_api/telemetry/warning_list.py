@@ -284,10 +284,10 @@ class WarningList:
 
     def _look(self) -> None:
         gateway = self._gateway
-        meters = gateway.meters()
-        writes = meters.fsync_s
-        self._samples.append(_Sample(writes.count, writes.total, meters.reaped["stale"]))
-        self._standby_lags_s = meters.standby_lag_s
+        metrics = gateway.metrics()
+        writes = metrics.fsync_s
+        self._samples.append(_Sample(writes.count, writes.total, metrics.reaped["stale"]))
+        self._standby_lags_s = metrics.standby_lag_s
         self._forecast.update(gateway.state, gateway.time_ms)
 
         others = gateway.other_members()
@@ -325,7 +325,7 @@ class WarningList:
         connected = [member for member in others if member.is_connected]
         if connected or not others:  # otherwise, this node has just started
             self.has_earlier_nodes = not all(_notes_of(member).knows_ids for member in connected)
-        self._write_log(current, is_leader=meters.is_leader)
+        self._write_log(current, is_leader=metrics.is_leader)
 
     def _write_log(self, current: list[ClusterWarning], *, is_leader: bool) -> None:
         """Log each warning that lasts, and later that it has ended."""
