@@ -9,12 +9,12 @@ The file is in the cache of the operating system, unless you pass `--cold`.
 
 import argparse
 import os
-import random
 import statistics
 import sys
 import time
 from contextlib import closing
 from pathlib import Path
+from random import Random
 from tempfile import TemporaryDirectory
 
 from msgspec.structs import replace
@@ -46,11 +46,11 @@ ORDINARY = range(2, RARE)
 DETAILS = packed(Details((bytes(600),)))
 
 
-def summary_of(number: int, count: int, chance: random.Random) -> Summary:
+def summary_of(number: int, count: int, random: Random) -> Summary:
     ended_ms = FIRST_MS + (LAST_MS - FIRST_MS) * number // count
     id, parent, key = number + 10, 0, b"order-%d" % number
-    group, outcome = f"customer-{chance.randrange(10_000)}", FinalPhase.RETURNED
-    failures, kind = 0, chance.random()
+    group, outcome = f"customer-{random.randrange(10_000)}", FinalPhase.RETURNED
+    failures, kind = 0, random.random()
     if number % (count // 30) == 7:
         theme, id, key, group = SCHEDULED, 1, b"schedule", ""
         outcome, failures = FinalPhase.FAILED, 3
@@ -63,17 +63,17 @@ def summary_of(number: int, count: int, chance: random.Random) -> Summary:
     elif kind < 0.55:
         theme, id, key, group, outcome = LOOP, 2, b"loop", "", FinalPhase.RESTARTED
     else:
-        theme, failures = chance.choice(ORDINARY), int(chance.random() < 0.02)
-        outcome = FinalPhase.CANCELLED if chance.random() < 0.001 else outcome
+        theme, failures = random.choice(ORDINARY), int(random.random() < 0.02)
+        outcome = FinalPhase.CANCELLED if random.random() < 0.001 else outcome
     error = "ConnectionError: the bank does not answer" if failures else ""
-    times = ended_ms - chance.randrange(5000), ended_ms
+    times = ended_ms - random.randrange(5000), ended_ms
     return Summary(end_of(number), id, theme, key, group, parent, *times, outcome, failures, error)
 
 
 def fill(file: HistoryFile, count: int) -> None:
-    chance, cpu_s = random.Random(1), 0.0
+    random, cpu_s = Random(1), 0.0
     for start in range(0, count, BATCH):
-        runs = [summary_of(one, count, chance) for one in range(start, min(start + BATCH, count))]
+        runs = [summary_of(one, count, random) for one in range(start, min(start + BATCH, count))]
         details = DETAILS if runs[0].ended_ms > LAST_MS - DAY_MS else None
         rows = [Row(one, details, END_MAX) for one in runs]
         span = Span(end_of(start), end_of(start + len(runs)), runs[0].ended_ms, runs[-1].ended_ms)
