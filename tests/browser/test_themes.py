@@ -69,3 +69,6 @@ async def test_a_stall_leads_to_the_session_that_others_wait_for(page: "Page") -
             await expect(warning).to_contain_text("makes no progress at the consumer packer-1")
         await warning.get_by_role("link", name="See why").click()
         await expect(page.get_by_role("heading", name="order-0")).to_be_visible()
+
+        await page.goto(f"{node.url}/#/themes")
+        await expect(page.get_by_role("rowheader", name="ship")).to_contain_text("stalled")

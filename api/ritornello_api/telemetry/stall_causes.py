@@ -90,8 +90,11 @@ def _explain(gateway: Gateway, view: ThemeView, stall: Stall, *, is_full: bool) 
             "progress_ms=2h`. Attempts that are silent for longer then fail."
         )
         return f"{subject} makes no progress at {_holder_of(gateway, session)}", advice
+    return _explain_setbacks(stall, noun, subject, show)
 
-    # Otherwise its attempts keep ending without a verdict.
+
+def _explain_setbacks(stall: Stall, noun: str, subject: str, show: str) -> tuple[str, str]:
+    """Explain a session whose attempts keep ending without a verdict."""
     interruptions = stall.interruptions
     failures = sum(entry.times for entry in stall.setbacks if entry.cause in FAILURES)
     if interruptions > failures:
@@ -102,11 +105,12 @@ def _explain(gateway: Gateway, view: ThemeView, stall: Stall, *, is_full: bool) 
         )
         return f"{subject} was interrupted {many(interruptions, 'time')} in a row", advice
 
-    reason = one_line(stall.setbacks[-1].reason[:300])
+    last = next((one for one in stall.setbacks[::-1] if one.cause in FAILURES), stall.setbacks[-1])
+    reason = one_line(last.reason[:300])
     ending = f"{BEFORE_REASON}{reason}" if reason else ""
     if failures:
         cause = f"{subject} has failed {many(failures, 'time')} in a row{ending}"
-        return cause, f"{show} lists the errors. Fix the cause, or remove it."
+        return cause, f"{show} lists the errors. Fix the cause and bring it forward, or remove it."
     hand_backs = sum(entry.times for entry in stall.setbacks)
     cause = f"{subject} was handed back {many(hand_backs, 'time')} in a row{ending}"
     return cause, f"{show} says why. Check the logs of its workers."

@@ -12,6 +12,7 @@ The state is never scanned: a check reads each theme's counters, and a few of it
 
 import asyncio
 from collections import defaultdict
+from collections.abc import Sequence
 from itertools import islice
 
 from ritornello_api.node.gateway import SETBACKS, Gateway
@@ -47,7 +48,7 @@ class Stalls:
         self._advanced_ms: dict[int, int] = {}  # by theme
         self._paused_ms: dict[int, int] = {}  # by theme: the last check at which it was paused
         self._attempts: dict[int, dict[int, Attempt]] = {}  # by theme and session
-        # By theme and session: the first setback, which a full history drops, or later progress.
+        # By theme and session: its last sign of life before its setbacks, or later progress.
         self._set_back_ms: dict[int, dict[int, int]] = {}
         self._started_ms = 0
         self._checked_ms = 0
@@ -68,7 +69,12 @@ class Stalls:
         watched = self._set_back_ms.setdefault(session.theme.theme_id, {})
         setbacks = _setbacks_of(session) if len(watched) < _SAMPLE else ()
         if setbacks:
-            watched.setdefault(session_id, setbacks[0].first_ms)
+            # An attempt that hung until its timeout has stood still since long before its end.
+            attempt = self._attempts.get(session.theme.theme_id, {}).get(session_id)
+            since_ms = setbacks[0].first_ms
+            if attempt is not None:
+                since_ms = min(attempt.worked_ms, since_ms)
+            watched.setdefault(session_id, since_ms)
 
     async def check(self) -> None:
         """Update `current`."""
@@ -173,16 +179,17 @@ class Stalls:
         if session.phase is Phase.PARKED:
             is_blocking = _blocks_group(session)
             return Stall(session.updated_ms, session_id, (), is_blocking) if is_blocking else None
-
-        # A delivery is no progress, so a retry inherits the age of the setbacks before it. But one
-        # setback is ordinary, and its retry may have waited in the queue for long.
-        is_repeated = sum(entry.times for entry in setbacks) > 1
-        if attempt is None and not (is_repeated or (setbacks and session.phase is Phase.STORED)):
+        if attempt is None and not setbacks:
             return None
-        if attempt is not None and (attempt.has_advanced or not is_repeated):
+
+        # A delivery is no progress, so a retry inherits the age of the setbacks before it.
+        if attempt is not None and (attempt.has_advanced or not setbacks):
             since_ms = attempt.worked_ms
         else:
             since_ms = self._set_back_ms.get(theme_id, {}).get(session_id, setbacks[0].first_ms)
+            # One setback is ordinary, so the wait for its retry does not count.
+            if attempt is not None and _is_single(setbacks):
+                since_ms += max(attempt.begun_ms - setbacks[0].last_ms, 0)
         if attempt is None:
             return Stall(since_ms, session_id, setbacks, _blocks_group(session))
 
@@ -205,15 +212,16 @@ class Stalls:
         advanced_ms = self._advanced_ms[theme.theme_id]
 
         standstills = list(filter(None, map(self._standstill_of, sessions)))
-        if len(standstills) == 1 and self._awaits_first_retry(standstills[0]):
-            standstills = []
+        set_back = [stall for stall in standstills if stall.setbacks]
+        if len(set_back) == 1 and self._awaits_first_retry(set_back[0]):
+            standstills.remove(set_back[0])
 
         stalls: list[Stall] = []
         for stall in standstills:
             # The progress of other sessions helps neither a blocked group nor a hung handler.
             is_left_behind = stall.is_blocking or stall.silent_ms >= _OVERTAKEN_MS
             since_ms = stall.since_ms if is_left_behind else max(stall.since_ms, advanced_ms)
-            if now_ms - since_ms >= limit_ms or stall.interruptions >= _INTERRUPTIONS_MIN:
+            if now_ms - since_ms >= limit_ms or _keeps_restarting(stall):
                 stalls.append(stall)
 
         # Due sessions may not be delivered at all. Then old setbacks explain nothing.
@@ -231,10 +239,22 @@ class Stalls:
         return now_ms - self._paused_ms.get(theme.theme_id, -STALLED_MS) < STALLED_MS
 
     def _awaits_first_retry(self, stall: Stall) -> bool:
-        """Whether a single setback only waits for the delay that its user has chosen."""
-        if stall.is_blocking or sum(entry.times for entry in stall.setbacks) != 1:
+        """Whether a single setback only waits for its retry delay, or for its turn."""
+        if stall.is_blocking or not _is_single(stall.setbacks):
             return False
-        return self._gateway.state.session_in(stall.session_id, (Phase.STORED,)) is not None
+        phases = Phase.STORED, Phase.READY
+        return self._gateway.state.session_in(stall.session_id, phases) is not None
+
+
+def _is_single(setbacks: Sequence[HistoryEntry]) -> bool:
+    return sum(entry.times for entry in setbacks) == 1
+
+
+def _keeps_restarting(stall: Stall) -> bool:
+    """Whether a started handler was interrupted many times, without any progress in between."""
+    return (
+        stall.interruptions >= _INTERRUPTIONS_MIN and stall.since_ms <= stall.setbacks[0].first_ms
+    )
 
 
 def _blocks_group(session: Session) -> bool:

@@ -387,6 +387,7 @@ def of_state(used_bytes: int, limit_bytes: int, starts_bytes: float = inf) -> Fo
             f"The cluster is {how_full}: it uses {_size(used_bytes)} of {_size(limit_bytes)}",
             f"It refuses new sessions and runs at {_size(int(min(starts_bytes, limit_bytes)))}. "
             "Remove sessions that you no longer need, or raise the limit `state_bytes`. "
+            "`ritornello themes list` shows the size of each theme. "
             "A handler can still create sessions and send messages in its verdict's transaction.",
         )
 

@@ -365,6 +365,52 @@ async def test_a_first_retry_does_not_inherit_its_wait_in_a_busy_group(shop: Sho
         await shop.tell(held, "finish")
 
 
+async def test_a_rate_limit_does_not_hide_that_each_first_attempt_fails(shop: Shop) -> None:
+    await shop.policy(max_starts_per_minute=1)
+    await shop.add(60, query="")
+    await shop.run(17, lambda: shop.work("store", cause="failed", reason="KeyError"))
+    assert "last with: KeyError" in (await shop.warning())["text"]
+
+
+@pytest.mark.parametrize("sessions", [1, 3])
+@pytest.mark.parametrize(("minutes", "cause"), [(10, "failed"), (16, "shutdown")])
+async def test_a_retry_inherits_the_time_for_which_its_attempt_hung(
+    shop: Shop, sessions: int, minutes: int, cause: str
+) -> None:
+    await shop.add(sessions, query="")
+    hanging = await shop.take()
+    await shop.run(minutes)
+    for held in hanging:
+        await shop.tell(held, "store", cause=cause, repeat_after=0)
+    assert await shop.take()
+    await shop.run(17 - minutes)
+    assert "has stalled for 17 min" in (await shop.warning())["text"]
+
+
+async def test_new_work_beside_a_waiting_retry_is_not_stalled(shop: Shop) -> None:
+    await shop.add(query="")
+    await shop.work("store", cause="failed", repeat_after=3600)
+    await shop.stays_healthy(30)
+    await shop.add(query="")
+    assert await shop.take()
+    await shop.stays_healthy(5)
+
+
+async def test_many_deployments_are_no_stall_for_a_handler_that_makes_progress(shop: Shop) -> None:
+    await shop.add()
+    for _ in range(12):
+        (held,) = await shop.take()
+        await shop.stays_healthy(2, partial(shop.tell, held, "append", b"part"))
+        await shop.tell(held, "store", cause="shutdown", reason=TOLD_TO_STOP)
+
+
+async def test_a_hand_back_does_not_hide_the_last_error(shop: Shop) -> None:
+    await shop.add()
+    await shop.run(16, lambda: shop.work("store", cause="failed", reason="OOM", repeat_after=0))
+    await shop.work("store", cause="shutdown", reason=ISOLATED)
+    assert (await shop.warning())["text"].endswith("last with: OOM")
+
+
 async def test_a_pause_does_not_count_after_its_end(shop: Shop) -> None:
     await shop.add(3)
     for _ in range(2):

@@ -80,6 +80,9 @@ const COLUMNS = [
 
 /** @param {{ themes: Api.ThemeAnswer[] }} props */
 function Table({ themes }) {
+  const warnings = useLive(() => get("v1/cluster"), []).value?.warnings ?? [];
+  const stallOf = (one) =>
+    warnings.find(({ code, theme }) => code === "theme_stalled" && String(theme) === String(themeOf(one)));
   const links = themes.filter(isOfBroker).map(themeOf)
     .map((name, at) => html`${at > 0 && ", "}<a href=${href(["themes", name])}>${name}</a>`);
   return html`<div class="scroll">
@@ -98,7 +101,7 @@ function Table({ themes }) {
           (one) => html`<tr key=${one.theme}>
             <th scope="row">
               <a href=${href(["themes", themeOf(one)])}>${themeOf(one)}</a>
-              ${" "}<${State} theme=${one} />
+              ${" "}<${State} theme=${one} stall=${stallOf(one)} />
             </th>
             ${COLUMNS.map(([, field, show, isNarrow]) => {
               const kind = `${isNarrow ? "" : "wide"} ${one[field] ? "" : "zero"}`;
