@@ -9,6 +9,7 @@ from helm_python import Chart
 CHART = Path(__file__).parents[2] / "helm" / "ritornello"
 RELEASE = "ritornello"
 NAMESPACE = "work"
+_LOADER = getattr(yaml, "CSafeLoader", yaml.SafeLoader)  # libyaml is ten times as fast
 
 
 @cache
@@ -26,7 +27,7 @@ def render(values=None, *, name=RELEASE, namespace=NAMESPACE):
     """All rendered manifests."""
     texts = render_texts(values, name=name, namespace=namespace)
     del texts["NOTES.txt"]
-    return [one for text in texts.values() for one in yaml.safe_load_all(text) if one]
+    return [one for text in texts.values() for one in yaml.load_all(text, _LOADER) if one]
 
 
 def of_kind(manifests, kind):
