@@ -3,6 +3,7 @@
 import importlib
 import re
 import runpy
+from functools import cache
 from pathlib import Path
 
 import pytest
@@ -46,6 +47,7 @@ _HEADING = re.compile(r"^#+ (.*)$", re.MULTILINE)
 _CODE = re.compile(r"^```.*?^```$", re.MULTILINE | re.DOTALL)
 
 
+@cache
 def anchors(path: Path) -> set[str]:
     """The anchors of a page's headings, as GitHub creates them."""
     text = _CODE.sub("", path.read_text(encoding="utf-8"))
