@@ -61,6 +61,8 @@ def main(words: list[str]) -> int:
 
 def _run(said: argparse.Namespace, arguments: list[str]) -> int:
     begun_s, before_s = time.monotonic(), cpu_s(resource.RUSAGE_CHILDREN)
+    if [one for one in arguments if one.startswith("--tier")] == ["--tier=quick"]:
+        arguments = ["-pno:schemathesis", *arguments]  # no quick test needs this slow import
     with Scale() as scale:
         status, results = _pytest("--numprocesses=auto", *arguments)
     used_s = cpu_s(resource.RUSAGE_CHILDREN) - before_s

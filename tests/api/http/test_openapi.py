@@ -6,7 +6,6 @@ from typing import Any
 
 import jsonschema_rs
 import msgspec
-import openapi_spec_validator
 import pytest
 from aiohttp import hdrs
 
@@ -36,6 +35,8 @@ async def test_the_server_returns_the_document(caller: Client) -> None:
 
 @pytest.mark.slow
 def test_the_document_is_valid_openapi() -> None:
+    import openapi_spec_validator  # not at the top, where the quick tests would pay for it
+
     openapi_spec_validator.validate(DOCUMENT)
 
 
