@@ -34,8 +34,11 @@ session_not_found: no such session (not_applied)
 
 
 @pytest.mark.parametrize("path", SCENARIOS, ids=lambda path: path.stem)
-def test_a_scenario_gets_the_expected_answers(path: Path, rewrite: bool) -> None:
-    differences = transcript.check(path, rewrite=rewrite)
+@pytest.mark.parametrize(
+    "reloads", [False, pytest.param(True, marks=pytest.mark.slow)], ids=["plain", "reloaded"]
+)
+def test_a_scenario_gets_the_expected_answers(path: Path, reloads: bool, rewrite: bool) -> None:
+    differences = transcript.check(path, rewrite=rewrite, reloads=reloads)
     assert not differences, f"\n{differences}(pytest --rewrite updates the script)"
 
 

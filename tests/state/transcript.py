@@ -52,7 +52,8 @@ incarnation=2 sequence=7 term=3`. Times count from the start of the scenario.
 
 The answers come from one machine. Two more machines apply the same batches, and all must agree. One
 is exported and loaded after each command. The other is not inspected before the end, because
-computing a digest or writing a checkpoint could hide a defect.
+computing a digest or writing a checkpoint could hide a defect. Loading takes most of the time, so
+the quick tests leave it out, with `reloads=False`.
 """
 
 import ast
@@ -198,9 +199,9 @@ def _command(source: tuple[str, ...], line: int, name: str) -> Command:
     return command
 
 
-def answers(parts: Iterable[Part], name: str) -> list[tuple[str, ...]]:
+def answers(parts: Iterable[Part], name: str, *, reloads: bool = True) -> list[tuple[str, ...]]:
     """Run a script, and return the answer to each part (empty for prose). Raises `ScriptError`."""
-    runner = Runner()
+    runner = Runner(reloads=reloads)
     found: list[tuple[str, ...]] = []
     line = 0
     try:
@@ -229,12 +230,12 @@ class Outcome:
     """A readable diff of expected and actual answers, or an empty string."""
 
 
-def outcome(text: str, name: str) -> Outcome:
+def outcome(text: str, name: str, *, reloads: bool = True) -> Outcome:
     """Run a script. Raises `ScriptError`."""
     parts = parse(text, name)
     lines: list[str] = []
     found: list[str] = []
-    for part, answer in zip(parts, answers(parts, name), strict=True):
+    for part, answer in zip(parts, answers(parts, name, reloads=reloads), strict=True):
         if isinstance(part, str):
             lines.append(part)
             continue
@@ -248,13 +249,13 @@ def outcome(text: str, name: str) -> Outcome:
     return Outcome("\n".join(lines) + "\n", "\n".join(found))
 
 
-def check(path: Path, *, rewrite: bool) -> str:
+def check(path: Path, *, rewrite: bool, reloads: bool = True) -> str:
     """Run the script at `path`, and return the differences. With `rewrite`, correct the file.
 
     Raises `ScriptError` if the script has no differences, but writing it would change the file.
     """
     text = path.read_text(encoding="utf-8")
-    seen = outcome(text, path.name)
+    seen = outcome(text, path.name, reloads=reloads)
     if seen.differences and rewrite:
         path.write_text(seen.rewritten, encoding="utf-8")
         return ""
@@ -322,7 +323,8 @@ class Sender:
 class Runner:
     """Runs the commands of one script."""
 
-    def __init__(self) -> None:
+    def __init__(self, *, reloads: bool = True) -> None:
+        self._reloads = reloads
         self._commands: dict[str, Callable[[Command], list[str]]] = {
             "advance": self._advance,
             "again": self._again,
@@ -454,6 +456,8 @@ class Runner:
     def _compare(self) -> None:
         items = _everything(self._rebuilt)
         self._after = _records(items)
+        if not self._reloads:
+            return
         self._rebuilt = load(items)
         _require_same("digests", self._rebuilt.digest(), self._machine.digest())
         _require_same("indexes", _indexes(self._rebuilt), _indexes(self._machine))
