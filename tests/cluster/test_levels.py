@@ -29,7 +29,7 @@ def levels(nodes):
 
 
 @pytest.mark.quick
-@pytest.mark.parametrize("holders", [1, 3])
+@pytest.mark.parametrize("holders", [1, pytest.param(3, marks=pytest.mark.slow)])
 async def test_a_cluster_can_be_rolled_back_while_a_member_holds_its_level(tmp_path, holders):
     newer = settings_of(tmp_path)
     older = [of_level(one, LEVEL - 1) for one in newer]

@@ -66,8 +66,9 @@ def audited(caplog: pytest.LogCaptureFixture, run: Run) -> list[str]:
 
 
 def marked(case: Case) -> object:
-    """Each change needs a new run. The quick tests have one change for each verb."""
-    is_slow = isinstance(case.answer, Then) and case.state not in {"parked", "put_off", "returned"}
+    """Each state needs a run, and so does each change. The quick tests have each verb."""
+    others = {"put_off-bring_forward", "returned-delete", "returned-unpark", "gone-show"}
+    is_slow = case.state != "parked" and str(case) not in others
     return pytest.param(case, id=str(case), marks=[pytest.mark.slow] * is_slow)
 
 

@@ -8,12 +8,13 @@ from ritornello_state.levels import HEADROOM_LEVEL, OVERFLOW_LEVEL
 from tests.simulation.backlogs import HANDLERS, Workload
 from tests.simulation.checks import ViolationError
 from tests.simulation.cluster import plan_with_backlog, simulate
+from tests.suite.tiers import slow_except
 
 BUSY_KEY = Workload("pipeline", keys=3, renewals=50)
 LARGE_RESULTS = Workload("results", message_bytes=60_000, slots=2)
 
 
-@pytest.mark.parametrize("handler", HANDLERS)
+@pytest.mark.parametrize("handler", slow_except(HANDLERS, "steps"))
 def test_a_full_cluster_drains(handler: str) -> None:
     assert simulate(1, plan_with_backlog(Workload(handler, message_bytes=30_000))).drained > 30
 

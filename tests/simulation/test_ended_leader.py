@@ -5,7 +5,9 @@ import pytest
 from tests.simulation.test_scenarios import follower_of, healthy_cluster, leader_of, term
 
 
-@pytest.mark.parametrize("seed", range(4))
+@pytest.mark.parametrize(
+    "seed", [0, *(pytest.param(seed, marks=pytest.mark.slow) for seed in range(1, 4))]
+)
 def test_a_killed_leader_is_replaced_before_the_election_timeout(seed: int) -> None:
     with healthy_cluster(seed) as cluster:
         old = leader_of(cluster)

@@ -14,6 +14,7 @@ from ritornello_state.operations import New, Operation, Pause, Remove, Resume
 from tests.state.driver import Driver, everything
 from tests.state.model_run import Run
 from tests.state.model_steps import Writer
+from tests.suite.tiers import slow_except
 
 THEME = 7
 
@@ -141,7 +142,7 @@ TestRoll = pytest.mark.slow(RollMachine.TestCase)
 # The machine
 
 
-@pytest.mark.parametrize("seed", range(5))
+@pytest.mark.parametrize("seed", slow_except(range(5), 0))
 def test_an_existing_session_is_listed_once_while_others_are_created_and_removed(
     seed: int, block_ids: int
 ) -> None:

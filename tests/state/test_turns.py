@@ -8,6 +8,7 @@ import pytest
 from ritornello_state import Acquired, Phase, Session, load
 from ritornello_state.operations import Acquire, New, Remove, SetPolicy, Store, Txn
 from tests.state.driver import LEVEL_9, Driver, everything
+from tests.suite.tiers import slow_except
 
 THEME, PLACES = 7, 3
 
@@ -26,7 +27,7 @@ def offered(sessions: list[Session], per_group: int, in_order: int) -> dict[str,
     return found
 
 
-@pytest.mark.parametrize("seed", range(6))
+@pytest.mark.parametrize("seed", slow_except(range(6), 1))
 def test_no_group_is_served_twice_while_another_waits(seed: int) -> None:
     random, driver = Random(seed), Driver()
     per_group, in_order = ((0, 0), (2, 0), (0, 1))[seed % 3]

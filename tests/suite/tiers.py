@@ -27,6 +27,13 @@ def tier_of(marks: Collection[str]) -> Tier:
     return Tier.QUICK
 
 
+def slow_except(cases: Collection[object], *quick: object) -> list[object]:
+    """The values of one parameter, of which only a few stay in `make test`."""
+    assert quick
+    assert all(one in cases for one in quick), quick
+    return [one if one in quick else pytest.param(one, marks=pytest.mark.slow) for one in cases]
+
+
 def pytest_addoption(parser: pytest.Parser) -> None:
     parser.addoption(
         "--tier",

@@ -42,6 +42,7 @@ from ritornello_state.operations import (
     Unpark,
 )
 from tests.state.driver import level_entry, replay
+from tests.suite.tiers import slow_except
 
 THEME = 7
 HOUR_MS = 3_600_000
@@ -133,7 +134,7 @@ def operation(chance: random.Random, machine: StateMachine) -> Operation:
             return one
 
 
-@pytest.mark.parametrize("seed", range(8))
+@pytest.mark.parametrize("seed", slow_except(range(8), 0))
 async def test_random_operations_have_the_same_results_on_a_bare_state_machine(
     gateway: MemoryGateway, seed: int
 ) -> None:

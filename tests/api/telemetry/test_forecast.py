@@ -12,6 +12,7 @@ from ritornello_state import Failure
 from ritornello_state import operations as op
 from ritornello_state.limits import DAY_MS, HOUR_MS, MIB, MINUTE_MS
 from tests.state.driver import LEVEL_10, Driver
+from tests.suite.tiers import slow_except
 
 SHIP, MAIL = 7, 8
 
@@ -78,7 +79,7 @@ def test_results_that_expire_in_time_get_no_warning() -> None:
     assert not any(Load(12 * HOUR_MS).run(30))
 
 
-@pytest.mark.parametrize("hours", [5, 17, 23])
+@pytest.mark.parametrize("hours", slow_except([5, 17, 23], 17))
 def test_the_advice_lets_the_load_go_on(hours: int) -> None:
     load = Load(DAY_MS)
     load.keep_ms, load.refused = advice_in(load.run(hours)[-1]), 0

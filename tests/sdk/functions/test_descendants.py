@@ -25,6 +25,7 @@ from ritornello import Cancelled, Park
 from ritornello.functions.replay_check import Checker
 from ritornello.sessions.bridge import run as blocking
 from ritornello.testing import LocalServer
+from tests.suite.tiers import slow_except
 
 pytestmark = pytest.mark.live
 
@@ -171,7 +172,7 @@ async def test_random_trees(ritornello_server: LocalServer, seed: int) -> None:
 
 
 @pytest.mark.quick
-@pytest.mark.parametrize("function", ["plain_def", "undo_def"])
+@pytest.mark.parametrize("function", slow_except(["plain_def", "undo_def"], "plain_def"))
 async def test_a_child_that_is_being_started_does_not_escape(
     ritornello_server: LocalServer, function: str
 ) -> None:

@@ -14,6 +14,7 @@ from ritornello.errors import InvalidMessage, RunParked, SessionNotFound
 from ritornello.functions.backend.cluster import ClusterBackend
 from ritornello.testing import LocalServer
 from tests.sdk.functions.working import RunToEnd, stored, until, working
+from tests.suite.tiers import slow_except
 
 pytestmark = pytest.mark.live
 
@@ -37,7 +38,7 @@ async def first_of(**calls):
         (["paid", "rejected"], "paid"),
     ],
 )
-@pytest.mark.parametrize("timer", ["app", "asyncio"])
+@pytest.mark.parametrize("timer", slow_except(["app", "asyncio"], "app"))
 async def test_a_late_worker_sees_events_in_their_order(
     app: ritornello.App, ritornello_server: LocalServer, happens: list[str], winner: str, timer: str
 ) -> None:

@@ -36,6 +36,7 @@ from tests.sdk.functions.generator.oracle import trials as oracle
 pytestmark = pytest.mark.usefixtures("shown")
 
 Check = Callable[[int], object]
+SEEDS = [range(10), pytest.param(range(10, 40), marks=pytest.mark.slow)]
 
 
 def _try(check: Check, seeds: Iterable[int]) -> None:
@@ -47,8 +48,9 @@ def _try(check: Check, seeds: Iterable[int]) -> None:
             raise
 
 
-def test_a_run_finishes_wherever_its_worker_dies() -> None:
-    _try(changed.check, range(40))
+@pytest.mark.parametrize("seeds", SEEDS, ids=str)
+def test_a_run_finishes_wherever_its_worker_dies(seeds: range) -> None:
+    _try(changed.check, seeds)
 
 
 @pytest.mark.slow
@@ -56,8 +58,9 @@ def test_a_run_does_what_plain_asyncio_does() -> None:
     _try(oracle.check, range(100))
 
 
-def test_a_run_ends_with_all_its_steps_done_or_undone() -> None:
-    _try(endings.check, range(40))
+@pytest.mark.parametrize("seeds", SEEDS, ids=str)
+def test_a_run_ends_with_all_its_steps_done_or_undone(seeds: range) -> None:
+    _try(endings.check, seeds)
 
 
 @pytest.mark.slow

@@ -10,6 +10,7 @@ from ritornello_state import Failure, Operation, load
 from ritornello_state import operations as op
 from ritornello_state.limits import MIB
 from tests.state.driver import LEVEL_12, LEVEL_13, Driver, everything, replay
+from tests.suite.tiers import slow_except
 
 WORK, NEXT = 7, 8
 KEY = WORK, b"busy"
@@ -81,7 +82,7 @@ RECIPES: dict[str, Callable[[Any], list[Operation]]] = {
 
 
 @pytest.mark.parametrize("has_functions", [False, True], ids=["plain", "with functions"])
-@pytest.mark.parametrize("recipe", RECIPES)
+@pytest.mark.parametrize("recipe", slow_except(RECIPES, "converse"))
 def test_a_full_state_drains(recipe: str, *, has_functions: bool) -> None:
     driver = small()
     keys = count()

@@ -12,6 +12,7 @@ from ritornello_state.records import UNSTARTED
 from tests.profiles import SEED
 from tests.state.apply.test_interruptions import POLICIES, THEME, acquire, drain
 from tests.state.driver import LEVEL_13, Driver, everything, level_entry, replay
+from tests.suite.tiers import slow_except
 
 LEVEL_14 = level_entry(HAND_BACKS_LEVEL)
 REASON = f"{UNSTARTED}: the worker has no free slot"
@@ -40,8 +41,11 @@ def backlog(random: Random, policy: str) -> Driver:
     return driver
 
 
-@pytest.mark.parametrize("way_back", ["at once", "released", "delayed", "woken", "restarted"])
-@pytest.mark.parametrize("policy", POLICIES)
+@pytest.mark.parametrize(
+    "way_back",
+    slow_except(["at once", "released", "delayed", "woken", "restarted"], "at once", "restarted"),
+)
+@pytest.mark.parametrize("policy", slow_except(POLICIES, "plain", "take_turns in_order"))
 def test_hand_backs_never_change_the_order(policy: str, way_back: str) -> None:
     for number in range(3):
         random = Random(f"{SEED}/{number}")

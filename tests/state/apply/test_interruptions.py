@@ -13,6 +13,7 @@ from ritornello_state import operations as op
 from ritornello_state.apply.interruptions import MADE_PROGRESS
 from tests.profiles import IS_LONG, SEED
 from tests.state.driver import LEVEL_12, LEVEL_13, Driver, replay
+from tests.suite.tiers import slow_except
 
 THEME = 7
 LEASE_MS = 30_000
@@ -167,7 +168,7 @@ def check_joint_return(random: Random, level: Operation, policy: str) -> None:
 
 
 @pytest.mark.parametrize("level", [LEVEL_12, LEVEL_13], ids=["level 12", "level 13"])
-@pytest.mark.parametrize("policy", ["plain", "in_order", "one of a group"])
+@pytest.mark.parametrize("policy", slow_except(["plain", "in_order", "one of a group"], "in_order"))
 def test_sessions_that_are_interrupted_together_keep_their_order(level, policy: str) -> None:
     random = Random(f"{SEED}/{policy}")
     for _ in range(2000 if IS_LONG else 10):

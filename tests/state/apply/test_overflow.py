@@ -13,6 +13,7 @@ from ritornello_state import operations as op
 from ritornello_state.levels import LEVEL
 from ritornello_state.limits import DAY_MS, MIB, MINUTE_MS
 from tests.state.driver import Driver, everything, level_entry, replay
+from tests.suite.tiers import slow_except
 
 WORK, OTHER = 7, 8
 each_release = pytest.mark.parametrize("level", sorted({12, 13, LEVEL}))
@@ -157,7 +158,7 @@ def overflow(concurrency: int = 10) -> Driver:
     return driver
 
 
-@pytest.mark.parametrize("concurrency", [1, 10, 64])
+@pytest.mark.parametrize("concurrency", slow_except([1, 10, 64], 10))
 def test_results_exceed_the_bound_only_by_the_active_sessions(concurrency: int) -> None:
     driver = overflow(concurrency)
     machine = driver.machine = load(everything(driver.machine))

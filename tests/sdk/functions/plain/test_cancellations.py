@@ -9,6 +9,7 @@ import pytest
 import ritornello.sync
 from ritornello import Cancelled
 from ritornello.errors import RunParked, SessionNotFound
+from tests.suite.tiers import slow_except
 
 pytestmark = pytest.mark.live
 
@@ -83,7 +84,7 @@ WAITS = {
 
 
 @pytest.mark.quick
-@pytest.mark.parametrize("way", WAITS)
+@pytest.mark.parametrize("way", slow_except(WAITS, "event", "group"))
 @pytest.mark.parametrize("cause", ["cancel", "deadline"])
 async def test_a_cancellation_reaches_each_wait(app, ritornello_server, way, cause):
     done = []

@@ -6,6 +6,7 @@ import pytest
 
 import ritornello.sync
 from ritornello.errors import RunParked
+from tests.suite.tiers import slow_except
 
 pytestmark = pytest.mark.live
 
@@ -82,7 +83,7 @@ WAYS = [pool, tidy_pool, wait, first_exception, translated]
 
 
 @pytest.mark.quick
-@pytest.mark.parametrize("way", WAYS)
+@pytest.mark.parametrize("way", slow_except(WAYS, pool, wait))
 async def test_an_unread_error_fails_the_attempt(app, ritornello_server, way):
     mailer = Mailer()
 
