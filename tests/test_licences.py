@@ -75,6 +75,7 @@ def test_the_image_has_the_text_of_the_lgpl() -> None:
     assert "GNU LESSER GENERAL PUBLIC LICENSE" in texts[0].read_text()
 
 
+@pytest.mark.slow
 def test_the_wheel_names_the_licences_of_its_libraries(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

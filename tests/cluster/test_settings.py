@@ -87,6 +87,7 @@ def test_a_frame_of_the_journal_holds_the_largest_batch(tmp_path: Path) -> None:
         files.close()
 
 
+@pytest.mark.slow
 def test_a_frame_of_the_transport_holds_the_largest_message() -> None:
     frame_bytes = smallest_accepted(PLAIN, transport=TransportSettings(frame_bytes=64 * KIB))
     assert (

@@ -20,6 +20,7 @@ def test_a_killed_leader_is_replaced_before_the_election_timeout(seed: int) -> N
         old.start()
 
 
+@pytest.mark.slow
 def test_a_follower_of_an_earlier_release_waits_for_its_timeout() -> None:
     with healthy_cluster() as cluster:
         old, earlier = leader_of(cluster), follower_of(cluster)
@@ -30,6 +31,7 @@ def test_a_follower_of_an_earlier_release_waits_for_its_timeout() -> None:
         old.start()
 
 
+@pytest.mark.slow
 def test_a_live_leader_stays_if_a_follower_takes_it_for_ended() -> None:
     with healthy_cluster() as cluster:
         before, leader = term(cluster), leader_of(cluster)

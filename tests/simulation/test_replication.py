@@ -142,6 +142,7 @@ def test_followers_without_clients_apply_small_entries_in_bulk() -> None:
         assert quiet.unapplied() == [0, 0]
 
 
+@pytest.mark.slow
 def test_the_majority_applies_large_entries_one_by_one() -> None:
     with quiet_cluster() as quiet:
         quiet.cluster.run(CALLERS_S)
@@ -151,6 +152,7 @@ def test_the_majority_applies_large_entries_one_by_one() -> None:
         assert max(unapplied) == 1
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("visitor", ["client", "caller"])
 def test_a_follower_with_a_visitor_keeps_up_beside_a_spare_one(visitor: str) -> None:
     with quiet_cluster() as quiet:
@@ -170,6 +172,7 @@ def test_a_follower_with_a_visitor_keeps_up_beside_a_spare_one(visitor: str) -> 
         assert min(most.values()) > 1
 
 
+@pytest.mark.slow
 def test_a_new_client_of_the_majority_does_not_wait_for_the_period() -> None:
     with quiet_cluster() as quiet:
         unapplied = []
@@ -185,6 +188,7 @@ def test_a_new_client_of_the_majority_does_not_wait_for_the_period() -> None:
         assert max(unapplied[11:]) == 1
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("fault", [SimNode.kill, partial(SimNode.pause, pause_s=0.3)])
 def test_the_spare_follower_replaces_one_that_fails(fault: Callable[[SimNode], None]) -> None:
     with quiet_cluster() as quiet:
@@ -203,6 +207,7 @@ def test_the_spare_follower_replaces_one_that_fails(fault: Callable[[SimNode], N
                 quiet.cluster.revive(node)
 
 
+@pytest.mark.slow
 def test_followers_with_callers_get_each_entry_at_once() -> None:
     with quiet_cluster() as quiet:
         for node in quiet.followers:

@@ -156,6 +156,7 @@ def test_a_follower_that_restarts_in_an_idle_cluster_is_soon_ready(seed: int) ->
             assert replica_of(follower).is_ready, cluster.describe()
 
 
+@pytest.mark.slow
 def test_a_leader_whose_clock_is_ahead_does_not_advance_the_time() -> None:
     with healthy_cluster() as cluster:
         wrong = follower_of(cluster)
@@ -171,6 +172,7 @@ def test_a_leader_whose_clock_is_ahead_does_not_advance_the_time() -> None:
         assert replica_of(leader).machine.now_ms < before_ms + 10_000
 
 
+@pytest.mark.slow
 def test_an_isolated_leader_is_replaced_and_steps_down() -> None:
     with healthy_cluster() as cluster:
         old = leader_of(cluster)
@@ -222,6 +224,7 @@ def test_a_disk_that_hangs_briefly_causes_no_election() -> None:
         assert (term(cluster), leader_of(cluster)) == (before, leader)
 
 
+@pytest.mark.slow
 def test_followers_whose_disks_hang_start_no_election() -> None:
     with healthy_cluster() as cluster:
         before, leader = term(cluster), leader_of(cluster)
@@ -235,6 +238,7 @@ def test_followers_whose_disks_hang_start_no_election() -> None:
         cluster.network.heal()
 
 
+@pytest.mark.slow
 def test_a_leader_appends_its_own_batches_once_even_if_commits_are_slow() -> None:
     with healthy_cluster() as cluster:
         leader = leader_of(cluster)
@@ -377,6 +381,7 @@ def test_sessions_are_reaped_even_if_all_disks_are_slow() -> None:
         set_fsync_time(cluster, 0.001)
 
 
+@pytest.mark.slow
 def test_a_leader_is_elected_even_if_a_sync_takes_longer_than_an_election() -> None:
     with healthy_cluster(plan=replace(PLAN, workers=0)) as cluster:
         set_fsync_time(cluster, 1.5)
@@ -420,6 +425,7 @@ def test_leadership_is_transferred_under_load(window_bytes: int) -> None:
         assert went >= 19
 
 
+@pytest.mark.slow
 def test_operations_continue_while_the_target_of_a_transfer_is_behind() -> None:
     settings = replace(PLAN.settings, consensus=ConsensusSettings(window_bytes=1_000))
     settings = replace(settings, checkpoint=CheckpointSettings())
@@ -457,6 +463,7 @@ def test_a_transfer_to_a_member_that_is_down_is_refused_at_once() -> None:
         assert leader_of(cluster) is asker
 
 
+@pytest.mark.slow
 def test_a_refused_transfer_does_not_end_another_one() -> None:
     """A follower requests two transfers. The second is refused while the first is in progress."""
 
@@ -534,6 +541,7 @@ def test_a_node_that_lost_its_disk_gets_a_snapshot() -> None:
     assert cluster.outcome().installs == 1
 
 
+@pytest.mark.slow
 def test_a_node_that_lost_its_disk_needs_no_snapshot_if_the_log_is_complete() -> None:
     checkpoint = CheckpointSettings(interval_ms=10**6, log_bytes=10**9, log_bytes_max=10**9)
     plan = replace(PLAN, settings=replace(PLAN.settings, checkpoint=checkpoint))
@@ -652,6 +660,7 @@ def test_a_crash_after_a_snapshot_was_installed_loses_nothing(
     assert crashes
 
 
+@pytest.mark.slow
 def test_a_state_machine_that_raises_stops_only_its_node() -> None:
     with healthy_cluster() as cluster:
         victim = follower_of(cluster)
@@ -681,6 +690,7 @@ def test_a_disk_that_fails_stops_its_node_and_loses_nothing(
         victim.directory.heal()
 
 
+@pytest.mark.slow
 def test_a_batch_that_exceeds_a_new_limit_is_answered() -> None:
     with healthy_cluster() as cluster:
         follower = replica_of(follower_of(cluster))

@@ -274,6 +274,7 @@ def test_the_level_waits_for_a_standby_that_is_connected(monkeypatch):
         assert level_of(cluster) == LEVEL + 1
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_voter", [True, False])
 def test_the_level_waits_for_each_other_member_that_is_down(monkeypatch, is_voter):
     with simulated(1, replace(IDLE, settings=SOON)) as cluster:

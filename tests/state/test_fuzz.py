@@ -233,6 +233,7 @@ VALID: tuple[Operation, ...] = (
 )
 
 
+@pytest.mark.slow
 def test_the_valid_operations_cover_every_kind_and_succeed() -> None:
     assert {type(one) for one in VALID} == set(OPERATIONS)
     for operation in VALID:

@@ -172,6 +172,7 @@ def test_machines_share_no_global_state() -> None:
     assert taking_turns == list(zip(list(answers(1)), list(answers(2)), strict=True))
 
 
+@pytest.mark.slow
 def test_after_a_reload_only_the_first_batch_may_wake_more_themes() -> None:
     original = StateMachine()
     for index, batch in enumerate(batches(1)[:150], 1):

@@ -143,6 +143,7 @@ def moves() -> set[tuple[Phase, Act, Actor, Phase]]:
     return found | {(DONE, Act.TICK, CLUSTER, linked)}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("act", Act)
 def test_the_table_has_exactly_the_moves_that_are_possible(act: Act) -> None:
     assert {one for one in moves() if one[1] is act} == {

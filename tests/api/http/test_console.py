@@ -62,6 +62,7 @@ def test_libraries_are_as_they_were_published() -> None:
     }
 
 
+@pytest.mark.slow
 def test_the_wheel_has_the_console(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.chdir(ROOT)
     with ZipFile(tmp_path / build_wheel(str(tmp_path))) as wheel:

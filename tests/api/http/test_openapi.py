@@ -80,6 +80,7 @@ def test_the_scope_of_every_route_is_documented(route: Route) -> None:
         assert "401" in operation["responses"]
 
 
+@pytest.mark.slow
 def test_every_example_is_valid() -> None:
     count = 0
     for content in _contents():

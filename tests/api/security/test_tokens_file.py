@@ -125,6 +125,7 @@ def test_an_upper_case_hash_is_a_hash() -> None:
     assert parse(GOOD) == parse(GOOD.replace(digits, digits.upper()))
 
 
+@pytest.mark.slow
 def test_the_number_of_tokens_is_limited() -> None:
     line = '{{name = "{0}", hash = "sha256:{0:064x}", scopes = ["read"]}},'
     most = "tokens = [" + "".join(line.format(number) for number in range(TOKENS_MAX)) + "]"

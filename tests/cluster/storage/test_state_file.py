@@ -678,6 +678,7 @@ def check_refused_or_equal(path: Path, data: bytes) -> bool:
     return refused
 
 
+@pytest.mark.slow
 @given(
     flips=st.lists(st.tuples(st.integers(0, 2**32), st.integers(1, 255)), min_size=1, max_size=4)
 )
@@ -860,6 +861,7 @@ def put_and_commit(file: StateFile, capture: Capture, driver: Driver) -> None:
     file.commit(driver.machine.applied_index, 1)
 
 
+@pytest.mark.slow
 def test_a_write_that_fails_leaves_the_last_checkpoint(path: Path) -> None:
     driver = grown(Driver(), 1 << 20)
     with closing(created(path)) as file:
@@ -892,6 +894,7 @@ def test_a_first_checkpoint_that_fails_leaves_none(path: Path, file: StateFile) 
     assert listing_of(file) == listing(whole(driver.machine))
 
 
+@pytest.mark.slow
 def test_a_full_database_is_reported_as_a_full_disk(file: StateFile) -> None:
     driver = grown(Driver(), 1 << 20)
     checkpoint(file, driver.machine)

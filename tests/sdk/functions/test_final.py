@@ -80,6 +80,7 @@ def test_an_error_whose_text_fails_can_be_recorded() -> None:
         raise recreated(Silent("no funds"))
 
 
+@pytest.mark.slow
 def test_a_long_text_is_cut() -> None:
     found = recreated(error_with(ValueError, LONG, **{f"page_{n}": "a" * 60_000 for n in range(9)}))
     assert str(found) == f"{LONG[:65536]}... (10000000 bytes, cut here)"

@@ -104,6 +104,7 @@ def test_a_full_state_drains(recipe: str, *, has_functions: bool) -> None:
             driver.succeed(op.Remove(*reply[:2]))
 
 
+@pytest.mark.slow
 def test_all_small_sessions_can_grow_before_any_ends() -> None:
     driver = small()
     backlog = fill(driver, b"")

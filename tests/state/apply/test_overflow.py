@@ -234,6 +234,7 @@ def test_a_pause_outlasts_an_overflow() -> None:
     assert driver.succeed(op.Acquire((WORK,)))
 
 
+@pytest.mark.slow
 def test_failures_add_at_most_three_entries_to_each_session_above_the_limit() -> None:
     driver = start()
     sessions = len(queue(driver, WORK, 200))

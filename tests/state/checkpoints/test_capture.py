@@ -104,6 +104,7 @@ def test_only_one_capture_can_be_open() -> None:
             capture.abandon()
 
 
+@pytest.mark.slow
 def test_a_loaded_machine_forgets_the_same_themes() -> None:
     # After a removal, the session's id stays in an index for a while.
     # The loaded machine has no such ids, but both machines must forget the same themes.
@@ -141,6 +142,7 @@ def is_damage_detected(items: Iterable[Any]) -> bool:
     return False
 
 
+@pytest.mark.slow
 def test_missing_repeated_and_reordered_items_are_detected() -> None:
     items, _ = rich_state()
     assert {item.kind for item in items} == set(FIELDS)

@@ -46,6 +46,7 @@ def test_removing_an_unknown_key_raises_key_error() -> None:
             expiries.remove(expires_ms, key)
 
 
+@pytest.mark.slow
 def test_removed_keys_take_no_memory() -> None:
     """Removed keys are dropped at once, not only when they would have expired."""
     expiries = Expiries()

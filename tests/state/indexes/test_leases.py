@@ -99,6 +99,7 @@ def test_a_heartbeat_changes_only_the_consumer() -> None:
     assert sorted(kinds) == sorted([META, CONSUMER, WINDOW, ANSWERS, ANSWERS, CHECK])
 
 
+@pytest.mark.slow
 def test_the_cost_of_a_heartbeat_does_not_depend_on_the_number_of_sessions() -> None:
     def beat(driver: Driver) -> None:
         driver.advance(100)
@@ -108,6 +109,7 @@ def test_the_cost_of_a_heartbeat_does_not_depend_on_the_number_of_sessions() -> 
     assert costs[0] == costs[1]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "settings",
     [{"repeat_after_ms": 60_000}, {"consumer": b"c"}, {}],
@@ -196,6 +198,7 @@ def test_a_session_that_ends_early_leaves_no_entry() -> None:
         assert calendar_size(driver.machine) == 0
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("same", [True, False], ids=["one name", "new names"])
 def test_consumers_without_sessions_leave_no_entries(same: bool) -> None:
     driver = Driver()

@@ -46,6 +46,7 @@ def lines_executed(folder, text, steps):
     return lines
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", STEPS)
 def test_four_times_the_steps_cost_about_four_times_the_work(tmp_path, kind):
     short, long = (lines_executed(tmp_path, STEPS[kind], steps) for steps in (8, 32))
