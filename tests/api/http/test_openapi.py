@@ -35,7 +35,7 @@ async def test_the_server_returns_the_document(caller: Client) -> None:
 
 @pytest.mark.slow
 def test_the_document_is_valid_openapi() -> None:
-    import openapi_spec_validator  # not at the top, where the quick tests would pay for it
+    import openapi_spec_validator  # noqa: PLC0415 - the quick tests need not pay for it
 
     openapi_spec_validator.validate(DOCUMENT)
 

@@ -11,7 +11,6 @@ from uuid import UUID
 import msgspec
 import pydantic
 import pytest
-import sqlalchemy
 
 from ritornello.functions.execution.guard import checksums
 
@@ -56,7 +55,10 @@ def test_a_checksum_is_the_same_in_each_process_and_release():
     assert checksum_of({10**30}) == 4077277631
 
 
+@pytest.mark.slow
 def test_rows_of_queries_count_by_their_values():
+    import sqlalchemy  # noqa: PLC0415 - the quick tests need not pay for it
+
     query = "SELECT 1 UNION ALL SELECT 1 UNION ALL SELECT 2"
     with sqlalchemy.create_engine("sqlite://", poolclass=sqlalchemy.NullPool).connect() as database:
         cursor = database.connection.cursor()
