@@ -15,6 +15,8 @@ from tests.helm.rendering import CHART, NAMESPACE, RELEASE, of_kind, only, rende
 from tests.helm.test_chart import KUBERNETES, TOKEN
 from tests.kubernetes import readme
 
+pytestmark = pytest.mark.slow
+
 EVERYTHING = {
     "global": {"imageRegistry": "registry.example.org/", "imagePullSecrets": ["b", {"name": "c"}]},
     "image": {"pullSecrets": ["a"]},
@@ -61,7 +63,6 @@ def backup_of(manifests):
     return only(manifests, "CronJob")["spec"]["jobTemplate"]["spec"]["template"]["spec"]
 
 
-@pytest.mark.slow
 def test_kubernetes_takes_all_additions(everything):
     for version in KUBERNETES:
         for one in everything:

@@ -5,6 +5,8 @@ import pytest
 from tests.helm.rendering import of_kind, render
 from tests.helm.test_metadata import ALL_OBJECTS, COMPONENT, objects_with
 
+pytestmark = pytest.mark.slow
+
 
 def jobs_with(**values):
     """The jobs and the test's pod, by component."""

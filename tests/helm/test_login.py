@@ -6,6 +6,8 @@ from helm_python.errors import HelmError
 from tests.helm.rendering import of_kind, only, render
 from tests.kubernetes import readme
 
+pytestmark = pytest.mark.slow
+
 LOGIN = readme.values("Single sign-on")
 
 

@@ -9,6 +9,8 @@ from tests.helm.rendering import CHART, of_kind, only, render
 from tests.helm.test_workers import KEDA, SHOP
 from tests.kubernetes.readme import merged
 
+pytestmark = pytest.mark.slow
+
 COMPONENT = "app.kubernetes.io/component"
 ALL_OBJECTS = {
     "backup": {"schedule": "@daily"},

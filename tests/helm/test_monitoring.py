@@ -10,6 +10,8 @@ import yaml
 from ritornello_api.telemetry.metrics import METRICS
 from tests.helm.rendering import RELEASE, only, read_texts, render
 
+pytestmark = pytest.mark.slow
+
 PODS = [f"{RELEASE}-{number}" for number in range(3)]
 LEADER, FOLLOWER = PODS[:2]
 ATTEMPTS = 'ritornello_function_attempts_total{function="ship",outcome="%s"}'

@@ -2,10 +2,14 @@
 
 import re
 
+import pytest
+
 from tests.helm.rendering import render
 from tests.helm.test_metadata import ALL_OBJECTS
 from tests.kubernetes import readme
 from tests.kubernetes.shell import ROOT
+
+pytestmark = pytest.mark.slow
 
 
 def test_each_block_of_commands_is_run_on_kubernetes():

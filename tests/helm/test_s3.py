@@ -8,6 +8,8 @@ from tests.helm.rendering import of_kind, only, render
 from tests.helm.test_chart import KUBERNETES
 from tests.kubernetes import readme
 
+pytestmark = pytest.mark.slow
+
 S3 = readme.values("Backups in S3")
 BACKUP = "s3://my-bucket/backups/ritornello/one.db"
 

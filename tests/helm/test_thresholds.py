@@ -7,6 +7,8 @@ import pytest
 
 from tests.helm.rendering import only, render
 
+pytestmark = pytest.mark.slow
+
 PAGE = Path(__file__).parents[2] / "docs/operations.md"
 
 

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 _LONG_TIMEOUT_S = 3600
-_ALL_LIVE = re.compile(r"^pytestmark = \[?\s*pytest\.mark\.(live|needs)\b", re.MULTILINE)
+_ALL_LATER = re.compile(r"^pytestmark = \[?\s*pytest\.mark\.(live|needs|slow)\b", re.MULTILINE)
 
 
 class Tier(StrEnum):
@@ -53,7 +53,7 @@ def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool 
     if _chosen(config) != [Tier.QUICK] or not collection_path.match("test_*.py"):
         return None
     source = collection_path.read_text(encoding="utf-8")
-    if _ALL_LIVE.search(source) and "mark.quick" not in source:
+    if _ALL_LATER.search(source) and "mark.quick" not in source:
         return True
     return None
 
