@@ -121,7 +121,9 @@ def play(level: bytes, steps: int, *, is_run: bool) -> Counter[str]:
     return +books.counts
 
 
-@pytest.mark.parametrize("is_run", [False, True], ids=["sessions", "runs"])
+@pytest.mark.parametrize(
+    "is_run", [pytest.param(False, marks=pytest.mark.slow), True], ids=["sessions", "runs"]
+)
 def test_each_message_is_covered_waits_or_is_reported(*, is_run: bool) -> None:
     counts = play(LEVEL_13, 50_000 if IS_LONG else 1000, is_run=is_run)
     assert counts.keys() == {"sent", "covered", "reported"}

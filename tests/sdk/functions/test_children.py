@@ -14,12 +14,13 @@ from ritornello.functions.event_loop.tasks import TaskActivation
 from ritornello.functions.replay_check import Checker
 from ritornello.testing import LocalServer
 from tests.sdk.functions.working import RunToEnd, stored, working
+from tests.suite.tiers import slow_except
 
 pytestmark = pytest.mark.live
 
 
 @pytest.mark.quick
-@pytest.mark.parametrize("keep", ["1h", 0])
+@pytest.mark.parametrize("keep", slow_except(["1h", 0], 0))
 def test_results_of_children_stay_while_their_parent_is_open(
     ritornello_server: LocalServer, keep: object
 ) -> None:

@@ -24,6 +24,7 @@ import ritornello
 import ritornello.sync
 from ritornello import current_run, logs, otel, sentry
 from ritornello.errors import RunParked, SessionNotFound, StepFailed
+from tests.suite.tiers import slow_except
 
 pytestmark = pytest.mark.live
 
@@ -31,7 +32,10 @@ pytestmark = pytest.mark.live
 log = logging.getLogger("shop")
 
 
-@pytest.fixture(params=["async", "async with steps in threads", "def"])
+KINDS = ["async", "async with steps in threads", "def"]
+
+
+@pytest.fixture(params=KINDS)
 def run_job(request, ritornello_server):
     """Run the function `job` once for each key. Returns the runs.
 
@@ -301,6 +305,7 @@ def events(request):
 
 
 @pytest.mark.quick
+@pytest.mark.parametrize("run_job", slow_except(KINDS, "async"), indirect=True)
 def test_sentry_gets_one_event_for_each_failure_with_its_own_user(run_job, events):
     def begin():
         if (key := current_run().key) != "parks":

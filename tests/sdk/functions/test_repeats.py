@@ -21,6 +21,7 @@ from ritornello.functions.backend.stores import Folder
 from ritornello.functions.core.waits import Pace
 from ritornello.testing import LocalServer
 from tests.sdk.functions.working import RunToEnd, ended, parked, until, working
+from tests.suite.tiers import slow_except
 
 pytestmark = [pytest.mark.live, pytest.mark.usefixtures("shown")]
 
@@ -192,7 +193,7 @@ def test_a_key_that_changes_with_the_arguments_is_logged(
 
 
 @pytest.mark.quick
-@pytest.mark.parametrize("width", [1, 3])
+@pytest.mark.parametrize("width", slow_except([1, 3], 3))
 async def test_a_run_leaves_a_stopping_worker_between_two_steps(
     ritornello_server: LocalServer, width: int
 ) -> None:

@@ -202,7 +202,7 @@ def take_step(worker: Worker, chance: random.Random) -> None:
             worker.wait(chance.choice([0.5, 0.5, 100]))
 
 
-@pytest.mark.parametrize("slots", [1, 2, 5])
+@pytest.mark.parametrize("slots", [2, *(pytest.param(n, marks=pytest.mark.slow) for n in (1, 5))])
 def test_random_events_keep_the_limit_the_order_and_the_credit(slots: int) -> None:
     for seed in range(SEED, SEED + (1000 if IS_LONG else 20)):
         chance = random.Random(seed)
