@@ -54,6 +54,7 @@ def licences_of(package: Distribution) -> set[str]:
     return {SPDX.get(one, one) for one in names(said)}
 
 
+@pytest.mark.slow
 def test_the_image_names_the_licences_of_its_packages() -> None:
     dockerfile = (ROOT / "Dockerfile").read_text()
     assert "'.[login,otel,s3]' './sdk[cli]'" in dockerfile

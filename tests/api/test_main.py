@@ -194,6 +194,7 @@ def test_check_config_warns_of_a_secret_that_others_can_read(tmp_path: Path) -> 
     assert f'cluster_secret_file = "{secret}"' in result.stdout
 
 
+@pytest.mark.slow
 @given(st.data())
 def test_the_output_of_check_config_is_a_file_with_the_same_values(data: st.DataObject) -> None:
     chosen = data.draw(st.lists(st.sampled_from(TABLE), unique=True, max_size=6))

@@ -327,6 +327,7 @@ async def test_a_survey_counts_waiting_runs_as_stored_and_finished_ones_as_done(
     assert (found.stored, found.done, found.busiest[0].stored) == (1, 1, 1)
 
 
+@pytest.mark.slow
 async def test_only_the_busiest_themes_are_listed_but_all_are_counted() -> None:
     bench = Machine()
     for theme in range(2000):  # too many to count in one turn of the event loop

@@ -73,6 +73,7 @@ async def test_the_longest_node_id_leaves_room_for_consumer_names(tmp_path: Path
         assert await node.submit(Acquire((7,), consumer=consumer)) == ()
 
 
+@pytest.mark.slow
 def test_a_frame_of_the_journal_holds_the_largest_batch(tmp_path: Path) -> None:
     frame_bytes = smallest_accepted(PLAIN, journal=JournalSettings(frame_max_bytes=64 * KIB))
     assert (
@@ -104,6 +105,7 @@ def test_a_frame_of_the_transport_holds_the_largest_message() -> None:
     assert len(encode(Forward(NUMBER_MAX, NUMBER_MAX, NUMBER_MAX, batch))) <= frame_bytes
 
 
+@pytest.mark.slow
 def test_a_frame_of_the_transport_holds_the_configured_message_sizes() -> None:
     message_bytes = 40 * MIB
     consensus = ConsensusSettings(message_bytes=message_bytes)

@@ -73,6 +73,7 @@ def test_all_stored_data_is_there(folder: Path, directory: Path) -> None:
     assert found.keys() == expected.keys()
 
 
+@pytest.mark.slow
 def test_replaying_the_log_gives_the_same_state(folder: Path, directory: Path) -> None:
     found = read_node(directory)
     replayed = StateMachine()

@@ -122,6 +122,7 @@ def test_one_write_after_the_other_costs_two_messages() -> None:
         assert set(quiet.lags().values()) == {0}
 
 
+@pytest.mark.slow
 def test_due_work_costs_two_messages_if_no_follower_has_clients() -> None:
     with quiet_cluster() as quiet:
         quiet.cluster.run(CALLERS_S)
@@ -130,6 +131,7 @@ def test_due_work_costs_two_messages_if_no_follower_has_clients() -> None:
         assert quiet.cluster.network.delivered - before < 2.3 * WRITES
 
 
+@pytest.mark.slow
 def test_followers_without_clients_apply_small_entries_in_bulk() -> None:
     with quiet_cluster() as quiet:
         quiet.cluster.run(CALLERS_S)
@@ -246,6 +248,7 @@ def test_followers_learn_at_once_of_what_their_clients_may_wait_for() -> None:
             assert also_later_s[node.name] == pytest.approx(NETWORK_S, abs=1e-5)
 
 
+@pytest.mark.slow
 def test_a_follower_without_clients_waits_after_a_pause_but_can_race_again() -> None:
     with quiet_cluster() as quiet:
         for are_waiting in (True, False):

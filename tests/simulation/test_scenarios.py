@@ -118,6 +118,7 @@ def copies_made(monkeypatch: pytest.MonkeyPatch) -> list[float]:
     return asked
 
 
+@pytest.mark.slow
 def test_batches_of_nodes_that_are_not_members_are_refused() -> None:
     """The leader may forget a non-member's results at any time. A retry could then apply twice."""
 
@@ -448,6 +449,7 @@ def test_operations_continue_while_the_target_of_a_transfer_is_behind() -> None:
         assert leader_of(cluster) is behind
 
 
+@pytest.mark.slow
 def test_a_transfer_to_a_member_that_is_down_is_refused_at_once() -> None:
     with healthy_cluster() as cluster:
         asker, down = followers_of(cluster)
@@ -498,6 +500,7 @@ def test_operations_continue_after_a_transfer_to_a_node_whose_disk_hangs() -> No
         assert leader_of(cluster) is leader
 
 
+@pytest.mark.slow
 def test_a_restarted_node_uses_the_replicated_limits_for_its_batches() -> None:
     settings = ReplicaSettings(checkpoint=CheckpointSettings(interval_ms=500_000))
 

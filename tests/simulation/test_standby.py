@@ -198,6 +198,7 @@ def restart(nodes, **settings) -> None:
         node.start()
 
 
+@pytest.mark.slow
 def test_upgraded_nodes_refuse_a_standby_while_their_cluster_can_be_rolled_back():
     with simulated(1, replace(IDLE, settings=SOON, first_level=STANDBY_LEVEL - 1)) as cluster:
         cluster.run(3)
@@ -231,6 +232,7 @@ def test_a_voter_that_connects_as_a_standby_keeps_its_vote():
         assert listed(cluster, voter.name) == before
 
 
+@pytest.mark.slow
 def test_a_voter_with_a_new_disk_has_no_vote_before_it_has_the_data():
     with simulated(1, IDLE) as cluster:
         cluster.run(3)
@@ -243,6 +245,7 @@ def test_a_voter_with_a_new_disk_has_no_vote_before_it_has_the_data():
         assert not listed(cluster, voter.name).is_voter
 
 
+@pytest.mark.slow
 def test_empty_voters_begin_no_cluster_beside_a_standby_that_has_the_data():
     with simulated(3, IDLE) as cluster:  # with this seed, the standby connects in time
         cluster.run(3)
@@ -261,6 +264,7 @@ def test_empty_voters_begin_no_cluster_beside_a_standby_that_has_the_data():
             node.start()
 
 
+@pytest.mark.slow
 def test_the_level_waits_for_a_standby_that_is_connected(monkeypatch):
     with simulated(1, replace(IDLE, settings=SOON)) as cluster:
         cluster.run(3)

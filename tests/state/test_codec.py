@@ -356,6 +356,7 @@ def test_every_type_of_result_has_golden_bytes() -> None:
         assert any(isinstance(sample, kind) for sample in samples), one
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", OPERATION_SAMPLES)
 def test_golden_operations_are_still_accepted(name: str) -> None:
     data = golden("operations.txt")[name]

@@ -185,6 +185,7 @@ def test_lists_are_correct_in_random_histories(block_ids: int) -> None:
                 assert listing(run.machine, theme, page) == expected(run.machine, theme)
 
 
+@pytest.mark.slow
 def test_lists_are_correct_if_sessions_are_loaded_in_any_order(block_ids: int) -> None:
     driver = Driver()
     for number in range(2000 if block_ids > 100 else 50):

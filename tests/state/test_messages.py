@@ -168,6 +168,7 @@ class Conversation:
                 self.in_hand = []
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("ending", ENDINGS)
 def test_no_message_goes_unseen_and_unreported(ending: str) -> None:
     conversation = Conversation(Random(ending))
@@ -308,6 +309,7 @@ def test_an_earlier_worker_repeats_no_message_of_a_run() -> None:
     assert driver.machine.session_count == 0
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("kinds", "limit_bytes"), [(1, 400_000), (400, 4_500_000)])
 def test_large_starts_do_not_multiply_the_size_of_a_run(kinds: int, limit_bytes: int) -> None:
     driver = Driver(replay([LEVEL_13]))

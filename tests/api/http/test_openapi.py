@@ -60,6 +60,7 @@ async def test_a_path_accepts_exactly_the_documented_methods(caller: Client, pat
         assert (await caller.ask(other, concrete)).status == 405
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("path", "operation"), [one[1:] for one in OPERATIONS], ids=IDS)
 def test_the_parameters_of_every_path_are_documented(path: str, operation: dict[str, Any]) -> None:
     parameters = [resolve(one) for one in operation["parameters"]]
@@ -69,6 +70,7 @@ def test_the_parameters_of_every_path_are_documented(path: str, operation: dict[
     assert len(set(keys)) == len(keys)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("route", ROUTES, ids=[f"{one.method} {one.path}" for one in ROUTES])
 def test_the_scope_of_every_route_is_documented(route: Route) -> None:
     operation = DOCUMENT["paths"][route.path][route.method.lower()]

@@ -209,6 +209,7 @@ def test_when_the_node_stops_waiting_requests_get_an_empty_answer(at: Setting) -
     assert at.cluster.loop.count == 0
 
 
+@pytest.mark.slow
 def test_the_cost_of_many_requests_depends_on_their_sessions(
     at: Setting, monkeypatch: pytest.MonkeyPatch
 ) -> None:

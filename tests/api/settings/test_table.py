@@ -36,6 +36,7 @@ def test_a_default_is_a_valid_value(setting: Setting) -> None:
     assert read_text(setting, to_text(setting.default)) == setting.default
 
 
+@pytest.mark.slow
 @EACH
 def test_a_number_has_a_range_and_a_help_is_a_sentence(setting: Setting) -> None:
     assert setting.help[0].isupper()
@@ -45,6 +46,7 @@ def test_a_number_has_a_range_and_a_help_is_a_sentence(setting: Setting) -> None
     assert (setting.kind is Kind.CHOICE) == bool(setting.choices)
 
 
+@pytest.mark.slow
 @EACH
 def test_a_secret_is_in_a_file(setting: Setting) -> None:
     words = ("secret", "token", "key", "password")

@@ -75,6 +75,7 @@ def test_the_warning_returns_soon_after_a_snapshot() -> None:
     assert all(load.run(1)[1:])
 
 
+@pytest.mark.slow
 def test_results_that_expire_in_time_get_no_warning() -> None:
     assert not any(Load(12 * HOUR_MS).run(30))
 

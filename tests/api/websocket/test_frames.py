@@ -204,6 +204,7 @@ def test_any_bytes_are_read_or_refused(frame: bytes) -> None:
         assert all(isinstance(one, InvalidRequest | ask.Request) for one in found)
 
 
+@pytest.mark.slow
 @given(st.sampled_from([JSON, MSGPACK]), values | fields | st.lists(fields | values))
 def test_any_value_is_read_request_by_request(protocol: str, value: Any) -> None:
     try:

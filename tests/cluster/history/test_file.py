@@ -403,6 +403,7 @@ def test_a_scrub_that_fails_leaves_the_file_usable(file, path, monkeypatch, step
     assert (ids(file), len(before)) == (before, 12)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("limit", "limit_s"), [(50, 60), (2, 60), (50, -1)])
 def test_a_search_of_calls_has_each_run_on_one_page(file, limit, limit_s):
     chance, wanted = random.Random(limit), {}

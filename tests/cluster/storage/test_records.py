@@ -2,6 +2,7 @@
 
 import contextlib
 
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -66,6 +67,7 @@ def test_records_round_trip(some: list[Record | State]) -> None:
     assert [type(record) for record in back] == [type(record) for record in some]
 
 
+@pytest.mark.slow
 @given(st.lists(records, min_size=1, max_size=3), st.data())
 def test_damaged_bytes_are_records_or_malformed(
     some: list[Record | State], data: st.DataObject

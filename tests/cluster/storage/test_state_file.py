@@ -261,6 +261,7 @@ def test_many_sessions_are_written_in_sorted_runs(
         assert listing_of(file) == listing(whole(log.machine))
 
 
+@pytest.mark.slow
 def test_the_variable_limit_of_old_sqlite_releases_is_respected(
     path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -376,6 +377,7 @@ def test_leftovers_of_an_uncommitted_first_checkpoint_are_removed(path: Path) ->
     assert names(path.parent) <= {"state.db", "state.db-journal"}
 
 
+@pytest.mark.slow
 def test_a_checkpoint_writes_nothing_outside_its_folder(path: Path) -> None:
     def open_files() -> set[Path]:
         return {one.resolve() for one in Path("/dev/fd").iterdir() if one.is_file()}
@@ -790,6 +792,7 @@ def test_rows_changed_by_another_program_are_refused(path: Path, statement: str)
     assert check_refused_or_equal(path, path.read_bytes())
 
 
+@pytest.mark.slow
 @given(length=st.integers(0, 2**32))
 @example(length=0)
 @example(length=1)
@@ -882,6 +885,7 @@ def test_a_write_that_fails_leaves_the_last_checkpoint(path: Path) -> None:
     assert listing_at(path.with_name("torn")) == before
 
 
+@pytest.mark.slow
 def test_a_first_checkpoint_that_fails_leaves_none(path: Path, file: StateFile) -> None:
     driver = grown(Driver(), 4 << 20)
     capture = driver.machine.capture_changes()
@@ -973,6 +977,7 @@ def test_a_copy_equals_the_checkpoint(path: Path) -> None:
     assert listing_at(copy) == before
 
 
+@pytest.mark.slow
 def test_a_failed_copy_leaves_no_file(path: Path) -> None:
     driver = grown(Driver(), 4 << 20)
     with closing(created(path)) as file:
@@ -1044,6 +1049,7 @@ def lay_out(directory: Path, *, journal: bool = True) -> Path:
     return path
 
 
+@pytest.mark.slow
 def test_the_old_checkpoint_needs_its_journal(tmp_path: Path) -> None:
     # If the old checkpoint loaded without its journal, the tests below would prove nothing.
     files, _, old, _ = two_checkpoints()
@@ -1090,6 +1096,7 @@ class Cut(BaseException):
     """A power cut."""
 
 
+@pytest.mark.slow
 def test_an_interrupted_install_leaves_the_old_or_the_new_checkpoint(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -1229,6 +1236,7 @@ def test_all_connections_have_the_same_durability_settings(tmp_path: Path) -> No
         assert settings(file) == expected
 
 
+@pytest.mark.slow
 def test_removing_records_takes_no_more_steps_in_a_large_file(tmp_path: Path) -> None:
     def sqlite_steps(count: int) -> int:
         driver, made = Driver(), []

@@ -21,6 +21,7 @@ def test_the_reference_has_all_public_names_and_docstrings(module: str) -> None:
             assert all(with_grouped_options(shown) in PAGE for shown in member.shown)
 
 
+@pytest.mark.slow
 def test_the_reference_has_inherited_members_and_no_internal_ones() -> None:
     session = {one.name: one for one in thing("ritornello", "Session").members}
     assert {"append", "remove", "lease_remaining", "bound"} <= session.keys()

@@ -81,6 +81,7 @@ def _moved_step(luck: int) -> None:
     changed.attempt(program, luck)
 
 
+@pytest.mark.slow
 def test_a_step_may_move_to_another_task() -> None:
     _try(_moved_step, range(30))
 

@@ -244,6 +244,7 @@ def test_an_annotated_value_comes_back_unchanged_or_is_refused(typed: tuple[Any,
         assert repr(found) == repr(value)
 
 
+@pytest.mark.slow
 @given(ANY)
 def test_a_value_without_an_annotation_comes_back_or_is_refused(value: Any) -> None:
     found = returned(value, Any)

@@ -119,6 +119,7 @@ def test_a_hand_back_refunds_the_rate_limit() -> None:
     assert starts_in_a_minute(Random(SEED), 0) == starts_in_a_minute(Random(SEED), None)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("after_ms", [100, 900, 5000])
 def test_a_late_hand_back_never_exceeds_the_rate_limit(after_ms: int) -> None:
     fastest_ms = starts_in_a_minute(Random(SEED), None)

@@ -199,6 +199,7 @@ def test_a_theme_continues_once_only_its_open_sessions_overfill_the_state() -> N
     assert finish_all(driver, WORK, b"sent") == backlog - 3
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "remedy",
     [
@@ -224,6 +225,7 @@ def test_other_themes_can_save_progress_and_pass_work_on_during_an_overflow() ->
     assert driver.do(op.New(OTHER)).limit == "state_bytes"
 
 
+@pytest.mark.slow
 def test_a_pause_outlasts_an_overflow() -> None:
     driver = overflow()
     driver.succeed(op.Pause(WORK))

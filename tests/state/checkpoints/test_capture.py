@@ -214,6 +214,7 @@ def test_an_incomplete_state_does_not_load() -> None:
         loader.finish()
 
 
+@pytest.mark.slow
 def test_results_nested_too_deeply_are_detected() -> None:
     items = list(rich_state()[0])
     place = next(place for place, item in enumerate(items) if item.kind == RECEIPT)

@@ -218,6 +218,7 @@ def test_consumers_without_sessions_leave_no_entries(same: bool) -> None:
     assert calendar_size(driver.machine) == 0
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_leader", [True, False], ids=["leader", "follower"])
 def test_reaped_consumers_leave_no_entries(is_leader: bool) -> None:
     # Followers apply the reaper's Stores, but never call `stale`.
@@ -233,6 +234,7 @@ def test_reaped_consumers_leave_no_entries(is_leader: bool) -> None:
     assert calendar_size(driver.machine) <= 10
 
 
+@pytest.mark.slow
 def test_heartbeats_add_no_entries() -> None:
     driver = Driver()
     driver.results(*(New(1, consumer=b"c") for _ in range(100)))

@@ -1,5 +1,7 @@
 """Links and values at their limits. `scenarios/links.txt` has their rules."""
 
+import pytest
+
 from ritornello_state import Phase
 from ritornello_state.errors import LimitExceeded
 from ritornello_state.limits import (
@@ -60,6 +62,7 @@ def test_a_holder_gets_every_notice_whatever_the_limits() -> None:
     assert [one.number for one in driver.machine.messages(PARENT)] == [len(children) - 1]
 
 
+@pytest.mark.slow
 def test_notices_do_not_pile_up_while_nobody_holds_the_parent() -> None:
     driver, children = family(UNREAD_NOTICES_MAX + 5)
     driver.results(Await(PARENT, 1, 0), *(Finish(one, 1) for one in children))
