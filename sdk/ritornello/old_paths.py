@@ -1,14 +1,15 @@
 """Lets pickles of earlier releases load. A pickle names the module that defined each class."""
 
 import sys
-from types import ModuleType
+from importlib.machinery import ModuleSpec
+from importlib.util import module_from_spec
 
-from ritornello import sync
+from ritornello import functions, sync
 from ritornello.app.async_app import App, FunctionWorker
 from ritornello.functions.backend.large_values import Cleaned
 from ritornello.sessions.client import Client, Txn
 from ritornello.sessions.session import Opening, Session
-from ritornello.sessions.session_base import HeldSession, NoVerdictWarning
+from ritornello.sessions.session_base import HeldSession, NotAVerdict, NoVerdictWarning
 from ritornello.workers.async_worker import Handler, Worker
 from ritornello.workers.base import Handled, TooManyFailures, WorkerOptions, _DifferentSessions
 
@@ -18,7 +19,7 @@ _CLASSES: dict[str, tuple[type, ...]] = {
     "functions.world": (),  # Python imports the parent of the next module first
     "functions.world.large": (Cleaned,),
     "handlers": (Handled, TooManyFailures, WorkerOptions, _DifferentSessions),
-    "held": (HeldSession, NoVerdictWarning),
+    "held": (HeldSession, NotAVerdict, NoVerdictWarning),
     "session": (Opening, Session),
     "sync.app": (sync.App, sync.FunctionWorker),
     "sync.client": (sync.Client, sync.Txn),
@@ -33,6 +34,9 @@ _CLASSES: dict[str, tuple[type, ...]] = {
 def register() -> None:
     """Add a module for each old path. It has only these classes."""
     for path, classes in _CLASSES.items():
-        module = ModuleType(f"ritornello.{path}")
+        module = module_from_spec(ModuleSpec(f"ritornello.{path}", None))
         vars(module).update({kind.__name__: kind for kind in classes})
         sys.modules[module.__name__] = module
+
+    # That package has exported these names, but cannot import them from a higher layer.
+    vars(functions).update(App=App, FunctionWorker=FunctionWorker)

@@ -19,7 +19,9 @@ def test_public_classes_and_their_values_load(release: str) -> None:
 
 
 @pytest.mark.live
-@pytest.mark.parametrize("name", ["functions.world.large\nCleaned", "sync.client\nClient"])
+@pytest.mark.parametrize(
+    "name", ["functions.world.large\nCleaned", "held\nNotAVerdict", "functions\nApp"]
+)
 def test_a_program_need_not_import_the_client_first(name: str) -> None:
     pickled = f"critornello.{name}\n.".encode()
     program = f"import pickle; pickle.loads({pickled})"

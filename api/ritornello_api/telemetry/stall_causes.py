@@ -35,13 +35,14 @@ class Stall(NamedTuple):
     is_blocking: bool = False  # messages or other sessions wait for the session
     silent_ms: int = 0  # how long its holder has reported no progress; 0 if it is not active
 
-    @property
-    def interruptions(self) -> int:
-        return sum(
-            entry.times
-            for entry in self.setbacks
-            if entry.cause == Cause.SHUTDOWN and entry.reason in _INTERRUPTED
-        )
+
+def interruptions_in(setbacks: Sequence[HistoryEntry]) -> int:
+    """How often a handler was stopped after it had begun."""
+    return sum(
+        entry.times
+        for entry in setbacks
+        if entry.cause == Cause.SHUTDOWN and entry.reason in _INTERRUPTED
+    )
 
 
 def warning_of(gateway: Gateway, theme: int, stall: Stall, *, is_full: bool) -> ClusterWarning:
@@ -95,7 +96,7 @@ def _explain(gateway: Gateway, view: ThemeView, stall: Stall, *, is_full: bool) 
 
 def _explain_setbacks(stall: Stall, noun: str, subject: str, show: str) -> tuple[str, str]:
     """Explain a session whose attempts keep ending without a verdict."""
-    interruptions = stall.interruptions
+    interruptions = interruptions_in(stall.setbacks)
     failures = sum(entry.times for entry in stall.setbacks if entry.cause in FAILURES)
     if interruptions > failures:
         pause = "let the function sleep" if noun == "run" else "return `Store(0)`"

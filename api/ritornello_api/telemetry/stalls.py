@@ -7,6 +7,7 @@ attempt. A delivery is no progress, and neither is a *setback*: a failure, an in
 hand-back.
 
 The age of a stall comes from the replicated state, so a restart or a new leader does not reset it.
+A restart only forgets how long an attempt was silent before its setback.
 The state is never scanned: a check reads each theme's counters, and a few of its sessions.
 """
 
@@ -14,12 +15,13 @@ import asyncio
 from collections import defaultdict
 from collections.abc import Sequence
 from itertools import islice
+from typing import NamedTuple
 
 from ritornello_api.node.gateway import SETBACKS, Gateway
 from ritornello_api.node.readonly import Session, Theme
 from ritornello_api.node.views import is_group_free
 from ritornello_api.telemetry.attempts import Attempt, observe
-from ritornello_api.telemetry.stall_causes import STALLED_MS, Stall
+from ritornello_api.telemetry.stall_causes import STALLED_MS, Stall, interruptions_in
 from ritornello_state import Cause, Phase
 from ritornello_state.limits import HOUR_MS, MINUTE_MS, SECOND_MS
 from ritornello_state.records import ID_MASK, HistoryEntry
@@ -35,6 +37,13 @@ _SAMPLE = 20  # sessions to read per theme: with a setback, parked, and oldest
 _TURN = 50  # consumers or themes to read before other tasks may run
 
 
+class _Progress(NamedTuple):
+    """The last sign of life of a session that has had a setback."""
+
+    at_ms: int
+    interruptions: int = 0  # of its history at that time
+
+
 class Stalls:
     """The stalled themes of the whole cluster."""
 
@@ -48,8 +57,7 @@ class Stalls:
         self._advanced_ms: dict[int, int] = {}  # by theme
         self._paused_ms: dict[int, int] = {}  # by theme: the last check at which it was paused
         self._attempts: dict[int, dict[int, Attempt]] = {}  # by theme and session
-        # By theme and session: its last sign of life before its setbacks, or later progress.
-        self._set_back_ms: dict[int, dict[int, int]] = {}
+        self._watched: dict[int, dict[int, _Progress]] = {}  # by theme and session
         self._started_ms = 0
         self._checked_ms = 0
 
@@ -58,15 +66,15 @@ class Stalls:
         if is_setback:
             self.unsettled[theme_id] -= 1
             self.consider(session_id)
-        elif theme_id in self._set_back_ms:
-            self._set_back_ms[theme_id].pop(session_id, None)
+        elif theme_id in self._watched:
+            self._watched[theme_id].pop(session_id, None)
 
     def consider(self, session_id: int) -> None:
         """Watch a session if its last attempt ended in a setback."""
         session = self._gateway.open_session(session_id)
         if session is None:
             return
-        watched = self._set_back_ms.setdefault(session.theme.theme_id, {})
+        watched = self._watched.setdefault(session.theme.theme_id, {})
         setbacks = _setbacks_of(session) if len(watched) < _SAMPLE else ()
         if setbacks:
             # An attempt that hung until its timeout has stood still since long before its end.
@@ -74,7 +82,7 @@ class Stalls:
             since_ms = setbacks[0].first_ms
             if attempt is not None:
                 since_ms = min(attempt.worked_ms, since_ms)
-            watched.setdefault(session_id, since_ms)
+            watched.setdefault(session_id, _Progress(since_ms))
 
     async def check(self) -> None:
         """Update `current`."""
@@ -95,8 +103,8 @@ class Stalls:
             if not number % _TURN:
                 await asyncio.sleep(0)
 
-        times = self._advanced_ms, self._paused_ms, self._set_back_ms
-        for by_theme in (self.unsettled, self._attempts, *times):
+        times = self._advanced_ms, self._paused_ms
+        for by_theme in (self.unsettled, self._attempts, self._watched, *times):
             for theme_id in [theme_id for theme_id in by_theme if state.theme(theme_id) is None]:
                 del by_theme[theme_id]
         self._checked_ms = now_ms
@@ -125,7 +133,7 @@ class Stalls:
             for session_id in theme.id_index.after(0, _SAMPLE):
                 self.consider(session_id)  # this node has missed the earlier setbacks
 
-        watched = self._set_back_ms.get(theme.theme_id, {})
+        watched = self._watched.get(theme.theme_id, {})
         for session_id in list(watched):
             session = self._gateway.open_session(session_id)
             if session is None or session.phase is Phase.PARKED or not _setbacks_of(session):
@@ -158,12 +166,14 @@ class Stalls:
         self._attempts[theme_id] = attempts
 
         times_ms: list[int] = []
-        watched = self._set_back_ms.get(theme_id, {})
-        for session_id, attempt in attempts.items():
-            if attempt.has_advanced:
+        watched = self._watched.get(theme_id, {})
+        for session in sessions:
+            attempt = attempts.get(session.session_id)
+            if attempt is not None and attempt.has_advanced:
                 times_ms.append(attempt.worked_ms)
-                if session_id in watched:
-                    watched[session_id] = attempt.worked_ms
+                if session.session_id in watched:
+                    interruptions = interruptions_in(_setbacks_of(session))
+                    watched[session.session_id] = _Progress(attempt.worked_ms, interruptions)
 
         if self.unsettled[theme_id] > theme.counts[Phase.ACTIVE]:
             times_ms.append(now_ms)
@@ -186,7 +196,8 @@ class Stalls:
         if attempt is not None and (attempt.has_advanced or not setbacks):
             since_ms = attempt.worked_ms
         else:
-            since_ms = self._set_back_ms.get(theme_id, {}).get(session_id, setbacks[0].first_ms)
+            progress = self._watched.get(theme_id, {}).get(session_id)
+            since_ms = setbacks[0].first_ms if progress is None else progress.at_ms
             # One setback is ordinary, so the wait for its retry does not count.
             if attempt is not None and _is_single(setbacks):
                 since_ms += max(attempt.begun_ms - setbacks[0].last_ms, 0)
@@ -221,7 +232,7 @@ class Stalls:
             # The progress of other sessions helps neither a blocked group nor a hung handler.
             is_left_behind = stall.is_blocking or stall.silent_ms >= _OVERTAKEN_MS
             since_ms = stall.since_ms if is_left_behind else max(stall.since_ms, advanced_ms)
-            if now_ms - since_ms >= limit_ms or _keeps_restarting(stall):
+            if now_ms - since_ms >= limit_ms or self._keeps_restarting(theme, stall):
                 stalls.append(stall)
 
         # Due sessions may not be delivered at all. Then old setbacks explain nothing.
@@ -231,6 +242,12 @@ class Stalls:
             if not stalls or now_ms - max(setbacks_ms, default=0) >= _UNTRIED_MS:
                 return Stall(max(due_ms, advanced_ms))
         return min(stalls, key=lambda stall: (not stall.is_blocking, stall.since_ms), default=None)
+
+    def _keeps_restarting(self, theme: Theme, stall: Stall) -> bool:
+        """Whether a started handler was interrupted many times since its last progress."""
+        progress = self._watched.get(theme.theme_id, {}).get(stall.session_id)
+        earlier = 0 if progress is None else progress.interruptions
+        return interruptions_in(stall.setbacks) - earlier >= _INTERRUPTIONS_MIN
 
     def _was_paused(self, theme: Theme, now_ms: int) -> bool:
         """Whether a theme is paused, or was too recently for its work to have stalled since."""
@@ -248,13 +265,6 @@ class Stalls:
 
 def _is_single(setbacks: Sequence[HistoryEntry]) -> bool:
     return sum(entry.times for entry in setbacks) == 1
-
-
-def _keeps_restarting(stall: Stall) -> bool:
-    """Whether a started handler was interrupted many times, without any progress in between."""
-    return (
-        stall.interruptions >= _INTERRUPTIONS_MIN and stall.since_ms <= stall.setbacks[0].first_ms
-    )
 
 
 def _blocks_group(session: Session) -> bool:

@@ -14,11 +14,14 @@ def is_testing() -> bool:
     return hasattr(state, "saved_data")
 
 
-def program_blocks(connection: BaseDatabaseWrapper) -> list[object]:
-    """The open `atomic` blocks, except for those of a `TestCase`."""
-    return [
-        block for block in connection.atomic_blocks if not getattr(block, "_from_testcase", False)
-    ]
+def blocks_of_test(connection: BaseDatabaseWrapper) -> list[object]:
+    """The `atomic` blocks that the test runner has put around the test."""
+    return [block for block in connection.atomic_blocks if getattr(block, "_from_testcase", False)]
+
+
+def count_program_blocks(connection: BaseDatabaseWrapper) -> int:
+    """The number of all other open `atomic` blocks."""
+    return len(connection.atomic_blocks) - len(blocks_of_test(connection))
 
 
 def shared_pools() -> dict[str, object]:

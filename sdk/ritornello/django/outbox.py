@@ -12,7 +12,7 @@ from django.db import DEFAULT_DB_ALIAS, IntegrityError, connections, transaction
 
 from ritornello.django.conf import project_app, setting
 from ritornello.django.connections import has_default_database
-from ritornello.django.internals import hide_shared_pools, is_testing, program_blocks
+from ritornello.django.internals import count_program_blocks, hide_shared_pools, is_testing
 from ritornello.django.nested_transactions import drop_rolled_back, follow
 from ritornello.functions.calling.starter import Startable
 from ritornello.outbox.databases import LIMIT_LOCKS
@@ -193,13 +193,13 @@ def _has_own_block(connection: Any) -> bool:  # noqa: ANN401 - Django has no typ
 
 def _is_of_request(connection: Any) -> bool:  # noqa: ANN401 - Django has no types
     """Whether the only open block is that of `ATOMIC_REQUESTS`."""
-    return connection.settings_dict["ATOMIC_REQUESTS"] and len(program_blocks(connection)) == 1
+    return connection.settings_dict["ATOMIC_REQUESTS"] and count_program_blocks(connection) == 1
 
 
 def is_open(connection: Any) -> bool:  # noqa: ANN401 - Django has no types
     """Whether the program has a transaction. A test has one in each database."""
     if connection.in_atomic_block:
-        return bool(program_blocks(connection))
+        return count_program_blocks(connection) > 0
     return connection.connection is not None and not connection.autocommit
 
 

@@ -18,7 +18,7 @@ from typing import Any
 from django.db import OperationalError, connections
 from django.db.backends.base.base import BaseDatabaseWrapper
 
-from ritornello.django.internals import is_testing
+from ritornello.django.internals import blocks_of_test, is_testing
 
 _WAIT_S = 20.0
 _POLL_S = 0.002
@@ -77,8 +77,7 @@ class Host:
 
     @property
     def _blocks(self) -> list[Any]:
-        """The `atomic` blocks that the test runner has put around the test."""
-        return [block for block in self.connection.atomic_blocks if block._from_testcase]  # noqa: SLF001
+        return blocks_of_test(self.connection)
 
     @property
     def is_needed(self) -> bool:

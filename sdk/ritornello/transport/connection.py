@@ -120,9 +120,7 @@ class Connection:
     def __init__(self, rest: Rest) -> None:
         self._rest = rest
         self._pinning = rest.nodes.pinning
-        self._nodes = Nodes(
-            rest.nodes.urls, rest.random, self._pinning
-        )  # each link has its own order
+        self._nodes = Nodes(rest.nodes.urls, rest.random, self._pinning)  # with an order of its own
         self._options = rest.options
         self._prefer = rest.options.prefer if len(rest.nodes.urls) > 1 else "any"
         self._outage = rest.outage

@@ -40,24 +40,27 @@ def ignore(_result: Message | RitornelloError) -> None:
 class Request:
     """One request, until its caller gets the answer. Times are those of `common.clock`.
 
-    Its creator chooses one of these kinds, and no flag of another kind:
+    Its creator chooses one of these kinds:
 
-        own      `is_own`: it ends with its connection, and is never repeated
-        plain    no `held`: it is repeated until its deadline, unless `is_unsafe_to_retry`
+        own      `is_own`: it is never repeated over another connection
+        plain    no `held`: it is repeated until its deadline
         change   `held`: `RequestOrder` sends it after the earlier requests of its sessions
-        verdict  `held` and `is_verdict`: it is repeated even after its caller has left. Only a
-                 verdict can have `lends_slot` or `is_unconditional`
+        verdict  `held` and `is_verdict`: it is repeated even after its caller has left
 
-    `Consumer` then moves it through these states. `is_queued` and `is_sent` exclude each other:
+    Only a verdict has `lends_slot` or `is_unconditional`. Only a plain request or a transaction has
+    `is_unsafe_to_retry`, which forbids a repeat after an unknown outcome.
+
+    `Consumer` then moves it through these states. Own requests skip `is_asked` and `is_queued`.
 
         new      not `is_asked`
-        waiting  neither flag: behind a request of its session, or in the backoff before a retry
-        queued   `is_queued`: it goes into the next frame that has room. Own requests skip this flag
-        sent     `is_sent`, until a response or the end of the connection
+        waiting  only `is_asked`: behind a request of its session, or in the backoff of a retry
+        queued   `is_queued`: it goes into the next frame that has room
+        sent     `is_sent`, never with `is_queued`: until a response or the end of the connection
 
-    Two more fields are independent of these states. `is_over` is set once, when the caller gets
-    its answer or leaves; a verdict, or a request that may be done, can still be sent after that.
-    `unanswered_copies` rises with each lost response, and makes the outcome of a failure unknown.
+    Two fields are independent of the state. `is_over` is set once: when the caller is answered, or
+    leaves a request that is no verdict. An unconditional request, or one that others wait for, is
+    still sent after that. `unanswered_copies` counts lost responses and unknown outcomes, until a
+    revision mismatch proves that no copy was applied.
     """
 
     fields: dict[str, Any]  # sent unchanged

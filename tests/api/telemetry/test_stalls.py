@@ -403,6 +403,11 @@ async def test_many_deployments_are_no_stall_for_a_handler_that_makes_progress(s
         await shop.stays_healthy(2, partial(shop.tell, held, "append", b"part"))
         await shop.tell(held, "store", cause="shutdown", reason=TOLD_TO_STOP)
 
+    for _ in range(10):  # its earlier progress does not excuse these
+        await shop.work("store", cause="shutdown", reason=TOLD_TO_STOP)
+    await shop.run(1)
+    assert "was interrupted" in (await shop.warning())["text"]
+
 
 async def test_a_hand_back_does_not_hide_the_last_error(shop: Shop) -> None:
     await shop.add()
