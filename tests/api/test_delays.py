@@ -1,4 +1,4 @@
-"""A delay begins when the cluster gets it, not at the last Tick, so that no date comes early."""
+"""A date's delay begins when the cluster gets it, not at the last Tick, so it is never early."""
 
 import asyncio
 from datetime import UTC, datetime, timedelta
@@ -7,35 +7,37 @@ import aiohttp
 import pytest
 
 import ritornello
+from ritornello_api.schemas import requests
 from ritornello_cluster.consensus import messages
 from tests.api.servers import cluster_of_three
 from tests.simulation.test_replication import quiet_cluster
 
 HOUR_MS = 3_600_000
+DELAY_S = 3600.0004  # as a client computes it from a date
 
 
 async def new(client, _, key):
-    await client.new("job", key=key, after="1h")
+    await client.new("job", key=key, after=DELAY_S)
 
 
 async def new_in_transaction(client, _, key):
     async with client.txn() as txn:
-        txn.new("job", key=key, after="1h")
+        txn.new("job", key=key, after=DELAY_S)
 
 
 async def store(client, _, key):
-    await (await client.new("job", key=key)).store("1h")
+    await (await client.new("job", key=key)).store(DELAY_S)
 
 
 async def store_until_message(client, _, key):
     session = await client.new("job", key=key)
     session.receive()
-    await session.store("1h")
+    await session.store(DELAY_S)
 
 
 async def store_over_http(client, url, key):
     await client.new("job", key=key, after=0)
-    await post(f"{url}/v1/themes/job/keys/{key}/store", repeat_after="1h")
+    await post(f"{url}/v1/themes/job/keys/{key}/store", repeat_after=DELAY_S)
 
 
 async def date_over_http(_, url, key):
@@ -49,6 +51,21 @@ async def post(url, **fields):
 
 
 WAYS = (new, new_in_transaction, store, store_until_message, store_over_http, date_over_http)
+
+
+@pytest.mark.parametrize(
+    ("delay", "needs_tick"),
+    [
+        (None, False),
+        (0, False),
+        (60, False),
+        ("1h", False),
+        (59.9, True),
+        ("2030-01-31T09:00Z", True),
+    ],
+)
+def test_only_what_may_be_a_date_needs_a_tick(delay, needs_tick):
+    assert requests.New(theme=7, repeat_after=delay).may_have_date == needs_tick
 
 
 @pytest.mark.live

@@ -416,7 +416,7 @@ class Call:
         if asked is not None:
             encoded = self.front.audit.sign(self, asked, encoded, target)
             self.front.waiters.expect_request(asked, target)
-            if asked.has_delay:
+            if asked.may_have_date:
                 self.front.gateway.request_tick()
 
         def begin(callback: Callback) -> None:

@@ -271,7 +271,10 @@ class Gateway:
         self._node.replica.on_logged = call
 
     def request_tick(self) -> None:
-        """Call this before submitting a delay, so that the delay begins now, and not earlier."""
+        """Call this before submitting a delay that must begin now, and not at the last Tick.
+
+        It costs a follower's write a tenth of its throughput, so only dates get it.
+        """
         self._node.replica.request_tick()
 
     def relay(self, data: bytes) -> None:

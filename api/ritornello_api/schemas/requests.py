@@ -138,8 +138,8 @@ class Request(
         return 1
 
     @property
-    def has_delay(self) -> bool:
-        """Whether the request makes a session due later: see `Gateway.request_tick`."""
+    def may_have_date(self) -> bool:
+        """Whether the request may make a session due at a date: see `Gateway.request_tick`."""
         return False
 
     def fields(self, consumer: bytes | None) -> Fields:
@@ -235,8 +235,8 @@ class New(Request, tag="new", kw_only=True):
     tracestate: TraceState | None = None
 
     @property
-    def has_delay(self) -> bool:
-        return bool(self.repeat_after)
+    def may_have_date(self) -> bool:
+        return _may_be_date(self.repeat_after)
 
     def fields(self, consumer: bytes | None) -> Fields:
         if self.until_used and self.idempotency_key is None:
@@ -320,8 +320,8 @@ class Store(HolderRequest, tag="store", kw_only=True):
         return op.Store if self.seen is None else op.Await
 
     @property
-    def has_delay(self) -> bool:
-        return bool(self.repeat_after)
+    def may_have_date(self) -> bool:
+        return _may_be_date(self.repeat_after)
 
     def fields_on(self, target: Target, _consumer: bytes | None) -> Fields:
         if self.handled is None:
@@ -579,8 +579,8 @@ class Txn(Request, tag="txn", kw_only=True):
         return sum([operation.weight for operation in self.operations])
 
     @property
-    def has_delay(self) -> bool:
-        return any(operation.has_delay for operation in self.operations)
+    def may_have_date(self) -> bool:
+        return any(operation.may_have_date for operation in self.operations)
 
     def refuse_dates(self) -> None:
         for operation in self.operations:
@@ -773,6 +773,11 @@ def seconds_to_ms(time: float | str) -> int:
             "as 2030-01-31T09:00Z"
         )
     return round(time_ms)
+
+
+def _may_be_date(delay: float | str | None) -> bool:
+    """Clients convert a date to seconds from now, which then have a fraction."""
+    return is_date(delay) if isinstance(delay, str) else delay is not None and delay % 1 > 0
 
 
 def _ms(seconds: float | str | None) -> int | None:

@@ -361,7 +361,7 @@ class Service:
         if request.repeat_after is not None:
             encoded = request.encoded(None)
             self._front.waiters.expect_request(request)
-            if request.repeat_after:  # `has_delay`, without the cost of a call
+            if request.repeat_after and request.may_have_date:  # 0 saves the call
                 self._gateway.request_tick()
             late = None
             on_result: Callback = partial(self._on_changed, request.seq, 0, op.New)
@@ -591,7 +591,7 @@ class Service:
         if session not in self._consumer.held or (ends and is_cancellation(request)):
             encoded = self._front.audit.sign(self, request, encoded)
             on_result = self._front.audit.watch(self, request, on_result)
-        if request.has_delay:
+        if request.may_have_date:
             self._gateway.request_tick()
         self._consumer.submit(
             encoded, on_result, (session,), is_ending=ends, late=late, heard=heard
@@ -648,7 +648,7 @@ class Service:
         on_result = partial(self._on_transacted, request.seq, name, operations, sessions)
         encoded = self._front.audit.sign(self, request, request.encoded(name))
         self._front.waiters.expect_request(request)
-        if request.has_delay:
+        if request.may_have_date:
             self._gateway.request_tick()
         self._consumer.submit(
             encoded,

@@ -283,7 +283,8 @@ function fromNow(after: types.StartFields["after"]) {
   if (Number.isNaN(ms) || day > new Date(year, month, 0).getDate()) {
     throw new TypeError(`after is ${after}, which is not a valid date`);
   }
-  return Math.max(ms - Date.now(), 0) / 1000;
+  // The server lets only whole seconds end early, so always send a fraction.
+  return Math.max(ms - Date.now() + 0.1, 0) / 1000;
 }
 
 /** Pause after a request that no node has answered in time. Throws all other errors. */
