@@ -8,7 +8,12 @@ from contextlib import asynccontextmanager
 from datetime import UTC, datetime
 from typing import TYPE_CHECKING, Any, ClassVar, NoReturn, TypeVar, Unpack, cast
 
-from ritornello.app.handler_definition import HandlerDefinition, policy_defaults_of
+from ritornello.app.handler_definition import (
+    Errors,
+    HandlerDefinition,
+    check_errors,
+    policy_defaults_of,
+)
 from ritornello.app.parts import AppParts
 from ritornello.fields import Seconds, Theme, themes_of
 from ritornello.functions.backend.access import Access
@@ -199,7 +204,11 @@ class AppBase:
         operations.restart(task, task.activation.definition.call_with(args, kwargs))
 
     def handler(
-        self, *themes: Theme, timeout: Seconds | None = None, **policy: Unpack[PolicyChanges]
+        self,
+        *themes: Theme,
+        timeout: Seconds | None = None,
+        errors: Errors | None = None,
+        **policy: Unpack[PolicyChanges],
     ) -> Callable[[H], H]:
         """Decorator: register a handler for these themes (`async def`, or `def` in `sync.App`).
 
@@ -211,6 +220,10 @@ class AppBase:
         The handler returns a verdict. If it raises an error, or takes longer than `timeout`, the
         attempt fails, and the session is retried. Without `max_attempts`, retries are unlimited.
 
+        `errors` selects what the cluster stores about an error. With `"type"`, the reason is the
+        error's type. `"place"` adds its file and line. `"message"` also puts messages and source
+        lines into the stored traceback.
+
         The other options are the settings of a `Policy`. A worker sends them to the cluster at
         startup, as the themes' defaults. Values from `Client.set_policy` override them.
         """
@@ -218,6 +231,7 @@ class AppBase:
             raise TypeError('name the theme of the handler, as in @app.handler("ship")')
         themes_of(themes)  # raises for invalid themes
         timeout_s = timeout_of(timeout)
+        check_errors(errors)
         defaults = policy_defaults_of(policy)
         if self.parts.is_sealed:
             raise ValueError(
@@ -230,7 +244,7 @@ class AppBase:
         def define(call: H) -> H:
             self._check_style(call, "handler")
             for theme in dict.fromkeys(themes):
-                self.parts.add_handler(HandlerDefinition(call, theme, timeout_s, defaults))
+                self.parts.add_handler(HandlerDefinition(call, theme, timeout_s, defaults, errors))
             return call
 
         return define

@@ -2,12 +2,14 @@
 
 import inspect
 from collections.abc import Callable, Mapping
-from typing import Any, get_args
+from typing import Any, Literal, get_args
 
 from ritornello.common.origins import Origin
 from ritornello.fields import Theme, theme_of
 from ritornello.functions.options import refuse_unknown
 from ritornello.models import PolicyChanges
+
+Errors = Literal["type", "place", "message"]  # how much a handler's failures reveal
 
 _DAY_MS = 86_400_000
 _DELAY_MAX_MS = 3650 * _DAY_MS
@@ -40,12 +42,14 @@ class HandlerDefinition:
         theme: Theme,
         timeout_s: float | None,
         defaults: Mapping[str, int | str],
+        errors: Errors | None = None,
     ) -> None:
         self.call = call
         self.theme = theme_of(theme)
         self.name = theme if isinstance(theme, str) else str(int(theme))
         self.timeout_s = timeout_s
         self.defaults = defaults  # of the theme's policy
+        self.errors: Errors = errors or "type"
 
         self.is_async = inspect.iscoroutinefunction(call)
         self.package = str(getattr(call, "__module__", "")).partition(".")[0]
@@ -81,10 +85,16 @@ class HandlerDefinition:
         before.successor = self
 
 
+def check_errors(errors: Errors | None) -> None:
+    """Check the option `errors` of `App.handler`. Raises ValueError."""
+    if errors is not None:
+        _checked("errors", errors, get_args(Errors))
+
+
 def policy_defaults_of(settings: Mapping[str, object]) -> dict[str, int | str]:
     """Check the policy settings of `App.handler`. Raises TypeError and ValueError."""
     kinds = PolicyChanges.__annotations__
-    refuse_unknown("handler", settings, ["timeout", *kinds])
+    refuse_unknown("handler", settings, ["timeout", "errors", *kinds])
     return {
         name: _checked(name, value, get_args(kinds[name]))
         for name, value in settings.items()
