@@ -47,13 +47,13 @@ from ritornello.functions.messages import receive
 from ritornello.functions.options import FunctionOptions
 from ritornello.functions.steps import Step
 from ritornello.functions.values.arguments import Arguments
-from ritornello.functions.values.encoding import write_plain
 from ritornello.runs import questions
 from ritornello.runs.answers import RunAction, RunChanges, RunCounts
 from ritornello.runs.calls import NO_ACTION_BY_ARGUMENT
 from ritornello.runs.leftovers import texts_of
 from ritornello.sessions.client import Client
 from ritornello.sessions.session import Session
+from ritornello.values.encoding import write_plain
 from ritornello.verdicts import Verdict
 from ritornello.workers.async_worker import Handle, Worker
 from ritornello.workers.base import WorkerOptions

@@ -10,7 +10,6 @@ from ritornello.app.parts import AppParts
 from ritornello.fields import Fields, Seconds
 from ritornello.functions.calling.stray_starts import warn_of_stray_write
 from ritornello.functions.execution.effects import on_client_write
-from ritornello.functions.values.encoding import set_type_of_answer
 from ritornello.models import Created, Trace
 from ritornello.sessions.bridge import Bridge
 from ritornello.sessions.calls import Calls
@@ -20,6 +19,7 @@ from ritornello.sessions.session_base import HeldSession
 from ritornello.transport.core import Core
 from ritornello.transport.requests import Request
 from ritornello.transport.rest import Ask
+from ritornello.values.encoding import set_type_of_answer
 
 S = TypeVar("S", bound=HeldSession)
 T = TypeVar("T")

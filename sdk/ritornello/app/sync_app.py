@@ -28,12 +28,12 @@ from ritornello.functions.execution.context import current
 from ritornello.functions.execution.unrecorded import expecting_runs
 from ritornello.functions.options import FunctionOptions
 from ritornello.functions.sync_steps import Step
-from ritornello.functions.values.encoding import set_type_of_answer
 from ritornello.models import Created
 from ritornello.sessions.blocking_methods import blocking, iterating
 from ritornello.sessions.bridge import POLL_S, run, running_loop
 from ritornello.sessions.sync_client import Client
 from ritornello.sessions.sync_session import Session
+from ritornello.values.encoding import set_type_of_answer
 from ritornello.verdicts import Verdict
 from ritornello.workers.base import WorkerBase, WorkerOptions
 from ritornello.workers.ctrl_c import reporting_ctrl_c

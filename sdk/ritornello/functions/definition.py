@@ -24,12 +24,12 @@ from ritornello.functions.hooks import Hooks
 from ritornello.functions.log import warn_once
 from ritornello.functions.options import defaults_of, timeout_of
 from ritornello.functions.schedules.times import Schedule
-from ritornello.functions.values.encoding import decode, encode, types_of
 from ritornello.functions.values.final import Final, checked
 from ritornello.functions.values.losses import loss_in
 from ritornello.functions.values.sealing import Seal
 from ritornello.functions.views import GivenUp
 from ritornello.runs.records import Call
+from ritornello.values.encoding import decode, encode, types_of
 
 HistoryPolicy = Literal["summary", "keep", "full", "minimal"]
 

@@ -13,11 +13,11 @@ from ritornello.functions.execution import operations
 from ritornello.functions.execution.context import Task, refuse
 from ritornello.functions.execution.guard.watching import look, warn_always
 from ritornello.functions.execution.leaks import warn_if_plain_run, warn_if_sealed_run
-from ritornello.functions.values.encoding import check_kind, decode
-from ritornello.functions.values.messages import bare_word_in, read_message, too_deep
 from ritornello.runs.questions import belongs_to_question
 from ritornello.runs.records import Record
 from ritornello.runs.values import is_sealed, is_too_deep, reference_in
+from ritornello.values.encoding import check_kind, decode
+from ritornello.values.messages import bare_word_in, read_message, too_deep
 
 # Messages that look false but count as true, each with the type that `receive` has asked for.
 _SEEM_FALSE = ((b"False", Any), (b"None", Any), (b"", bool))

@@ -29,10 +29,10 @@ from ritornello.functions.execution.activation import Activation
 from ritornello.functions.execution.blocking import ThreadActivation
 from ritornello.functions.execution.context import current
 from ritornello.functions.execution.effects import watch_databases, watch_sends
-from ritornello.functions.values.encoding import encode
 from ritornello.functions.values.final import summary_of
 from ritornello.models import SessionView
 from ritornello.sessions.bridge import run
+from ritornello.values.encoding import encode
 from ritornello.verdicts import Store
 
 _LIMIT_S = 3.0  # time limit for the code between the steps of a run

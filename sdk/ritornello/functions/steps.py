@@ -17,7 +17,7 @@ from ritornello.functions.execution.tries import ONCE, Tries
 from ritornello.functions.execution.unrecorded import warn_of_plain_call
 from ritornello.functions.options import timeout_of
 from ritornello.functions.values.arguments import arguments_of, captured_by
-from ritornello.functions.values.encoding import name_of
+from ritornello.values.encoding import name_of
 from ritornello.verdicts import Park
 
 P = ParamSpec("P")

@@ -9,8 +9,8 @@ from ritornello.functions.execution.context import current, refuse
 from ritornello.functions.execution.own_thread import check_thread
 from ritornello.functions.execution.unrecorded import warn_of_plain_call
 from ritornello.functions.steps import StepBase, bind_call, check_timeout
-from ritornello.functions.values.encoding import name_of
 from ritornello.sessions.bridge import run
+from ritornello.values.encoding import name_of
 from ritornello.verdicts import Park
 
 P = ParamSpec("P")

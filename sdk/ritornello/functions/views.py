@@ -6,11 +6,11 @@ from typing import Any, Literal
 from msgspec import UNSET, Struct
 
 from ritornello.errors import RunParked
-from ritornello.functions.values.messages import read_message
 from ritornello.models import SessionMessage, SessionView
 from ritornello.runs.answers import Run, RunPhase, Step
 from ritornello.runs.records import error_in
 from ritornello.runs.status import OpenRun
+from ritornello.values.messages import read_message
 
 _REASON_CHARS = 100
 

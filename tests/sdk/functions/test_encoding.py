@@ -17,7 +17,7 @@ import attrs
 import pydantic
 import pytest
 
-from ritornello.functions.values.encoding import (
+from ritornello.values.encoding import (
     NotKept,
     check_kind,
     decode,

@@ -25,7 +25,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from ritornello.functions.values.encoding import NotKept, decode, encode
+from ritornello.values.encoding import NotKept, decode, encode
 
 T = TypeVar("T")
 

@@ -13,8 +13,8 @@ from typing import Annotated, Any
 import msgspec
 
 from ritornello.functions.definition import Definition
-from ritornello.functions.values.encoding import types_of
 from ritornello.runs.lines import one_line
+from ritornello.values.encoding import types_of
 
 _DOC_CHARS = 500
 _SCHEMA_BYTES = 32_000  # half of the cluster's limit for a declaration

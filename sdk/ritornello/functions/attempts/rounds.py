@@ -13,9 +13,9 @@ from ritornello.functions.core.journal import Journal
 from ritornello.functions.definition import Definition
 from ritornello.functions.execution.activation import Activation
 from ritornello.functions.schedules.times import Schedule
-from ritornello.functions.values.encoding import encode
 from ritornello.runs.lines import one_line
 from ritornello.runs.records import HANDED_BACK, NO_VALUE, Call, Round
+from ritornello.values.encoding import encode
 
 _RESULT_BYTES = 4_096
 

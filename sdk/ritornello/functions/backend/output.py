@@ -9,10 +9,10 @@ import msgspec
 
 from ritornello.errors import BadRequest, ClientClosed, RitornelloError
 from ritornello.functions.log import log
-from ritornello.functions.values.encoding import write_plain
 from ritornello.sessions.session_base import HeldSession
 from ritornello.transport.frames import Message
 from ritornello.transport.requests import Request
+from ritornello.values.encoding import write_plain
 
 CHUNK_BYTES = 64 * 1024
 _DEPTH_MAX = 64

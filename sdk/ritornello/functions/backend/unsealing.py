@@ -7,7 +7,6 @@ from msgspec import UNSET, Raw
 from msgspec.structs import replace
 
 from ritornello.errors import RitornelloError, SealBroken, SecretMissing
-from ritornello.functions.values.messages import read_message
 from ritornello.functions.values.sealing import HIDDEN, only_type, opened_journal, sealed_call
 from ritornello.functions.values.secrets import Kind, Secrets
 from ritornello.functions.views import StepView, step_view
@@ -17,6 +16,7 @@ from ritornello.runs.records import Call, error_in, record_of
 from ritornello.runs.steps import Steps
 from ritornello.runs.timeline import Entry
 from ritornello.runs.values import is_sealed, reference_in
+from ritornello.values.messages import read_message
 
 R = TypeVar("R", bound=Run)
 

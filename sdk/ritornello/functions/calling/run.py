@@ -60,8 +60,6 @@ from ritornello.functions.execution.own_thread import refuse_elsewhere
 from ritornello.functions.hooks import carried_by
 from ritornello.functions.log import log
 from ritornello.functions.values.arguments import arguments_of
-from ritornello.functions.values.encoding import decode
-from ritornello.functions.values.messages import write_message
 from ritornello.functions.values.sealing import Seal
 from ritornello.functions.views import RunView, StepView, parked_error, status_of
 from ritornello.models import SessionView
@@ -72,6 +70,8 @@ from ritornello.runs.repairs import forget, rewind
 from ritornello.runs.status import WAITS_FOR_GROUP, WAS_CANCELLED, why_held_back
 from ritornello.sessions.calls import session_of
 from ritornello.transport.frames import Linked, Message
+from ritornello.values.encoding import decode
+from ritornello.values.messages import write_message
 
 P = ParamSpec("P")
 R = TypeVar("R")

@@ -41,9 +41,7 @@ from ritornello.functions.execution.tries import ONCE, Tries
 from ritornello.functions.log import log
 from ritornello.functions.values.arguments import Arguments
 from ritornello.functions.values.copies import edits_in
-from ritornello.functions.values.encoding import check_kind, decode, type_of_answer
 from ritornello.functions.values.final import error_of, lost_in
-from ritornello.functions.values.kinds import fault_of
 from ritornello.functions.values.mutations import (
     Contents,
     is_argument,
@@ -54,6 +52,8 @@ from ritornello.models import SessionMessage
 from ritornello.runs.checksums import call_key
 from ritornello.runs.lines import one_line
 from ritornello.runs.records import Call, Record
+from ritornello.values.encoding import check_kind, decode, type_of_answer
+from ritornello.values.kinds import fault_of
 from ritornello.verdicts import Park
 
 OF_RUNS = (RunParked, SessionNotFound, DeadlineExceeded)  # errors of a wait for other runs

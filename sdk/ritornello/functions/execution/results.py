@@ -17,11 +17,11 @@ from ritornello.functions.core.waits import Wait
 from ritornello.functions.definition import Definition
 from ritornello.functions.execution.tries import PutOff
 from ritornello.functions.log import log
-from ritornello.functions.values.encoding import NotKept
 from ritornello.functions.values.final import summary_of
 from ritornello.functions.values.secrets import Kind
 from ritornello.runs.lines import one_line
 from ritornello.runs.records import NO_VALUE, Record
+from ritornello.values.encoding import NotKept
 from ritornello.verdicts import Park
 
 # Once a run has used half of its 16 MiB, all but small results go to the store. So 10,000 records

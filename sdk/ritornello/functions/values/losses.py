@@ -9,7 +9,7 @@ from difflib import get_close_matches
 from itertools import islice
 from typing import Any
 
-from ritornello.functions.values.changes import field_names, is_data
+from ritornello.values.changes import field_names, is_data
 
 _PARTS_MAX = 200
 _ZONE = (

@@ -16,7 +16,7 @@ from uuid import UUID
 
 import msgspec
 
-from ritornello.functions.values.readers import read_member, reader_of, write
+from ritornello.values.readers import read_member, reader_of, write
 
 Shape = str | list["Shape"]
 

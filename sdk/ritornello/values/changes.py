@@ -10,8 +10,8 @@ from decimal import Decimal
 from math import isfinite
 from typing import Any
 
-from ritornello.functions.values.kinds import info_of_part, is_definite
-from ritornello.functions.values.readers import fields_of, write
+from ritornello.values.kinds import info_of_part, is_definite
+from ritornello.values.readers import fields_of, write
 
 _PLAIN = {type(None), bool, int, float, str, list, tuple, dict}
 _NUMBERS = {float, Decimal}

@@ -19,9 +19,9 @@ from weakref import WeakKeyDictionary
 
 import msgspec
 
-from ritornello.functions.values.changes import change, not_finite, unwritable
-from ritornello.functions.values.kinds import fault_of, info_of
-from ritornello.functions.values.readers import reader_of, write
+from ritornello.values.changes import change, not_finite, unwritable
+from ritornello.values.kinds import fault_of, info_of
+from ritornello.values.readers import reader_of, write
 
 # Return annotations by function, because reading them is slow.
 _answers: WeakKeyDictionary[Callable[..., Any], Any] = WeakKeyDictionary()

@@ -5,7 +5,7 @@ from typing import Any, Never, NoReturn
 
 import msgspec.inspect
 
-from ritornello.functions.values.readers import StandIn, no_data, reader_of, remembered
+from ritornello.values.readers import StandIn, no_data, reader_of, remembered
 
 _EXAMPLES: tuple[Any, ...] = (None, True, 1.5, "", [], {})  # a value of each JSON type
 

@@ -8,9 +8,9 @@ from typing import Any
 
 import msgspec
 
-from ritornello.functions.values.changes import field_names
-from ritornello.functions.values.encoding import NotKept, encode
 from ritornello.runs.values import BARE_WORD, DEPTH_MAX, is_too_deep
+from ritornello.values.changes import field_names
+from ritornello.values.encoding import NotKept, encode
 
 
 def too_deep(what: str) -> str:
