@@ -12,8 +12,11 @@ from ritornello import limits
 from ritornello.common.names import theme_number
 from ritornello.common.times import seconds_of as seconds_of  # noqa: PLC0414 - exported
 from ritornello.models import Trace
+from ritornello.values.data import Structured, is_structured
+from ritornello.values.messages import write_message
 
 Data = bytes | bytearray | memoryview | str  # Strings are stored as UTF-8.
+Value = Data | Structured  # Dicts, lists, dataclasses and models are stored as JSON.
 Seconds = float | timedelta | datetime | str  # For example 90, "1h30m", or an aware datetime.
 Theme = int | str  # A queue: a name such as "ship", or a number.
 Target = str | tuple[Theme, str]  # A session id, or a theme and a key.
@@ -36,7 +39,10 @@ def theme_of(theme: Theme) -> int:
     if isinstance(theme, str):
         theme = theme_number(theme)
     if isinstance(theme, bool) or not isinstance(theme, int):
-        raise TypeError(f"a theme must be a name or a whole number, not {type(theme).__name__}")
+        advice = ": call its own `new`" if hasattr(theme, "payload_type") else ""
+        raise TypeError(
+            f"a theme must be a name or a whole number, not {type(theme).__name__}{advice}"
+        )
     if not 0 <= theme <= _THEME_MAX:
         raise ValueError(f"theme is {theme}; it must be from 0 to {_THEME_MAX}")
     return theme
@@ -94,15 +100,20 @@ def number_of(number: int, name: str, most: int) -> int:
     return number
 
 
-def data_of(data: Data) -> bytes:
-    """Data as bytes. Text is encoded as UTF-8."""
+def data_of(data: Value) -> bytes:
+    """Data as bytes. Text is encoded as UTF-8, and other values as JSON."""
     if isinstance(data, bytes):
         return data
     if isinstance(data, str):
         return data.encode()
     if isinstance(data, bytearray | memoryview):
         return bytes(data)
-    raise TypeError(f"data must be bytes or text, not {type(data).__name__}")
+    if is_structured(data):
+        return write_message(data, "data")
+    raise TypeError(
+        f"data must be bytes or text, not {type(data).__name__}. Dicts, lists, dataclasses and "
+        "models work too"
+    )
 
 
 def reason_of(reason: str | BaseException) -> str:
@@ -135,7 +146,7 @@ def target_of(target: Target) -> Fields:
 
 def new(
     theme: Theme,
-    data: Data,
+    data: Value,
     *,
     key: str | None = None,
     priority: int | None = None,
@@ -172,7 +183,7 @@ def new(
     return fields
 
 
-def change(op: str, target: Target, data: Data, if_revision: int | None) -> Fields:
+def change(op: str, target: Target, data: Value, if_revision: int | None) -> Fields:
     """The fields of an `append` or `replace` request, for a session that you do not hold."""
     return {**named(op, target, if_revision), "data": data_of(data)}
 
@@ -185,7 +196,7 @@ def named(op: str, target: Target, if_revision: int | None) -> Fields:
     return fields
 
 
-def send(target: Target, name: str, data: Data, start: Data | None) -> Fields:
+def send(target: Target, name: str, data: Value, start: Value | None) -> Fields:
     fields = {"op": "send", **target_of(target), "name": name, "data": data_of(data)}
     if start is not None:
         if isinstance(target, str):

@@ -5,10 +5,14 @@ Unknown fields are ignored, so that this client works with newer clusters.
 
 import time
 from collections.abc import Iterable
-from typing import Any, Literal, TypedDict
+from typing import Any, Literal, TypedDict, TypeVar, overload
 
 import msgspec
 from msgspec import Struct
+
+from ritornello.values.data import read, read_chunks
+
+T = TypeVar("T")
 
 Phase = Literal["stored", "ready", "active", "parked", "done"]  # A session's phase.
 
@@ -46,6 +50,19 @@ class SessionMessage(Struct, frozen=True, kw_only=True):
     data: bytes = b""
     at_ms: int = 0
 
+    @overload
+    def json(self, kind: type[T]) -> T: ...
+
+    @overload
+    def json(self, kind: object = Any) -> Any: ...  # noqa: ANN401 - as for a union
+
+    def json(self, kind: object = Any) -> Any:
+        """Decode the data as JSON of the type `kind`. Raises ValueError if it does not fit.
+
+        Catch that error: after a failure, the same message is redelivered, and blocks later ones.
+        """
+        return read(self.data, kind, "invalid message")
+
 
 class SessionView(Struct, frozen=True, kw_only=True):
     """A snapshot of a session. Sessions in lists have no chunks."""
@@ -81,9 +98,15 @@ class SessionView(Struct, frozen=True, kw_only=True):
         """All chunks joined. For JSON, use `json`."""
         return b"".join(self.chunks)
 
-    def json(self) -> list[Any]:
-        """Decode each chunk as JSON. Raises ValueError if a chunk is not JSON."""
-        return json_of(self.chunks)
+    @overload
+    def json(self, kind: type[T]) -> list[T]: ...
+
+    @overload
+    def json(self, kind: object = Any) -> list[Any]: ...
+
+    def json(self, kind: object = Any) -> list[Any]:
+        """Decode each chunk as JSON of the type `kind`. Raises ValueError if one does not fit."""
+        return json_of(self.chunks, kind)
 
     @property
     def trace(self) -> Trace | None:
@@ -91,8 +114,11 @@ class SessionView(Struct, frozen=True, kw_only=True):
         return Trace(self.traceparent, self.tracestate) if self.traceparent else None
 
 
-def json_of(chunks: Iterable[bytes]) -> list[Any]:
+def json_of(chunks: Iterable[bytes], kind: object = Any) -> list[Any]:
     """The value of each chunk. Not for users."""
+    if kind is not Any:
+        return read_chunks(chunks, kind)
+
     values: list[Any] = []
     for chunk in chunks:
         try:

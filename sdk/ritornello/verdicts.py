@@ -2,7 +2,7 @@
 
 from dataclasses import dataclass
 
-from ritornello.fields import Data, Seconds, StoreCause
+from ritornello.fields import Seconds, StoreCause, Value
 
 
 @dataclass(frozen=True, slots=True)
@@ -18,7 +18,7 @@ class Finish:
     Without `keep`, no client gets the result, not even a waiting client.
     """
 
-    result: Data = b""
+    result: Value = b""
     keep: Seconds = 0
     # For handlers without `Session.receive`: with a message of this number, the session stays open.
     seen: int | None = None

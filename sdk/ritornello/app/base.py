@@ -6,7 +6,18 @@ import ssl
 from collections.abc import AsyncIterator, Callable, Iterable
 from contextlib import asynccontextmanager
 from datetime import UTC, datetime
-from typing import TYPE_CHECKING, Any, ClassVar, NoReturn, TypeVar, Unpack, cast
+from typing import (
+    TYPE_CHECKING,
+    Any,
+    ClassVar,
+    NoReturn,
+    Protocol,
+    Self,
+    TypeVar,
+    Unpack,
+    cast,
+    overload,
+)
 
 from ritornello.app.handler_definition import (
     Errors,
@@ -15,6 +26,9 @@ from ritornello.app.handler_definition import (
     policy_defaults_of,
 )
 from ritornello.app.parts import AppParts
+from ritornello.app.payloads import payload_type_of
+from ritornello.app.typed_handler import KINDS as HANDLER_KINDS
+from ritornello.app.typed_handler import TypedHandler, TypedHandlerBase
 from ritornello.fields import Seconds, Theme, themes_of
 from ritornello.functions.backend.access import Access
 from ritornello.functions.backend.output import chunk_of
@@ -39,9 +53,42 @@ if TYPE_CHECKING:
     import ritornello.sync
 
 H = TypeVar("H", bound=Callable[[Any], Any])
+T = TypeVar("T")
+App_co = TypeVar("App_co", covariant=True)
 
 # The class of each style, by `is_async`. Subclasses add themselves, to avoid a circular import.
 _KINDS: dict[bool, type["AppBase"]] = {}
+
+
+class HandlerDecorator(Protocol[App_co]):
+    """For type checkers: the result depends on the handler's parameters, and on the app's style."""
+
+    @overload
+    def __call__(self, call: H, /) -> H: ...
+
+    @overload
+    def __call__(
+        self: "HandlerDecorator[ritornello.App]", call: Callable[[Any, T], Any], /
+    ) -> TypedHandler[T]: ...
+
+    @overload
+    def __call__(
+        self: "HandlerDecorator[ritornello.sync.App]", call: Callable[[Any, T], Any], /
+    ) -> "ritornello.sync.TypedHandler[T]": ...
+
+
+class PayloadDecorator(Protocol[App_co, T]):
+    """Like `HandlerDecorator`, if the option `payload` gives the type."""
+
+    @overload
+    def __call__(
+        self: "PayloadDecorator[ritornello.App, T]", call: Callable[[Any, T], Any], /
+    ) -> TypedHandler[T]: ...
+
+    @overload
+    def __call__(
+        self: "PayloadDecorator[ritornello.sync.App, T]", call: Callable[[Any, T], Any], /
+    ) -> "ritornello.sync.TypedHandler[T]": ...
 
 
 class AppBase:
@@ -203,26 +250,53 @@ class AppBase:
             refuse_without_run("restart")
         operations.restart(task, task.activation.definition.call_with(args, kwargs))
 
-    def handler(
+    @overload
+    def handler(  # type: ignore[overload-overlap]  # the next one is for unions
         self,
         *themes: Theme,
+        payload: type[T],
         timeout: Seconds | None = None,
         errors: Errors | None = None,
         **policy: Unpack[PolicyChanges],
-    ) -> Callable[[H], H]:
+    ) -> PayloadDecorator[Self, T]: ...
+
+    @overload
+    def handler(
+        self,
+        *themes: Theme,
+        payload: object = None,
+        timeout: Seconds | None = None,
+        errors: Errors | None = None,
+        **policy: Unpack[PolicyChanges],
+    ) -> HandlerDecorator[Self]: ...
+
+    def handler(
+        self,
+        *themes: Theme,
+        payload: object = None,
+        timeout: Seconds | None = None,
+        errors: Errors | None = None,
+        **policy: Unpack[PolicyChanges],
+    ) -> Any:
         """Decorator: register a handler for these themes (`async def`, or `def` in `sync.App`).
 
             @app.handler("ship", timeout="5m", max_attempts=20)
-            async def ship(session: ritornello.Session) -> ritornello.Verdict:
-                await session.append(await label_for(session.data))
+            async def ship(session: ritornello.Session, order: Order) -> ritornello.Verdict:
+                await session.append(await label_for(order))
                 return ritornello.Remove()
+
+            await ship.new(Order("1 Main Street"))
+
+        The second parameter is optional. It gets the payload: the session's first chunk, decoded
+        from JSON by its annotation, or by the type in `payload`. Such a handler becomes a
+        `TypedHandler`. A session with an invalid payload is parked immediately.
 
         The handler returns a verdict. If it raises an error, or takes longer than `timeout`, the
         attempt fails, and the session is retried. Without `max_attempts`, retries are unlimited.
 
         `errors` selects what the cluster stores about an error. With `"type"`, the reason is the
         error's type. `"place"` adds its file and line. `"message"` also puts messages and source
-        lines into the stored traceback.
+        lines into the stored traceback. The default is `"place"` with a payload, and else `"type"`.
 
         The other options are the settings of a `Policy`. A worker sends them to the cluster at
         startup, as the themes' defaults. Values from `Client.set_policy` override them.
@@ -241,11 +315,22 @@ class AppBase:
         for hooks in self.hooks:
             check_hooks(hooks, has_handlers=True)
 
-        def define(call: H) -> H:
+        def define(call: Callable[..., Any] | TypedHandlerBase[Any]) -> object:
+            kind = payload
+            if isinstance(call, TypedHandlerBase):  # the decorators are stacked
+                kind = payload or call.payload_type.kind
+                call = call.__wrapped__
             self._check_style(call, "handler")
-            for theme in dict.fromkeys(themes):
-                self.parts.add_handler(HandlerDefinition(call, theme, timeout_s, defaults, errors))
-            return call
+            payload_type = payload_type_of(call, kind)
+
+            distinct_themes = list(dict.fromkeys(themes))
+            for theme in distinct_themes:
+                self.parts.add_handler(
+                    HandlerDefinition(call, theme, timeout_s, defaults, errors, payload_type)
+                )
+            if payload_type is None:
+                return call
+            return HANDLER_KINDS[self.is_async](self.parts, call, distinct_themes, payload_type)
 
         return define
 

@@ -4,10 +4,12 @@ import inspect
 from collections.abc import Callable, Mapping
 from typing import Any, Literal, get_args
 
+from ritornello.app.payloads import with_payload
 from ritornello.common.origins import Origin
 from ritornello.fields import Theme, theme_of
 from ritornello.functions.options import refuse_unknown
 from ritornello.models import PolicyChanges
+from ritornello.values.data import PayloadType
 
 Errors = Literal["type", "place", "message"]  # how much a handler's failures reveal
 
@@ -38,30 +40,24 @@ class HandlerDefinition:
 
     def __init__(
         self,
-        call: Callable[[Any], Any],
+        call: Callable[..., Any],
         theme: Theme,
         timeout_s: float | None,
         defaults: Mapping[str, int | str],
         errors: Errors | None = None,
+        payload_type: PayloadType | None = None,
     ) -> None:
-        self.call = call
+        self.call = call if payload_type is None else with_payload(call, payload_type)
         self.theme = theme_of(theme)
         self.name = theme if isinstance(theme, str) else str(int(theme))
         self.timeout_s = timeout_s
         self.defaults = defaults  # of the theme's policy
-        self.errors: Errors = errors or "type"
+        self.errors: Errors = errors or ("type" if payload_type is None else "place")
 
         self.is_async = inspect.iscoroutinefunction(call)
         self.package = str(getattr(call, "__module__", "")).partition(".")[0]
         self.origin = Origin(call)
         self.successor: HandlerDefinition | None = None
-
-        try:
-            inspect.signature(call, follow_wrapped=False).bind(None)
-        except TypeError:
-            raise TypeError(
-                f"the handler of {self.name} must take one argument, the session"
-            ) from None
 
     @property
     def newest(self) -> "HandlerDefinition":
@@ -94,7 +90,7 @@ def check_errors(errors: Errors | None) -> None:
 def policy_defaults_of(settings: Mapping[str, object]) -> dict[str, int | str]:
     """Check the policy settings of `App.handler`. Raises TypeError and ValueError."""
     kinds = PolicyChanges.__annotations__
-    refuse_unknown("handler", settings, ["timeout", "errors", *kinds])
+    refuse_unknown("handler", settings, ["timeout", "errors", "payload", *kinds])
     return {
         name: _checked(name, value, get_args(kinds[name]))
         for name, value in settings.items()

@@ -1,6 +1,8 @@
 """Builds requests from method calls, and results from answers. Shared by both clients."""
 
+from abc import abstractmethod
 from collections.abc import Callable, Iterable
+from typing import Any, Generic, Literal, TypeVar, overload
 
 from ritornello import fields as build
 from ritornello import limits
@@ -12,7 +14,7 @@ from ritornello.errors import (
     SessionNotFound,
     request_error,
 )
-from ritornello.fields import Data, Fields, OnConflict, Seconds, Target, Theme
+from ritornello.fields import Fields, OnConflict, Seconds, Target, Theme, Value
 from ritornello.limits import Options
 from ritornello.models import Created, SessionView, Stored, Trace
 from ritornello.sessions.bridge import Bridge
@@ -20,6 +22,16 @@ from ritornello.sessions.session_base import HeldSession
 from ritornello.transport.core import Core
 from ritornello.transport.frames import Message, Result
 from ritornello.transport.requests import Held, Request, new_key
+
+T = TypeVar("T")
+
+
+class TakesPayload(Generic[T]):
+    """What a transaction needs of a `TypedHandler`, which is in a higher layer."""
+
+    @abstractmethod
+    def theme_and_data(self, payload: T, on_conflict: OnConflict) -> tuple[Theme, bytes]:
+        """Check the arguments for a new session, and encode its payload. Not for users."""
 
 
 class Calls:
@@ -272,10 +284,38 @@ class Operations(LazyBase):
             return None
         return view.created_ms, view.theme, view.key
 
+    @overload
     def new(
         self,
         theme: Theme,
-        data: Data = b"",
+        data: Value = b"",
+        *,
+        after: Seconds = 0,
+        key: str | None = None,
+        priority: int | None = None,
+        on_conflict: OnConflict = "reject",
+        trace: Trace | None = None,
+        group: str | None = None,
+    ) -> None: ...
+
+    @overload
+    def new(
+        self,
+        theme: TakesPayload[T],
+        data: T,
+        *,
+        after: Seconds = 0,
+        key: str | None = None,
+        priority: int | None = None,
+        on_conflict: Literal["reject", "return_existing"] = "reject",
+        trace: Trace | None = None,
+        group: str | None = None,
+    ) -> None: ...
+
+    def new(
+        self,
+        theme: Theme | TakesPayload[Any],
+        data: Any = b"",
         *,
         after: Seconds = 0,
         key: str | None = None,
@@ -284,8 +324,13 @@ class Operations(LazyBase):
         trace: Trace | None = None,
         group: str | None = None,
     ) -> None:
-        """Create a session that is due now, or later if `after` is given."""
+        """Create a session that is due now, or later if `after` is given.
+
+        Instead of a theme and data, you can pass a `TypedHandler` and its payload.
+        """
         self._check_open()
+        if isinstance(theme, TakesPayload):
+            theme, data = theme.theme_and_data(data, on_conflict)
         self._fields.append(
             build.new(
                 theme,
@@ -306,13 +351,14 @@ class Operations(LazyBase):
         ]
         self._fields.append({"op": "link", "id": parent, "to": children})
 
-    def append(self, session: HeldSession | Target, data: Data) -> None:
+    def append(self, session: HeldSession | Target, data: Value) -> None:
         """Add a chunk."""
         self._add("append", session, {"data": build.data_of(data)})
 
-    def replace(self, session: HeldSession | Target, data: Data) -> None:
+    def replace(self, session: HeldSession | Target, data: Value) -> None:
         """Replace all chunks with a single chunk."""
-        self._add("replace", session, {"data": build.data_of(data)})
+        encode = session.replacement_of if isinstance(session, HeldSession) else build.data_of
+        self._add("replace", session, {"data": encode(data)})
 
     def touch(self, session: HeldSession) -> None:
         """Report progress."""

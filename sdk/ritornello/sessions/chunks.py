@@ -1,10 +1,14 @@
-"""A session's chunks, which can be searched for the text that was appended."""
+"""A session's chunks, which can be searched for the text or value that was appended."""
 
 from typing import Any, SupportsIndex
 
+from ritornello.fields import data_of
+from ritornello.values.data import is_structured
+from ritornello.values.readers import reader_of
+
 
 class Chunks(tuple[bytes, ...]):
-    """A tuple of bytes whose `in`, `count` and `index` also accept text, as UTF-8.
+    """A tuple of bytes whose `in`, `count` and `index` accept all that `append` accepts.
 
     In a plain tuple, `"paid" in chunks` is silently false, so each retry would pay again.
     """
@@ -12,13 +16,13 @@ class Chunks(tuple[bytes, ...]):
     __slots__ = ()
 
     def __contains__(self, chunk: object) -> bool:
-        return tuple.__contains__(self, _encode(chunk))
+        return tuple.__contains__(self, _comparable(chunk))
 
     def count(self, chunk: object, /) -> int:
-        return tuple.count(self, _encode(chunk))
+        return tuple.count(self, _comparable(chunk))
 
     def index(self, chunk: object, /, *bounds: SupportsIndex) -> int:
-        return tuple.index(self, _encode(chunk), *bounds)
+        return tuple.index(self, _comparable(chunk), *bounds)
 
     def __getitem__(self, position: Any) -> Any:  # noqa: ANN401 - a chunk or a slice
         selected = tuple.__getitem__(self, position)
@@ -29,5 +33,30 @@ class Chunks(tuple[bytes, ...]):
         return tuple, (tuple(self),)
 
 
-def _encode(chunk: object) -> object:
-    return chunk.encode(errors="surrogatepass") if isinstance(chunk, str) else chunk
+def _comparable(chunk: object) -> object:
+    if isinstance(chunk, str):
+        return chunk.encode(errors="surrogatepass")
+    return chunk if isinstance(chunk, bytes) or not is_structured(chunk) else _Sought(chunk)
+
+
+class _Sought:  # noqa: PLW1641 - it is only compared
+    """Equals each chunk that holds a value, in any order of its keys and sets."""
+
+    def __init__(self, value: Any) -> None:  # noqa: ANN401 - any value
+        self._value = value
+        self._written = data_of(value)
+        self._plain = reader_of(Any).decode(self._written)
+
+    def __eq__(self, chunk: object) -> bool:
+        if not isinstance(chunk, bytes):
+            return NotImplemented
+        try:
+            if reader_of(Any).decode(chunk) == self._plain:
+                return True
+            # Each process writes a set in another order. Reading by type ignores unknown fields,
+            # so first check that only the order differs.
+            if len(chunk) != len(self._written) or sorted(chunk) != sorted(self._written):
+                return False
+            return bool(reader_of(type(self._value)).decode(chunk) == self._value)
+        except Exception:  # noqa: BLE001 - the chunk is text, or a user's class refuses it
+            return False

@@ -23,7 +23,7 @@ from ritornello.errors import (
     SessionNotFound,
     WrongPhase,
 )
-from ritornello.fields import Data, Fields, OnConflict, Seconds, Target, Theme
+from ritornello.fields import Fields, OnConflict, Seconds, Target, Theme, Value
 from ritornello.limits import Options
 from ritornello.models import (
     ClusterView,
@@ -362,7 +362,7 @@ class Client(ClientBase[Session]):
     def new(
         self,
         theme: Theme,
-        data: Data = b"",
+        data: Value = b"",
         *,
         key: str | None = None,
         priority: int | None = None,
@@ -377,7 +377,7 @@ class Client(ClientBase[Session]):
     def new(
         self,
         theme: Theme,
-        data: Data = b"",
+        data: Value = b"",
         *,
         after: Seconds,
         key: str | None = None,
@@ -392,7 +392,7 @@ class Client(ClientBase[Session]):
     def new(
         self,
         theme: Theme,
-        data: Data = b"",
+        data: Value = b"",
         *,
         key: str | None = None,
         priority: int | None = None,
@@ -406,7 +406,9 @@ class Client(ClientBase[Session]):
         """Create a session and hold it. If `after` is given, store it for a worker instead.
 
         `theme` is the session's queue, such as `"ship"`. `data` is the first chunk, if it is not
-        empty. Sessions with a lower `priority` (0 to 65535, 128 by default) are delivered first.
+        empty. Dicts, lists, dataclasses and models are stored as JSON, and text as UTF-8.
+
+        Sessions with a lower `priority` (0 to 65535, 128 by default) are delivered first.
         `key` is a deduplication key, and `on_conflict` decides what happens if another session of
         the theme has it: `reject` raises `KeyConflict`, `return_existing` returns that session, and
         `bring_forward` appends the data to it and makes it due now. An existing session keeps its
@@ -510,7 +512,7 @@ class Client(ClientBase[Session]):
     async def append(
         self,
         target: Target,
-        data: Data,
+        data: Value,
         *,
         if_revision: int | None = None,
         idempotency_key: str | None = None,
@@ -523,7 +525,7 @@ class Client(ClientBase[Session]):
     async def replace(
         self,
         target: Target,
-        data: Data,
+        data: Value,
         *,
         if_revision: int | None = None,
         idempotency_key: str | None = None,
@@ -602,9 +604,9 @@ class Client(ClientBase[Session]):
         self,
         target: Target,
         name: str,
-        data: Data = b"",
+        data: Value = b"",
         *,
-        start: Data | None = None,
+        start: Value | None = None,
         idempotency_key: str | None = None,
         timeout: Seconds | None = None,
     ) -> int:

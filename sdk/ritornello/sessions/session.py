@@ -7,7 +7,7 @@ from typing import Any, ClassVar, Generic, Self, TypeVar
 from ritornello import fields as build
 from ritornello.common.lazy import LazyBase
 from ritornello.errors import LeaseLost
-from ritornello.fields import Data, Seconds, StoreCause
+from ritornello.fields import Seconds, StoreCause, Value
 from ritornello.models import SessionView, Stored
 from ritornello.sessions.bridge import Bridge, LoopBridge
 from ritornello.sessions.session_base import HeldSession
@@ -49,13 +49,17 @@ class Session(HeldSession):
         self._was_cancelled = False  # whether a lost session has cancelled the task
         self._watcher: Callable[[LeaseLost], None] | None = None
 
-    async def append(self, data: Data, *, timeout: Seconds | None = None) -> int:
+    async def append(self, data: Value, *, timeout: Seconds | None = None) -> int:
         """Add a chunk, and renew the lease. Returns the new revision."""
         return await self.change("append", build.data_of(data), timeout)
 
-    async def replace(self, data: Data, *, timeout: Seconds | None = None) -> int:
-        """Replace all chunks with a single chunk, and renew the lease. Returns the new revision."""
-        return await self.change("replace", build.data_of(data), timeout)
+    async def replace(self, data: Value, *, timeout: Seconds | None = None) -> int:
+        """Replace all chunks with a single chunk, and renew the lease. Returns the new revision.
+
+        In a handler with a payload, the chunk is the next payload. TypeError is raised if it does
+        not fit.
+        """
+        return await self.change("replace", self.replacement_of(data), timeout)
 
     async def touch(self, *, timeout: Seconds | None = None) -> None:
         """Report progress, and renew the lease."""

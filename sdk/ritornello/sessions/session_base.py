@@ -6,14 +6,14 @@ import warnings
 from collections.abc import Callable, Collection, Hashable, Iterable, Sequence
 from itertools import takewhile
 from json import JSONDecodeError
-from typing import Any, ClassVar
+from typing import Any, ClassVar, TypeVar, overload
 
 from ritornello import fields as build
 from ritornello import limits
 from ritornello.common.clock import awake_s
 from ritornello.common.names import theme_name
 from ritornello.errors import LeaseLost, RitornelloError, UnseenMessages
-from ritornello.fields import Fields, Seconds
+from ritornello.fields import Fields, Seconds, Value
 from ritornello.models import Cause, SessionMessage, SessionView, Trace, json_of
 from ritornello.runs.failures import PAUSES
 from ritornello.runs.lines import one_line
@@ -22,7 +22,10 @@ from ritornello.sessions.chunks import Chunks
 from ritornello.sessions.inbox import OVERTAKEN, Inbox
 from ritornello.transport.frames import Message, Result
 from ritornello.transport.requests import FOREVER, Held, Request, Stage, Stay
+from ritornello.values.data import InvalidPayload, PayloadType, read_chunks
 from ritornello.verdicts import Finish, Park, Remove, Store, Verdict
+
+T = TypeVar("T")
 
 _log = logging.getLogger("ritornello")
 _workers_log = logging.getLogger("ritornello.worker")
@@ -91,6 +94,7 @@ class HeldSession:
     timeout_ends_s = FOREVER  # when the `timeout` of an app ends, by `awake_s`. Not for users
     is_reported = False  # whether the session's failure was already logged. Not for users
     trouble = ""  # reason recorded for a failure; by default, the error's type. Not for users
+    payload_type: PayloadType | None = None  # set if its handler has a payload. Not for users
     has_hook = False  # whether `on_handled` follows the verdict. Not for users
     # Set if the process can be killed for this session. `limiter(key, seconds, reason)` sets a time
     # limit, or removes it if `seconds` is None.
@@ -177,7 +181,7 @@ class HeldSession:
 
     @property
     def chunks(self) -> Sequence[bytes]:
-        """The session's data, including your changes. `in`, `count` and `index` accept text too."""
+        """The session's data, including your changes. `in`, `count` and `index` accept values."""
         return Chunks(self._chunks)
 
     @property
@@ -203,9 +207,48 @@ class HeldSession:
         """All chunks joined. For JSON, use `json`."""
         return b"".join(self._chunks)
 
-    def json(self) -> list[Any]:
-        """Decode each chunk as JSON. Raises ValueError if a chunk is not JSON."""
-        return json_of(self._chunks)
+    @overload
+    def json(self, kind: type[T]) -> list[T]: ...
+
+    @overload
+    def json(self, kind: object = Any) -> list[Any]: ...
+
+    def json(self, kind: object = Any) -> list[Any]:
+        """Decode each chunk as JSON of the type `kind`. Raises ValueError if one does not fit."""
+        return json_of(self._chunks, kind)
+
+    @overload
+    def saved(self, kind: type[T]) -> list[T]: ...
+
+    @overload
+    def saved(self, kind: object) -> list[Any]: ...
+
+    def saved(self, kind: object) -> list[Any]:
+        """Return the saved progress: each chunk after the payload, as a value of the type `kind`.
+
+        Raises ValueError if a chunk does not fit, such as appended text. For values of several
+        types, pass their union. Without a handler that has a payload, this reads all chunks.
+        """
+        first = 0 if self.payload_type is None else 1
+        return read_chunks(self._chunks[first:], kind, first)
+
+    def replacement_of(self, data: Value) -> bytes:
+        """Encode the data for `replace`. It must be a valid payload, if any. Not for users."""
+        if self.payload_type is None:
+            return build.data_of(data)
+        if not isinstance(data, build.Data):
+            return self.payload_type.write(data)
+
+        chunk = build.data_of(data)
+        try:
+            if chunk:  # empty data only renews the lease
+                self.payload_type.read(chunk)
+        except InvalidPayload as fault:
+            raise TypeError(
+                f"replace overwrites the payload, and the new data does not fit its type: {fault}. "
+                "Save progress with append"
+            ) from None
+        return chunk
 
     @property
     def lease_remaining(self) -> float:

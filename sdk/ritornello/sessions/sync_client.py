@@ -5,7 +5,7 @@ from collections.abc import Iterable
 from typing import Self, overload
 
 from ritornello import fields as build
-from ritornello.fields import Data, OnConflict, Seconds, Target, Theme
+from ritornello.fields import OnConflict, Seconds, Target, Theme, Value
 from ritornello.models import Created, Trace
 from ritornello.sessions.blocking_methods import blocking, iterating
 from ritornello.sessions.bridge import run
@@ -52,7 +52,7 @@ class Client(ClientBase[Session]):
     def new(
         self,
         theme: Theme,
-        data: Data = b"",
+        data: Value = b"",
         *,
         key: str | None = None,
         priority: int | None = None,
@@ -67,7 +67,7 @@ class Client(ClientBase[Session]):
     def new(
         self,
         theme: Theme,
-        data: Data = b"",
+        data: Value = b"",
         *,
         after: Seconds,
         key: str | None = None,
@@ -82,7 +82,7 @@ class Client(ClientBase[Session]):
     def new(
         self,
         theme: Theme,
-        data: Data = b"",
+        data: Value = b"",
         *,
         key: str | None = None,
         priority: int | None = None,

@@ -12,6 +12,7 @@ Threads can share clients and sessions.
 """
 
 from ritornello.app.sync_app import App, FunctionWorker
+from ritornello.app.sync_typed_handler import TypedHandler
 from ritornello.functions.calling.sync_functions import Function, Run, Starter
 from ritornello.functions.sync_steps import Step
 from ritornello.sessions.sync_client import Client, Txn
@@ -31,5 +32,6 @@ __all__ = [
     "Starter",
     "Step",
     "Txn",
+    "TypedHandler",
     "Worker",
 ]

@@ -4,8 +4,9 @@ This file is never run.
 """
 
 from collections.abc import AsyncIterator, Iterable, Iterator, Sequence
+from dataclasses import dataclass
 from datetime import datetime, timedelta
-from typing import Literal, assert_type
+from typing import Literal, TypedDict, assert_type
 from uuid import UUID
 
 import ritornello
@@ -255,3 +256,44 @@ def sync_functions() -> None:
     runs = pack.start_many({"order-1": ("order-1", 2)})
     assert_type(next(sync_app.as_completed(runs, timeout="1h")).result(), int)
     sync_app.worker(concurrency=20).run()
+
+
+@dataclass
+class Parcel:
+    address: str
+
+
+class Note(TypedDict):
+    text: str
+
+
+async def payloads(app: ritornello.App, sync_app: ritornello.sync.App, txn: ritornello.Txn) -> None:
+    @app.handler("parcels", max_attempts=5)
+    async def send(session: Session, parcel: Parcel) -> Verdict:
+        await session.append(parcel)
+        await session.append(Note(text="sent"))
+        assert_type(session.saved(Parcel), list[Parcel])
+        assert_type(session.receive()[0].json(Parcel), Parcel)
+        return Finish({"parcels": [parcel]})
+
+    @sync_app.handler("notes")
+    def file(_session: ritornello.sync.Session, _note: Note) -> Verdict:
+        return Remove()
+
+    @app.sync.handler("wrapped", payload=Parcel)
+    def wrapped(*_args: object) -> Verdict:
+        return Remove()
+
+    @sync_app.handler("plain")
+    def plain(_session: ritornello.sync.Session) -> Remove:
+        return Remove()
+
+    assert_type(send, ritornello.TypedHandler[Parcel])
+    assert_type(wrapped, ritornello.sync.TypedHandler[Parcel])
+    assert_type(plain(sync_app.client().take("id")), Remove)
+    assert_type(await send.new(Parcel("a"), key="a", after="1h"), Created)
+    assert_type(send.sync.new(Parcel("a")), Created)
+    assert_type(file.new({"text": "a"}), Created)
+    assert_type(await file.aio.new({"text": "a"}), Created)
+    txn.new(send, Parcel("a"))
+    txn.new(file, Note(text="a"))

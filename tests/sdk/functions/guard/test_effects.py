@@ -306,6 +306,29 @@ def test_a_developers_worker_sees_sends_with_await(ritornello_server, tmp_path, 
     assert warning.startswith("notify uses the network")
 
 
+async def test_new_of_a_typed_handler(ritornello_server, shown):
+    app = ritornello.App(ritornello_server.url)
+
+    @app.handler("audit")
+    async def audit(_, _entry: int):
+        return ritornello.Remove()
+
+    @app.function
+    async def ship():
+        assert (await app.step(audit.new, 1)).created
+        await audit.new(2)  # warns: ship writes with
+
+    @app.sync.function
+    def bill():
+        assert app.sync.step(audit.sync.new, 3, key="a").created
+        audit.sync.new(4)  # warns: bill writes with
+
+    async with ritornello_server.run(app):
+        await (await ship.start()).result()
+        await (await bill.aio.start()).result()
+    assert_marked_lines_warn(test_new_of_a_typed_handler, shown)
+
+
 async def test_writes_of_the_apps_client(ritornello_server, shown):
     app = ritornello.App()
     client = app.client()

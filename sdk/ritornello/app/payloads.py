@@ -1,0 +1,87 @@
+"""Finds the type of a handler's payload, and passes the payload to the handler."""
+
+import inspect
+import sys
+from collections.abc import Callable
+from functools import partial, wraps
+from types import SimpleNamespace
+from typing import Any, get_type_hints
+
+from ritornello.sessions.session_base import HeldSession
+from ritornello.values.data import InvalidPayload, PayloadType
+from ritornello.values.encoding import name_of
+from ritornello.verdicts import Park
+
+if sys.version_info >= (3, 14):
+    from annotationlib import Format
+
+    # `Session` may be imported only for type checkers.
+    _signature = partial(inspect.signature, annotation_format=Format.FORWARDREF)
+else:
+    _signature = inspect.signature
+
+
+def payload_type_of(call: Callable[..., Any], given: object) -> PayloadType | None:
+    """The type of a handler's payload, or None without one. `given` is the option `payload`.
+
+    Raises TypeError.
+    """
+    name = name_of(call)
+    signature = _signature(call, follow_wrapped=False)
+
+    # A default value or a wrapper may supply a second argument. Such a handler has no payload.
+    if given is None and _accepts(signature, 1):
+        return None
+    if not _accepts(signature, 2):
+        if given is not None:
+            raise TypeError(f"with payload=, {name} must take the session and the payload")
+        raise TypeError(
+            f"the handler {name} must take one argument, the session, or two: the session and "
+            "its payload"
+        )
+    return PayloadType(_annotation_of(call, signature) if given is None else given, name)
+
+
+def _accepts(signature: inspect.Signature, count: int) -> bool:
+    try:
+        signature.bind(*[None] * count)
+    except TypeError:
+        return False
+    return True
+
+
+def _annotation_of(call: Callable[..., Any], signature: inspect.Signature) -> object:
+    """Evaluate only the payload's annotation, because the others may be for type checkers."""
+    _, payload, *_ = signature.parameters.values()
+    wrapped = _signature(call)
+    if payload.annotation is payload.empty and len(wrapped.parameters) == len(signature.parameters):
+        _, payload, *_ = wrapped.parameters.values()  # a wrapper may have renamed the parameter
+    if payload.annotation is payload.empty:
+        return Any
+
+    function = inspect.unwrap(call.func if isinstance(call, partial) else call)
+    names = getattr(function, "__globals__", None) or vars(sys.modules[function.__module__])
+    only_payload = SimpleNamespace(__annotations__={"payload": payload.annotation})
+    try:
+        return get_type_hints(only_payload, names, include_extras=True)["payload"]
+    except NameError as error:
+        raise TypeError(
+            f"cannot read the type of the payload of {name_of(call)}: {error}. Define or import "
+            "it at the top of the module, or pass it as payload="
+        ) from error
+
+
+def with_payload(call: Callable[..., Any], payload_type: PayloadType) -> Callable[[Any], Any]:
+    """Wrap a handler of either style, so that it takes only the session."""
+
+    @wraps(call)
+    def call_with_payload(session: HeldSession) -> object:
+        session.payload_type = payload_type
+        chunks = session.view.chunks
+        try:
+            payload = payload_type.read(chunks[0] if chunks else b"")
+        except InvalidPayload as fault:
+            raise Park(f"invalid payload: {fault}") from None
+        return call(session, payload)
+
+    return call_with_payload

@@ -1,0 +1,83 @@
+"""Writes and reads the values in a session's chunks and messages."""
+
+from collections.abc import Iterable, Mapping
+from typing import Any, ClassVar, Protocol
+
+import msgspec
+
+from ritornello.values.encoding import check_kind, encode
+from ritornello.values.faults import fault_in
+from ritornello.values.readers import reader_of
+
+# Other errors come from a bug in the user's class, and say nothing about the data.
+_UNREADABLE = (msgspec.DecodeError, UnicodeDecodeError, RecursionError)
+_MARKS = ("__dataclass_fields__", "__attrs_attrs__", "model_dump")
+
+
+class _Dataclass(Protocol):
+    __dataclass_fields__: ClassVar[dict[str, Any]]
+
+
+class _Attrs(Protocol):
+    __attrs_attrs__: ClassVar[Any]
+
+
+class _Model(Protocol):
+    def model_dump(self) -> Any: ...  # noqa: ANN401 - as in Pydantic's root models
+
+
+# For type checkers, a TypedDict is a `Mapping`, but no `dict`.
+Structured = Mapping[str, Any] | list[Any] | msgspec.Struct | _Dataclass | _Attrs | _Model
+
+
+def is_structured(value: object) -> bool:
+    """Whether a value is stored as JSON: a dict, a list, a dataclass or a model."""
+    return isinstance(value, dict | list | msgspec.Struct) or any(
+        hasattr(type(value), mark) for mark in _MARKS
+    )
+
+
+def read(data: bytes, kind: Any, what: str) -> Any:  # noqa: ANN401 - any value
+    """Decode JSON as a type. Raises ValueError, which quotes no data."""
+    try:
+        return reader_of(kind).decode(data)
+    except _UNREADABLE as error:
+        fault = fault_in(error, kind)
+    # Outside of `except`, the error has no context that an error tracker could show.
+    raise ValueError(f"{what}: {fault}")
+
+
+def read_chunks(chunks: Iterable[bytes], kind: Any, first: int = 0) -> list[Any]:  # noqa: ANN401
+    """Decode each chunk as a type. `first` is the number of the first one. Raises ValueError."""
+    name = getattr(kind, "__name__", kind)
+    return [
+        read(chunk, kind, f"chunk {number}, counted from 0, does not fit {name}")
+        for number, chunk in enumerate(chunks, first)
+    ]
+
+
+class InvalidPayload(ValueError):
+    """A session's first chunk does not fit its handler. The text quotes no data."""
+
+
+class PayloadType:
+    """The type of the first chunk of a handler's sessions."""
+
+    def __init__(self, kind: Any, handler: str) -> None:  # noqa: ANN401 - any type
+        """Raises TypeError if no value of this type can be stored."""
+        self.kind = kind
+        self._what = f"the payload of {handler}"
+        check_kind(kind, self._what)
+        self._decode = reader_of(kind).decode
+
+    def write(self, payload: object) -> bytes:
+        """Encode a payload. Raises TypeError if the handler would not get the same value."""
+        return bytes(encode(payload, self.kind, self._what))
+
+    def read(self, chunk: bytes) -> Any:  # noqa: ANN401 - any value
+        """Decode a payload. Raises `InvalidPayload`."""
+        try:
+            return self._decode(chunk)
+        except _UNREADABLE as error:
+            fault = fault_in(error, self.kind) if chunk else "the session has no data"
+        raise InvalidPayload(fault)
