@@ -34,6 +34,20 @@ RANGES = {
     "keep_parked_ms": (0, _DELAY_MAX_MS),
 }
 
+# Options that other job queues have, and what to use instead.
+_SCHEDULE = (
+    "only functions have schedules. In the same app, write @app.function({name}=...), and do the "
+    "work in app.step"
+)
+_ALTERNATIVES = {
+    "cron": _SCHEDULE.format(name="cron"),
+    "every": _SCHEDULE.format(name="every"),
+    "concurrency": (
+        "max_active=N limits the theme across all workers, and `ritornello run --theme THEME "
+        "--concurrency N` gives it a process of that size"
+    ),
+}
+
 
 class HandlerDefinition:
     """The handler of one theme, with its checked options."""
@@ -89,6 +103,10 @@ def check_errors(errors: Errors | None) -> None:
 
 def policy_defaults_of(settings: Mapping[str, object]) -> dict[str, int | str]:
     """Check the policy settings of `App.handler`. Raises TypeError and ValueError."""
+    for name in settings:
+        if name in _ALTERNATIVES:
+            raise TypeError(f"@app.handler has no option {name!r}: {_ALTERNATIVES[name]}")
+
     kinds = PolicyChanges.__annotations__
     refuse_unknown("handler", settings, ["timeout", "errors", "payload", *kinds])
     return {
