@@ -10,6 +10,7 @@ from typing import Any, Literal, get_args
 
 from ritornello import limits
 from ritornello.common.names import theme_number
+from ritornello.common.times import duration_of
 from ritornello.common.times import seconds_of as seconds_of  # noqa: PLC0414 - exported
 from ritornello.models import Trace
 from ritornello.values.data import Structured, is_structured
@@ -29,6 +30,7 @@ _KEY_BYTES = 256
 _GROUP_CHARS = 100
 _CONFLICTS = get_args(OnConflict)
 _TRACEPARENT = re.compile("[0-9a-f]{2}-[0-9a-f]{32}-[0-9a-f]{16}-[0-9a-f]{2}")
+_WITH_UNIT = re.compile(r"\s*[0-9.].*[a-zA-Z]\s*")
 _CAUSES = get_args(StoreCause)
 _PRIORITY_MAX = 65_535
 _COUNTER_MAX = 2**63 - 1
@@ -98,6 +100,14 @@ def number_of(number: int, name: str, most: int) -> int:
     if not 0 <= number <= most:
         raise ValueError(f"{name} is {number}; it must be from 0 to {most}")
     return number
+
+
+def setting_of(name: str, value: object) -> object:
+    """A policy setting as the cluster takes it: a duration such as "10s" becomes milliseconds."""
+    # "10" stays text, and is refused: it could mean milliseconds, but elsewhere it means seconds.
+    if name.endswith("_ms") and isinstance(value, str) and _WITH_UNIT.fullmatch(value):
+        return round(1000 * duration_of(value, name))
+    return value
 
 
 def data_of(data: Value) -> bytes:

@@ -368,7 +368,7 @@ class Ended(Struct, frozen=True):
 
 
 class PolicyChanges(TypedDict, total=False):
-    """The policy settings to change: see `Policy`."""
+    """The policy settings to change: see `Policy`. Those in `_ms` also take a time, as in "10s"."""
 
     repeat_ms: int
     backoff: Literal["fixed", "exponential"]

@@ -6,7 +6,7 @@ from typing import Any, Literal, get_args
 
 from ritornello.app.payloads import with_payload
 from ritornello.common.origins import Origin
-from ritornello.fields import Theme, theme_of
+from ritornello.fields import Theme, setting_of, theme_of
 from ritornello.functions.options import refuse_unknown
 from ritornello.models import PolicyChanges
 from ritornello.values.data import PayloadType
@@ -123,7 +123,11 @@ def _checked(name: str, value: object, choices: tuple[str, ...]) -> int | str:
         return str(value)
 
     least, most = RANGES[name]
-    if isinstance(value, int | float) and least <= value <= most and value % 1 == 0:
-        return int(value)
-    unit = " of milliseconds" if name.endswith("_ms") else ""
-    raise ValueError(f"{name} is {value!r}; it must be a whole number{unit} from {least} to {most}")
+    number = setting_of(name, value)
+    if isinstance(number, int | float) and least <= number <= most and number % 1 == 0:
+        return int(number)
+
+    expected = f"a whole number from {least} to {most}"
+    if name.endswith("_ms"):
+        expected = f'a whole number of milliseconds from {least} to {most}, or a time such as "10s"'
+    raise ValueError(f"{name} is {value!r}; it must be {expected}")

@@ -694,7 +694,11 @@ class Client(ClientBase[Session]):
         **settings: Unpack[PolicyChanges],
     ) -> ThemeView:
         """Change some settings of a theme's policy, for all its sessions."""
-        fields = {name: value for name, value in settings.items() if value is not None}
+        fields = {
+            name: build.setting_of(name, value)
+            for name, value in settings.items()
+            if value is not None
+        }
         if not fields:
             raise ValueError("name at least one setting to change, such as max_attempts=5")
         ask = rest_calls.of_theme("PATCH", theme, "/policy", fields)

@@ -29,7 +29,9 @@ def remove(_):
         (lambda app: app.handler(remove), 'as in @app.handler\\("ship"\\)'),
         (lambda app: app.handler(), "at least one theme"),
         (lambda app: app.handler("a", attempts=3), "Did you mean max_attempts"),
-        (lambda app: app.handler("a", repeat_ms="10s"), "whole number of milliseconds"),
+        (lambda app: app.handler("a", repeat_ms="10"), "whole number of milliseconds"),
+        (lambda app: app.handler("a", lease_ms="2d"), "from 100 to"),
+        (lambda app: app.handler("a", max_active="10s"), "whole number from"),
         (lambda app: app.handler("a", cron="* * * * *"), r"@app.function\(cron="),
         (lambda app: app.handler("a", every="1m"), r"@app.function\(every="),
         (lambda app: app.handler("a", concurrency=2), "max_active=N.*--theme THEME --concurrency"),
@@ -59,6 +61,18 @@ def test_the_decorator_accepts_the_same_numbers_as_the_cluster(app, setting):
         app.handler("a", **{setting: limit})
         with pytest.raises(ValueError, match=setting):
             app.handler("a", **{setting: limit + beyond})
+
+
+@pytest.mark.live
+def test_settings_in_milliseconds_take_a_time(ritornello_server):
+    app = ritornello.sync.App(ritornello_server.url)
+    app.handler("a", repeat_ms="10s", keep_parked_ms="1h30m")(lambda _: Finish(keep="1h"))
+    with ritornello_server.run(app):
+        app.client().get(app.client().new("a", after=0).id, wait=50)
+        policy = app.client().set_policy("a", lease_ms="1.5m").policy
+        with pytest.raises(ritornello.RitornelloError, match="lease_ms"):
+            app.client().set_policy("a", lease_ms="1000")
+    assert (policy.repeat_ms, policy.keep_parked_ms, policy.lease_ms) == (10_000, 5_400_000, 90_000)
 
 
 @pytest.mark.live
