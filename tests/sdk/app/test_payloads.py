@@ -66,8 +66,8 @@ class Mixed:
 
 
 @pytest.fixture
-def app():
-    return ritornello.sync.App("http://127.0.0.1:9")
+def app(ritornello_server):
+    return ritornello.sync.App(ritornello_server.url)
 
 
 def ship(_session: "Session", order: "Order"):
@@ -81,6 +81,7 @@ def ended(app, created):
 # Definitions
 
 
+@pytest.mark.live
 def test_a_handler_that_one_argument_can_call_stays_a_function(app):
     def with_default(session, order: Order | None = None): ...
 
@@ -93,12 +94,14 @@ def test_a_handler_that_one_argument_can_call_stays_a_function(app):
     assert isinstance(app.handler("c", payload=Order)(injecting), ritornello.sync.TypedHandler)
 
 
+@pytest.mark.live
 def test_a_typed_handler_can_be_called_directly(app):
     handler = app.handler("a")(ship)
     assert handler(None, Order("a")).result == Order("a")
     assert (handler.__name__, inspect.unwrap(handler)) == ("ship", ship)
 
 
+@pytest.mark.live
 def test_the_annotation_is_found_behind_wrappers(app):
     @wraps(ship)
     def renaming(first, second):
@@ -119,6 +122,7 @@ def unknown(session, order: "Session"): ...
 def unstorable(session, order: ritornello.Client): ...
 
 
+@pytest.mark.live
 @pytest.mark.parametrize(
     ("mistake", "message"),
     [

@@ -316,6 +316,7 @@ async def test_new_of_a_typed_handler(ritornello_server, shown):
     @app.function
     async def ship():
         assert (await app.step(audit.new, 1)).created
+        await app.sleep("1d")
         await audit.new(2)  # warns: ship writes with
 
     @app.sync.function
