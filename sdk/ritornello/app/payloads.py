@@ -1,6 +1,7 @@
 """Finds the type of a handler's payload, and passes the payload to the handler."""
 
 import inspect
+import logging
 import sys
 from collections.abc import Callable
 from functools import partial, wraps
@@ -11,6 +12,8 @@ from ritornello.sessions.session_base import HeldSession
 from ritornello.values.data import InvalidPayload, PayloadType
 from ritornello.values.encoding import name_of
 from ritornello.verdicts import Park
+
+_log = logging.getLogger("ritornello.worker")
 
 if sys.version_info >= (3, 14):
     from annotationlib import Format
@@ -81,7 +84,9 @@ def with_payload(call: Callable[..., Any], payload_type: PayloadType) -> Callabl
         try:
             payload = payload_type.read(chunks[0] if chunks else b"")
         except InvalidPayload as fault:
-            raise Park(f"invalid payload: {fault}") from None
+            reason = f"invalid payload: {fault}"
+            _log.error("parking %s: %s", session.log_label, reason)
+            raise Park(reason) from None
         return call(session, payload)
 
     return call_with_payload

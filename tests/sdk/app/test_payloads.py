@@ -198,6 +198,7 @@ def test_an_invalid_payload_is_parked_at_once(app, ritornello_server, is_async, 
 
         newer = app.client().new("a", '{"address": "a", "unknown": 1}', after=0)
         assert ended(app, newer).json(Order) == [Order("a")]
+    assert all(reason in caplog.text for reason in reasons.values())
     assert "SECRET" not in caplog.text
 
 
