@@ -370,12 +370,12 @@ class Ended(Struct, frozen=True):
 class PolicyChanges(TypedDict, total=False):
     """The policy settings to change: see `Policy`. Those in `_ms` also take a time, as in "10s"."""
 
-    repeat_ms: int
+    repeat_ms: int | str
     backoff: Literal["fixed", "exponential"]
-    repeat_cap_ms: int
+    repeat_cap_ms: int | str
     jitter_permille: int
-    lease_ms: int
-    progress_ms: int
+    lease_ms: int | str
+    progress_ms: int | str
     max_attempts: int
     max_active: int
     max_sessions: int
@@ -384,7 +384,7 @@ class PolicyChanges(TypedDict, total=False):
     in_order: int
     history: Literal["auto", "off", "summary", "keep", "full"]
     take_turns: int
-    keep_parked_ms: int
+    keep_parked_ms: int | str
 
 
 class SessionPage(Struct, frozen=True, kw_only=True):

@@ -110,7 +110,7 @@ def policy_defaults_of(settings: Mapping[str, object]) -> dict[str, int | str]:
     kinds = PolicyChanges.__annotations__
     refuse_unknown("handler", settings, ["timeout", "errors", "payload", *kinds])
     return {
-        name: _checked(name, value, get_args(kinds[name]))
+        name: _checked(name, value, () if name in RANGES else get_args(kinds[name]))
         for name, value in settings.items()
         if value is not None
     }

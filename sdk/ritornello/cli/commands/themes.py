@@ -154,7 +154,7 @@ def _setting(text: str) -> tuple[str, int | str]:
 
     if value.lower() == _DEFAULT:
         return name, _DEFAULT
-    if kinds[name] is not int:
+    if kinds[name] not in {int, int | str}:
         return name, value
 
     # A longer number cannot be encoded, and is out of range anyway.
