@@ -28,6 +28,11 @@ def _rate(metric: str, by: str) -> str:
     return f"sum by ({by}) (rate({metric}{{SELECTOR}}[$__rate_interval]))"
 
 
+def _top_themes(metric: str) -> dict[str, str]:
+    rate = f"rate({metric}{{SELECTOR}}[$__rate_interval])"
+    return {"theme {{theme}}": f"topk(10, max by (theme) ({rate}) > 0)"}
+
+
 # Metrics of the state are the same on all nodes, so `max` chooses one.
 PANELS: tuple[Panel, ...] = (
     Panel("Ready nodes", "short", {"ready": "sum(ritornello_ready{SELECTOR})"}),
@@ -51,11 +56,22 @@ PANELS: tuple[Panel, ...] = (
     Panel(
         "Failed attempts by theme",
         "ops",
-        {
-            "theme {{theme}}": "topk(10, max by (theme) "
-            "(rate(ritornello_theme_failed_attempts_total{SELECTOR}[$__rate_interval])) > 0)"
-        },
+        _top_themes("ritornello_theme_failed_attempts_total"),
         "Includes attempts that lost their worker.",
+    ),
+    Panel("Deliveries by theme", "ops", _top_themes("ritornello_theme_deliveries_total")),
+    Panel("Ended sessions by theme", "ops", _top_themes("ritornello_theme_ended_sessions_total")),
+    Panel(
+        "Queue latency by theme, p99",
+        "s",
+        {"theme {{theme}}": _quantile("ritornello_theme_queue_seconds", "theme")},
+        "From a sample of the deliveries, so a quiet theme has gaps.",
+    ),
+    Panel(
+        "Attempt duration by theme, p99",
+        "s",
+        {"theme {{theme}}": _quantile("ritornello_theme_attempt_seconds", "theme")},
+        "From a sample of the deliveries. Includes the time in a worker's prefetch buffer.",
     ),
     Panel(
         "Ended runs",

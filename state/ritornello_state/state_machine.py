@@ -118,6 +118,8 @@ class Applied:
     """The removed runs whose journals say which of their messages were dropped."""
     evicted: tuple[tuple[int, int], ...]
     """The ids and themes of the results that were evicted: see `superseded`."""
+    removed_open: tuple[int, ...]
+    """The theme of each session that was removed before it was done."""
 
     def __init__(  # mypyc would not compile a generated `__init__`
         self,
@@ -135,6 +137,7 @@ class Applied:
         losses: tuple[Loss, ...] = (),
         removed_runs: tuple[RemovedRun, ...] = (),
         evicted: tuple[tuple[int, int], ...] = (),
+        removed_open: tuple[int, ...] = (),
     ) -> None:
         self.index = index
         self.results = results
@@ -150,6 +153,7 @@ class Applied:
         self.losses = losses
         self.removed_runs = removed_runs
         self.evicted = evicted
+        self.removed_open = removed_open
 
     def events(self) -> Iterator[Event]:
         """The changes, in order."""
@@ -356,6 +360,9 @@ class StateMachine:
             applied.proposer = header.proposer, header.incarnation
         self.last_runs = applied.runs
 
+        if lifecycle.removed_open:
+            applied.removed_open = tuple(lifecycle.removed_open)
+            lifecycle.removed_open = []
         if lifecycle.inboxes.losses:
             applied.losses = tuple(lifecycle.inboxes.losses)
             lifecycle.inboxes.losses.clear()
@@ -408,6 +415,7 @@ class StateMachine:
         handed_out = lifecycle.handed_out
         end_count = len(lifecycle.ended)
         run_count = len(lifecycle.runs)
+        open_count = len(lifecycle.removed_open)
         loss_count = len(lifecycle.inboxes.losses)
         removed_count = len(lifecycle.inboxes.removed_runs)
 
@@ -423,6 +431,7 @@ class StateMachine:
             del lifecycle.events[event_count:]
             del lifecycle.ended[end_count:]
             del lifecycle.runs[run_count:]
+            del lifecycle.removed_open[open_count:]
             del lifecycle.inboxes.losses[loss_count:]
             del lifecycle.inboxes.removed_runs[removed_count:]
             lifecycle.inboxes.resends.clear()

@@ -17,6 +17,8 @@ LEADER, FOLLOWER = PODS[:2]
 ATTEMPTS = 'ritornello_function_attempts_total{function="ship",outcome="%s"}'
 FAILING = 'ritornello_warnings{code="sessions_failing"}'
 STALLED = 'ritornello_theme_stalled_seconds{theme="mail"}'
+THEME_FAILED = 'ritornello_theme_failed_attempts_total{theme="%s"}'
+DELIVERIES = 'ritornello_theme_deliveries_total{theme="%s"}'
 QUEUE = 'ritornello_function_queue_seconds_bucket{function="ship",le="%s"}'
 
 # Series of each pod over 20 minutes, in promtool's notation: `0+1x20` starts with 0 and grows by 1.
@@ -47,6 +49,10 @@ HEALTHY = {
     'ritornello_warnings{code="workers_full"}': "0x20",
     'ritornello_warnings{code="sessions_failing"}': "0x20",
     STALLED: "_x20",
+    THEME_FAILED % "mail": "0+10x20",
+    DELIVERIES % "mail": "0+100x20",
+    THEME_FAILED % "ship": "0x20",
+    DELIVERIES % "ship": "0+10x20",
     ATTEMPTS % "returned": "0+10x20",
     ATTEMPTS % "failed": "0+1x20",
     ATTEMPTS % "parked": "0x20",
@@ -86,6 +92,11 @@ FIRING = {
     "RitornelloThemeStalled": {STALLED: {FOLLOWER: "900+60x20"}},
     "RitornelloThemeStalled, restarts": {STALLED: "900 960 1020 stale " * 5},
     "nothing, a short stall": {STALLED: "_x13 900 stale"},
+    "RitornelloThemeFailing": {THEME_FAILED % "mail": "0+30x20"},
+    "nothing, few failures": dict.fromkeys(
+        (THEME_FAILED % "mail", DELIVERIES % "mail"), "0x9 3x10"
+    ),
+    "nothing, a function's theme": {THEME_FAILED % "ship": "0+10x20"},
     "RitornelloSessionsParked": {'ritornello_sessions{phase="parked"}': "1x20"},
     "RitornelloFunctionFailing": {ATTEMPTS % "failed": {FOLLOWER: "0+10x20"}},
     "RitornelloFunctionFailing, at once": {ATTEMPTS % "parked": "0+10x20"},
@@ -155,6 +166,12 @@ def test_alerts_fire_when_they_should(rules, tmp_path):
     ("alert", "changes", "theme", "summary"),
     [
         ("ThemeStalled", {STALLED: "900x20"}, "mail", "Work of mail has stalled for 15m 0s."),
+        (
+            "ThemeFailing",
+            {THEME_FAILED % "mail": "0+50x20"},
+            "mail",
+            "50% of the deliveries of mail fail.",
+        ),
         ("SessionsFailing", {FAILING: "99x20"}, "", "Sessions keep failing in 99 theme(s)."),
         (
             "SessionsFailing",
@@ -174,7 +191,7 @@ def test_three_nodes_cause_one_alert(rules, tmp_path, alert, changes, theme, sum
     test = {
         "interval": "1m",
         "input_series": list(series(changes)),
-        "alert_rule_test": [{"alertname": name, "eval_time": "5m", "exp_alerts": [expected]}],
+        "alert_rule_test": [{"alertname": name, "eval_time": "7m", "exp_alerts": [expected]}],
     }
     check_with_promtool(rules, [test], tmp_path)
 

@@ -22,6 +22,7 @@ from ritornello_api.telemetry.counters import HttpMeter, WebSocketMeters
 from ritornello_api.telemetry.failures import Failures
 from ritornello_api.telemetry.functions import FunctionMeters
 from ritornello_api.telemetry.stalls import Stalls
+from ritornello_api.telemetry.themes import SAMPLE_EVERY, ThemeMeters
 from ritornello_cluster.metrics import REQUEST_BUCKETS_S, Survey
 from ritornello_state import Applied, EventKind
 
@@ -47,6 +48,7 @@ _ACQUIRED = EventKind.ACQUIRED
 _STORED = EventKind.STORED
 _PARKED = EventKind.PARKED
 _REMOVED = EventKind.REMOVED
+_ATTEMPT_ENDS = frozenset((_STORED, _PARKED, EventKind.DONE, _REMOVED))
 # Requests to these routes wait for sessions or events, so their durations are not counted.
 _WAITING = frozenset(("/v1/acquire", "/v1/events", "/v1/operate"))
 
@@ -114,6 +116,7 @@ class Activity:
         self._websockets = websockets
         self.failures = Failures(gateway)
         self.stalls = Stalls(gateway)
+        self.themes = ThemeMeters(gateway)
         self.is_counting = False
         # Add notes only while `is_counting`: only then do events remove outdated notes.
         self.notes = causes.Notes()
@@ -123,6 +126,7 @@ class Activity:
     def _count_anew(self) -> None:
         self._operations = 0
         self._events: Counter[tuple[EventKind, int]] = Counter()  # by kind and theme
+        self.themes.begin_step(self._events)
         self._failed: Counter[int] = Counter()  # by theme
         self._functions.recent = defaultdict(int)
         self._functions.recent_tasks = defaultdict(Counter)
@@ -154,10 +158,20 @@ class Activity:
         events = applied.raw_events
         notes = self.notes
         self._events.update(map(_kind_and_theme, events))
-        for kind, session_id, theme, _, _ in events:
+        if applied.removed_open:
+            self.themes.removed_open.update(applied.removed_open)
+
+        sampled = self.themes.begun_ms
+        for kind, session_id, theme, _, revision in events:
             if kind is _ACQUIRED:
                 self.stalls.unsettled[theme] += 1
+                # The id alone would miss one of two themes whose sessions are created in turn, and
+                # most themes that have only one long session.
+                if not hash((session_id, revision)) % SAMPLE_EVERY:
+                    self.themes.begin_attempt(theme, session_id)
                 continue
+            if session_id in sampled and kind in _ATTEMPT_ENDS:
+                self.themes.end_attempt(theme, session_id)
             if kind is _STORED or kind is _PARKED:
                 self._on_stored(theme, session_id)
 
@@ -184,7 +198,8 @@ class Activity:
         self.stalls.on_stored(theme, session_id, is_setback=last.cause in SETBACKS)
 
     def on_installed(self) -> None:
-        """Forget the notes: a snapshot has the resulting state, but not the events."""
+        """Forget what events must end: a snapshot has the resulting state, but not the events."""
+        self.themes.begun_ms.clear()
         self.notes = causes.Notes()
 
     # Steps

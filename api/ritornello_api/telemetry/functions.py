@@ -32,7 +32,7 @@ from ritornello_state.transitions import ACTIVE, PARKED, STORED
 FUNCTIONS_MAX = 200  # functions with a label of their own; each adds 55 lines to a scrape
 TASKS_MAX = 200  # tasks with a label of their own; each adds 34 lines
 _OTHERS = "(others)"
-_BUCKETS_S = (0.01, 0.05, 0.25, 1, 5, 15, 60, 300, 1800, 7200, 86_400)
+BUCKETS_S = (0.01, 0.05, 0.25, 1, 5, 15, 60, 300, 1800, 7200, 86_400)
 _FAILURES = ("failed", "lost", "parked")
 _NO_ATTEMPT = ""  # the worker has given the run back, or has only parked it for earlier failures
 _CAUSES: dict[int, str] = {
@@ -49,7 +49,7 @@ class FunctionMeter:
     def __init__(self) -> None:
         self.attempts = dict.fromkeys(("returned", "cancelled", "suspended", *_FAILURES), 0)
         self.runs = {phase.name.lower(): 0 for phase in FinalPhase}
-        self.queue_s, self.attempt_s, self.run_s = (Histogram(_BUCKETS_S) for _ in range(3))
+        self.queue_s, self.attempt_s, self.run_s = (Histogram(BUCKETS_S) for _ in range(3))
 
 
 class _Counters(NamedTuple):

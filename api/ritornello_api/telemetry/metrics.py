@@ -53,6 +53,7 @@ from ritornello_api.telemetry.dropped_messages import DroppedMessages
 from ritornello_api.telemetry.evictions import Evictions
 from ritornello_api.telemetry.functions import FunctionMeter, FunctionMeters
 from ritornello_api.telemetry.health import Health
+from ritornello_api.telemetry.themes import SAMPLE_EVERY
 from ritornello_api.telemetry.warning_list import WarningList
 from ritornello_cluster.histogram import Histogram, HistogramValues
 from ritornello_cluster.history.keeper import HistoryStatus
@@ -60,7 +61,7 @@ from ritornello_cluster.metrics import NodeMetrics, Survey
 
 CONTENT_TYPE = CONTENT_TYPE_PLAIN_0_0_4
 PREFIX = "ritornello_"
-# Only the busiest themes have metrics of their own, because each theme adds 7 lines to a scrape.
+# Only the busiest themes have metrics of their own, because each theme adds 37 lines to a scrape.
 THEMES_MAX = 100
 
 _TURN_S = 0.002  # a scrape blocks the event loop for about this long at a time
@@ -197,11 +198,31 @@ def _evictable_bytes(r: Reading) -> int:
     return r.front.gateway.state.evictable_bytes
 
 
-def _failed_attempts(r: Reading) -> dict[str | int, int]:
+def _failures_by_theme(r: Reading) -> dict[int, int]:
     # Busy themes are listed from 0 on, so that Prometheus sees their first failure as an increase.
+    # A fast theme may have no sessions during a scrape, but it has recent samples.
     busiest = (view.theme for view in r.survey.busiest)
-    counts = r.front.activity.failures.counts(busiest, latest=THEMES_MAX)
-    return {r.metrics.label(theme): count for theme, count in counts.items()}
+    sampled = r.front.activity.themes.times(latest=THEMES_MAX)
+    return r.front.activity.failures.counts([*busiest, *sampled], latest=THEMES_MAX)
+
+
+def _failed_attempts(r: Reading) -> dict[str | int, int]:
+    return {r.metrics.label(theme): count for theme, count in _failures_by_theme(r).items()}
+
+
+def _throughput(field: str) -> Read:
+    """Read a count of the same themes as their failures, so that each has a failure ratio."""
+    return lambda r: {
+        r.metrics.label(theme): getattr(counts, field)
+        for theme, counts in r.front.activity.themes.throughputs(_failures_by_theme(r)).items()
+    }
+
+
+def _sampled(field: str) -> Read:
+    return lambda r: {
+        r.metrics.label(theme): getattr(times, field)
+        for theme, times in r.front.activity.themes.times(latest=THEMES_MAX).items()
+    }
 
 
 def _stalled_seconds(r: Reading) -> dict[str | int, float]:
@@ -522,6 +543,27 @@ METRICS: tuple[Declared, ...] = (
         "Attempts of a theme that failed or lost their worker. Each node counts those of the whole "
         "cluster, so aggregate their rates with max.",
         _failed_attempts,
+    ),
+    _counter(
+        "theme_deliveries_total{theme}",
+        "Deliveries of a theme's sessions, including retries. Aggregate their rates with max.",
+        _throughput("deliveries"),
+    ),
+    _counter(
+        "theme_ended_sessions_total{theme}",
+        "Sessions of a theme that finished or were removed. Aggregate their rates with max.",
+        _throughput("ended"),
+    ),
+    _histogram(
+        "theme_queue_seconds{theme}",
+        "Queue latency: the time from when a session was due until its delivery, for one in "
+        f"{SAMPLE_EVERY} deliveries.",
+        _sampled("queue_s"),
+    ),
+    _histogram(
+        "theme_attempt_seconds{theme}",
+        f"Time from a delivery until its attempt ended, for one in {SAMPLE_EVERY} deliveries.",
+        _sampled("attempt_s"),
     ),
     _counter(
         "reaped_sessions_total{cause}",

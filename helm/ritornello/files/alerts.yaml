@@ -176,6 +176,15 @@ groups:
           summary: "Sessions keep failing in {{ $value }}{{ if ge $value 100.0 }} or more{{ end }} theme(s)."
           description: "`ritornello status` names up to 100 themes, an example session and its error. ritornello_theme_failed_attempts_total counts the failures."
           runbook: docs/operations.md#when-sessions-keep-failing
+      # A few failures of a quiet theme are no ratio. Functions have their own alert.
+      - alert: RitornelloThemeFailing
+        expr: (max by (theme) (increase(ritornello_theme_failed_attempts_total{SELECTOR}[10m])) >= 10 unless on (theme) label_replace(ritornello_function_attempts_total{SELECTOR}, "theme", "$1", "function", "(.*)")) / (max by (theme) (increase(ritornello_theme_deliveries_total{SELECTOR}[10m])) > 0) > 0.2
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $value | humanizePercentage }} of the deliveries of {{ $labels.theme }} fail."
+          description: The theme's page in the console shows the most common errors.
+          runbook: docs/operations.md#when-sessions-keep-failing
       - alert: RitornelloSessionsParked
         expr: max(ritornello_sessions{SELECTOR,phase="parked"}) > 0
         for: 5m

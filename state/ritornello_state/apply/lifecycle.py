@@ -107,6 +107,7 @@ class Lifecycle:
         self.handled: int | None = None
         self.ended: list[Ended] = []
         self.runs: list[Move | Ended] = []
+        self.removed_open: list[int] = []
 
     # Finding sessions
 
@@ -339,6 +340,7 @@ class Lifecycle:
         if session.phase is DONE:
             self._delete_details(session)
         else:
+            self.removed_open.append(session.theme.theme_id)
             if session.theme.history or session.theme.theme_id in self._functions:
                 self.report_end(session, End.REMOVED, epoch, b"", session.theme.keep_ms)
             if session.key is not None and session.key == SCHEDULE_KEY:
