@@ -15,12 +15,12 @@ from dataclasses import dataclass
 from heapq import heapify, heappop, heapreplace
 from typing import NamedTuple
 
-from ritornello_api.node.gateway import Gateway
+from ritornello_api.node.gateway import FAILURES, LATER, Gateway
 from ritornello_api.node.readonly import Session, State, Theme
 from ritornello_api.node.views import view_of
 from ritornello_api.schemas.identifiers import key_text
 from ritornello_api.schemas.responses import SessionView
-from ritornello_state import Phase
+from ritornello_state import Cause, Phase
 from ritornello_state.limits import THEME_MAX
 from ritornello_state.records import ID_MASK
 
@@ -60,6 +60,7 @@ class Query:
     group: str = ""
     consumer: bytes = b""
     reason: str = ""  # after `str.casefold`
+    failed: bool | None = None
     updated_ms: int | None = None  # only sessions that have not changed since then
     accepts: Callable[[Session], bool] | None = None  # a further filter; slow, so turns are shorter
 
@@ -75,6 +76,8 @@ class Query:
             return False
         if self.updated_ms is not None and session.updated_ms > self.updated_ms:
             return False
+        if self.failed is not None and _has_failed(session) != self.failed:
+            return False
 
         if not (session.key or b"").startswith(self.key_prefix):
             return False
@@ -83,11 +86,24 @@ class Query:
 
         if self.group and session.group != self.group:
             return False
-        if self.consumer and (
-            session.consumer is None or session.consumer.consumer_id != self.consumer
-        ):
+        if self.consumer and not _is_held_by(session, self.consumer):
             return False
         return not self.reason or self.reason in session.last_reason.casefold()
+
+
+def _is_held_by(session: Session, consumer_id: bytes) -> bool:
+    return session.consumer is not None and session.consumer.consumer_id == consumer_id
+
+
+def _has_failed(session: Session) -> bool:
+    """Whether a session's last ended attempt has failed, or has lost its worker."""
+    # Unparking resets `attempts`, but not the history.
+    ended_attempts = session.attempts - 1 if session.phase is Phase.ACTIVE else session.attempts
+    for entry in reversed(session.history):
+        # A shutdown is no attempt. But after `Later`, the session waits for a chosen time.
+        if entry.cause != Cause.SHUTDOWN or entry.reason.startswith(LATER):
+            return entry.cause in FAILURES and ended_attempts > 0
+    return False
 
 
 class Page(NamedTuple):

@@ -136,3 +136,25 @@ async def test_a_restarted_node_gets_an_example_from_its_peers(tmp_path: Path) -
         await nodes[2].leave()
         async with running(settings[2:]) as (restarted,), client(restarted) as caller:
             await eventually(lambda: failing(caller), expected)
+
+
+async def test_a_list_tells_failed_sessions_from_scheduled_ones(http: Client) -> None:
+    later = "store?cause=shutdown&reason=it+continues+later:+429&repeat_after=60"
+    failed = [
+        await session_after(http, verdicts)
+        for verdicts in ([FAIL], [FAIL, "store?cause=shutdown"], [later, FAIL], [FAIL, "touch"])
+    ]
+    others = [
+        await session_after(http, verdicts)
+        for verdicts in ([], ["store"], [later], [FAIL, later], [FAIL, "store"], [FAIL, "park"])
+    ]
+    await http.patch("/v1/themes/mail/policy", json={"max_attempts": 1})
+    failed.append(await session_after(http, [FAIL]))
+    others.append(await session_after(http, [FAIL]))
+    await http.post(f"/v1/sessions/{others[-1]}/unpark")
+
+    for path in ("/v1/sessions", "/v1/themes/mail/sessions"):
+        for flag, expected in (("true", failed), ("false", others)):
+            page = (await http.get(f"{path}?failed={flag}")).json
+            assert [one["id"] for one in page["sessions"]] == expected
+    assert "write true or false" in (await http.get("/v1/sessions?failed=maybe")).json["detail"]

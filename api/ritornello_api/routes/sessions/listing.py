@@ -5,7 +5,7 @@ from typing import Literal, get_args
 from aiohttp import web
 from msgspec import Struct
 
-from ritornello_api.http.calls import APPLIED_INDEX, Call, number_in
+from ritornello_api.http.calls import APPLIED_INDEX, Call, flag_in, number_in
 from ritornello_api.http.cursors import cursor_in, cursor_text
 from ritornello_api.node.views import phases_of
 from ritornello_api.schemas.problems import bad_request
@@ -22,7 +22,7 @@ _PAGE_MAX = 1000
 _TEXT_CHARS_MAX = 4096
 
 _FILTERS = ("key", "phase", "key_prefix", "key_part", "group", "consumer", "reason", "older_than")
-_OPTIONS = (*_FILTERS, "sort", "cursor", "limit", "consistency")
+_OPTIONS = (*_FILTERS, "failed", "sort", "cursor", "limit", "consistency")
 
 
 class SessionListAnswer(Struct, kw_only=True):
@@ -103,5 +103,6 @@ def _query(call: Call, options: dict[str, str], start: listing.ListPosition) -> 
         group=options.get("group", ""),
         consumer=options.get("consumer", "").encode(),
         reason=options.get("reason", "").casefold(),
+        failed=flag_in(options, "failed"),
         updated_ms=None if age_ms is None else call.front.gateway.time_ms - age_ms,
     )

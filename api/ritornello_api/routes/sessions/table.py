@@ -66,6 +66,12 @@ _LISTING = (
         "Only sessions whose last history entry has this text in its reason. Ignores case.",
     ),
     Option(
+        "failed",
+        bool,
+        "`true`: only sessions whose last attempt failed or lost its worker, and that were not "
+        "unparked since. `false`: only the others.",
+    ),
+    Option(
         "older_than",
         requests.Duration,
         "Only sessions that have not changed for this long: `5m`, `3d`.",
