@@ -5,7 +5,7 @@ from typing import NamedTuple
 
 from msgspec import UNSET
 
-from ritornello_api.node.gateway import FAILURES, NAMED, Gateway, ThemeView
+from ritornello_api.node.gateway import FAILURES, LATER, NAMED, Gateway, ThemeView
 from ritornello_api.node.readonly import Session
 from ritornello_api.schemas.identifiers import session_text
 from ritornello_api.telemetry.warnings import (
@@ -43,6 +43,11 @@ def interruptions_in(setbacks: Sequence[HistoryEntry]) -> int:
         for entry in setbacks
         if entry.cause == Cause.SHUTDOWN and entry.reason in _INTERRUPTED
     )
+
+
+def is_later(entry: HistoryEntry) -> bool:
+    """Whether a handler has ended an attempt with `Later`."""
+    return entry.cause == Cause.SHUTDOWN and entry.reason.startswith(LATER)
 
 
 def warning_of(gateway: Gateway, theme: int, stall: Stall, *, is_full: bool) -> ClusterWarning:
@@ -105,6 +110,16 @@ def _explain_setbacks(stall: Stall, noun: str, subject: str, show: str) -> tuple
             f"by design, raise `--grace`, or {pause} after each part."
         )
         return f"{subject} was interrupted {many(interruptions, 'time')} in a row", advice
+
+    laters = [entry for entry in stall.setbacks if is_later(entry)]
+    postponements = sum(entry.times for entry in laters)
+    if postponements > failures:
+        cause = f"{subject} was postponed by its handler {many(postponements, 'time')}"
+        advice = (
+            "Its handler keeps raising `Later`. Check the service that it waits for, and its rate "
+            "limit. If the handler polls by design, return `Store(after=...)` instead."
+        )
+        return f"{cause}{BEFORE_REASON}{one_line(laters[-1].reason[:300])}", advice
 
     last = next((one for one in stall.setbacks[::-1] if one.cause in FAILURES), stall.setbacks[-1])
     reason = one_line(last.reason[:300])

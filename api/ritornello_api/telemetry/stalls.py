@@ -4,7 +4,8 @@ The rule starts from this symptom, so it needs no list of causes. `stall_causes`
 
 A session *advances* when its holder ends an attempt with a verdict, or works on it during an
 attempt. A delivery is no progress, and neither is a *setback*: a failure, an interruption or a
-hand-back.
+hand-back. A handler's `Later` is a setback too, unless its delay is as long as a stall: then the
+program has planned that standstill.
 
 The age of a stall comes from the replicated state, so a restart or a new leader does not reset it.
 A restart only forgets how long an attempt was silent before its setback.
@@ -21,7 +22,7 @@ from ritornello_api.node.gateway import SETBACKS, Gateway
 from ritornello_api.node.readonly import Session, Theme
 from ritornello_api.node.views import is_group_free
 from ritornello_api.telemetry.attempts import Attempt, observe
-from ritornello_api.telemetry.stall_causes import STALLED_MS, Stall, interruptions_in
+from ritornello_api.telemetry.stall_causes import STALLED_MS, Stall, interruptions_in, is_later
 from ritornello_state import Cause, Phase
 from ritornello_state.limits import HOUR_MS, MINUTE_MS, SECOND_MS
 from ritornello_state.records import ID_MASK, HistoryEntry
@@ -278,13 +279,22 @@ def _blocks_group(session: Session) -> bool:
 
 
 def _setbacks_of(session: Session) -> list[HistoryEntry]:
-    """The setbacks since a session last advanced or was unparked, oldest first."""
+    """The setbacks since a session advanced, was unparked or had a long `Later`, oldest first."""
     # Unparking resets `attempts`, but not the history. A shutdown is no attempt.
     attempts = session.attempts - 1 if session.phase is Phase.ACTIVE else session.attempts
     setbacks: list[HistoryEntry] = []
+    resumed_ms = session.due_ms  # when the wait after `entry` ends
     for entry in reversed(session.history):
         if entry.cause not in SETBACKS:
             break
+        if is_later(entry):
+            if resumed_ms - entry.last_ms >= STALLED_MS:
+                break
+            # Equal entries are merged, so only the mean of their earlier delays is known.
+            if entry.last_ms - entry.first_ms >= STALLED_MS * (entry.times - 1) > 0:
+                setbacks.append(entry._replace(times=1, first_ms=entry.last_ms))
+                break
+        resumed_ms = entry.first_ms
         if entry.cause != Cause.SHUTDOWN:
             if entry.times > attempts:
                 if attempts > 0:

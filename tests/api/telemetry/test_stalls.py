@@ -542,6 +542,30 @@ async def test_ten_interruptions_of_a_started_handler(
     assert await shop.warning() == {}
 
 
+async def later(shop: Shop, after_s: int) -> None:
+    await shop.work("store", cause="shutdown", reason="it continues later", repeat_after=after_s)
+
+
+async def test_a_theme_that_only_backs_off_has_stalled(shop: Shop) -> None:
+    await shop.add(2)
+    await shop.stays_healthy(14, lambda: later(shop, 30))
+    await shop.run(2, lambda: later(shop, 30))
+    warning = await shop.warning()
+    assert "was postponed by its handler 16 times" in warning["text"]
+    assert "`Later`" in warning["help"]
+
+
+@pytest.mark.parametrize("in_order", [0, 1])
+@pytest.mark.parametrize("restart_minutes", [0, 3])
+async def test_a_long_later_is_no_stall(shop: Shop, in_order: int, restart_minutes: int) -> None:
+    shop.restart_minutes = restart_minutes
+    await shop.policy(in_order=in_order)
+    await shop.add(2)
+    await shop.work("store", cause="failed", repeat_after=0)
+    await shop.stays_healthy(41, lambda: later(shop, 20 * 60))
+    await shop.stays_healthy(22, lambda: later(shop, 30))  # they are due in the last minutes
+
+
 async def test_reconnecting_is_no_progress(shop: Shop) -> None:
     await shop.policy(lease_ms=3_600_000)
     await shop.add()
