@@ -29,7 +29,7 @@ export const ENDED_PHASES = {
 
 export const RUN_PHASES = { ...OPEN_PHASES, ...ENDED_PHASES };
 
-export const CAUSES = {
+const CAUSES = {
   failed: "Failed",
   requested: "Rescheduled",
   disconnected: "Its worker was lost",
@@ -92,6 +92,17 @@ export const isOfBroker = (one) => /^[^.]+\._(bindings$|notices\.)/.test(one.the
 /** @param {Api.SessionView} session */
 export const lastCause = (session) => session.history.at(-1);
 
+// Whether a handler has raised `Later`. It stores its session with the cause of a shutdown.
+/** @param {Api.CauseView | undefined} cause */
+export const isLater = (cause) => cause?.cause === "shutdown" && cause.reason.startsWith("it continues later");
+
+// The last end of an attempt. An interrupted attempt does not count.
+/** @param {Api.SessionView} session */
+export const lastEnd = (session) => session.history.findLast((one) => one.cause !== "shutdown" || isLater(one));
+
+/** @param {Api.CauseView} cause */
+export const causeTitle = (cause) => (isLater(cause) ? "Postponed by its handler" : (CAUSES[cause.cause] ?? cause.cause));
+
 // A handler that waits for a message without a timeout stores its session for this time.
 const NO_TIMEOUT_MS = 3650 * 86_400_000;
 
@@ -114,5 +125,5 @@ export const EMPTY_DELIVERY =
 /** @param {Api.CauseView | undefined} cause */
 export function reasonOf(cause) {
   if (!cause) return "";
-  return cause.reason || CAUSES[cause.cause] || cause.cause;
+  return cause.reason || causeTitle(cause);
 }

@@ -160,10 +160,6 @@ export function WithArgument({ value, query = {}, hasOpen = true, hasEnded = tru
 // The last error, with its step and its traceback.
 /** @param {{ run: Api.Run, isExample?: boolean }} props */
 export function Trouble({ run, isExample }) {
-  const box = useRef();
-  // A traceback ends with the line that has failed.
-  const showEnd = () => box.current?.scrollTo(0, box.current.scrollHeight);
-  useEffect(showEnd, [run.trace]);
   const isPast = !isStuck(run) && run.phase !== "skipped";
   const title = run.phase === "skipped" ? "Why it was skipped" : isPast ? "Failed earlier" : "Failed";
   return html`<section class="error-text ${isPast ? "past" : ""}" aria-label="Last failure">
@@ -171,14 +167,20 @@ export function Trouble({ run, isExample }) {
       ${run.failed_ms && html` <span class="note"><${Time} ms=${run.failed_ms} /></span>`}
       ${isExample && html` <span class="note">(for example <a href=${linkTo(run)}>${nameOf(run)}</a>)</span>`}</h2>
     <p class="mono">${run.error}</p>
-    ${
-      run.trace &&
-      html`<details open=${!isPast || hasEnded(run)} onToggle=${showEnd}>
-        <summary>Traceback</summary>
-        <pre ref=${box} tabindex="0" aria-label="Traceback">${run.trace}</pre>
-      </details>`
-    }
+    ${run.trace && html`<${Traceback} text=${run.trace} isOpen=${!isPast || hasEnded(run)} />`}
   </section>`;
+}
+
+// `children` continue the title.
+export function Traceback({ text, isOpen, children }) {
+  const box = useRef();
+  // A traceback ends with the line that has failed.
+  const showEnd = () => box.current?.scrollTo(0, box.current.scrollHeight);
+  useEffect(showEnd, [text]);
+  return html`<details open=${isOpen} onToggle=${showEnd}>
+    <summary>Traceback${children}</summary>
+    <pre ref=${box} tabindex="0" aria-label="Traceback">${text}</pre>
+  </details>`;
 }
 
 // The times for which this node has no history.

@@ -1,20 +1,21 @@
 // The first view: current problems, recent failures, plots of the last hour, and the nodes.
 
 import { html, useEffect } from "../vendor/preact.js";
-import { ROOT, change, gather, get, hasNoFunctions, hasOnlyFunctions, may, path, readThemes } from "../app/api.js";
+import { ROOT, change, get, hasNoFunctions, hasOnlyFunctions, may, path, readThemes } from "../app/api.js";
 import { useLive } from "../app/live.js";
 import { Act, Command, Empty, Loaded, Mark, Time } from "../app/parts.js";
 import { Plot } from "../app/plots.js";
 import { href } from "../app/routing.js";
 import { readRuns } from "../app/runs.js";
 import { duration } from "../app/time.js";
-import { bytes, count, lastCause, listed, number, reasonOf, short, titleOf } from "../app/words.js";
+import { bytes, count, listed, number, short, themeOf } from "../app/words.js";
 import { RunTable } from "./lists.js";
+import { Reasons, commonReasons, useParked, useRetrying, withRetrying } from "./reasons.js";
 import { Causes, useCounts, withHandedBack } from "./selection.js";
 import { WorkerSection } from "./workers.js";
 
 const SHOWN = 8; // maximum number of warnings
-const FAILURES = 3; // maximum number of ended runs
+const FAILURES = 3; // maximum number of ended runs, and of reasons
 
 async function load() {
   const [cluster, { members }, page] = await Promise.all([
@@ -48,6 +49,8 @@ export function Now() {
  */
 function Overview({ cluster, members, themes, isAll, reload }) {
   const runCounts = useCounts({}).value;
+  const retrying = useRetrying(undefined, !isAll || themes.some((one) => one.stored > 0));
+  const functions = new Set(themes.filter((one) => one.is_function).map(themeOf));
   const found = cluster.warnings ?? [olderRelease(cluster)];
   const isFunction = (name) => themes.find((one) => one.theme_name === name)?.is_function ?? hasOnlyFunctions.value;
   const worst = found[0]?.level ?? "ok";
@@ -74,7 +77,7 @@ function Overview({ cluster, members, themes, isAll, reload }) {
       <${Mark} level=${isWell ? "ok" : worst} label=${isWell ? "OK" : "Needs attention"} />
       <div>
         <h1>${title}</h1>
-        <p>${members.length === 1 ? "One node" : `${members.length} nodes`}${isAll && openWork(themes, runCounts?.counts ?? [])}.</p>
+        <p>${members.length === 1 ? "One node" : `${members.length} nodes`}${isAll && openWork(themes, runCounts?.counts ?? [], retrying)}.</p>
       </div>
     </section>
     ${list("Urgent warnings", shown.filter((one) => one.level === "bad"))}
@@ -84,12 +87,13 @@ function Overview({ cluster, members, themes, isAll, reload }) {
       found.length > SHOWN &&
       html`<p class="more"><a href=${href([hasOnlyFunctions.value ? "functions" : "themes"])}>${found.length - SHOWN} more</a></p>`
     }
+    <${Reasons} title="Why sessions are retried" found=${retrying} most=${FAILURES} without=${functions} />
     ${isAll && !themes.length && html`<${First} />`}`;
 }
 
 // The open runs and sessions, by phase. Kept results are no work, so they are left out.
 /** @param {Api.ThemeAnswer[]} themes */
-function openWork(themes, rows) {
+function openWork(themes, rows, retrying) {
   const sum = (those, ...phases) => those.reduce((total, one) => phases.reduce((found, phase) => found + one[phase], total), 0);
   const open = (those) => sum(those, "ready", "active", "stored", "parked");
   const runs = open(themes.filter((one) => one.is_function));
@@ -98,7 +102,12 @@ function openWork(themes, rows) {
   const kinds = [runs && count(runs, "open run"), others && count(others, runs ? "other session" : "open session")];
   const phases = Object.entries({ ready: "due", active: "active", stored: "for later", parked: "parked" });
   const counts = withHandedBack(Object.fromEntries(phases.map(([phase]) => [phase, sum(themes, phase)])), rows);
-  const parts = phases.map(([phase, words]) => `${number(counts[phase])} ${words}`);
+  const stored = withRetrying(counts.stored, retrying);
+  const parts = phases.map(([phase, words]) =>
+    phase === "stored" && stored.retrying
+      ? `${stored.retrying} retrying, ${stored.later} ${words}`
+      : `${number(counts[phase])} ${words}`,
+  );
   return `, ${listed(kinds.filter(Boolean))}: ${parts.join(", ")}`;
 }
 
@@ -162,7 +171,7 @@ export function Warning({ one, isFunction, reload }) {
     <${Mark} level=${one.level === "info" ? "wait" : one.level} />
     <div class="what">
       <h2>${one.text} <span class="note"><${Time} ms=${one.since_ms} /></span></h2>
-      <p>${isParked ? !isFunction && html`<${Example} theme=${theme} otherwise=${help} />` : help}</p>
+      <p>${isParked ? !isFunction && html`<${CommonReason} theme=${theme} otherwise=${help} />` : help}</p>
     </div>
     <div class="buttons">
       ${to && html`<a class="button" href=${to}>${title}</a>`}
@@ -177,21 +186,13 @@ export function Warning({ one, isFunction, reload }) {
   </li>`;
 }
 
-// The error of one parked session, because the others often have the same error.
-function Example({ theme, otherwise }) {
-  const where = path`v1/themes/${theme}/sessions`;
-  const { value } = useLive(
-    () => {
-      const query = { phase: "parked", sort: "newest", limit: 1 };
-      return gather((cursor) => get(where, { ...query, cursor }), undefined, 1);
-    },
-    [theme],
-    0,
-  );
-  const one = value?.sessions[0];
-  return one
-    ? html`For example ${titleOf(one)}: <span class="mono">${reasonOf(lastCause(one))}</span>`
-    : otherwise;
+// The most common error of a theme's parked sessions.
+function CommonReason({ theme, otherwise }) {
+  const parked = useParked(theme, true);
+  const [first] = commonReasons(parked?.sessions ?? []);
+  if (!parked || !first) return otherwise;
+  const of = `${parked.isAll ? "" : "the newest "}${number(parked.sessions.length)}`;
+  return html`Most common reason (${number(first.times)} of ${of}): <span class="mono">${first.text}</span>`;
 }
 
 function First() {

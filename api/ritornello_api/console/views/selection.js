@@ -26,11 +26,22 @@ const ACTS = {
 
 // The total and the counts by cause. Without `query`, nothing is counted.
 export function useCounts(query) {
+  return useCounting(async () => query && get("v1/run_counts", query), [JSON.stringify(query)]);
+}
+
+// Like `useLive`, but the longer `count` takes, the less often it is called.
+/**
+ * @template T
+ * @param {() => Promise<T | undefined>} count
+ * @param {unknown[]} inputs
+ */
+export function useCounting(count, inputs) {
   const load = async () => {
     const beginMs = Date.now();
-    return query && { ...(await get("v1/run_counts", query)), tookMs: Date.now() - beginMs };
+    const counted = await count();
+    return counted && { ...counted, tookMs: Date.now() - beginMs };
   };
-  return useLive(load, [JSON.stringify(query)], (found) => Math.max(EVERY_MS, REST * (found?.tookMs ?? 0)));
+  return useLive(load, inputs, (found) => Math.max(EVERY_MS, REST * (found?.tookMs ?? 0)));
 }
 
 // The counts of sessions by phase, as counts of runs: a run that is handed back is stored, but it

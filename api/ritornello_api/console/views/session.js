@@ -10,13 +10,15 @@ import { findRun, hasEnded } from "../app/runs.js";
 import { useStore } from "../app/store.js";
 import { durationAdvice, exact, now, parseDuration } from "../app/time.js";
 import {
-  CAUSES,
   EMPTY_DELIVERY,
   TROUBLE,
   attemptsTitle,
   bytes,
+  causeTitle,
   count,
+  isLater,
   lastCause,
+  lastEnd,
   reasonOf,
   themeOf,
   titleOf,
@@ -24,6 +26,7 @@ import {
 } from "../app/words.js";
 import { callOf } from "./celery.js";
 import { EndedSession, wasSession } from "./ended.js";
+import { Traceback } from "./lists.js";
 import { Messages, Send } from "./messages.js";
 import { Output } from "./output.js";
 import { Queue } from "./queue.js";
@@ -148,7 +151,7 @@ function failures(session) {
 
 /** @param {{ session: Api.SessionView }} props */
 function Why({ session }) {
-  const last = lastCause(session);
+  const last = lastEnd(session);
   const isTrouble = last && TROUBLE.has(last.cause);
   const times = failures(session);
   const due = html`<${Time} ms=${session.due_ms ?? 0} />`;
@@ -162,7 +165,9 @@ function Why({ session }) {
     stored: () =>
       waitsForMessage(session)
         ? "Waiting for a message."
-        : html`${times ? "Retries" : "Due"} ${due}${times ? `, after ${count(times, "failure")}` : ""}.`,
+        : isLater(last)
+          ? html`Its handler has postponed it. It continues ${due}.`
+          : html`${times ? "Retries" : "Due"} ${due}${times ? `, after ${count(times, "failure")}` : ""}.`,
     active: () => html`${session.worker ? html`The worker <b>${session.worker}</b>` : "A worker"} is working on it. The last progress was <${Time}
         ms=${session.updated_ms} />. If the worker
       stops responding, another one gets it <${Time} ms=${session.deadline_ms} />.`,
@@ -174,10 +179,36 @@ function Why({ session }) {
       session.phase !== "done" &&
       html`<div class="error-text">
       <p class="mono">${reasonOf(last)}</p>
+      <${StoredError} session=${session} reason=${last.reason} />
       <p class="note">The worker's log has more details: search it for <b>${titleOf(session)}</b>.
-        ${last.reason && html` <a href=${href(["sessions"], { theme: themeOf(session), reason: last.reason })}>Show all with this error</a>`}</p>
+        ${last.reason && last === lastCause(session) && html` <a href=${href(["sessions"], { theme: themeOf(session), reason: last.reason })}>Show all with this error</a>`}</p>
     </div>`
     }`;
+}
+
+// The traceback that a failing handler has published. Not every failure stores one.
+/** @param {{ session: Api.SessionView, reason: string }} props */
+function StoredError({ session, reason }) {
+  const load = async () => errorIn((await find(path`v1/sessions/${session.id}/values`))?.values);
+  const error = useLive(load, [session.id], pauseMs({ session })).value;
+  if (!error) return null;
+  const isEarlier = !error.reason || !reason.endsWith(error.reason);
+  return html`<${Traceback} text=${error.traceback} isOpen=${!isEarlier}>
+    ${error.attempt && ` of attempt ${error.attempt}`}${error.worker && html` on the worker <b>${error.worker}</b>`}
+    ${isEarlier && error.reason && html`, for another error: <span class="mono">${error.reason}</span>`}
+  <//>`;
+}
+
+// Any holder can publish this value, so it may have any form. Null if it has no traceback.
+function errorIn(values) {
+  const text = (value) => (typeof value === "string" ? value : "");
+  try {
+    const { traceback, worker, attempt, reason } = JSON.parse(new TextDecoder().decode(decoded(values["ritornello.error"])));
+    if (!text(traceback)) return null;
+    return { traceback, worker: text(worker), attempt: Number.isInteger(attempt) && attempt > 0 && attempt, reason: text(reason) };
+  } catch {
+    return null;
+  }
 }
 
 /** @param {{ session: Api.SessionView, isRun: boolean, reload: () => void }} props */
@@ -254,9 +285,11 @@ function BringForward({ session, reload }) {
     done: `${name} is due now`,
     after: reload,
   };
-  if (lastCause(session)?.cause !== "requested") return html`<${Act} kind="primary" ...${action}>Bring forward<//>`;
+  const last = lastEnd(session);
+  const warning = isLater(last) ? "Its handler has asked to wait, perhaps for a rate limit." : EMPTY_DELIVERY;
+  if (lastCause(session)?.cause !== "requested" && !isLater(last)) return html`<${Act} kind="primary" ...${action}>Bring forward<//>`;
   return html`<${Confirm} kind="" question=${`Bring ${name} forward?`} verb="Bring forward" ...${action}
-    text=${html`<p class="warning">${EMPTY_DELIVERY}</p>`}>Bring forward…<//>`;
+    text=${html`<p class="warning">${warning}</p>`}>Bring forward…<//>`;
 }
 
 /** @param {{ session: Api.SessionView, close: () => void }} props */
@@ -287,7 +320,7 @@ function History({ session }) {
       ${causes.map(
         (one, at) => html`<li class=${TROUBLE.has(one.cause) ? "bad" : "ok"}>
           <p>
-            ${at === 0 && session.phase === "done" ? "Finished" : (CAUSES[one.cause] ?? one.cause)}${one.times > 1 && html` <b>${one.times} times</b>`}
+            ${at === 0 && session.phase === "done" ? "Finished" : causeTitle(one)}${one.times > 1 && html` <b>${one.times} times</b>`}
             <span class="when"><${Time} ms=${one.last_ms} /></span>
           </p>
           ${one.reason && html`<p class="mono note">${one.reason}</p>`}

@@ -8,7 +8,7 @@ import { Command, Empty, Failure, Field, Final, Key, Loaded, NoPage, Phase, Time
 import { href, refine, route } from "../app/routing.js";
 import { readRuns } from "../app/runs.js";
 import { useStore } from "../app/store.js";
-import { EMPTY_DELIVERY, PHASES, attemptsTitle, isOfBroker, lastCause, reasonOf, themeOf, titleOf } from "../app/words.js";
+import { EMPTY_DELIVERY, PHASES, attemptsTitle, isLater, isOfBroker, lastCause, reasonOf, themeOf, titleOf } from "../app/words.js";
 import { ListedCall, mayBeTask } from "./celery.js";
 import { RunTable, WithArgument } from "./lists.js";
 import { Session } from "./session.js";
@@ -129,7 +129,7 @@ function ChangeAll({ act, query, close }) {
     return { count, skipped, cursor: from + size < counted.length && from + size };
   }
   return html`<${Bulk} act=${act} noun="session" page=${page} close=${close}>
-    ${act === ACTS.now && html`<p class="warning">${EMPTY_DELIVERY}</p>`}
+    ${act === ACTS.now && query.failed !== "true" && html`<p class="warning">${EMPTY_DELIVERY}</p>`}
     ${act === ACTS.remove && query.phase !== "done" && html`<${NoUndo} query=${query} />`}
   <//>`;
 }
@@ -149,8 +149,8 @@ async function changeTogether(operations) {
   return operations.length;
 }
 
-function NoUndo({ query: { theme, phase, key_prefix, group, reason, older_than } }) {
-  if (key_prefix) return html`<p class="warning">Runs of functions among them skip their undo steps.</p>`;
+function NoUndo({ query: { theme, phase, key_prefix, group, reason, older_than, failed } }) {
+  if (key_prefix || failed) return html`<p class="warning">Runs of functions among them skip their undo steps.</p>`;
   const runs = { function: theme, phase: phase !== "stored" && phase, group, reason, older_than, ended: "false" };
   return html`<p class="warning">Runs of functions among them skip their undo steps. To run those steps,
     ${" "}<a href=${href(["runs"], runs)}>cancel them under Runs</a>.</p>`;
@@ -213,6 +213,14 @@ function Filters({ query }) {
         )}
       </select>
     </label>
+    <label>
+      <span>Last attempt</span>
+      <select name="failed" onChange=${(event) => change("failed", event.target.value)}>
+        ${[["", "any"], ["true", "failed"], ["false", "did not fail"]].map(
+          ([value, text]) => html`<option value=${value} selected=${(query.failed ?? "") === value}>${text}</option>`,
+        )}
+      </select>
+    </label>
     ${field("key_part", "Key contains", "order-")}
     ${query.key_prefix && field("key_prefix", "Key begins with", "order-")}
     ${query.group && field("group", "Group", "all")}
@@ -267,7 +275,7 @@ function Table({ sessions, hasTheme }) {
 /** @param {Api.SessionView} session */
 function lastReason(session) {
   const last = lastCause(session);
-  return last?.cause === "requested" ? "" : reasonOf(last);
+  return last?.cause === "requested" || isLater(last) ? "" : reasonOf(last);
 }
 
 // The results of the search field. `text` is an id, a key, THEME/KEY, a group, a part of a key, or

@@ -1,18 +1,18 @@
 // One theme: its sessions by phase, why they fail, and its policy.
 
 import { html } from "../vendor/preact.js";
-import { change, find, gather, get, may, path } from "../app/api.js";
+import { change, find, get, may, path } from "../app/api.js";
 import { useLive } from "../app/live.js";
 import { Act, Loaded, Phase, Time } from "../app/parts.js";
 import { href } from "../app/routing.js";
 import { now } from "../app/time.js";
-import { PHASES, lastCause, number, reasonOf } from "../app/words.js";
+import { PHASES, number } from "../app/words.js";
 import { Activity, Troubles, Warning } from "./now.js";
 import { Policy } from "./policy.js";
+import { Reasons, useParked, useRetrying, withRetrying } from "./reasons.js";
 import { WorkerSection } from "./workers.js";
 
 const WAITS_MS = 10_000; // shorter waits are normal and not mentioned
-const LOOKED_AT = 500; // parked sessions whose errors are counted
 
 const IDLE_MS = 60_000; // if sessions are due for a shorter time, workers may just be restarting
 
@@ -42,6 +42,9 @@ export function Theme({ name }) {
 /** @param {{ name: string, theme: Api.ThemeAnswer, reload: () => void }} props */
 function Found({ name, theme, reload }) {
   const declared = useLive(() => find(path`v1/functions/${name}`), [name], 30_000).value;
+  const retrying = useRetrying(name, theme.stored > 0);
+  const parked = useParked(name, theme.parked > 0 && !theme.is_function);
+  const stored = withRetrying(theme.stored, retrying);
   const verb = theme.paused ? "resume" : "pause";
   return html`<section>
       <p class="where"><a href=${href(["themes"])}>Themes</a></p>
@@ -67,13 +70,19 @@ function Found({ name, theme, reload }) {
         ${Object.entries(PHASES).map(
           ([phase, text]) => html`<li>
             <a href=${href(["sessions"], { theme: name, phase })}><b>${number(theme[phase])}</b><span>${phase}</span></a>
-            <p class="note">${text}</p>
+            <p class="note">${
+              phase === "stored" && stored.retrying
+                ? html`<a href=${href(["sessions"], { theme: name, phase, failed: "true" })}>${stored.retrying} retrying</a>
+                  <a href=${href(["sessions"], { theme: name, phase, failed: "false" })}>${stored.later} for later</a>`
+                : text
+            }</p>
           </li>`,
         )}
       </ul>
     </section>
     <${Warnings} name=${name} isFunction=${theme.is_function} />
-    ${theme.parked > 0 && !theme.is_function && html`<${Reasons} name=${name} parked=${theme.parked} />`}
+    ${!theme.is_function && html`<${Reasons} title="Why sessions are retried" found=${retrying} />`}
+    <${Reasons} title="Why sessions are parked" found=${parked} />
     ${theme.is_function && html`<${Troubles} query=${{ function: name }} />`}
     <${Activity} theme=${name} isFunction=${theme.is_function} />
     <${WorkerSection} theme=${name} />
@@ -92,56 +101,4 @@ export function Warnings({ name, isFunction }) {
       ${found.map((one) => html`<${Warning} key=${one.code} one=${one} isFunction=${isFunction} reload=${reload} />`)}
     </ul>
   </section>`;
-}
-
-// The errors of parked sessions, most frequent first. Errors that differ only in numbers count as
-// the same error.
-function Reasons({ name, parked }) {
-  const live = useLive(
-    () =>
-      gather(
-        (cursor) =>
-          get(path`v1/themes/${name}/sessions`, {
-            phase: "parked",
-            sort: "newest",
-            cursor,
-            limit: LOOKED_AT,
-          }),
-        undefined,
-        LOOKED_AT,
-      ),
-    [name, parked],
-    0,
-  );
-  if (!live.value) return null;
-  const groups = new Map();
-  for (const one of live.value.sessions) {
-    const reason = reasonOf(lastCause(one));
-    const form = reason.replace(/\d+/g, "…");
-    const group = groups.get(form) ?? { reason, times: 0 };
-    group.times++;
-    if (group.reason !== reason) group.reason = shared(group.reason, reason);
-    groups.set(form, group);
-  }
-  const found = [...groups].sort((a, b) => b[1].times - a[1].times).slice(0, 10);
-  return html`<section>
-    <h2>Why sessions are parked</h2>
-    <ul class="cards reasons">
-      ${found.map(
-        ([form, { reason, times }]) => html`<li>
-          <a href=${href(["sessions"], { theme: name, phase: "parked", reason })}>
-            <b>${number(times)}</b><span class="mono">${times === 1 ? reason : form}</span>
-          </a>
-        </li>`,
-      )}
-    </ul>
-    ${live.value.cursor && html`<p class="note">Counted in the newest ${LOOKED_AT} parked sessions.</p>`}
-  </section>`;
-}
-
-// The common beginning of two reasons: a filter that finds both.
-function shared(a, b) {
-  let size = 0;
-  while (size < a.length && a[size] === b[size]) size++;
-  return a.slice(0, size);
 }

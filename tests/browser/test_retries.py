@@ -1,0 +1,89 @@
+"""The console tells retries from scheduled work, and shows why sessions fail."""
+
+import json
+from typing import TYPE_CHECKING
+
+import pytest
+
+from tests.api.http.client import Client
+from tests.api.servers import Running
+from tests.browser.expecting import expect
+
+if TYPE_CHECKING:
+    from playwright.async_api import Page
+
+pytestmark = pytest.mark.needs("chromium")
+
+BUG = "KeyError at notify.py:41"
+OTHER_BUG = "KeyError at notify.py:57"
+TRACEBACK = 'File "app.py", line 9, in send\nFile "notify.py", line 41, in <img src=x>'
+ERROR = {"traceback": TRACEBACK, "worker": "<b>web-1</b>", "attempt": 1, "reason": BUG}
+
+
+async def stored(caller: Client, reason: str, cause: str = "failed", error: str = "") -> str:
+    """A session after one attempt, which has published `error`."""
+    created = (await caller.post("/v1/themes/mail/sessions")).json
+    path, epoch = f"/v1/sessions/{created['id']}", created["epoch"]
+    if error:
+        answer = await caller.post(
+            f"{path}/publish?name=ritornello.error", error.encode(), epoch=epoch
+        )
+        assert answer.status == 200
+    fields = {"cause": cause, "reason": reason, "repeat_after": 3600}
+    assert (await caller.post(f"{path}/store", json=fields, epoch=epoch)).status == 200
+    return str(created["id"])
+
+
+async def test_only_failed_sessions_are_retrying(
+    page: "Page", running: Running, caller: Client
+) -> None:
+    for reason in (OTHER_BUG, BUG, BUG):
+        await stored(caller, reason)
+    await stored(caller, "", "requested")
+    later = await stored(caller, "it continues later: 429", "shutdown")
+    await caller.patch("/v1/themes/mail/policy", json={"max_attempts": 1})
+    for reason in ("no user 7", "no user 8", OTHER_BUG):
+        await stored(caller, reason)
+
+    await page.goto(running.url)
+    await expect(page.get_by_text("3 retrying, 2 for later, 3 parked")).to_be_visible()
+    await expect(page.get_by_text("Most common reason (2 of 3): no user …")).to_be_visible()
+    reasons = page.get_by_role("region", name="Why sessions are retried").get_by_role("link")
+    await expect(reasons).to_have_text([f"2mail: {BUG}", f"1mail: {OTHER_BUG}"])
+    await reasons.first.click()
+    await expect(page.get_by_role("cell", name=BUG)).to_have_count(2)
+
+    await page.goto(f"{running.url}/#/themes/mail")
+    await expect(reasons).to_have_count(2)
+    await page.get_by_role("link", name="3 retrying").click()
+    await page.get_by_role("button", name="Bring forward all…").click()
+    await expect(page.get_by_role("dialog")).to_contain_text("3 sessions")
+
+    await page.goto(f"{running.url}/#/sessions/{later}")
+    await expect(page.locator(".why")).to_contain_text("Its handler has postponed it")
+    await expect(page.get_by_text("Postponed by its handler")).to_be_visible()
+    await expect(page.get_by_role("main")).not_to_contain_text("shut down")
+
+
+async def test_a_stored_traceback_is_shown_as_text(
+    page: "Page", running: Running, caller: Client
+) -> None:
+    async def show(reason: str, error: str) -> None:
+        session = await stored(caller, reason, error=error)
+        async with page.expect_response(f"**/{session}/values"):
+            await page.goto(f"{running.url}/#/sessions/{session}")
+
+    await show(BUG, json.dumps(ERROR))
+    await expect(page.get_by_label("Traceback")).to_have_text(TRACEBACK)
+    await expect(page.get_by_text("of attempt 1 on the worker <b>web-1</b>")).to_be_visible()
+
+    await show(OTHER_BUG, json.dumps(ERROR))
+    await expect(page.get_by_text(f"for another error: {BUG}")).to_be_visible()
+    await expect(page.get_by_label("Traceback")).to_be_hidden()
+
+    await show(BUG, json.dumps(ERROR | {"worker": {"type": "img"}, "attempt": [1]}))
+    await expect(page.locator(".error-text summary")).to_have_text("Traceback")
+    for malformed in ("", "{", "null", '{"traceback": {"type": "img"}}'):
+        await show(BUG, malformed)
+        await expect(page.get_by_text("The worker's log has more details")).to_be_visible()
+        await expect(page.get_by_label("Traceback")).to_have_count(0)
