@@ -30,6 +30,8 @@ from opentelemetry.baggage.propagation import W3CBaggagePropagator
 from opentelemetry.context import Context, attach, detach
 from opentelemetry.trace.propagation.tracecontext import TraceContextTextMapPropagator
 
+from ritornello.common.interruptions import found_in
+from ritornello.functions.core.interruptions import Later
 from ritornello.functions.execution.context import current_step
 from ritornello.functions.execution.current import CurrentRun
 from ritornello.functions.hooks import Hooks
@@ -167,6 +169,8 @@ def _recorded(name: str, attributes: Mapping[str, str | int], **how: Any) -> Ite
         try:
             yield span
         except BaseException as error:
+            if found_in(error, Later):
+                raise  # it is no failure
             span.set_attribute("error.type", type(error).__qualname__)
             if isinstance(error, Exception):
                 span.set_status(trace.StatusCode.ERROR)

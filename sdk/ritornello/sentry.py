@@ -17,8 +17,10 @@ from typing import Any
 import sentry_sdk
 
 from ritornello import logs
+from ritornello.common.interruptions import found_in
 from ritornello.errors import LeaseLost
 from ritornello.functions.attempts.attempt import Attempt
+from ritornello.functions.core.interruptions import Later
 from ritornello.functions.execution.current import CurrentRun
 from ritornello.functions.hooks import Hooks
 from ritornello.sessions.session_base import HeldSession
@@ -85,9 +87,9 @@ class Reporting(Hooks):
             try:
                 yield
             except Exception as error:
-                # A lost session or a late message is no failure of the handler.
+                # A lost session, a late message or `Later` is no failure of the handler.
                 is_lost = isinstance(error, LeaseLost) and session.is_lost
-                if not is_lost and not session.inbox.is_overtaken(error):
+                if not (is_lost or session.inbox.is_overtaken(error) or found_in(error, Later)):
                     events.fail(error)
                 raise
 

@@ -11,6 +11,7 @@ from ritornello.common.clock import awake_s
 from ritornello.functions.backend.access import AppBackend
 from ritornello.functions.backend.testing import in_test
 from ritornello.functions.backend.time_limit import TimeLimit, log_hang
+from ritornello.functions.core.interruptions import Unreachable
 from ritornello.functions.event_loop.handler_threads import HandlerThreads, handler_threads
 from ritornello.functions.event_loop.loop import WatchedLoop
 from ritornello.functions.execution.frames import stack_of_task, stack_of_thread
@@ -24,6 +25,7 @@ from ritornello.sessions.session_base import HeldSession, NotAVerdict
 from ritornello.verdicts import Park, Verdict
 from ritornello.workers.async_worker import Worker
 from ritornello.workers.base import AnyWorker
+from ritornello.workers.postponing import store_for
 from ritornello.workers.tracebacks import exit_error
 
 
@@ -120,6 +122,8 @@ class _Handling:
             self.note(error)
         elif self._session.inbox.is_overtaken(error):
             self.note(OVERTAKEN)  # hooks still get the error, because the work will be repeated
+        elif not isinstance(error, Unreachable) and (store := store_for(error, self._session)):
+            self.note(store)
         try:
             if self._around is not None:
                 failure = self._error_for_hooks(error)

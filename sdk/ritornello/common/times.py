@@ -5,6 +5,7 @@ import re
 import time
 from contextlib import suppress
 from datetime import datetime, timedelta
+from email.utils import parsedate_to_datetime
 from functools import lru_cache
 from math import inf, isfinite
 
@@ -85,6 +86,9 @@ def _read_text(text: str, name: str, date_hint: str) -> float | datetime:
         warn_if_months(text, name)
         return sum(parts_s)
 
+    if http_date := http_date_of(text):
+        return http_date
+
     # `fromisoformat` refuses single digits, as in 2030-1-31, so also try with leading zeros.
     date = text.strip().upper()
     for spelling in (date, _ONE_DIGIT.sub(r"0\g<0>", date)):
@@ -97,6 +101,14 @@ def _read_text(text: str, name: str, date_hint: str) -> float | datetime:
         f"{name} is {text!r}, which is not a time: write seconds, such as 90 or 1.5, or 5m, "
         f"1h30m, 3d{date_hint}"
     )
+
+
+def http_date_of(text: str) -> datetime | None:
+    """Parse a date as in a `Retry-After` header. Returns None for any other text."""
+    if text.rstrip().endswith("GMT"):
+        with suppress(ValueError, OverflowError):
+            return parsedate_to_datetime(text)
+    return None
 
 
 def warn_if_months(text: str, name: str) -> None:

@@ -14,6 +14,7 @@ from typing import Any
 
 import msgspec
 
+from ritornello.common.interruptions import found_in
 from ritornello.functions.attempts.attempt import attempting
 from ritornello.functions.backend.access import Access
 from ritornello.functions.backend.cluster import ClusterBackend
@@ -21,7 +22,7 @@ from ritornello.functions.backend.interface import RunBackend
 from ritornello.functions.backend.unsealing import Unsealer
 from ritornello.functions.calling.run import as_step
 from ritornello.functions.core.ending import last_end
-from ritornello.functions.core.interruptions import Later, found_in
+from ritornello.functions.core.interruptions import Later
 from ritornello.functions.core.retry_budget import RetryBudget
 from ritornello.functions.definition import Definition
 from ritornello.functions.execution.context import current, within

@@ -7,7 +7,8 @@ from typing import TYPE_CHECKING
 
 import msgspec
 
-from ritornello.functions.core.interruptions import Later, found_in
+from ritornello.common.interruptions import found_in
+from ritornello.functions.core.interruptions import Later
 from ritornello.functions.log import log
 from ritornello.models import Trace
 from ritornello.sessions.session_base import HeldSession
@@ -71,7 +72,8 @@ class Hooks:
         The handler sees the context variables that it sets. It gets the handler's error,
         `TimeoutError` after the `timeout`, `TypeError` without a verdict, and a `Park` that is
         raised or returned. A `Store` is not an error, whatever its cause. If the worker stops or
-        loses the session, it gets `asyncio.CancelledError` or `LeaseLost`.
+        loses the session, it gets `asyncio.CancelledError` or `LeaseLost`. It also gets `Later`,
+        which is no failure, so that it can roll back.
 
         On exit, `session.verdict` contains the verdict. A returned verdict is sent only afterwards,
         so an error in the hook fails the attempt, even on exit.

@@ -33,6 +33,7 @@ SLOW_MS = 5000  # a step that has run this long gets a note
 # so their wording is fixed. See `own_reason` for the reasons of users.
 RESTARTS = "it restarts"
 SLEEPS = "it sleeps"  # a run that a message can wake has no reason
+CONTINUES_LATER = "it continues later"  # after `Later`; a handler's own reason may follow
 HANDED_BACK = "it waits for a worker that has its schedule"
 NEEDS_OTHER_CODE = "it waits for a worker whose code fits"
 KEPT_APART = "it waits for a process without another run whose worker has died"  # before `ISOLATED`

@@ -37,6 +37,7 @@ from ritornello.transport.mailbox import Mailbox
 from ritornello.transport.requests import FOREVER, Held
 from ritornello.verdicts import Park, Verdict
 from ritornello.workers.base import WorkerBase, WorkerOptions
+from ritornello.workers.postponing import store_for
 
 Handle = Callable[[Session], Awaitable[Verdict | None]]  # A session handler.
 Middleware = Callable[[Session, Handle], Awaitable[Verdict | None]]  # Wraps a handler.
@@ -250,6 +251,10 @@ class Worker(WorkerBase[Handle, Middleware]):
                     verdict = await self._wrap_in_middleware(handle)(session)
                 except Park as parked:
                     verdict = parked
+                except Exception as raised:
+                    verdict = store_for(raised, session)
+                    if verdict is None:
+                        raise
                 await session.give(verdict)
                 lacks_verdict = session.is_held
         except (KeyboardInterrupt, SystemExit) as fatal:

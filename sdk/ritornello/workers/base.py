@@ -31,6 +31,7 @@ from ritornello.transport.requests import Held
 from ritornello.verdicts import Finish, Remove, Store, Verdict
 from ritornello.workers import poison_isolation
 from ritornello.workers.hung_threads import HungThreads, hung_threads
+from ritornello.workers.postponing import check_group_pause
 from ritornello.workers.tracebacks import drop_frames, hide_ours
 
 _log = logging.getLogger("ritornello.worker")
@@ -359,6 +360,8 @@ class WorkerBase(Generic[Handle, Around]):
         if session.inbox.is_overtaken(error):
             error = None
             verdict = session.verdict
+
+        check_group_pause(verdict, session)
 
         # A lost session is no failure, because another worker may already have it. But a session
         # that has exceeded its time limit has failed.

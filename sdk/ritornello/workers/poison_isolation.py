@@ -19,7 +19,7 @@ from ritornello.common.clock import now_s
 from ritornello.errors import RitornelloError
 from ritornello.models import Cause, SessionView, ThemeView
 from ritornello.runs.failures import failures_in_a_row, is_death, is_unstarted
-from ritornello.runs.records import ISOLATED, KEPT_APART, UNSTARTED
+from ritornello.runs.records import CONTINUES_LATER, ISOLATED, KEPT_APART, UNSTARTED
 from ritornello.sessions import rest_calls
 from ritornello.sessions.session_base import HeldSession
 from ritornello.transport.requests import Held, Stage
@@ -48,6 +48,8 @@ def has_lost_worker(view: SessionView) -> bool:
     for end in reversed(view.history):
         if end.cause != "shutdown":  # a hand-back is no attempt
             return is_death(end.cause, end.reason)
+        if end.reason.startswith(CONTINUES_LATER):  # the handler has run, and its worker survived
+            return False
     return False
 
 

@@ -37,6 +37,7 @@ from ritornello.sessions.sync_session import Session
 from ritornello.transport.requests import Held
 from ritornello.verdicts import Park, Verdict
 from ritornello.workers.base import TooManyFailures, WorkerBase, WorkerOptions
+from ritornello.workers.postponing import store_for
 
 _log = logging.getLogger("ritornello.worker")
 
@@ -308,6 +309,10 @@ class Worker(WorkerBase[Handle, Middleware]):
                     verdict = self._wrap_in_middleware(handle)(session)
                 except Park as parked:
                     verdict = parked
+                except Exception as raised:
+                    verdict = store_for(raised, session)
+                    if verdict is None:
+                        raise
                 except (KeyboardInterrupt, SystemExit):
                     self.is_stopping = True  # or another thread could get the stored session
                     raise

@@ -56,6 +56,7 @@ from ritornello.runs.causes import with_own_place
 from ritornello.runs.failures import failures_in_a_row
 from ritornello.runs.lines import one_line
 from ritornello.runs.records import (
+    CONTINUES_LATER,
     NEEDS_SECRET,
     Call,
     Record,
@@ -585,7 +586,7 @@ class Attempt:
             await self._run_backend.give(verdict)
         except BadRequest as error:
             log.warning("%s continues later, but its group is not paused: %s", self._run, error)
-            return Store(verdict.after, "it continues later")
+            return Store(verdict.after, CONTINUES_LATER)
         return None
 
     async def _fail(self, ending: AttemptEnding, error: Exception) -> None:

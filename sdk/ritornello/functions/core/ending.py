@@ -39,20 +39,19 @@ from typing import NamedTuple, Protocol
 
 from msgspec import Struct
 
-from ritornello.common.times import seconds_of
+from ritornello.common.interruptions import delay_of, found_in
 from ritornello.errors import SecretMissing
 from ritornello.functions.core.divergence import HAND_BACK
-from ritornello.functions.core.interruptions import Later, Unreachable, found_in
+from ritornello.functions.core.interruptions import Later, Unreachable
 from ritornello.functions.core.reports import Misfit, Report
 from ritornello.functions.values.final import is_final, summary_of
 from ritornello.models import Cause, Policy, SessionView
 from ritornello.runs.choices import Choices
-from ritornello.runs.records import HANDED_BACK, NEEDS_SECRET, in_a_row, own_reason
+from ritornello.runs.records import CONTINUES_LATER, HANDED_BACK, NEEDS_SECRET, in_a_row, own_reason
 from ritornello.verdicts import Park, Remove, Store, Verdict
 
 HAND_BACK_S = 600  # how long a schedule or a task waits for a worker that has its code
 _HAND_BACK_MIN_S = 5
-_LATER_MAX_S = 10 * 365 * 86_400  # the cluster's default limit
 _NO_VERDICT = (
     "it returned {}(), which only handlers may do: return the result or nothing, and raise Park() "
     "to park the run"
@@ -271,11 +270,11 @@ def _put_off(verdict: Store, run: Circumstances) -> AttemptEnding:
 def _store_for(later: Later, run: Circumstances) -> Store:
     if isinstance(later, Unreachable):
         return later.verdict
-    after_s = min(seconds_of(later.after, "after", run.now_ms / 1000), _LATER_MAX_S)
+    after_s = delay_of(later, run.now_ms / 1000)
     if run.deadline_ms is not None and run.deadline_ms > run.now_ms:
         after_s = min(after_s, (run.deadline_ms - run.now_ms) / 1000)
     pauses_group = later.group and bool(run.view.group)
-    default = "it has paused its group" if pauses_group else "it continues later"
+    default = "it has paused its group" if pauses_group else CONTINUES_LATER
     return Store(after_s, own_reason(later.reason) or default, pause_group=pauses_group)
 
 

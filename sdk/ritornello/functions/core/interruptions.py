@@ -1,36 +1,34 @@
 """Exceptions that interrupt a run without being failures: `Later` and `Cancelled`."""
 
 from collections.abc import Container, Iterable
-from contextlib import suppress
-from email.utils import parsedate_to_datetime
-from typing import TypeVar
 
-from ritornello.common.times import seconds_of
+from ritornello.common.interruptions import LaterBase, found_in
+from ritornello.common.times import http_date_of, seconds_of
 from ritornello.fields import Seconds
 from ritornello.models import SessionMessage
 from ritornello.runs.records import CANCEL, NEEDS_DATABASE
 from ritornello.verdicts import Store
 
-E = TypeVar("E", bound=BaseException)
-
 _UNREACHABLE_S = 5
 
 
-class Later(Exception):
-    """Raise this in a step or function to retry later. It does not count as a failure.
+class Later(LaterBase, Exception):  # the reference shows only public bases
+    """Raise this in a handler, step or function to retry later. It does not count as a failure.
 
         if response.status_code == 429:
             raise ritornello.Later(response.headers["Retry-After"], group=True)
 
-    `after` is a duration such as `"5m"`, or the value of a `Retry-After` header. The step is then
-    retried. With `group=True`, no other run of the same function and group begins or continues
-    until then. Runs that are already executing are not interrupted.
+    `after` is a duration such as `"5m"`, or the value of a `Retry-After` header. The step or
+    handler is then retried. With `group=True`, no other run or session of the same theme and group
+    begins or continues until then. Those that are already executing are not interrupted.
+
+    A handler waits at least a second, and gets its messages again. Its failure count stays
+    unchanged, unless it pauses its group: that resets the count.
     """
 
     def __init__(self, after: Seconds, reason: str = "", *, group: bool = False) -> None:
-        if isinstance(after, str) and after.rstrip().endswith("GMT"):
-            with suppress(ValueError):
-                after = parsedate_to_datetime(after)
+        if isinstance(after, str):
+            after = http_date_of(after) or after
         seconds_of(after, "after")
         super().__init__(after, reason)
         self.after = after
@@ -62,12 +60,6 @@ class Cancelled(BaseException):
 def is_cancel_in(messages: Iterable[SessionMessage], taken: Container[int]) -> bool:
     """Whether one of the messages asks to cancel the run, and was not forgotten."""
     return any(message.name == CANCEL and message.number not in taken for message in messages)
-
-
-def found_in(error: BaseException | None, kind: type[E]) -> E | None:
-    if isinstance(error, BaseExceptionGroup):
-        return next(filter(None, (found_in(inner, kind) for inner in error.exceptions)), None)
-    return error if isinstance(error, kind) else None
 
 
 def follows_cancel(error: BaseException | None) -> bool:

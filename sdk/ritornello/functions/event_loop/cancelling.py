@@ -9,7 +9,8 @@ from collections.abc import Callable, Iterable
 from functools import partial
 from typing import Any
 
-from ritornello.functions.core.interruptions import Cancelled, follows_cancel, found_in
+from ritornello.common.interruptions import found_in
+from ritornello.functions.core.interruptions import Cancelled, follows_cancel
 from ritornello.functions.event_loop import internals
 from ritornello.functions.event_loop.unread_errors import Unread
 from ritornello.functions.execution.activation import Activation

@@ -18,7 +18,7 @@ import anyio
 
 import ritornello
 from ritornello import Cancelled
-from ritornello.functions.core.interruptions import found_in
+from ritornello.common.interruptions import found_in
 from ritornello.runs.records import CANCEL
 from ritornello.verdicts import Finish, Park, Remove, Verdict
 from tests.sdk.functions.generator.clock import Wrong

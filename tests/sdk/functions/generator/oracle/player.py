@@ -10,8 +10,8 @@ from zlib import crc32
 import anyio
 
 from ritornello import Cancelled
+from ritornello.common.interruptions import found_in
 from ritornello.errors import DeadlineExceeded, RunParked
-from ritornello.functions.core.interruptions import found_in
 from tests.sdk.functions.generator.oracle.scripts import Part, Script
 
 _is_beside = ContextVar("is_beside", default=False)  # whether nobody awaits this task

@@ -1,0 +1,30 @@
+"""What workers know of `Later`. Journals name its module, so it stays in `functions`."""
+
+from datetime import datetime, timedelta
+from typing import TypeVar
+
+from ritornello.common.times import seconds_of
+
+E = TypeVar("E", bound=BaseException)
+
+_LATER_MAX_S = 10 * 365 * 86_400  # the cluster's default limit
+
+
+class LaterBase(Exception):
+    """The base of `Later`."""
+
+    after: float | timedelta | datetime | str
+    reason: str
+    group: bool
+
+
+def delay_of(later: LaterBase, now_s: float | None = None) -> float:
+    """The delay in seconds, cut to what a cluster accepts."""
+    return min(seconds_of(later.after, "after", now_s), _LATER_MAX_S)
+
+
+def found_in(error: BaseException | None, kind: type[E]) -> E | None:
+    """The error itself if it is of this kind, or the first such error in its group."""
+    if isinstance(error, BaseExceptionGroup):
+        return next(filter(None, (found_in(inner, kind) for inner in error.exceptions)), None)
+    return error if isinstance(error, kind) else None

@@ -1,0 +1,42 @@
+"""The verdict for a handler that has raised `Later`.
+
+Its cause is `shutdown`, as for a hand-back. A plain `Store` means that the delivery has succeeded:
+it would delete the received messages, and reset the failure count.
+"""
+
+from ritornello.common.interruptions import LaterBase, delay_of, found_in
+from ritornello.runs.records import CONTINUES_LATER
+from ritornello.sessions.session_base import HeldSession
+from ritornello.verdicts import Store, Verdict
+
+_DELAY_MIN_S = 1.0  # the date of a `Retry-After` header may have passed
+
+_NO_GROUP = (
+    "has no group, so it pauses only itself. To pause other sessions too, create all of them with "
+    'the same group, such as group="mail"'
+)
+
+
+def store_for(error: BaseException | None, session: HeldSession) -> Store | None:
+    """The verdict if the error is or contains `Later`, and the handler still has its session."""
+    later = found_in(error, LaterBase)
+    if later is None or not session.has_handler or not session.is_held:
+        return None
+
+    after_s = max(delay_of(later), _DELAY_MIN_S)
+    reason = f"{CONTINUES_LATER}: {later.reason}" if later.reason else CONTINUES_LATER
+    if later.group:
+        if session.group:
+            return Store(after_s, reason, pause_group=True)  # the server allows no cause with it
+        _warn_of_no_group(session)
+    return Store(after_s, reason, "shutdown")
+
+
+def check_group_pause(verdict: Verdict | None, session: HeldSession) -> None:
+    """Warn, once for each theme, if a verdict pauses the group of a session that has none."""
+    if type(verdict) is Store and verdict.pause_group and not session.group:
+        _warn_of_no_group(session)
+
+
+def _warn_of_no_group(session: HeldSession) -> None:
+    session.inbox._warn_once(_NO_GROUP)  # noqa: SLF001 - it knows the warnings of each theme

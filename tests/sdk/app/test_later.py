@@ -1,0 +1,192 @@
+"""`Later` in a handler is no failure, and no success either."""
+
+import time
+from contextlib import contextmanager
+from email.utils import formatdate
+from threading import Barrier
+
+import pytest
+
+import ritornello.sync
+from ritornello import Hooks, Later, Remove, Store, otel, sentry
+from tests.sdk.functions.test_observed import events, exporter  # noqa: F401 - fixtures
+from tests.sdk.functions.working import in_a_task
+from tests.waiting import until
+
+pytestmark = pytest.mark.live
+
+
+@pytest.fixture
+def app(ritornello_server):
+    return ritornello.sync.App(ritornello_server.url)
+
+
+@pytest.fixture(params=["sync", "async"])
+def define(request, app):
+    """Define the handler of `mail` in each style."""
+
+    def define(work, **options):
+        async def work_async(session):
+            return work(session)
+
+        if request.param == "sync":
+            app.handler("mail", **options)(work)
+        else:
+            app.aio.handler("mail", **options)(work_async)
+
+    return define
+
+
+def raising(*errors):
+    """A handler that raises each error once, and then succeeds."""
+    left = list(errors)
+
+    def handle(_):
+        if left:
+            raise left.pop(0)
+        return Remove()
+
+    return handle
+
+
+def test_it_neither_counts_nor_resets_failures(app, define, ritornello_server):
+    define(raising(KeyError(), KeyError(), Later(60, "a 429"), KeyError()), max_attempts=3)
+    with ritornello_server.run(app) as running:
+        id = app.client().new("mail", after=0).id
+        running.advance("20m")
+        view = app.client().get(id)
+    assert (view.phase, view.attempts) == ("parked", 3)
+    assert [(end.cause, end.reason, end.times) for end in view.history] == [
+        ("failed", "KeyError", 2),
+        ("shutdown", "it continues later: a 429", 1),
+        ("failed", "KeyError", 1),
+    ]
+
+
+@pytest.mark.parametrize("error", [Later(60), ExceptionGroup("tasks", [Later(60)])], ids=repr)
+def test_messages_come_again_after_the_delay(error, app, define, ritornello_server, caplog):
+    received = []
+    back_off = raising(error)
+
+    def handle(session):
+        received.append([message.name for message in session.receive()])
+        return back_off(session)
+
+    define(handle)
+    with ritornello_server.run(app) as running:
+        app.client().send(("mail", "ada"), "first", start="")
+        running.advance(0)
+        app.client().send(("mail", "ada"), "second")
+        running.advance(59)
+        assert received == [["first"]]
+        running.advance(1)
+    assert received == [["first"], ["first", "second"]]
+    assert "handler failed" not in caplog.text
+
+
+@pytest.mark.parametrize(
+    ("after", "delay_s"), [(0, 1), ("Thu, 01 Jan 1970 00:00:00 GMT", 1), (1e11, 3650 * 86_400)]
+)
+def test_the_delay_has_bounds(after, delay_s, app, ritornello_server):
+    app.handler("mail")(raising(Later(after)))
+    with ritornello_server.run(app) as running:
+        id = app.client().new("mail", after=0).id
+        running.advance(0)
+        view = app.client().get(id)
+    assert view.due_ms - view.history[-1].last_ms == 1000 * delay_s
+
+
+def test_every_after_takes_an_http_date(app, ritornello_server):
+    app.handler("mail")(lambda _: Store(formatdate(time.time() + 7200, usegmt=True)))
+    with ritornello_server.run(app) as running:
+        id = app.client().new("mail", after=formatdate(0, usegmt=True)).id
+        running.advance(0)
+        view = app.client().get(id)
+    assert 3_600_000 < view.due_ms - view.history[-1].last_ms <= 7_200_000
+
+
+def test_it_pauses_a_group(app, define, ritornello_server):
+    define(raising(Later(60, group=True)))
+    client = app.client()
+    with ritornello_server.run(app) as running:
+        client.new("mail", after=0, group="provider")
+        client.new("mail", after=1, group="provider")
+        running.advance(59)
+        assert len(list(client.list("mail"))) == 2
+        running.advance(1)
+        assert not list(client.list("mail"))
+
+
+@pytest.mark.parametrize(
+    "handle", [raising(*[Later(60, group=True)] * 2), lambda _: Store(60, pause_group=True)]
+)
+def test_a_pause_without_a_group_warns_once(handle, app, ritornello_server, caplog):
+    app.handler("mail")(handle)
+    with ritornello_server.run(app) as running:
+        app.client().new("mail", after=0)
+        running.advance(60)
+    assert caplog.text.count('such as group="mail"') == 1
+
+
+@pytest.mark.parametrize("events", ["plain"], indirect=True)
+def test_hooks_roll_back_but_report_nothing(app, define, ritornello_server, events, exporter):  # noqa: F811
+    seen = []
+
+    class Transaction(Hooks):
+        @contextmanager
+        def handling(self, session):
+            try:
+                yield
+            except Later:
+                seen.append(session.verdict)
+                raise
+
+    for hooks in (sentry.Reporting(), otel.Tracing(), Transaction()):
+        app.add_hooks(hooks)
+    define(raising(Later(60)))
+    with ritornello_server.run(app) as running:
+        app.client().new("mail", after=0)
+        running.advance(0)
+    assert seen == [Store(60, "it continues later", "shutdown")]
+    assert not events
+    (span,) = exporter.get_finished_spans()
+    assert span.status.is_ok
+
+
+async def test_a_bare_worker_knows_it_too(ritornello_server):
+    async with ritornello_server.client() as client:
+        worker = ritornello.Worker(client)
+        handled = []
+        worker.on_handled(handled.append)
+
+        @worker.handler("mail")
+        async def mail(_):
+            raise Later("1h")
+
+        await client.new("mail", after=0)
+        async with in_a_task(worker):
+            await until(lambda: handled)
+    assert handled[0].error is None
+    assert handled[0].verdict == Store(3600, "it continues later", "shutdown")
+
+
+def test_a_session_that_has_run_since_its_worker_died_is_not_isolated(app, ritornello_server):
+    client = ritornello_server.sync_client()
+    together = Barrier(2, timeout=20)
+
+    @app.handler("mail")
+    def mail(_):
+        together.wait()
+        return Remove()
+
+    with client:
+        for _ in range(2):
+            id = client.new("mail", after=0).id
+            for cause, reason in [("failed", "the worker was killed")] * 2 + [
+                ("shutdown", "it continues later")
+            ]:
+                with client.take(id) as session:
+                    session.store(0, cause=cause, reason=reason)
+        with ritornello_server.run(app) as running:
+            running.advance(0)
+        assert not list(client.list("mail"))
