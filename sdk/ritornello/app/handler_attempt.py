@@ -7,11 +7,13 @@ from functools import partial, wraps
 from typing import Any, Self
 
 from ritornello.app.handler_definition import HandlerDefinition
+from ritornello.app.handler_errors import ErrorRecorder
 from ritornello.common.clock import awake_s
+from ritornello.common.interruptions import found_in
 from ritornello.functions.backend.access import AppBackend
 from ritornello.functions.backend.testing import in_test
 from ritornello.functions.backend.time_limit import TimeLimit, log_hang
-from ritornello.functions.core.interruptions import Unreachable
+from ritornello.functions.core.interruptions import Later, Unreachable
 from ritornello.functions.event_loop.handler_threads import HandlerThreads, handler_threads
 from ritornello.functions.event_loop.loop import WatchedLoop
 from ritornello.functions.execution.frames import stack_of_task, stack_of_thread
@@ -33,6 +35,7 @@ def handle_for(
     original: HandlerDefinition, backend: AppBackend, hooks: Sequence[Hooks], worker: AnyWorker
 ) -> Any:  # noqa: ANN401 - the wrapper is async if the handler is
     """Wrap a handler for a worker. Each session gets the handler's newest definition."""
+    recorder = ErrorRecorder(worker.name)
 
     def begin(session: HeldSession) -> HandlerDefinition:
         definition = original if original.successor is None else original.newest
@@ -43,6 +46,11 @@ def handle_for(
             in_test.set(True)
         return definition
 
+    def record(error: Exception, session: HeldSession, definition: HandlerDefinition) -> None:
+        is_verdict = isinstance(error, Park) or found_in(error, Later)
+        if session.is_held and not is_verdict and not session.inbox.is_overtaken(error):
+            recorder.record(error, session, definition)
+
     async def handle_async(session: HeldSession) -> object:
         definition = begin(session)
         try:
@@ -51,10 +59,13 @@ def handle_for(
             with _Handling(definition, session, hooks, worker) as handling:
                 return handling.note(await definition.call(session))
         except SystemExit as error:
-            raise _failure_for(error, session) from error
+            failure = _failure_for(error, session)
+            record(failure, session, definition)
+            raise failure from error
         except Exception as error:
             if session.is_held and (unreachable := hand_back_for(error)):
                 return unreachable.verdict
+            record(error, session, definition)
             raise
 
     # `frames.stack_of_thread` knows this function by its name.
@@ -66,10 +77,13 @@ def handle_for(
             with _Handling(definition, session, hooks, worker) as handling:
                 return handling.note(definition.call(session))
         except SystemExit as error:
-            raise _failure_for(error, session) from error
+            failure = _failure_for(error, session)
+            record(failure, session, definition)
+            raise failure from error
         except Exception as error:
             if session.is_held and (unreachable := hand_back_for(error)):
                 return unreachable.verdict
+            record(error, session, definition)
             raise
 
     return wraps(original.call)(handle_async if original.is_async else handle_sync)

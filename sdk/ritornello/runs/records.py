@@ -23,6 +23,7 @@ CANCEL = "ritornello.cancel"  # name of the message that asks a run to undo its 
 CANCELLED_BY = b"cancelled by "
 DESCENDANTS = b"descendants"  # the data of `CANCEL`, if the run must cancel its descendants too
 ENDED = "ritornello.ended"  # name of the message in which the cluster reports another run's end
+ERROR = "ritornello.error"  # name of the value in which a handler publishes its last error
 SCHEDULE = "schedule"  # the key of a function's scheduled run
 KEPT_STEPS = "steps."  # begins the names of the themes for `keep_steps`
 # The recorded name of an interrupted wait for anything but a lock, event, queue or sleep.

@@ -23,6 +23,7 @@ from ritornello.cli.global_options import (
     utf8,
     with_client,
 )
+from ritornello.cli.last_error import print_last_error
 from ritornello.cli.parked import (
     Parked,
     SessionFilter,
@@ -187,7 +188,7 @@ def find(client: Client, *, key: str, is_part: bool, is_json: bool) -> None:
 @click.option("--data", "only_data", is_flag=True, help="Print only the session's data, unchanged.")
 @with_client
 def show(client: Client, *, session: str, only_data: bool, is_json: bool) -> None:
-    """Show a session with its data, history and messages.
+    """Show a session with its data, history, messages and last traceback.
 
     \b
     Examples:
@@ -238,6 +239,8 @@ def show(client: Client, *, session: str, only_data: bool, is_json: bool) -> Non
 
     if view.messages:
         _print_messages(view)
+
+    print_last_error(client, view)
 
 
 def _print_messages(session: SessionView) -> None:

@@ -47,12 +47,11 @@ from ritornello.functions.execution.activation import Activation
 from ritornello.functions.execution.current import CurrentRun
 from ritornello.functions.execution.guard.watching import warn
 from ritornello.functions.execution.leaks import needs_sealed_worker
-from ritornello.functions.execution.source_lines import place_of_error
+from ritornello.functions.execution.source_lines import place_of_error, trace_to_store
 from ritornello.functions.hooks import Around
 from ritornello.functions.log import log
 from ritornello.functions.needs import hand_back_for, raise_if_still_unmet
 from ritornello.functions.values.final import first_error, is_final, summary_of
-from ritornello.runs.causes import with_own_place
 from ritornello.runs.failures import failures_in_a_row
 from ritornello.runs.lines import one_line
 from ritornello.runs.records import (
@@ -627,10 +626,8 @@ class Attempt:
         """Record the traceback of a failure, unless the last failure was the same."""
         failure = activation.scheduler.failure
         step = "" if failure is None else failure.record.step or ""
-        trace = "".join(format_exception(error))[-_TRACE_CHARS:]
-        trace = with_own_place(trace, place_of_error(error, activation.definition.package))
-        # The name of a file may not be valid Unicode.
-        trace = trace.encode(errors="backslashreplace").decode()
+        place = place_of_error(error, activation.definition.package)
+        trace = trace_to_store("".join(format_exception(error)), place, _TRACE_CHARS)
 
         key = None if failure is None else failure.work.used_key
         published = () if failure is None else failure.work.record.published

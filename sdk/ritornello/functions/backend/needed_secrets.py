@@ -21,20 +21,21 @@ async def mail_and_values(client: Client, view: SessionView) -> list[bytes]:
     """The messages and published values of a run that are sealed or large, and its starts."""
     payloads = [message.data for message in view.messages]
     if view.size_bytes > sum(map(len, view.chunks)):  # otherwise, it has no values
-        payloads += await _values_of(client, view.id)
+        payloads += (await values_of(client, view.id)).values()
     return [*filter(reference_in, payloads), *view.starts]
 
 
-async def _values_of(client: Client, id: str) -> list[bytes]:
+async def values_of(client: Client, id: str) -> dict[str, bytes]:
+    """The published values of a session. Raises LookupError if the server is too old."""
     try:
         answer = await Routes(client).get(f"/v1/sessions/{id}/values", _Values)
     except SessionNotFound:
-        return []
+        return {}
     except RequestError as error:
         if error.code == "not_found":
             raise LookupError("the servers cannot list published values: upgrade them") from error
         raise
-    return [*answer.values.values()]
+    return answer.values
 
 
 async def needed_for(parts: list[bytes], large: LargeValues | None) -> set[str]:

@@ -12,6 +12,7 @@ from types import FrameType
 from ritornello.functions.backend.interface import Hang
 from ritornello.functions.execution.frames import is_of_program, line_of, package_of
 from ritornello.functions.values.final import first_error
+from ritornello.runs.causes import with_own_place
 
 _LINES_MAX = 3  # the most lines that a reason names
 _STACKS_MAX = 10  # a run may have thousands of tasks
@@ -34,9 +35,9 @@ def hang_in(stacks: Sequence[Sequence[FrameType]], package: str) -> Hang:
     return Hang(places[:_LINES_MAX], "\nAnother task of the run:\n".join(texts))
 
 
-def place_of_error(error: Exception, package: str) -> str:
+def place_of_error(error: BaseException, package: str) -> str:
     """The innermost line of the program in an error's traceback. Empty without such a line."""
-    first = first_error(error)
+    first = first_error(error) if isinstance(error, Exception) else error
     errors: list[BaseException] = [first, error]
     cause = first.__cause__ or first.__context__  # early versions of Python 3.11 set no cause
     if isinstance(first, TimeoutError) and isinstance(cause, asyncio.CancelledError):
@@ -46,6 +47,12 @@ def place_of_error(error: Exception, package: str) -> str:
         if places := _own_places(walk_tb(candidate.__traceback__), package):
             return places[-1]
     return ""
+
+
+def trace_to_store(trace: str, place: str, chars_max: int) -> str:
+    """The end of a traceback, with the program's own line, as valid Unicode."""
+    # The name of a file may not be valid Unicode.
+    return with_own_place(trace[-chars_max:], place).encode(errors="backslashreplace").decode()
 
 
 def _own_places(lines: Iterable[tuple[FrameType, int]], package: str) -> list[str]:
