@@ -11,7 +11,7 @@ from ritornello.app.handler_errors import ErrorRecorder
 from ritornello.common.clock import awake_s
 from ritornello.common.interruptions import found_in
 from ritornello.functions.backend.access import AppBackend
-from ritornello.functions.backend.testing import in_test
+from ritornello.functions.backend.testing import Killed, in_test
 from ritornello.functions.backend.time_limit import TimeLimit, log_hang
 from ritornello.functions.core.interruptions import Later, Unreachable
 from ritornello.functions.event_loop.handler_threads import HandlerThreads, handler_threads
@@ -67,6 +67,10 @@ def handle_for(
                 return unreachable.verdict
             record(error, session, definition)
             raise
+        except BaseException as error:
+            if found_in(error, Killed):
+                return None
+            raise
 
     # `frames.stack_of_thread` knows this function by its name.
     def handle_sync(session: HeldSession) -> object:
@@ -84,6 +88,10 @@ def handle_for(
             if session.is_held and (unreachable := hand_back_for(error)):
                 return unreachable.verdict
             record(error, session, definition)
+            raise
+        except BaseException as error:
+            if found_in(error, Killed):
+                return None
             raise
 
     return wraps(original.call)(handle_async if original.is_async else handle_sync)

@@ -185,13 +185,25 @@ class LocalServer:
         return _started(self._clock_driver)
 
     @overload
-    def run(self, app: App, *, schedules: bool | Iterable[object] = True) -> RunningApp: ...
+    def run(
+        self, app: App, *, schedules: bool | Iterable[object] = True, concurrency: int | None = None
+    ) -> RunningApp: ...
 
     @overload
-    def run(self, app: SyncApp, *, schedules: bool | Iterable[object] = True) -> RunningSyncApp: ...
+    def run(
+        self,
+        app: SyncApp,
+        *,
+        schedules: bool | Iterable[object] = True,
+        concurrency: int | None = None,
+    ) -> RunningSyncApp: ...
 
     def run(
-        self, app: App | SyncApp, *, schedules: bool | Iterable[object] = True
+        self,
+        app: App | SyncApp,
+        *,
+        schedules: bool | Iterable[object] = True,
+        concurrency: int | None = None,
     ) -> RunningApp | RunningSyncApp:
         """Run an app's worker during an `async with` block, or `with` for a sync app.
 
@@ -200,11 +212,12 @@ class LocalServer:
         when the test calls `advance`, or waits for the `result` of a run.
 
         With `schedules=False`, nothing runs on a schedule. A list of functions and Django tasks
-        keeps only their schedules.
+        keeps only their schedules. `concurrency` limits the sessions and runs at a time, and is 10
+        by default.
         """
         if isinstance(app, App):
-            return RunningApp(app, self, schedules=schedules)
-        return RunningSyncApp(app, self, schedules=schedules)
+            return RunningApp(app, self, schedules=schedules, concurrency=concurrency)
+        return RunningSyncApp(app, self, schedules=schedules, concurrency=concurrency)
 
     def unseen_parked(self) -> list[str]:
         """A line for each parked run that no client has read since it was parked. Not for users."""

@@ -5,6 +5,7 @@ import threading
 from collections.abc import Awaitable, Callable, Iterable
 from concurrent.futures import Future
 from contextlib import ExitStack, suppress
+from dataclasses import replace
 from functools import partial
 from typing import TYPE_CHECKING, Any, Generic, NoReturn, Self, TypeVar
 from weakref import WeakSet
@@ -26,6 +27,7 @@ from ritornello.sessions.bridge import Bridge, ThreadBridge, run, running_loop
 from ritornello.sessions.calls import Calls
 from ritornello.sessions.client import Client, ClientBase
 from ritornello.sessions.session_base import HeldSession
+from ritornello.testing.killing import HandlerKiller
 from ritornello.testing.run_inspection import name_of, sessions_in
 from ritornello.testing.schedules import Rounds, names_of
 from ritornello.transport.requests import Request
@@ -153,12 +155,21 @@ class RunningBase(Generic[A]):
     """The base of running apps, with and without an event loop."""
 
     def __init__(
-        self, app: A, server: "LocalServer", *, schedules: bool | Iterable[object]
+        self,
+        app: A,
+        server: "LocalServer",
+        *,
+        schedules: bool | Iterable[object],
+        concurrency: int | None = None,
     ) -> None:
         """Not for users: `LocalServer.run` makes it."""
         self._app = app
         self._server = server
         self._schedules = names_of(app, schedules=schedules)
+        # Raises for an invalid number here, before the block has changed the app and the clock.
+        self._options = (
+            _OPTIONS if concurrency is None else replace(_OPTIONS, concurrency=concurrency)
+        )
         self._client: ClientBase[Any]
         self._shell: WorkerShell[A] | None = None
         self._renewed_ms = 0
@@ -170,6 +181,7 @@ class RunningBase(Generic[A]):
         self._deaths: dict[str | None, int] = {}
         # Recorded steps, listed in the error message if no function was killed.
         self._steps: set[str] = set()
+        self._handler_killer = HandlerKiller()
         self._app_overrides = ExitStack()
 
         # When the test last began to wait, and how often the clock has advanced since.
@@ -184,13 +196,19 @@ class RunningBase(Generic[A]):
         immediately, as if on another worker. Without `after`, functions are also killed after each
         sleep and message. If no function was killed by the end of the `with` block, the block
         raises AssertionError.
+
+        In an app without functions, handlers are killed instead, after each `session.append` and
+        `session.replace`. The session is redelivered immediately, without a failure.
         """
-        if self._app.parts.noun == "session":
+        if self._app.parts.noun == "run":
+            self._deaths.setdefault(after, 0)
+        elif after is None:
+            self._handler_killer.is_on = True
+        else:
             raise TypeError(
-                "kill is for durable functions. To test that a handler resumes, let a call of its "
-                "first attempt raise an error"
+                "`after` names a step of a durable function. To kill handlers after each append "
+                "and replace, call kill() without it"
             )
-        self._deaths.setdefault(after, 0)
 
     # Used by the functions
 
@@ -222,6 +240,8 @@ class RunningBase(Generic[A]):
         self._last = session.theme
         if not session.has_handler:
             self._clock_driver.rounds.count(session)
+        elif self._app.parts.noun == "session":
+            self._handler_killer.watch(session)
 
     def follows_schedule(self, function: str) -> bool:
         """Whether a function keeps its schedule in this test. Not for users."""
@@ -344,7 +364,9 @@ class RunningBase(Generic[A]):
         )
 
     def _check(self) -> None:
-        """Raise AssertionError if `kill` was called, but no function has died."""
+        """Raise AssertionError if `kill` was called, but no function or handler has died."""
+        if self._handler_killer.is_on and not self._handler_killer.has_killed:
+            raise AssertionError("no handler was killed, because none has called append or replace")
         for step, times in self._deaths.items():
             if not times:
                 step_names = ", ".join(sorted(self._steps)) or "none"
@@ -371,7 +393,7 @@ class RunningApp(RunningBase[App]):
         await self._meet_others()
 
         begun = asyncio.get_running_loop().create_future()
-        self._worker = self._app.worker(options=_OPTIONS)
+        self._worker = self._app.worker(options=self._options)
         self._shell = self._worker
         self._worker.prepare = lambda _: begun.set_result(None)
         self._task = asyncio.ensure_future(self._worker.run())
@@ -428,7 +450,7 @@ class RunningSyncApp(RunningBase[ritornello.sync.App]):
         run(self._meet_others())
 
         begun = threading.Event()
-        self._worker = self._app.worker(options=_OPTIONS)
+        self._worker = self._app.worker(options=self._options)
         self._shell = self._worker
         self._worker.prepare = lambda _: begun.set()
         self._task: Future[None] = Future()

@@ -19,6 +19,12 @@ _LOCAL = re.compile(r"https?://(localhost|127\.[0-9.]+|\[::1\])(:|/|$)", re.IGNO
 
 in_test = ContextVar("in_test", default=False)  # true for the functions that a test runs
 
+KILLED = "killed by its test"
+
+
+class Killed(BaseException):
+    """Ends a handler that its test has killed. Its session is already stored."""
+
 
 class VirtualTimeTest(Protocol):
     """A test that runs an app's functions, and controls the clock."""
@@ -86,7 +92,7 @@ class VirtualTimeBackend(ClusterBackend):
         if refusal is None and [
             record for record in operations if self._test_environment.kills(record)
         ]:
-            raise Interrupted(Store(0, "killed by its test"))
+            raise Interrupted(Store(0, KILLED))
         return refusal
 
 
