@@ -57,7 +57,6 @@ _LINKED_BYTES = 4 * MIB  # limit for the data in an answer to Link; its first se
 REMOVED = "removed"  # the reported cause if a session no longer exists
 FAILURES = frozenset((Cause.FAILED, Cause.DISCONNECTED, Cause.STALE))
 SETBACKS = FAILURES | {Cause.SHUTDOWN}  # an attempt has ended, but its work is not done
-LATER = "it continues later"  # begins the reason of a `SHUTDOWN` whose handler has raised `Later`
 NAMED = b"~/"  # prefix for names of HTTP consumers; other names begin with a node's id
 
 ThemeOrder = Literal["parked", "waiting"]

@@ -15,11 +15,12 @@ from dataclasses import dataclass
 from heapq import heapify, heappop, heapreplace
 from typing import NamedTuple
 
-from ritornello_api.node.gateway import FAILURES, LATER, Gateway
+from ritornello_api.node.gateway import FAILURES, Gateway
 from ritornello_api.node.readonly import Session, State, Theme
 from ritornello_api.node.views import view_of
 from ritornello_api.schemas.identifiers import key_text
 from ritornello_api.schemas.responses import SessionView
+from ritornello_runs.records import CONTINUES_LATER
 from ritornello_state import Cause, Phase
 from ritornello_state.limits import THEME_MAX
 from ritornello_state.records import ID_MASK
@@ -101,7 +102,7 @@ def _has_failed(session: Session) -> bool:
     ended_attempts = session.attempts - 1 if session.phase is Phase.ACTIVE else session.attempts
     for entry in reversed(session.history):
         # A shutdown is no attempt. But after `Later`, the session waits for a chosen time.
-        if entry.cause != Cause.SHUTDOWN or entry.reason.startswith(LATER):
+        if entry.cause != Cause.SHUTDOWN or entry.reason.startswith(CONTINUES_LATER):
             return entry.cause in FAILURES and ended_attempts > 0
     return False
 

@@ -5,7 +5,7 @@ from typing import NamedTuple
 
 from msgspec import UNSET
 
-from ritornello_api.node.gateway import FAILURES, LATER, NAMED, Gateway, ThemeView
+from ritornello_api.node.gateway import FAILURES, NAMED, Gateway, ThemeView
 from ritornello_api.node.readonly import Session
 from ritornello_api.schemas.identifiers import session_text
 from ritornello_api.telemetry.warnings import (
@@ -16,6 +16,7 @@ from ritornello_api.telemetry.warnings import (
     overflow_advice,
 )
 from ritornello_runs.lines import one_line
+from ritornello_runs.records import CONTINUES_LATER
 from ritornello_state import Cause, Phase
 from ritornello_state.limits import MINUTE_MS
 from ritornello_state.records import HistoryEntry
@@ -47,7 +48,7 @@ def interruptions_in(setbacks: Sequence[HistoryEntry]) -> int:
 
 def is_later(entry: HistoryEntry) -> bool:
     """Whether a handler has ended an attempt with `Later`."""
-    return entry.cause == Cause.SHUTDOWN and entry.reason.startswith(LATER)
+    return entry.cause == Cause.SHUTDOWN and entry.reason.startswith(CONTINUES_LATER)
 
 
 def warning_of(gateway: Gateway, theme: int, stall: Stall, *, is_full: bool) -> ClusterWarning:

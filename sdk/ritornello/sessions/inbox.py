@@ -121,7 +121,7 @@ class Inbox:
     def report_postponed(self, fields: Fields) -> None:
         """Warn if a `finish` loses its result, because a later message keeps the session open."""
         if self.is_received and fields.get("data"):
-            self._warn_once(_NOT_FINISHED)
+            self.warn_once(_NOT_FINISHED)
 
     def report_end(self, fields: Fields, answer: Result) -> None:
         """Warn of the messages or the result that a successful request has dropped."""
@@ -135,11 +135,12 @@ class Inbox:
                 "`session.receive()` in the handler"
             )
         if self._view.messages and not self._is_read and "seen" not in fields:
-            self._warn_once(_RESENT if answer.resent_messages else _UNREAD)
+            self.warn_once(_RESENT if answer.resent_messages else _UNREAD)
         if fields.get("data") and not fields["keep"]:
-            self._warn_once(_NOT_KEPT)
+            self.warn_once(_NOT_KEPT)
 
-    def _warn_once(self, text: str) -> None:
+    def warn_once(self, text: str) -> None:
+        """Log a warning about this session, once for each theme."""
         warning = self._view.theme, text
         if warning not in self._warned:
             self._warned.add(warning)

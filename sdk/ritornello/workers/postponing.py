@@ -39,4 +39,4 @@ def check_group_pause(verdict: Verdict | None, session: HeldSession) -> None:
 
 
 def _warn_of_no_group(session: HeldSession) -> None:
-    session.inbox._warn_once(_NO_GROUP)  # noqa: SLF001 - it knows the warnings of each theme
+    session.inbox.warn_once(_NO_GROUP)
