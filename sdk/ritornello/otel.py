@@ -30,7 +30,7 @@ from opentelemetry.baggage.propagation import W3CBaggagePropagator
 from opentelemetry.context import Context, attach, detach
 from opentelemetry.trace.propagation.tracecontext import TraceContextTextMapPropagator
 
-from ritornello.common.interruptions import found_in
+from ritornello.common.interruptions import is_only
 from ritornello.functions.core.interruptions import Later
 from ritornello.functions.execution.context import current_step
 from ritornello.functions.execution.current import CurrentRun
@@ -169,7 +169,7 @@ def _recorded(name: str, attributes: Mapping[str, str | int], **how: Any) -> Ite
         try:
             yield span
         except BaseException as error:
-            if found_in(error, Later):
+            if is_only(error, Later):
                 raise  # it is no failure
             span.set_attribute("error.type", type(error).__qualname__)
             if isinstance(error, Exception):

@@ -17,7 +17,7 @@ from typing import Any
 import sentry_sdk
 
 from ritornello import logs
-from ritornello.common.interruptions import found_in
+from ritornello.common.interruptions import is_only
 from ritornello.errors import LeaseLost
 from ritornello.functions.attempts.attempt import Attempt
 from ritornello.functions.core.interruptions import Later
@@ -89,7 +89,7 @@ class Reporting(Hooks):
             except Exception as error:
                 # A lost session, a late message or `Later` is no failure of the handler.
                 is_lost = isinstance(error, LeaseLost) and session.is_lost
-                if not (is_lost or session.inbox.is_overtaken(error) or found_in(error, Later)):
+                if not (is_lost or session.inbox.is_overtaken(error) or is_only(error, Later)):
                     events.fail(error)
                 raise
 

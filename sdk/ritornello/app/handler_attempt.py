@@ -9,7 +9,7 @@ from typing import Any, Self
 from ritornello.app.handler_definition import HandlerDefinition
 from ritornello.app.handler_errors import ErrorRecorder
 from ritornello.common.clock import awake_s
-from ritornello.common.interruptions import found_in
+from ritornello.common.interruptions import found_in, is_only
 from ritornello.functions.backend.access import AppBackend
 from ritornello.functions.backend.testing import Killed, in_test
 from ritornello.functions.backend.time_limit import TimeLimit, log_hang
@@ -47,7 +47,7 @@ def handle_for(
         return definition
 
     def record(error: Exception, session: HeldSession, definition: HandlerDefinition) -> None:
-        is_verdict = isinstance(error, Park) or found_in(error, Later)
+        is_verdict = isinstance(error, Park) or is_only(error, Later)
         if session.is_held and not is_verdict and not session.inbox.is_overtaken(error):
             recorder.record(error, session, definition)
 

@@ -28,3 +28,10 @@ def found_in(error: BaseException | None, kind: type[E]) -> E | None:
     if isinstance(error, BaseExceptionGroup):
         return next(filter(None, (found_in(inner, kind) for inner in error.exceptions)), None)
     return error if isinstance(error, kind) else None
+
+
+def is_only(error: BaseException | None, kind: type[BaseException]) -> bool:
+    """Whether an error is of this kind, or a group that has no other errors."""
+    if isinstance(error, BaseExceptionGroup):
+        return all(is_only(inner, kind) for inner in error.exceptions)
+    return isinstance(error, kind)

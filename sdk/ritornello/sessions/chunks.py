@@ -16,13 +16,13 @@ class Chunks(tuple[bytes, ...]):
     __slots__ = ()
 
     def __contains__(self, chunk: object) -> bool:
-        return tuple.__contains__(self, _comparable(chunk))
+        return tuple.__contains__(self, self._comparable(chunk))
 
     def count(self, chunk: object, /) -> int:
-        return tuple.count(self, _comparable(chunk))
+        return tuple.count(self, self._comparable(chunk))
 
     def index(self, chunk: object, /, *bounds: SupportsIndex) -> int:
-        return tuple.index(self, _comparable(chunk), *bounds)
+        return tuple.index(self, self._comparable(chunk), *bounds)
 
     def __getitem__(self, position: Any) -> Any:  # noqa: ANN401 - a chunk or a slice
         selected = tuple.__getitem__(self, position)
@@ -32,17 +32,31 @@ class Chunks(tuple[bytes, ...]):
         """Pickle as a plain tuple, because the reader may not have this class."""
         return tuple, (tuple(self),)
 
+    def _comparable(self, chunk: object) -> object:
+        if isinstance(chunk, str):
+            return chunk.encode(errors="surrogatepass")
+        if isinstance(chunk, bytes) or not is_structured(chunk):
+            return chunk
+        return _Sought(chunk, self._payload())
 
-def _comparable(chunk: object) -> object:
-    if isinstance(chunk, str):
-        return chunk.encode(errors="surrogatepass")
-    return chunk if isinstance(chunk, bytes) or not is_structured(chunk) else _Sought(chunk)
+    def _payload(self) -> bytes | None:
+        return None
+
+
+class ChunksWithPayload(Chunks):
+    """No value matches the first chunk: `Paid(id=7)` has the same JSON as `Order(id=7)`."""
+
+    __slots__ = ()
+
+    def _payload(self) -> bytes | None:
+        return next(iter(self), None)
 
 
 class _Sought:  # noqa: PLW1641 - it is only compared
     """Equals each chunk that holds a value, in any order of its keys and sets."""
 
-    def __init__(self, value: Any) -> None:  # noqa: ANN401 - any value
+    def __init__(self, value: Any, payload: bytes | None) -> None:  # noqa: ANN401 - any value
+        self._payload = payload
         self._value = value
         self._written = data_of(value)
         self._plain = reader_of(Any).decode(self._written)
@@ -50,6 +64,8 @@ class _Sought:  # noqa: PLW1641 - it is only compared
     def __eq__(self, chunk: object) -> bool:
         if not isinstance(chunk, bytes):
             return NotImplemented
+        if chunk is self._payload:
+            return False
         try:
             if reader_of(Any).decode(chunk) == self._plain:
                 return True

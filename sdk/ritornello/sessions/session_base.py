@@ -18,7 +18,7 @@ from ritornello.models import Cause, SessionMessage, SessionView, Trace, json_of
 from ritornello.runs.failures import PAUSES
 from ritornello.runs.lines import one_line
 from ritornello.sessions.bridge import Bridge
-from ritornello.sessions.chunks import Chunks
+from ritornello.sessions.chunks import Chunks, ChunksWithPayload
 from ritornello.sessions.inbox import OVERTAKEN, Inbox
 from ritornello.transport.frames import Message, Result
 from ritornello.transport.requests import FOREVER, Held, Request, Stage, Stay
@@ -182,7 +182,7 @@ class HeldSession:
     @property
     def chunks(self) -> Sequence[bytes]:
         """The session's data, including your changes. `in`, `count` and `index` accept values."""
-        return Chunks(self._chunks)
+        return (Chunks if self.payload_type is None else ChunksWithPayload)(self._chunks)
 
     @property
     def messages(self) -> tuple[SessionMessage, ...]:

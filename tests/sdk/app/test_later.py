@@ -63,6 +63,14 @@ def test_it_neither_counts_nor_resets_failures(app, define, ritornello_server):
     ]
 
 
+def test_later_hides_no_other_error_of_its_group(app, define, ritornello_server):
+    define(raising(ExceptionGroup("tasks", [KeyError(), Later(1)])))
+    with ritornello_server.run(app) as running:
+        job = app.client().new("mail", after=0)
+        running.advance(0)
+        assert [end.cause for end in app.client().get(job.id).history] == ["failed"]
+
+
 @pytest.mark.parametrize("error", [Later(60), ExceptionGroup("tasks", [Later(60)])], ids=repr)
 def test_messages_come_again_after_the_delay(error, app, define, ritornello_server, caplog):
     received = []

@@ -339,3 +339,26 @@ def test_an_error_of_a_payloads_class_is_a_failure(app, ritornello_server):
         view = ended(app, app.client().new("a", {}, after=0))
     assert view.attempts == 2
     assert view.history[0].reason.startswith("ConnectionError")
+
+
+@dataclass
+class Printed:
+    number: int
+
+
+@pytest.mark.live
+def test_progress_with_the_fields_of_the_payload_is_not_found_in_it(ritornello_server):
+    app = ritornello.sync.App()
+    found = []
+
+    @app.handler("labels")
+    def print_label(session, label: Label):
+        found.append(Printed(label.number) in session.chunks)
+        session.append(Printed(label.number))
+        found.append(session.chunks.index(Printed(label.number)))
+        return Remove()
+
+    with ritornello_server.run(app) as running:
+        print_label.new(Label(7))
+        running.advance(0)
+    assert found == [False, 1]
