@@ -1,6 +1,7 @@
 """Run the command line in tests."""
 
 import contextlib
+import logging
 import os
 import pty
 import signal
@@ -59,9 +60,12 @@ class Shell:
         words = [*nodes, *map(str, arguments)]
         # Workers set their handlers for the rest of their process.
         handlers = {one: signal.getsignal(one) for one in _STOPPING}
+        worker_log = logging.getLogger("ritornello.worker")  # `work` silences it
+        level = worker_log.level
         try:
             found = CliRunner().invoke(ritornello, words, input=stdin, prog_name="ritornello")
         finally:
+            worker_log.setLevel(level)
             for one, handler in handlers.items():
                 if signal.getsignal(one) is not handler:
                     signal.signal(one, handler)
