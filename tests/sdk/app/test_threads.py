@@ -1,10 +1,11 @@
-"""Only a worker with functions watches the threads of its process."""
+"""What an app does with the threads of its process."""
 
 import subprocess
 import sys
 
 import pytest
 
+import ritornello.sync
 from tests.waiting import PATIENCE_S
 
 pytestmark = pytest.mark.live
@@ -35,3 +36,17 @@ def test_handlers_leave_threads_and_pools_alone(ritornello_server, has_function)
     command = sys.executable, "-c", PROGRAM, ritornello_server.url, str(has_function)
     output = subprocess.check_output(command, text=True, timeout=PATIENCE_S)  # noqa: S603 - our own
     assert output == f"{has_function} {has_function}\n"
+
+
+def test_threads_that_first_use_an_app_together_share_its_client(ritornello_server, monkeypatch):
+    app = ritornello.sync.App(ritornello_server.url)
+    new_client = app.parts.new_client
+    clients = []
+
+    def overtaken():
+        monkeypatch.undo()
+        clients.append(app.parts.sync.client)  # as the thread of `working()` may do
+        return new_client()
+
+    monkeypatch.setattr(app.parts, "new_client", overtaken)
+    assert [app.parts.sync.client] == clients

@@ -60,7 +60,10 @@ class AppBackend:
     @cached_property
     def _own_clients(self) -> dict[bool, Client]:
         client = self.new_client()
-        return {True: client, False: Client.beside(client, blocks=True)}
+        clients = {True: client, False: Client.beside(client, blocks=True)}
+        # From Python 3.12 on, two threads can get here. A replaced client would close while in use.
+        first: dict[bool, Client] = vars(self).setdefault("_own_clients", clients)
+        return first
 
     def client(self, *, is_async: bool) -> Client:
         """The client for one style. It connects and closes by itself."""
