@@ -198,7 +198,7 @@ class Activity:
         self.stalls.on_stored(theme, session_id, is_setback=last.cause in SETBACKS)
 
     def on_installed(self) -> None:
-        """Forget what events must end: a snapshot has the resulting state, but not the events."""
+        """Forget sampled attempts and notes, because a snapshot skips their last events."""
         self.themes.begun_ms.clear()
         self.notes = causes.Notes()
 

@@ -1,7 +1,8 @@
 """Measures the throughput, the queue latency and the attempt duration of each theme.
 
-Every node applies the whole log, so its numbers cover the whole cluster. Counts are exact: they
-come from the events that `Activity` reads anyway. Times are measured for a sample of deliveries.
+Every node applies the whole log, so its numbers cover the whole cluster. Counts come from the
+events that `Activity` reads anyway, and are exact from a theme's first scrape on. Times are
+measured for a sample of deliveries.
 """
 
 from collections import Counter, OrderedDict

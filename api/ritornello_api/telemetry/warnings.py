@@ -481,7 +481,7 @@ def overflow_advice(name: str) -> str:
         "Nothing is lost, and it continues when enough results or idempotency keys have expired. "
         "To continue now, raise the limit `state_bytes`, or let its results expire earlier: "
         f"`ritornello runs shorten-keep {name} 1m`. Results that an open parent waits for do not "
-        "expire. To prevent this, return smaller results, or shorten `keep`."
+        "expire. To avoid another overflow, return smaller results, or shorten `keep`."
     )
 
 

@@ -174,7 +174,7 @@ def _main() -> None:
     from ritornello.app.dead_workers import Loss, take_over  # noqa: PLC0415
 
     logging.basicConfig(level=logging.INFO, format="%(levelname)s %(message)s")
-    # That this process connects is of no interest to the user.
+    # Hide the watchdog's own connection messages from the user.
     logging.root.handlers[0].addFilter(
         lambda record: record.levelno > logging.INFO or record.module == "dead_workers"
     )

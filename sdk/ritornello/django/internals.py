@@ -1,4 +1,4 @@
-"""The private members of Django that we use. None has a public alternative.
+"""The private members of Django that we use, because they have no public alternative.
 
 Besides these, `shared_connection.Guest` overrides the hooks of a database backend.
 """

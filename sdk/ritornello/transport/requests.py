@@ -58,9 +58,9 @@ class Request:
         sent     `is_sent`, never with `is_queued`: until a response or the end of the connection
 
     Two fields are independent of the state. `is_over` is set once: when the caller is answered, or
-    leaves a request that is no verdict. An unconditional request, or one that others wait for, is
-    still sent after that. `unanswered_copies` counts lost responses and unknown outcomes, until a
-    revision mismatch proves that no copy was applied.
+    leaves a request that is no verdict. The request is still sent then if it is unconditional, or
+    if later requests wait for it. `unanswered_copies` counts lost responses and unknown outcomes,
+    until a revision mismatch proves that no copy was applied.
     """
 
     fields: dict[str, Any]  # sent unchanged

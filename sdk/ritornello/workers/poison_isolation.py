@@ -3,8 +3,8 @@
 When a worker dies, all its sessions fail, and are redelivered together. One death says little, and
 after the loss of a machine, its sessions should not have to go one by one. So a session becomes a
 *suspect* at the second failure in a row, or if it has only one attempt left. A suspect shares its
-process with no other session whose worker has died. Those are handed back unstarted: see
-`transport.kept_out` for their return.
+process with no other session whose worker has died. The other sessions are handed back unstarted:
+see `transport.kept_out` for their return.
 
 Handlers, durable functions and Celery's tasks all use this module.
 """

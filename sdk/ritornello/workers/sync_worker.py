@@ -236,7 +236,7 @@ class Worker(WorkerBase[Handle, Middleware]):
             self._give_up(TooManyFailures(f"{len(self._hanging)} handlers hang in their threads"))
 
     def _finish(self) -> None:
-        """Wait for the handlers. After `grace_s`, return the sessions of those that still run."""
+        """Wait for the handlers. After `grace_s`, return the sessions of unfinished handlers."""
         begun_s = time.monotonic()
         end_s = begun_s + self._options.grace_s
         try:

@@ -141,7 +141,7 @@ class Capacity:
 
         is_above_bound = self._is_above_bound()
         for theme in list(tables.overflowing):
-            # If nothing is left to expire, only deliveries can free the space of its open sessions.
+            # Without results that could expire, only deliveries can shrink the theme.
             can_shrink = theme.counts[Phase.DONE] > 0 or self.has_too_many_receipts()
             if not is_above_bound or not can_shrink:
                 tables.set_overflows(theme, overflows=False)

@@ -75,7 +75,7 @@ def _shorten(entries: list[HistoryEntry], level: int, *, is_short: bool) -> None
     older = entries[1]
     newer = entries[2]
     times = older.times + newer.times
-    # A short history also merges requested retries. They must not turn into failures.
+    # Keep the cause `REQUESTED`, or clients would count these retries as failures.
     kept = older if older.cause == Cause.REQUESTED else newer
     entries[1:3] = [HistoryEntry(kept.cause, kept.reason, times, older.first_ms, newer.last_ms)]
 
