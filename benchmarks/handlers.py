@@ -1,13 +1,15 @@
-"""Compares a handler in an app with a bare `Worker`: `python -m benchmarks.handlers`.
+"""Measures the overhead of an app, and of typed payloads: `python -m benchmarks.handlers`.
 
-Each worker drains backlogs at one node, with a handler that only returns `Remove()`. The app runs
-under `ritornello run`. The first pair, and the first tenth of each backlog, are a warm-up. A pair's
-two drains follow each other at once, in alternating order, because a machine's speed drifts. The
-table shows medians, and the range of the pairs.
+It compares a handler in an app with a bare `Worker`, and a typed handler with one that calls
+`json.loads`. Each worker drains backlogs at one node, with a handler that only returns `Remove()`.
+An app runs under `ritornello run`. The first pair, and the first tenth of each backlog, are a
+warm-up. A pair's two drains follow each other at once, in alternating order, because a machine's
+speed drifts. The table shows medians, and the standard error of the ratio.
 """
 
 import argparse
 import asyncio
+import json
 import subprocess
 import sys
 import tempfile
@@ -21,16 +23,31 @@ from typing import NamedTuple
 from benchmarks.machine import describe
 from benchmarks.markdown import head, row
 from benchmarks.programs import SystemFailed, last_words, running
+from benchmarks.ratios import describe_ratios
 from benchmarks.status import MISSED_STATUS
 from ritornello import Client
 from ritornello_api.dev import LocalCluster
 
-GOAL = 0.95  # the app's throughput, as a share of the bare worker's
+GOAL = 0.95  # for each ratio
 
 _WORKER = "benchmarks.handlers_worker"
-_DATA = bytes(256)
+_DATA = json.dumps(
+    {"address": "1 Main Street".ljust(160), "lines": [{"sku": "book", "count": 3}] * 2}
+).encode()
 _BATCH = 500
 _DRAIN_MAX_S = 300
+
+
+class Variant(NamedTuple):
+    name: str  # `handlers_worker` selects the handler by it
+    title: str
+    python: str = sys.executable
+
+
+_BARE = Variant("bare", "`Worker`")
+_APP = Variant("app", "`@app.handler`")
+_JSON = Variant("json", "`json.loads`")
+_TYPED = Variant("typed", "a typed payload")
 
 
 class Drain(NamedTuple):
@@ -66,16 +83,17 @@ class Backlog:
 
 @asynccontextmanager
 async def working(
-    url: str, log: Path, style: str, options: argparse.Namespace, *, in_app: bool
+    url: str, log: Path, style: str, options: argparse.Namespace, variant: Variant
 ) -> AsyncIterator[Backlog]:
     """Run a worker. Raises `SystemFailed` unless it removes every session."""
-    theme = f"{style}-{'app' if in_app else 'bare'}"
+    theme = f"{style}-{variant.name}"
     run_app = ["ritornello.cli", "run", _WORKER, f"--concurrency={options.concurrency}"]
-    command = [sys.executable, "-m", *(run_app if in_app else [_WORKER])]
+    command = [variant.python, "-m", *([_WORKER] if variant is _BARE else run_app)]
     environment = {
         "RITORNELLO_URL": url,
         "BENCH_THEME": theme,
         "BENCH_STYLE": style,
+        "BENCH_VARIANT": variant.name,
         "BENCH_CONCURRENCY": str(options.concurrency),
         "BENCH_SESSIONS": str(options.sessions),
     }
@@ -89,48 +107,49 @@ async def working(
             raise SystemFailed(f"a worker has left {left} sessions:\n{last_words(log)}")
 
 
-async def compare(url: str, log: Path, style: str, options: argparse.Namespace) -> float:
-    """Print the row of a style, and return its ratio."""
-    bare: list[Drain] = []
-    app: list[Drain] = []
+async def compare(
+    url: str, log: Path, style: str, options: argparse.Namespace, pair: tuple[Variant, Variant]
+) -> float:
+    """Print a row, and return the second variant's throughput as a share of the first one's."""
+    first: list[Drain] = []
+    second: list[Drain] = []
     async with (
-        working(url, log, style, options, in_app=False) as of_bare,
-        working(url, log, style, options, in_app=True) as of_app,
+        working(url, log, style, options, pair[0]) as of_first,
+        working(url, log, style, options, pair[1]) as of_second,
     ):
-        order = [(of_bare, bare), (of_app, app)]
+        order = [(of_first, first), (of_second, second)]
         for _ in range(options.pairs + 1):
             for backlog, _drains in order:
                 await backlog.fill()
             for backlog, drains in order:
                 drains.append(await backlog.drain())
             order.reverse()
-    del bare[0], app[0]
+    del first[0], second[0]
 
-    ratios = [new.per_s / base.per_s for new, base in zip(app, bare, strict=True)]
-    rates = (f"{median(drain.per_s for drain in drains):,.0f}" for drains in (bare, app))
-    costs = (f"{median(drain.cpu_us for drain in drains):.0f}" for drains in (bare, app))
-    spread = f"{median(ratios):.3f} ({min(ratios):.2f} to {max(ratios):.2f})"
-    print(row(style, *rates, spread, ", ".join(costs)), flush=True)
+    ratios = [new.per_s / base.per_s for new, base in zip(second, first, strict=True)]
+    rates = (f"{median(drain.per_s for drain in drains):,.0f}" for drains in (first, second))
+    costs = (f"{median(drain.cpu_us for drain in drains):.0f}" for drains in (first, second))
+    title = f"{style}: {pair[0].title}; {pair[1].title}"
+    print(row(title, "; ".join(rates), describe_ratios(ratios), "; ".join(costs)), flush=True)
     return median(ratios)
 
 
 async def run(directory: Path, options: argparse.Namespace) -> bool:
-    """Print the table, and return whether both styles meet the goal."""
+    """Print the table, and return whether all rows meet the goal."""
     # One node leaves a core to the worker, so that the worker's overhead shows.
     async with LocalCluster(directory / "node", nodes=1, http_port=0, restarts=False) as cluster:
         await cluster.wait_until_ready()
         [url] = cluster.urls
         log = directory / "workers.log"
-        print(
-            head(
-                "Throughput, sessions/s",
-                "`Worker`",
-                "`@app.handler`",
-                "Ratio",
-                "CPU time per session, µs",
-            )
-        )
-        ratios = [await compare(url, log, style, options) for style in ("async", "sync")]
+        pairs = [(_BARE, _APP), (_JSON, _TYPED)]
+        if options.baseline:
+            pairs = [(Variant("baseline", "the baseline's app", options.baseline), _APP)]
+        print(head("Handlers", "Throughput, sessions/s", "Ratio", "CPU time per session, µs"))
+        ratios = [
+            await compare(url, log, style, options, pair)
+            for pair in pairs
+            for style in ("async", "sync")
+        ]
     return min(ratios) >= GOAL
 
 
@@ -140,9 +159,12 @@ def main() -> int:
         description=__doc__,
         formatter_class=argparse.RawDescriptionHelpFormatter,
     )
-    parser.add_argument("--pairs", type=int, default=60, help="for each style (default: 60)")
+    parser.add_argument("--pairs", type=int, default=60, help="for each row (default: 60)")
     parser.add_argument("--sessions", type=int, default=1000, help="backlog (default: 1000)")
     parser.add_argument("--concurrency", type=int, default=100, help="of a worker (default: 100)")
+    parser.add_argument(
+        "--baseline", metavar="PYTHON", help="compare with this interpreter's client instead"
+    )
     parser.add_argument("--directory", type=Path, help="directory for all data, on a real disk")
     options = parser.parse_args()
     if options.pairs < 1 or not 1 <= options.concurrency < options.sessions:

@@ -70,7 +70,7 @@ def test_apps_and_bare_workers_drain_a_backlog(tmp_path: Path) -> None:
     command = [sys.executable, "-m", "benchmarks.handlers", *tiny]
     done = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=False)  # noqa: S603
     assert done.returncode in {0, MISSED_STATUS}, done.stderr
-    assert re.findall(r"\| (\w+) (?:\| [\d,.]+ ){3}", done.stdout) == ["async", "sync"]
+    assert re.findall(r"\| (\w+): .*\| [\d,]+; [\d,]+ \| \d", done.stdout) == ["async", "sync"] * 2
 
 
 @pytest.mark.needs("cc")
