@@ -42,7 +42,6 @@ _KINDS = (
     EventKind.STORED,
     EventKind.PARKED,
     EventKind.DONE,
-    EventKind.REMOVED,
 )
 _ACQUIRED = EventKind.ACQUIRED
 _STORED = EventKind.STORED
@@ -63,7 +62,7 @@ class Tally(NamedTuple):
     stored: int = 0
     parked: int = 0
     done: int = 0
-    removed: int = 0
+    removed: int = 0  # before they were done; the event `REMOVED` also reports results
     failed: int = 0
     ready: int = 0
     active: int = 0
@@ -208,6 +207,7 @@ class Activity:
         """Add a step with the counts since the previous one."""
         events = self._events
         failed = self._failed
+        removed = self.themes.removed_open
         operations = self._operations
         answered = self._answered
         durations = self._durations
@@ -238,7 +238,7 @@ class Activity:
 
         tallies: dict[int, Tally] = {}
         for theme in themes[:THEMES_MAX]:
-            event_counts = [events[kind, theme] for kind in _KINDS]
+            event_counts = [*(events[kind, theme] for kind in _KINDS), removed[theme]]
             tally = _tally(event_counts, failed[theme], views.get(theme) or ThemeView(theme))
             attempts = {field: recent[field, theme] for field in attempt_totals}
             tallies[theme] = tally._replace(**attempts)
@@ -246,11 +246,10 @@ class Activity:
         duration_buckets = [
             now - before for now, before in zip(self._durations, durations, strict=True)
         ]
+        event_counts = [*(kinds[kind] for kind in _KINDS), removed.total()]
         step = Step(
             end_ms,
-            _tally([kinds[kind] for kind in _KINDS], failed.total(), survey)._replace(
-                **attempt_totals
-            ),
+            _tally(event_counts, failed.total(), survey)._replace(**attempt_totals),
             tallies,
             tasks,
             has_all,

@@ -87,6 +87,7 @@ async def test_a_finished_session_is_counted_once(running: Running, caller: Clie
         counts = await series(caller, query)
         assert counts["done"] == [1, 1, 1, 0]
         assert counts["removed"] == [0, 0, 0, 1]
+    assert (await caller.get("/v1/themes/7")).json["ended_last_minute"] == 4
 
 
 async def test_only_the_busiest_themes_are_counted_separately(

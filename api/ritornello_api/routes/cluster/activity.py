@@ -1,6 +1,6 @@
 """The activity of the last hour, for the plots of a dashboard."""
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Sequence
 from functools import partial
 from operator import eq
 from typing import Any
@@ -85,7 +85,6 @@ async def show_activity(call: Call) -> web.Response:
         tallies = _task_tallies(call, steps, theme, task)
 
     series = {name: _column(tallies, name) for name in Tally._fields}
-    series["removed"] = list(_count_removed(tallies))
     if task is not None:
         series |= {name: [None] * len(steps) for name in series if name not in _TASK_FIELDS}
 
@@ -122,17 +121,3 @@ def _task_tallies(
 
 def _column(rows: Sequence[Step | Tally | None], field: str) -> list[Any]:
     return [None if row is None else getattr(row, field) for row in rows]
-
-
-def _count_removed(tallies: list[Tally | None]) -> Iterator[int | None]:
-    """For each step, the number of sessions that were removed before they were done."""
-    previous: Tally | None = None
-    for tally in tallies:
-        if tally is None:
-            yield None
-        else:
-            done_growth = 0 if previous is None else tally.done_now - previous.done_now
-            # `tally.removed` also counts sessions that were done before their removal. Their number
-            # is the sessions finished in this step, less the growth of the done sessions.
-            yield max(tally.removed - (tally.done - done_growth), 0)
-        previous = tally
