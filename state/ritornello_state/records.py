@@ -73,6 +73,8 @@ CANCEL: Final = "ritornello.cancel"  # the name of the message that asks a run t
 SCHEDULE_KEY: Final = b"schedule"
 # A shutdown whose reason begins like this is a *hand-back*: see `interruptions`.
 UNSTARTED: Final = "handed back unstarted"
+# The name of the value in which a worker stores a handler's traceback.
+ERROR: Final = "ritornello.error"
 
 # A session's *place* is its sort key in an index: an int with the session's id in its lowest bits.
 ID_BITS: Final = 64

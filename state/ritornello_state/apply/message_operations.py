@@ -27,6 +27,7 @@ from ritornello_state.operations import Cause, New, OnConflict
 from ritornello_state.records import (
     CANCEL,
     CANCELLED_BY,
+    ERROR,
     NOTICE,
     Parent,
     Session,
@@ -287,6 +288,8 @@ class MessageOperations:
         if growth_bytes:
             tables.resize(session, growth_bytes)
 
-        self._lifecycle.emit(_PUBLISHED, session)
+        # A traceback is not the program's value, so its event streams must not report it.
+        if len(changes) != 1 or ERROR not in changes:
+            self._lifecycle.emit(_PUBLISHED, session)
         self._lifecycle.notify_parents(session, ON_VALUE)
         return session.revision

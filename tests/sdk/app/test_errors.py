@@ -5,6 +5,7 @@ import os
 import socket
 import sys
 from dataclasses import replace
+from itertools import takewhile
 
 import pytest
 
@@ -59,6 +60,15 @@ def test_the_option_selects_what_is_stored(errors, is_async, app, ritornello_ser
     assert f'test_errors.py", line {PLACE.partition(":")[2]}, in look_up\n' in shown
     assert ("ada@example.com" in shown) == (errors == "message")
     assert "handler_attempt" not in shown
+
+
+def test_a_traceback_adds_no_event(app, ritornello_server):
+    app.handler("mail")(look_up)
+    _, shown = fail_once(app, ritornello_server)
+    assert "look_up" in shown
+
+    events = (event.kind for event in app.client().events("mail", after=0))
+    assert "published" not in takewhile(lambda kind: kind != "stored", events)
 
 
 def from_a_library(_):
