@@ -2,7 +2,8 @@
 
 from dataclasses import dataclass
 
-from ritornello.fields import Seconds, StoreCause, Value
+from ritornello.fields import Seconds, StoreCause, Value, data_of
+from ritornello.values.data import is_structured
 
 
 @dataclass(frozen=True, slots=True)
@@ -22,6 +23,11 @@ class Finish:
     keep: Seconds = 0
     # For handlers without `Session.receive`: with a message of this number, the session stays open.
     seen: int | None = None
+
+    def __post_init__(self) -> None:
+        # Fail in the handler, so that the failure has its location and traceback.
+        if not isinstance(self.result, bytes | str) and is_structured(self.result):
+            data_of(self.result)
 
 
 @dataclass(frozen=True, slots=True)

@@ -3,7 +3,7 @@
 import inspect
 import os
 import ssl
-from collections.abc import AsyncIterator, Callable, Iterable
+from collections.abc import AsyncIterator, Callable, Iterable, Sequence
 from contextlib import asynccontextmanager
 from datetime import UTC, datetime
 from typing import (
@@ -317,8 +317,10 @@ class AppBase:
 
         def define(call: Callable[..., Any] | TypedHandlerBase[Any]) -> object:
             kind = payload
+            inner_themes: Sequence[Theme] = ()
             if isinstance(call, TypedHandlerBase):  # the decorators are stacked
                 kind = payload or call.payload_type.kind
+                inner_themes = call.themes
                 call = call.__wrapped__
             self._check_style(call, "handler")
             payload_type = payload_type_of(call, kind)
@@ -330,7 +332,8 @@ class AppBase:
                 )
             if payload_type is None:
                 return call
-            return HANDLER_KINDS[self.is_async](self.parts, call, distinct_themes, payload_type)
+            all_themes = list(dict.fromkeys([*themes, *inner_themes]))
+            return HANDLER_KINDS[self.is_async](self.parts, call, all_themes, payload_type)
 
         return define
 

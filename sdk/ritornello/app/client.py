@@ -4,6 +4,8 @@ A program creates it during its import, before `--url` or a test has chosen the 
 no connections, and finds those of its app at each call.
 """
 
+from collections.abc import Callable
+from functools import partial
 from typing import Self, TypeVar
 
 from ritornello.app.parts import AppParts
@@ -26,9 +28,10 @@ T = TypeVar("T")
 
 
 class _AppCalls(Calls):
-    def __init__(self, parts: AppParts) -> None:
+    def __init__(self, parts: AppParts, on_write: Callable[[], None]) -> None:
         super().__init__(parts.options)
         self._parts = parts
+        self._on_write = on_write
 
     def trace(self, given: Trace | None) -> Trace | None:
         trace = super().trace(given)
@@ -37,17 +40,19 @@ class _AppCalls(Calls):
         return trace
 
     def once(self, fields: Fields, key: str | None, timeout: Seconds | None) -> Request:
-        _on_write(self._parts)
+        self._on_write()
         return super().once(fields, key, timeout)
 
 
 class AppClientBase(ClientBase[S]):
     """Uses the current connections of an app, and shows the guard each write."""
 
-    def __init__(self, parts: AppParts) -> None:
+    def __init__(self, parts: AppParts, writer: str = "app.client()") -> None:
+        """`writer` is what the guard's warnings call this client."""
         self._parts = parts
+        self._on_write = partial(_on_write, parts, writer)
         self._access = parts.sync if self._blocks else parts.aio
-        self._calls = _AppCalls(parts)
+        self._calls = _AppCalls(parts, self._on_write)
 
     @property
     def addresses(self) -> str:
@@ -69,12 +74,12 @@ class AppClientBase(ClientBase[S]):
         return self
 
     async def _request_sessions(self, request: Request) -> list[S]:
-        _on_write(self._parts)
+        self._on_write()
         return await super()._request_sessions(request)
 
     async def _rest(self, ask: Ask, kind: type[T], timeout: Seconds | None) -> T:
         if ask.method != "GET":
-            _on_write(self._parts)
+            self._on_write()
         return await super()._rest(ask, kind, timeout)
 
 
@@ -85,6 +90,6 @@ class AppClient(AppClientBase[Session], Client):
 set_type_of_answer(Client.new, Created)  # a step cannot return a held session
 
 
-def _on_write(parts: AppParts) -> None:
-    on_client_write()
+def _on_write(parts: AppParts, writer: str) -> None:
+    on_client_write(writer)
     warn_of_stray_write(parts)

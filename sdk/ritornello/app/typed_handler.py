@@ -51,8 +51,9 @@ class TypedHandlerBase(TakesPayload[T]):
         self.__wrapped__ = call
         self.payload_type = payload_type  # Not for users
         self._parts = parts
-        self._themes = themes
-        self._client = AppClient(parts) if self._is_async else _BlockingClient(parts)
+        self.themes = themes  # Not for users
+        client_class = AppClient if self._is_async else _BlockingClient
+        self._client = client_class(parts, writer=f"{self.__name__}.new()")
 
     def __repr__(self) -> str:
         return f"<TypedHandler {self.__name__}>"
@@ -68,21 +69,21 @@ class TypedHandlerBase(TakesPayload[T]):
         return cast("ritornello.sync.TypedHandler[T]", self._in_style(is_async=False))
 
     def _in_style(self, *, is_async: bool) -> "TypedHandlerBase[T]":
-        return KINDS[is_async](self._parts, self.__wrapped__, self._themes, self.payload_type)
+        return KINDS[is_async](self._parts, self.__wrapped__, self.themes, self.payload_type)
 
     def theme_and_data(self, payload: T, on_conflict: OnConflict) -> tuple[Theme, bytes]:
         """Check the arguments for a new session, and encode its payload. Not for users."""
-        if len(self._themes) > 1:
+        if len(self.themes) > 1:
             raise TypeError(
                 f"{self.__name__} handles several themes, so name one: "
-                f"client.new({self._themes[0]!r}, payload, after=0)"
+                f"client.new({self.themes[0]!r}, payload, after=0)"
             )
         if on_conflict == "bring_forward":
             raise ValueError(
                 "bring_forward would append a second payload, which the handler never gets: use "
                 'on_conflict="return_existing", or send a message'
             )
-        return self._themes[0], self.payload_type.write(payload)
+        return self.themes[0], self.payload_type.write(payload)
 
     def _create(
         self,

@@ -5,9 +5,9 @@ from typing import Any, ClassVar, Protocol
 
 import msgspec
 
-from ritornello.values.encoding import check_kind, encode
-from ritornello.values.faults import fault_in
-from ritornello.values.readers import reader_of
+from ritornello.values.encoding import NotKept, check_kind, encode
+from ritornello.values.faults import fault_in, names_in
+from ritornello.values.readers import reader_of, write
 
 # Other errors come from a bug in the user's class, and say nothing about the data.
 _UNREADABLE = (msgspec.DecodeError, UnicodeDecodeError, RecursionError)
@@ -72,7 +72,19 @@ class PayloadType:
 
     def write(self, payload: object) -> bytes:
         """Encode a payload. Raises TypeError if the handler would not get the same value."""
-        return bytes(encode(payload, self.kind, self._what))
+        chunk = bytes(encode(payload, self.kind, self._what))
+        if isinstance(payload, dict) and (names := names_in(self.kind)):
+            self._refuse_unknown(payload.keys() - names, chunk)
+        return chunk
+
+    def _refuse_unknown(self, undeclared: set[object], chunk: bytes) -> None:
+        """Readers ignore unknown fields, so a misspelt key would silently become a default."""
+        if not undeclared:
+            return
+        kept = reader_of(Any).decode(write(self._decode(chunk)))
+        for key in undeclared:
+            if isinstance(key, str) and key not in kept:
+                raise NotKept(f"{self._what} has no field {key!r}")
 
     def read(self, chunk: bytes) -> Any:  # noqa: ANN401 - any value
         """Decode a payload. Raises `InvalidPayload`."""

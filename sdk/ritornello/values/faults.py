@@ -26,7 +26,7 @@ def fault_in(error: BaseException, kind: Any) -> str:  # noqa: ANN401 - any type
         return "it is not JSON"
 
     parts, problem = _explain(error)
-    names = _names_in(kind)
+    names = names_in(kind)
     path = "".join(f".{part}" if part in names else "[]" for part in parts)
     return f"{path.removeprefix('.') or 'it'} {problem}"
 
@@ -55,7 +55,7 @@ def _explain(error: BaseException) -> tuple[list[object], str]:
 
 
 @remembered
-def _names_in(kind: Any) -> set[str]:  # noqa: ANN401 - any type
+def names_in(kind: Any) -> set[str]:  # noqa: ANN401 - any type
     """The field names that a type and its parts declare."""
     names: set[str] = set()
     seen: list[Any] = []  # types can be recursive, and need not be hashable

@@ -110,8 +110,7 @@ def test_the_annotation_is_found_behind_wrappers(app):
     class Shipper:
         def __call__(self, session, order: "Order"): ...
 
-    stacked = app.handler("inner")(ship)
-    for theme, call in enumerate((renaming, partial(ship), Shipper(), Shipper().__call__, stacked)):
+    for theme, call in enumerate((renaming, partial(ship), Shipper(), Shipper().__call__)):
         with pytest.raises(TypeError, match="missing required field `address`"):
             app.handler(theme)(call).new({})
 
@@ -134,6 +133,9 @@ def unstorable(session, order: ritornello.Client): ...
         (lambda app: app.handler("a")(ship).new(Order(7)), "Expected `str`"),
         (lambda app: app.handler("a")(lambda _, _b: None).new(Label(7)), "annotate it as Label"),
         (lambda app: app.handler("a", "b")(ship).new(Order("a")), "several themes"),
+        (lambda app: app.handler("a")(app.handler("b")(ship)).new(Order("a")), "so name one"),
+        (lambda app: app.handler("a")(ship).new({"address": "a", "dya": None}), "no field 'dya'"),
+        (lambda _: Finish({"day": date.min}), "into a dataclass"),
         (lambda app: app.client().new(app.handler("a")(ship), Order("a")), "its own `new`"),
         (lambda app: app.client().new("a", {"day": date.min}), "put it into a dataclass"),
         (lambda app: app.client().new("a", Order), "bytes or text"),

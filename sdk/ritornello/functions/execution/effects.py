@@ -122,10 +122,10 @@ def _on_statement(sql: object) -> None:
         _on_effect("writes to a database")
 
 
-def on_client_write() -> None:
+def on_client_write(writer: str) -> None:
     """Call this before the client of an app writes."""
     if _calling_run() is not None:
-        _on_effect("writes with app.client()", _line_of_write)
+        _on_effect(f"writes with {writer}", _line_of_write)
 
 
 def _line_of_write(run: Activation) -> Line:

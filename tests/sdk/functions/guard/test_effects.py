@@ -317,7 +317,7 @@ async def test_new_of_a_typed_handler(ritornello_server, shown):
     async def ship():
         assert (await app.step(audit.new, 1)).created
         await app.sleep("1d")
-        await audit.new(2)  # warns: ship writes with
+        await audit.new(2)  # warns: ship writes with audit.new() outside
 
     @app.sync.function
     def bill():
