@@ -5,10 +5,9 @@ events of a file must arrive in order, so its path is the key. The file's top di
 customer. The data is realistic: hundreds of keys, of which a few have many events.
 """
 
-import json
 import subprocess
 from collections.abc import Iterator
-from dataclasses import asdict, dataclass
+from dataclasses import dataclass
 from itertools import count
 from pathlib import Path
 
@@ -30,14 +29,12 @@ class Event:
     what: str  # added, modified, deleted, ...
     subject: str
 
-    def line(self) -> bytes:
-        """The event as one line of JSON."""
-        return json.dumps(asdict(self), separators=(",", ":")).encode() + b"\n"
 
-    @classmethod
-    def of(cls, line: bytes) -> "Event":
-        """Parse a line of JSON."""
-        return cls(**json.loads(line))
+@dataclass(frozen=True, slots=True)
+class Batch:
+    """The payload of a session: undelivered events of one key, oldest first."""
+
+    events: list[Event]
 
 
 class NoHistoryError(Exception):

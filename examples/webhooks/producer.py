@@ -12,13 +12,15 @@ Events that are left from an interrupted run are in the same sessions, so they a
 import asyncio
 import hashlib
 import itertools
+import json
 import random
 from collections.abc import Iterable
+from dataclasses import asdict
 from typing import Any
 
 import aiohttp
 
-from examples.webhooks.events import Event
+from examples.webhooks.events import Batch, Event
 
 THEME = "webhooks"
 _AT_ONCE = 32
@@ -104,6 +106,7 @@ class Producer:
             "on_conflict": "bring_forward",
             "repeat_after": "0",
         }
+        payload = json.dumps(asdict(Batch([event])))  # plain JSON, so a producer needs no SDK
         headers = {
             "Content-Type": "application/octet-stream",
             "Idempotency-Key": idempotency_key(event),
@@ -111,7 +114,7 @@ class Producer:
         try:
             async with (
                 self._room,
-                self._http.post(url, params=query, data=event.line(), headers=headers) as answer,
+                self._http.post(url, params=query, data=payload, headers=headers) as answer,
             ):
                 if answer.status < 300:  # noqa: PLR2004 - a success
                     return True

@@ -31,14 +31,14 @@ class Report:
             found.append(f"{self.earlier} events of an earlier run arrived, too")
         if self.late or self.overtaken:
             found.append(
-                f"the receiver refused {self.late + self.overtaken} deliveries of older holders: "
-                f"{self.late} came after a newer holder's, {self.overtaken} were slow"
+                f"fencing rejected {self.late + self.overtaken} deliveries with a stale epoch: "
+                f"{self.late} on arrival, {self.overtaken} during processing"
             )
         if not self.problems:
             found += [
                 "the events of each key arrived in order",
                 "no two workers had the same session at once",
-                "the receiver accepted nothing from an older holder after a newer one",
+                "the receiver accepted no delivery with a stale epoch",
             ]
         return found + [f"PROBLEM: {one}" for one in self.problems]
 

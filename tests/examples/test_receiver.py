@@ -1,6 +1,7 @@
 """The receiver refuses deliveries of older holders, and records each delivery in its journal."""
 
 from collections.abc import Awaitable, Callable
+from dataclasses import asdict
 from itertools import count
 from pathlib import Path
 from typing import Any
@@ -39,8 +40,8 @@ def deliver(client: TestClient) -> Deliver:
             "Webhook-Session": session,
             "Webhook-Epoch": str(epoch),
         }
-        data = Event("run", "c", key, number, "", "", "").line()
-        async with client.post("/deliver", data=data, headers=headers) as answer:
+        event = asdict(Event("run", "c", key, number, "", "", ""))
+        async with client.post("/deliver", json=event, headers=headers) as answer:
             return answer.status
 
     return found

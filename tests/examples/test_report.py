@@ -97,8 +97,8 @@ def test_refused_deliveries_are_counted(journal: Path) -> None:
     report = judged(journal, *GOOD, late, late, overtaken)
     assert not report.problems
     assert (report.late, report.overtaken) == (2, 1)
-    refused = "refused 3 deliveries of older holders: 2 came after a newer holder's, 1 were slow"
-    assert refused in report.lines()[1]
+    line = "fencing rejected 3 deliveries with a stale epoch: 2 on arrival, 1 during processing"
+    assert report.lines()[1] == line
 
 
 def test_events_of_an_earlier_run_do_not_count_for_this_one(journal: Path) -> None:

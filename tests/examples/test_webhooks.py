@@ -105,7 +105,6 @@ def test_read_history_returns_all_changes_in_order(repository: Path) -> None:
     assert len(events) == 60
     assert [event.number for event in events if event.key == "one/file 3"] == [1, 2]
     assert {event.customer for event in events} == {"one", "two", "three"}
-    assert [Event.of(event.line()) for event in events] == events
     assert any(is_poisoned(event.key) for event in events)
 
 
