@@ -72,11 +72,24 @@ def test_the_paths_in_llms_txt_are_relative_to_the_repository() -> None:
     assert [path for path in paths if not (ROOT / path).exists()] == []
 
 
-def test_the_readme_begins_with_a_session_and_the_commands_to_run_and_test() -> None:
+def test_the_readme_begins_with_a_typed_handler_and_the_commands_to_run_and_test() -> None:
     beginning = "\n".join((ROOT / "README.md").read_text(encoding="utf-8").splitlines()[:45])
-    operations = (".new(", ".append(", ".replace(", ".remove(", ".store(")
-    for text in (*operations, "`make run`", "`make test`", "pip install", " serve "):
+    program = ("App(folder=", "order: Order", "session.append(", "ship.new(")
+    operations = ("`new`", "`append`", "`replace`", "`remove`", "`store`")
+    for text in (*program, *operations, "`make run`", "`make test`", "pip install"):
         assert text in beginning
+
+
+def test_the_readme_uses_the_five_operations() -> None:
+    page = (ROOT / "README.md").read_text(encoding="utf-8")
+    for call in (".new(", ".append(", ".replace(", ".remove(", ".store("):
+        assert call in page
+
+
+def test_the_first_pages_need_neither_bytes_nor_a_delay_of_zero() -> None:
+    for page in (ROOT / "README.md", ROOT / "sdk" / "README.md", DOCS / "python" / "sessions.md"):
+        text = page.read_text(encoding="utf-8")
+        assert re.findall(r"""\bb["']|\.decode\(|after=0""", text) == [], page
 
 
 def test_the_readme_shows_a_handler_before_a_function() -> None:
