@@ -131,6 +131,7 @@ async def test_the_output_of_a_page_is_correct(
     folder.mkdir()
     monkeypatch.chdir(folder)
     monkeypatch.syspath_prepend(folder)  # like `python`
+    monkeypatch.setenv("RITORNELLO_URL", url)  # for the command line
     changes = {ADDRESS: url, AWAY: NO_SERVER}
     if SECURE in case.text:
         changes[SECURE] = secured(tmp_path / "secured", servers).url
