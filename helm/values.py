@@ -262,8 +262,8 @@ VALUES: tuple[Value, ...] = (
         "",
         "Your own Secret, with the keys `cluster-secret`, `tokens.toml`, `admin-token` and "
         "`metrics-token`. Default: the chart creates one, and keeps it as long as the volumes. "
-        "Argo CD and `helm template` need your own: see the chart's README. You can rotate tokens "
-        "at any time. After changing `cluster-secret`, delete all pods at once.",
+        "Argo CD and `helm template` need your own: see docs/kubernetes/argo-cd.md. You can "
+        "rotate tokens at any time. After changing `cluster-secret`, delete all pods at once.",
     ),
     Value(
         "auth.tokens",
@@ -425,7 +425,7 @@ VALUES: tuple[Value, ...] = (
         "backup.upload",
         {},
         "A container that runs after each backup, and copies the files in `/backup` to object "
-        'storage: see "Copy backups to object storage" in the chart\'s README.',
+        'storage: see "Copy backups to object storage" in docs/kubernetes/backups.md.',
         {"anyOf": [{"maxProperties": 0}, {"required": ["image"]}]},
     ),
     Value(

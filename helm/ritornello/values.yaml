@@ -30,8 +30,8 @@ settings:
 auth:
   # Your own Secret, with the keys `cluster-secret`, `tokens.toml`, `admin-token` and
   # `metrics-token`. Default: the chart creates one, and keeps it as long as the volumes. Argo CD
-  # and `helm template` need your own: see the chart's README. You can rotate tokens at any time.
-  # After changing `cluster-secret`, delete all pods at once.
+  # and `helm template` need your own: see docs/kubernetes/argo-cd.md. You can rotate tokens at any
+  # time. After changing `cluster-secret`, delete all pods at once.
   existingSecret: ""
   # Tokens for your programs: `name`, `hash` and `scopes`, and optionally `themes` and `expires`, as
   # printed by `ritornello-server new-token`. Nodes apply changes within two minutes, without a
@@ -129,7 +129,7 @@ backup:
   # The StorageClass of that volume. Default: the cluster's.
   storageClass: ""
   # A container that runs after each backup, and copies the files in `/backup` to object storage:
-  # see "Copy backups to object storage" in the chart's README.
+  # see "Copy backups to object storage" in docs/kubernetes/backups.md.
   upload: {}
 
 monitoring:

@@ -1,4 +1,4 @@
-"""The console behind nginx and oauth2-proxy, with a real provider, as in the chart's README."""
+"""The console behind nginx and oauth2-proxy, with a real provider, as in the chart's guide."""
 
 import base64
 import json
@@ -17,7 +17,7 @@ from ritornello_api.settings import build, read_sources
 from tests.api.servers import HTTP, one_node, running, with_tokens
 from tests.browser.expecting import expect
 from tests.browser.glewlwyd import SCOPES, SECRET, glewlwyd, listening
-from tests.helm.rendering import CHART, only, render
+from tests.helm.rendering import only, render
 from tests.kubernetes import readme
 from tests.sdk.functions.working import working
 
@@ -53,7 +53,7 @@ http {{
 def nginx(folder, port, upstream, ingress):
     """nginx with the buffers that ingress-nginx 1.13.0 would give it."""
     values = {"large-client-header-buffers": "4 8k", "proxy-busy-buffers-size": "8k"}
-    values |= re.findall(r"`(large-client-\S+): (.+?)`", (CHART / "README.md").read_text("utf-8"))
+    values |= re.findall(r"`(large-client-\S+): (.+?)`", readme.SECTIONS["Single sign-on"])
     for name, value in ingress["metadata"]["annotations"].items():
         values[name.removeprefix("nginx.ingress.kubernetes.io/")] = value
     (folder / "nginx.conf").write_text(NGINX.format(port=port, upstream=upstream, **values))

@@ -1,21 +1,19 @@
 """A release that is a standby, as rendered. `tests/kubernetes` runs it."""
 
 import os
-import re
 import subprocess
 import sys
 from pathlib import Path
 
 import pytest
-import yaml
 
 from ritornello_api.commands.recover import examine
 from ritornello_state.operations import New
 from tests.cluster.test_node import ready_node, single_node
-from tests.helm.rendering import CHART, of_kind, only, read_texts, render
+from tests.helm.rendering import of_kind, only, read_texts, render
+from tests.kubernetes import readme
 
-_SECTION = (CHART / "README.md").read_text().partition("## A standby in another region")[2]
-VALUES = yaml.safe_load(re.findall(r"```yaml\n(.*?)```", _SECTION, re.DOTALL)[0])
+VALUES = readme.values("A standby in another region")
 RECOVER = {"replicas": 1, "recover": True, "settings": {"node": {"cluster_id": "west"}}}
 
 
@@ -80,7 +78,7 @@ async def test_recover_makes_the_new_cluster_once(tmp_path):
 
 @pytest.mark.slow
 def test_voters_list_their_standby_without_a_restart():
-    values = yaml.safe_load(re.findall(r"```yaml\n(.*?)```", _SECTION, re.DOTALL)[1])
+    values = readme.values("List the standby at the voters")
     manifests = render(values, name="east")
     peers = read_texts(manifests)["east-ritornello-members", "peers"].split(",")
     assert peers[3:] == values["standby"]["members"]

@@ -1,4 +1,4 @@
-"""Runs the commands of the chart's README as they are printed, in the working directory."""
+"""Runs the commands of the chart's README and `docs/kubernetes/`, in the working directory."""
 
 import os
 import re
@@ -9,9 +9,20 @@ import yaml
 
 from tests.kubernetes.shell import ROOT, inside, outside
 
-_PAGE = (ROOT / "helm/ritornello/README.md").read_text(encoding="utf-8")
-_PARTS = re.split(r"^##+ (.*)\n", _PAGE, flags=re.MULTILINE)
-SECTIONS = dict(zip(_PARTS[1::2], _PARTS[2::2], strict=True))
+_PAGES = (ROOT / "helm/ritornello/README.md", *sorted((ROOT / "docs/kubernetes").glob("*.md")))
+
+
+def _sections():
+    """The text under each heading. The README repeats some headings, to link to their pages."""
+    found = {}
+    for page in _PAGES:
+        parts = re.split(r"^##+ (.*)\n", page.read_text(encoding="utf-8"), flags=re.MULTILINE)
+        for heading, text in zip(parts[1::2], parts[2::2], strict=True):
+            found[heading] = found.get(heading, "") + text
+    return found
+
+
+SECTIONS = _sections()
 
 
 def blocks(heading, language="sh"):
