@@ -5,8 +5,8 @@ The conventions, for `docs/python/*.md` and `sdk/README.md`:
 - A `python` block runs in an event loop, so it can use `await` at the top level, as in
   `python -m asyncio`.
 - All pages use one server, as readers do. So each has themes of its own. Only `recipes.md`,
-  `cancellation.md` and `hooks.md` start servers of the test kit.
-- On those three, `how-to.md` and `client.md`, each section (a `##` heading) runs on its own: first
+  `cancellation.md`, `replay.md`, `guard.md` and `hooks.md` start servers of the test kit.
+- On those five, `how-to.md` and `client.md`, each section (a `##` heading) runs on its own: first
   the blocks above the first section, then the section's blocks. On other pages, all blocks run
   together. Blocks that run together share one namespace.
 - A `text` block is the output of the block before it, where `…` stands for any text. Each block
@@ -48,12 +48,13 @@ AWAY = "http://127.0.0.1:7602"
 SECURE = "https://orders.example.org:7601"
 NO_SERVER = "http://127.0.0.1:9"
 RECIPES = (PAGES / "how-to.md", PAGES / "client.md")
-FUNCTION_RECIPES = (PAGES / "recipes.md", PAGES / "cancellation.md", PAGES / "hooks.md")
+FUNCTION_RECIPES = tuple(
+    PAGES / f"{name}.md" for name in ("recipes", "cancellation", "replay", "guard", "hooks")
+)
 STORIES = (ROOT / "sdk" / "README.md",)
 FOLLOWED = (
     ROOT / "README.md",
     PAGES / "functions.md",
-    PAGES / "replay.md",
     PAGES / "agents.md",
     PAGES / "people.md",
     PAGES / "celery.md",

@@ -15,7 +15,7 @@ pytestmark = pytest.mark.live
 README = ROOT / "README.md"
 # The groups can run at the same time. `test_pages.py` checks that any order works.
 GROUPS = {
-    "functions": (README, PAGES / "functions.md", PAGES / "replay.md", PAGES / "coming-from.md"),
+    "functions": (README, PAGES / "functions.md", PAGES / "coming-from.md"),
     "deployments": (ROOT / "docs" / "deployments.md", PAGES / "sealed.md"),
     "sessions": (PAGES / "sessions.md", ROOT / "docs" / "http.md"),
     "nodejs": (ROOT / "docs" / "nodejs.md",),
