@@ -15,6 +15,7 @@ from ritornello.values.data import read, read_chunks
 T = TypeVar("T")
 
 Phase = Literal["stored", "ready", "active", "parked", "done"]  # A session's phase.
+SessionAction = Literal["store", "unpark", "remove"]  # An action of `Client.change_sessions`.
 
 _UNTAKEN_S = 60.0  # if sessions are due for a shorter time, workers may just be restarting
 
@@ -146,6 +147,18 @@ class Stored(Struct, frozen=True, kw_only=True):
     revision: int
     due_ms: int
     parked: bool
+
+
+class SessionChanges(Struct, frozen=True, kw_only=True):
+    """The result of `change_sessions`: it `found` sessions, and changed `count` of them.
+
+    The others have changed in the meantime. In a dry run, `count` equals `found`. `reasons` counts
+    the found sessions by their last reason, largest count first.
+    """
+
+    found: int
+    count: int
+    reasons: dict[str, int]
 
 
 class Policy(Struct, frozen=True, kw_only=True):

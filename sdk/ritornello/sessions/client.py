@@ -5,6 +5,7 @@ import builtins
 import os
 import ssl
 import weakref
+from collections import Counter
 from collections.abc import AsyncIterator, Callable, Coroutine, Iterable
 from dataclasses import replace
 from functools import partial
@@ -15,14 +16,7 @@ import msgspec
 
 from ritornello import fields as build
 from ritornello.common import forks
-from ritornello.errors import (
-    ClientClosed,
-    DeadlineExceeded,
-    RevisionMismatch,
-    RitornelloError,
-    SessionNotFound,
-    WrongPhase,
-)
+from ritornello.errors import ClientClosed, DeadlineExceeded, RitornelloError
 from ritornello.fields import Fields, OnConflict, Seconds, Target, Theme, Value
 from ritornello.limits import Options
 from ritornello.models import (
@@ -37,6 +31,8 @@ from ritornello.models import (
     PolicyChanges,
     Question,
     QuestionPage,
+    SessionAction,
+    SessionChanges,
     SessionPage,
     SessionView,
     Stored,
@@ -45,7 +41,7 @@ from ritornello.models import (
     Trace,
     Transferred,
 )
-from ritornello.sessions import rest_calls
+from ritornello.sessions import bulk, rest_calls
 from ritornello.sessions.bridge import Bridge, LoopBridge, ThreadBridge
 from ritornello.sessions.calls import (
     Calls,
@@ -267,18 +263,8 @@ class ClientBase(Generic[S]):
         """Change a theme's sessions in one phase. Returns how many. Not for users."""
         count = 0
         async for page in self.pages(rest_calls.sessions(theme, phase=phase), SessionPage, None):
-            changes = [
-                build.named(op, view.id, view.revision)
-                for view in page.sessions
-                if where is None or where(view)
-            ]
-
-            for answer in await self.ask_all(changes):
-                if isinstance(answer, SessionNotFound | RevisionMismatch | WrongPhase):
-                    continue  # another client changed the session first
-                if isinstance(answer, RitornelloError):
-                    raise answer
-                count += 1
+            sessions = [view for view in page.sessions if where is None or where(view)]
+            count += await bulk.change_batch(self, op, sessions)
             if progress is not None:
                 progress(count)
         return count
@@ -600,6 +586,52 @@ class Client(ClientBase[Session]):
         """Remove all parked sessions of a theme. The arguments are the same as for `unpark_all`."""
         return await self.change_all("remove", theme, "parked", where, progress)
 
+    async def change_sessions(
+        self,
+        action: SessionAction,
+        theme: Theme,
+        *,
+        phase: Phase | None = None,
+        reason: str | None = None,
+        failed: bool | None = None,
+        per_second: float | None = None,
+        dry_run: bool = False,
+        progress: Callable[[int], object] | None = None,
+    ) -> SessionChanges:
+        """Retry now (`store`), `unpark` or `remove` all matching sessions of a theme.
+
+        The filters are those of `count_sessions`. `store` makes stored sessions due now. It needs
+        `failed=True`, or `failed=False` to start scheduled work early. `remove` keeps results,
+        unless `phase` is `done`. For the theme of a function, use `App.change_runs` instead.
+
+        The call first lists the sessions, and then changes at most `per_second` of them per second.
+        It skips those that are active, or have changed since they were listed. A `dry_run` only
+        counts. `progress` is called repeatedly with the number of changed sessions.
+        """
+        session_filter = bulk.SessionFilter(reason, failed=failed)
+        sessions = await bulk.select(self, action, theme, phase, session_filter)
+        count = found = len(sessions)
+        if not dry_run:
+            count = await bulk.change_selected(self, action, sessions, per_second, progress)
+        return SessionChanges(found=found, count=count, reasons=bulk.count_reasons(sessions))
+
+    async def count_sessions(
+        self,
+        theme: Theme,
+        *,
+        phase: Phase | None = None,
+        reason: str | None = None,
+        failed: bool | None = None,
+    ) -> dict[str, int]:
+        """Count a theme's sessions by their last reason, largest count first. "" is no reason.
+
+        The filters are those of `list`, except that `reason` must not be empty, and that its line
+        number must match as a whole: `notify.py:4` does not select `notify.py:41`.
+        """
+        sessions = bulk.list_strictly(self, bulk.SessionFilter(reason, failed=failed), theme, phase)
+        counts = Counter([bulk.last_reason(session) async for session in sessions])
+        return dict(counts.most_common())
+
     async def send(
         self,
         target: Target,
@@ -633,6 +665,7 @@ class Client(ClientBase[Session]):
         key_part: str = "",
         group: str = "",
         reason: str = "",
+        failed: bool | None = None,
         older_than: Seconds | None = None,
         stale: bool = False,
         timeout: Seconds | None = None,
@@ -642,6 +675,9 @@ class Client(ClientBase[Session]):
         `key_part` selects sessions whose key contains this text, and `reason` those whose last
         reason in the history does. Both ignore case. `older_than` selects sessions that have not
         changed for this time, such as "5m".
+
+        `failed=True` selects sessions whose last attempt failed or lost its worker, and that were
+        not unparked since. `failed=False` selects the others. Older servers raise `BadRequest`.
 
         The list is paginated. A session that exists during the whole call appears exactly once.
         """
@@ -653,6 +689,7 @@ class Client(ClientBase[Session]):
             key_part=key_part,
             group=group,
             reason=reason,
+            failed=failed,
             older_than=older_than,
             consistency="stale" if stale else None,
         )

@@ -17,10 +17,16 @@ THEMES = Ask("GET", "/v1/themes", {"limit": _PAGE})
 
 
 def sessions(
-    theme: Theme | None, *, older_than: Seconds | None = None, **filters: str | None
+    theme: Theme | None,
+    *,
+    older_than: Seconds | None = None,
+    failed: bool | None = None,
+    **filters: str | None,
 ) -> Ask:
     """The first page of the sessions of a theme, or of all themes."""
     query = {"limit": _PAGE, **{name: value for name, value in filters.items() if value}}
+    if failed is not None:
+        query["failed"] = "true" if failed else "false"
     if older_than is not None:
         query["older_than"] = f"{min(duration_of(older_than, 'older_than'), _AGE_MAX_S):.3f}"
     path = "/v1/sessions" if theme is None else f"/v1/themes/{build.theme_of(theme)}/sessions"

@@ -152,6 +152,8 @@ class Client(ClientBase[Session]):
     unpark = blocking(LoopClient.unpark)
     unpark_all = blocking(LoopClient.unpark_all)
     remove_parked = blocking(LoopClient.remove_parked)
+    change_sessions = blocking(LoopClient.change_sessions)
+    count_sessions = blocking(LoopClient.count_sessions)
 
     def txn(self, *, idempotency_key: str | None = None, timeout: Seconds | None = None) -> "Txn":
         """Begin a transaction. Its operations are committed atomically at the end of the block."""

@@ -35,7 +35,10 @@ def test_the_list_of_commands_is_complete() -> None:
         "console",
     }
     subcommands = {words[1] for words in ALL if words[:1] == ("sessions",) and len(words) > 1}
-    assert subcommands == {"list", "find", "show", "send", "store", "park", "unpark", "remove"}
+    assert subcommands == {
+        *("list", "count", "find", "show", "send", "store", "park", "unpark"),
+        "remove",
+    }
 
 
 @pytest.mark.parametrize("words", ALL, ids=" ".join)

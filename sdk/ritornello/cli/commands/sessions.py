@@ -14,6 +14,7 @@ import click
 from ritornello import fields as build
 from ritornello.cli import output
 from ritornello.cli.data_files import read_file
+from ritornello.cli.ended_sessions import tell_end, tell_ends
 from ritornello.cli.global_options import (
     THEME,
     Seconds,
@@ -24,15 +25,17 @@ from ritornello.cli.global_options import (
     with_client,
 )
 from ritornello.cli.last_error import print_last_error
-from ritornello.cli.parked import (
-    Parked,
-    SessionFilter,
-    choose_target,
-    filters,
-    list_matching,
-    of_theme,
-)
 from ritornello.cli.piped import note_unread_input
+from ritornello.cli.selection import (
+    Many,
+    Parked,
+    by_failure,
+    by_phase,
+    by_reason,
+    filters,
+    of_parked,
+    with_many,
+)
 from ritornello.errors import (
     BadRequest,
     LeaseLost,
@@ -47,7 +50,9 @@ from ritornello.fields import Fields, Target, is_theme, theme_of
 from ritornello.models import Phase, SessionView, Stored
 from ritornello.runs.records import call_of
 from ritornello.runs.status import why_held_back
+from ritornello.sessions.blocking_methods import iterated
 from ritornello.sessions.bridge import run
+from ritornello.sessions.bulk import SessionFilter, list_matching
 from ritornello.sessions.calls import stored_of
 from ritornello.sync import Client
 from ritornello.transport.frames import Message
@@ -132,7 +137,8 @@ def _row(session: SessionView) -> tuple[object, ...]:
 
 @sessions.command("list")
 @click.argument("theme", type=THEME, required=False)
-@click.option("--phase", type=click.Choice(["stored", "ready", "active", "parked", "done"]))
+@by_phase
+@by_failure
 @click.option("--key-prefix", callback=utf8, help="Only sessions whose key begins with this text.")
 @filters
 @click.option("--limit", type=click.IntRange(min=1), help="Maximum number of sessions.")
@@ -142,6 +148,7 @@ def list_sessions(
     *,
     theme: int | None,
     phase: Phase | None,
+    failed: bool | None,
     key_prefix: str | None,
     reason: str | None,
     older_s: float | None,
@@ -156,9 +163,40 @@ def list_sessions(
       ritornello sessions list ship --key-prefix order- --limit 20
       ritornello sessions list ship --phase parked --reason 'no answer' --older-than 1h
     """
-    session_filter = SessionFilter(reason, older_s)
-    views = list_matching(client, session_filter, theme, phase=phase, key_prefix=key_prefix or "")
-    output.listing(_COLUMNS, _row, islice(views, limit), is_json=is_json)
+    session_filter = SessionFilter(reason, older_s, failed)
+    views = list_matching(client, session_filter, theme, phase=phase, key_prefix=key_prefix)
+    output.listing(_COLUMNS, _row, islice(iterated(views), limit), is_json=is_json)
+
+
+@sessions.command()
+@click.argument("theme", type=THEME)
+@click.option("--by", type=click.Choice(["reason"]), default="reason", expose_value=False)
+@by_phase
+@by_failure
+@by_reason
+@with_client
+def count(
+    client: Client,
+    *,
+    theme: int,
+    phase: Phase | None,
+    failed: bool | None,
+    reason: str | None,
+    is_json: bool,
+) -> None:
+    """Count the sessions of a theme by their last reason, largest count first.
+
+    \b
+    Example:
+      ritornello sessions count ship --by reason --failed
+    """
+    counts = client.count_sessions(theme, phase=phase, reason=reason, failed=failed)
+    rows = [{"count": number, "reason": text} for text, number in counts.items()]
+    columns = ("sessions", "reason")
+    output.listing(
+        columns, lambda row: (row["count"], row["reason"] or None), rows, is_json=is_json
+    )
+    output.note(f"in all: {sum(counts.values())}")
 
 
 @sessions.command()
@@ -167,6 +205,9 @@ def list_sessions(
 @with_client
 def find(client: Client, *, key: str, is_part: bool, is_json: bool) -> None:
     """Find the sessions with a key, in all themes.
+
+    If none exists, the exit status is 3, and standard error shows those in the history (but not
+    with --part).
 
     \b
     Examples:
@@ -177,6 +218,8 @@ def find(client: Client, *, key: str, is_part: bool, is_json: bool) -> None:
         raise click.UsageError("the key must not be empty")
     views = list(client.list(key_part=key) if is_part else client.list(key=key))
     if not views:
+        if not is_part:
+            tell_ends(client, key)
         condition = "a key that contains" if is_part else "the key"
         detail = f"no session has {condition} {output.plain(key)}"
         raise SessionNotFound({"detail": detail, "outcome": "not_applied"})
@@ -190,13 +233,20 @@ def find(client: Client, *, key: str, is_part: bool, is_json: bool) -> None:
 def show(client: Client, *, session: str, only_data: bool, is_json: bool) -> None:
     """Show a session with its data, history, messages and last traceback.
 
+    If it no longer exists, the exit status is 3. If its theme keeps a history, standard error shows
+    how it has ended.
+
     \b
     Examples:
       ritornello sessions show ship/order-1
       ritornello sessions show 1a --data > order
     """
     with about(session):
-        view = client.get(target_of(session))
+        try:
+            view = client.get(target_of(session))
+        except SessionNotFound:
+            tell_end(client, target_of(session))
+            raise
     if only_data:
         sys.stdout.buffer.write(view.data)
         sys.stdout.flush()
@@ -332,21 +382,27 @@ def send(
 
 
 @sessions.command()
-@click.argument("session", callback=utf8)
+@click.argument("session", required=False, callback=utf8)
 @click.option("--after", type=Seconds(min=0), default=0.0, help="Delay until the session is due.")
-@click.option("--reason", callback=utf8, help="A reason, for the history.")
+@click.option(
+    "--reason",
+    callback=utf8,
+    help="A reason, for the history. With --all: only if the last reason contains this text.",
+)
 @_force
+@with_many
 @with_client
 def store(
     client: Client,
     *,
-    session: str,
+    session: str | None,
     after: float,
     reason: str | None,
     is_forced: bool,
+    many: Many,
     is_json: bool,
 ) -> None:
-    """Reschedule a session: change its due time.
+    """Reschedule a session, or retry all failed sessions of a theme now.
 
     Without --force, this fails while a worker holds the session.
 
@@ -354,14 +410,27 @@ def store(
     Examples:
       ritornello sessions store ship/order-1 --after 1h
       ritornello sessions store ship/order-1 --force --reason "its worker hangs"
+      ritornello sessions store --all ship --failed --reason KeyError --per-second 50
     """
+    if (session is None) == (many.theme is None):
+        raise click.UsageError("pass either a name or --all")
+    name = many.choose_target(session)
+    if isinstance(name, int):
+        if after or is_forced:
+            raise click.UsageError("--after and --force are for one session, not for --all")
+        if not many.failed:
+            raise click.UsageError(
+                "--all needs --failed, or it would also start work that is scheduled for later"
+            )
+        many.change(client, "store", name, SessionFilter(reason, failed=True), is_json=is_json)
+        return
 
     def store_as_holder(view: SessionView) -> Stored:
         request = build.store(_as_holder("store", view), after, "requested", reason or "")
         return stored_of(_ask(client, request))
 
-    target = target_of(session)
-    with about(session, has_force=True):
+    target = target_of(name)
+    with about(name, has_force=True):
         if is_forced:
             stored = _change_latest(client, client.get(target), store_as_holder)
         else:
@@ -432,16 +501,17 @@ def _change_latest(client: Client, view: SessionView, change: Callable[[SessionV
 
 @sessions.command()
 @click.argument("session", required=False, callback=utf8)
-@of_theme
+@of_parked
+@with_many
 @with_client
 def unpark(
     client: Client,
     *,
     session: str | None,
-    theme: int | None,
+    parked: int | None,
     reason: str | None,
     older_s: float | None,
-    is_sure: bool,
+    many: Many,
     is_json: bool,
 ) -> None:
     """Requeue a parked session, or all those of a theme.
@@ -451,60 +521,67 @@ def unpark(
     \b
     Examples:
       ritornello sessions unpark ship/order-1
+      ritornello sessions unpark --all ship --reason notify.py:41 --per-second 50
       ritornello sessions unpark --parked ship --reason 'no answer' --older-than 1h
     """
-    session_filter = SessionFilter(reason, older_s)
-    match choose_target(session, theme, session_filter):
+    session_filter = SessionFilter(reason, older_s, many.failed)
+    match many.choose_target(session, parked, has_filter=(reason, older_s) != (None, None)):
         case str(name):
             with about(name):
                 say_one(client.unpark(target_of(name)), is_json=is_json)
-        case number:
-            parked = Parked(client, number, session_filter, is_sure=is_sure)
-            parked.change(client.unpark_all, "unparked", is_json=is_json)
+        case theme if parked is None:
+            many.change(client, "unpark", theme, session_filter, is_json=is_json)
+        case theme:
+            selection = Parked(client, theme, session_filter, is_sure=many.is_sure)
+            selection.change(client.unpark_all, "unparked", is_json=is_json)
 
 
 @sessions.command()
 @click.argument("session", required=False, callback=utf8)
-@of_theme
+@of_parked
+@with_many
 @_force
 @with_client
 def remove(
     client: Client,
     *,
     session: str | None,
-    theme: int | None,
+    parked: int | None,
     reason: str | None,
     older_s: float | None,
-    is_sure: bool,
+    many: Many,
     is_forced: bool,
     is_json: bool,
 ) -> None:
-    """Remove a session with its data, or all parked sessions of a theme.
+    """Remove a session with its data, or all matching sessions of a theme.
 
     Without --force, this fails while a worker holds the session. On a terminal, the command asks
-    for confirmation.
+    for confirmation. --all skips active sessions, and keeps results unless --phase is done.
 
     \b
     Examples:
       ritornello sessions remove ship/order-1
+      ritornello sessions remove --all ship --failed --reason KeyError
       ritornello sessions remove --parked ship --older-than 30d
     """
-    session_filter = SessionFilter(reason, older_s)
-    match choose_target(session, theme, session_filter):
+    session_filter = SessionFilter(reason, older_s, many.failed)
+    match many.choose_target(session, parked, has_filter=(reason, older_s) != (None, None)):
         case str(name):
             with about(name, has_force=True):
-                removed = _remove(client, name, is_sure=is_sure, is_forced=is_forced)
+                removed = _remove(client, name, is_sure=many.is_sure, is_forced=is_forced)
             if removed.dropped_messages:
                 output.note(f"dropped {removed.dropped_messages} unhandled message(s)")
             say_done(name, "removed", is_json=is_json)
-        case number:
-            if is_forced:
-                raise click.UsageError(
-                    "--force is for an active session; to skip the question, use --yes"
-                )
+        case _ if is_forced:
+            raise click.UsageError(
+                "--force is for an active session; to skip the question, use --yes"
+            )
+        case theme if parked is None:
+            many.change(client, "remove", theme, session_filter, is_json=is_json)
+        case theme:
             preview = partial(_warn_if_runs, client)
-            parked = Parked(client, number, session_filter, is_sure=is_sure, preview=preview)
-            parked.change(client.remove_parked, "removed", is_json=is_json)
+            selection = Parked(client, theme, session_filter, is_sure=many.is_sure, preview=preview)
+            selection.change(client.remove_parked, "removed", is_json=is_json)
 
 
 def _warn_if_runs(client: Client, views: list[SessionView]) -> None:

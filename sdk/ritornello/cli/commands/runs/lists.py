@@ -8,8 +8,8 @@ from msgspec import Raw
 
 from ritornello.cli import output
 from ritornello.cli.global_options import function_name, together, utf8
-from ritornello.cli.parked import age
 from ritornello.cli.routes import in_one_line, tell, with_routes
+from ritornello.cli.selection import age
 from ritornello.errors import RequestError
 from ritornello.functions.backend.routes import (
     Answer,

@@ -14,8 +14,8 @@ from ritornello import errors, sync
 from ritornello.cli import output
 from ritornello.cli.commands.runs.bulk import DONE, change_many, is_many, of_many, say_effects
 from ritornello.cli.global_options import confirm, function_name, say_done, utf8
-from ritornello.cli.parked import Parked, SessionFilter
 from ritornello.cli.routes import about, tell, with_routes
+from ritornello.cli.selection import Parked
 from ritornello.common.times import duration_of
 from ritornello.errors import SessionNotFound
 from ritornello.fields import theme_of
@@ -31,6 +31,7 @@ from ritornello.runs.answers import RunChanges
 from ritornello.runs.records import SCHEDULE
 from ritornello.runs.status import OpenRun
 from ritornello.sessions.bridge import run
+from ritornello.sessions.bulk import SessionFilter
 from ritornello.sessions.client import Client
 from ritornello.transport.requests import own_error
 

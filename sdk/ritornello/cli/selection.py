@@ -1,0 +1,228 @@
+"""Changes many sessions at once: selects them, asks for confirmation, and shows progress."""
+
+import sys
+import time
+from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
+from dataclasses import dataclass, fields
+from functools import partial, wraps
+from typing import Any
+
+import click
+
+from ritornello.cli import output
+from ritornello.cli.global_options import THEME, confirm, together, utf8
+from ritornello.common.names import theme_name
+from ritornello.common.times import duration_of
+from ritornello.models import Phase, SessionAction, SessionView
+from ritornello.sessions import bulk
+from ritornello.sessions.blocking_methods import iterated
+from ritornello.sessions.bridge import run
+from ritornello.sessions.bulk import SessionFilter
+from ritornello.sync import Client
+
+# Shorter than the interval of `bridge.wait`, in which thousands of sessions could be removed.
+_POLL_S = 0.01
+_SHOWN_REASONS = 20
+_DONE = {"store": "made due", "unpark": "unparked", "remove": "removed"}
+
+
+def age(ctx: click.Context, param: click.Parameter, value: str | None) -> float | None:
+    """Convert an age to seconds."""
+    if value is None:
+        return None
+    try:
+        return duration_of(value, "the age")
+    except ValueError as error:
+        raise click.BadParameter(str(error), ctx, param) from error
+
+
+by_phase = click.option(
+    "--phase", type=click.Choice(["stored", "ready", "active", "parked", "done"])
+)
+by_failure = click.option(
+    "--failed",
+    is_flag=True,
+    callback=lambda _ctx, _param, is_set: is_set or None,  # False would select the others
+    help="Only if the last attempt failed or lost its worker.",
+)
+by_reason = click.option(
+    "--reason", callback=utf8, help="Only if the last reason contains this text."
+)
+filters = together(
+    by_reason,
+    click.option(
+        "--older-than",
+        "older_s",
+        metavar="TIME",
+        callback=age,
+        help="Only if unchanged for this time, such as 2h or 3d.",
+    ),
+)
+of_parked = together(
+    click.option(
+        "--parked", type=THEME, help="All parked sessions of this theme, or runs of this function."
+    ),
+    filters,
+)
+
+
+@dataclass(frozen=True, slots=True)
+class Many:
+    """The options for changing many sessions of a theme."""
+
+    theme: int | None
+    phase: Phase | None
+    failed: bool | None
+    per_second: float | None
+    is_sure: bool
+
+    def choose_target(
+        self, session: str | None, parked: int | None = None, *, has_filter: bool = False
+    ) -> str | int:
+        """What to change: a session, or the theme of --all or --parked. Raises `UsageError`."""
+        targets = [target for target in (session, parked, self.theme) if target is not None]
+        if len(targets) != 1:
+            raise click.UsageError("pass either a name or --parked, or else --all")
+        if self.theme is None and (self.phase or self.failed or self.per_second):
+            raise click.UsageError("--phase, --failed and --per-second need --all")
+        if session is not None and has_filter:
+            raise click.UsageError("--reason and --older-than need --parked or --all")
+        return targets[0]
+
+    def change(
+        self,
+        client: Client,
+        action: SessionAction,
+        theme: int,
+        session_filter: SessionFilter,
+        *,
+        is_json: bool,
+    ) -> None:
+        """Do an action with all matching sessions, after confirmation."""
+        sessions = run(bulk.select(client, action, theme, self.phase, session_filter))
+        kind = " ".join(filter(None, ("failed" if self.failed else "", self.phase, "session")))
+        selection = Selection(theme, sessions, (kind, "theme"))
+        selection.confirm(_say_reasons, is_sure=self.is_sure)
+
+        change = partial(bulk.change_selected, client, action, sessions, self.per_second)
+        count = selection.apply(lambda report: run(change(report)), _DONE[action], is_json=is_json)
+        if count < len(sessions):
+            output.note(f"skipped {len(sessions) - count}, which changed in the meantime")
+
+
+def with_many(call: Callable[..., Any]) -> Callable[..., Any]:
+    """Add the options of `Many` to a command, and pass them as `many`."""
+
+    @click.option("--all", "theme", type=THEME, help="All matching sessions of this theme.")
+    @by_phase
+    @by_failure
+    @click.option(
+        "--per-second",
+        type=click.FloatRange(0, min_open=True),
+        help="Rate limit: change at most this many sessions per second.",
+    )
+    @click.option("--yes", "is_sure", is_flag=True, help="Do not ask for confirmation.")
+    @wraps(call)
+    def called(**arguments: Any) -> Any:  # noqa: ANN401 - click's
+        many = Many(**{field.name: arguments.pop(field.name) for field in fields(Many)})
+        return call(many=many, **arguments)
+
+    return called
+
+
+def _say_reasons(sessions: list[SessionView]) -> None:
+    """Print the most common last reasons, so that the user notices unintended matches."""
+    counts = list(bulk.count_reasons(sessions).items())
+    for reason, count in counts[:_SHOWN_REASONS]:
+        output.note(f"{count:>7}  {output.plain(reason or '(no reason)')}")
+    if others := counts[_SHOWN_REASONS:]:
+        output.note(f"{sum(count for _, count in others):>7}  with {len(others)} other reason(s)")
+
+
+class Selection:
+    """Sessions of a theme that are about to be changed."""
+
+    def __init__(self, theme: int, sessions: list[SessionView], names: tuple[str, str]) -> None:
+        """`names` are the words for a session and its theme in messages."""
+        self._theme = theme
+        self._sessions = sessions
+
+        stored_name = sessions[0].theme_name if sessions else ""
+        shown = theme_name(theme) or stored_name or theme
+        count = len(sessions)
+        noun, owner = names
+        self._description = f"{count} {noun}{'' if count == 1 else 's'} of {owner} {shown}"
+
+    def confirm(self, preview: Callable[[list[SessionView]], object], *, is_sure: bool) -> None:
+        """Print the count, call `preview` with the sessions, and ask for confirmation."""
+        if self._sessions:
+            output.note(f"found {self._description}")
+            preview(self._sessions)
+            confirm("Continue?", is_sure=is_sure)
+
+    def apply(
+        self, change: Callable[[Callable[[int], object]], int], done: str, *, is_json: bool
+    ) -> int:
+        """Call `change` with a progress callback. On Ctrl-C, changes in flight still finish."""
+        count = 0
+        is_over = False
+        bar = click.progressbar(
+            length=len(self._sessions), hidden=not sys.stderr.isatty(), file=sys.stderr
+        )
+
+        def progress(so_far: int) -> None:
+            nonlocal count
+            bar.update(so_far - count)
+            count = so_far
+            if is_over:
+                raise KeyboardInterrupt
+
+        try:
+            with bar, ThreadPoolExecutor(1) as pool:
+                try:  # the changes can begin before `submit` returns
+                    changing = pool.submit(change, progress)
+                    while not changing.done():  # Ctrl-C does not always interrupt `result()`
+                        time.sleep(_POLL_S)
+                    changing.result()
+                finally:
+                    is_over = True
+        finally:
+            if is_json:
+                found = {"theme": self._theme, "found": len(self._sessions)}
+                output.say_json({**found, "done": done, "count": count})
+            else:
+                output.say(f"{count} of {self._description} {done}")
+        return count
+
+
+class Parked(Selection):
+    """The matching parked sessions of a theme, for `--parked`."""
+
+    def __init__(
+        self,
+        client: Client,
+        theme: int,
+        session_filter: SessionFilter,
+        *,
+        is_sure: bool,
+        preview: Callable[[list[SessionView]], object] = id,
+        names: tuple[str, str] = ("session", "theme"),
+    ) -> None:
+        """Count the sessions, call `preview` with them, and ask for confirmation."""
+
+        def describe(sessions: list[SessionView]) -> None:
+            if session_filter.reason and len(bulk.count_reasons(sessions)) > 1:
+                _say_reasons(sessions)
+            preview(sessions)
+
+        listed = iterated(bulk.list_matching(client, session_filter, theme, phase="parked"))
+        noun, owner = names
+        super().__init__(theme, list(listed), (f"parked {noun}", owner))
+        self.confirm(describe, is_sure=is_sure)
+
+    def change(self, change: Callable[..., int], done: str, *, is_json: bool) -> None:
+        """Call `change` for the confirmed sessions that are parked now."""
+        ids = {session.id for session in self._sessions}
+        confirmed = partial(change, self._theme, where=lambda session: session.id in ids)
+        self.apply(lambda report: confirmed(progress=report), done, is_json=is_json)

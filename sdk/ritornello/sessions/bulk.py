@@ -1,0 +1,258 @@
+"""Selects many sessions, and changes them.
+
+Each change carries the revision with which its session was listed. So the cluster refuses it if a
+worker has taken the session since, or if anything else has changed it.
+"""
+
+import asyncio
+import re
+import time
+from collections import Counter
+from collections.abc import AsyncIterator, Callable, Iterable
+from contextlib import suppress
+from dataclasses import dataclass
+from functools import partial
+from typing import Protocol, TypeVar
+
+from ritornello import fields as build
+from ritornello.common.names import theme_name
+from ritornello.errors import (
+    RequestError,
+    RevisionMismatch,
+    RitornelloError,
+    SessionNotFound,
+    WrongPhase,
+)
+from ritornello.fields import Fields, Theme
+from ritornello.models import Phase, SessionAction, SessionPage, SessionView, ThemePage
+from ritornello.runs.failures import FAILURES
+from ritornello.runs.records import CONTINUES_LATER, call_of
+from ritornello.sessions import rest_calls
+from ritornello.sessions.bridge import Bridge
+from ritornello.sessions.calls import session_of
+from ritornello.transport.frames import Message
+from ritornello.transport.rest import Ask
+
+Page = TypeVar("Page", bound=SessionPage | ThemePage)
+
+_BATCH = 500
+_PAUSE_S = 0.1  # `progress` is called this often during a pause, so that it can interrupt
+
+# The phases that each action selects by default. Storing a ready session would only cost it its
+# queue position. Results are removed only on request, with the phase `done`.
+_PHASES: dict[str, tuple[Phase, ...]] = {
+    "store": ("stored",),
+    "unpark": ("parked",),
+    "remove": ("stored", "ready", "parked"),
+}
+_FOR_RUNS = {"store": "bring-forward", "unpark": "unpark", "remove": "cancel"}
+
+
+class Cluster(Protocol):
+    """What this module needs of a client, with or without asyncio."""
+
+    @property
+    def bridge(self) -> Bridge: ...
+
+    def pages(self, ask: Ask, kind: type[Page], timeout: None) -> AsyncIterator[Page]: ...
+
+    async def ask(self, fields: Fields) -> Message: ...
+
+    async def ask_all(self, changes: Iterable[Fields]) -> list[Message | RitornelloError]: ...
+
+
+@dataclass(frozen=True, slots=True)
+class SessionFilter:
+    """The filters for sessions. The client checks them too, because older servers lack them."""
+
+    reason: str | None
+    older_s: float | None = None
+    failed: bool | None = None
+
+    def __contains__(self, session: SessionView) -> bool:
+        if self.reason and self.reason.casefold() not in last_reason(session).casefold():
+            return False
+        if self.failed is not None and _has_failed(session) != self.failed:
+            return False
+        return self.older_s is None or session.updated_ms <= (time.time() - self.older_s) * 1000
+
+
+def last_reason(session: SessionView) -> str:
+    return session.history[-1].reason if session.history else ""
+
+
+def count_reasons(sessions: Iterable[SessionView]) -> dict[str, int]:
+    """Count sessions by their last reason, largest count first."""
+    return dict(Counter(map(last_reason, sessions)).most_common())
+
+
+def _has_failed(session: SessionView) -> bool:
+    """The rule of the server's filter `failed`."""
+    # Unparking resets `attempts`, but not the history.
+    attempts = session.attempts - 1 if session.phase == "active" else session.attempts
+    for entry in reversed(session.history):
+        if entry.cause != "shutdown" or entry.reason.startswith(CONTINUES_LATER):
+            return entry.cause in FAILURES and attempts > 0
+    return False
+
+
+async def list_matching(
+    client: Cluster,
+    session_filter: SessionFilter,
+    theme: Theme | None,
+    *,
+    phase: Phase | None = None,
+    key_prefix: str | None = None,
+) -> AsyncIterator[SessionView]:
+    """The matching sessions of one theme or of all themes."""
+    first_page = partial(rest_calls.sessions, phase=phase, key_prefix=key_prefix)
+    begun = False
+    try:
+        ask = first_page(
+            theme,
+            reason=session_filter.reason,
+            failed=session_filter.failed,
+            older_than=session_filter.older_s,
+        )
+        async for session in _read_list(client, ask, session_filter):
+            begun = True
+            yield session
+    except RequestError as error:
+        if begun or error.code not in {"bad_request", "not_found"}:
+            raise
+    else:
+        return
+
+    # An older server does not know these filters.
+    themes = [theme]
+    if theme is None:
+        pages = client.pages(rest_calls.THEMES, ThemePage, None)
+        themes = [view.theme async for page in pages for view in page.themes]
+    for each_theme in themes:
+        async for session in _read_list(client, first_page(each_theme), session_filter):
+            yield session
+
+
+async def _read_list(
+    client: Cluster, ask: Ask, session_filter: SessionFilter
+) -> AsyncIterator[SessionView]:
+    async for page in client.pages(ask, SessionPage, None):
+        for session in page.sessions:
+            if session in session_filter:
+                yield session
+
+
+async def list_strictly(
+    client: Cluster, session_filter: SessionFilter, theme: Theme, phase: Phase | None
+) -> AsyncIterator[SessionView]:
+    """Like `list_matching`, but refuses an empty reason, and matches a line number as a whole."""
+    reason = session_filter.reason
+    if reason is not None and not reason.strip():
+        raise ValueError("the reason is empty; to select sessions with any reason, leave it out")
+
+    # `notify.py:4` must not select the bug at `notify.py:41`.
+    place = None
+    if reason and re.search(r":\d+$", reason):
+        place = re.compile(re.escape(reason.casefold()) + r"(?!\d)")
+    async for session in list_matching(client, session_filter, build.theme_of(theme), phase=phase):
+        if place is None or place.search(last_reason(session).casefold()):
+            yield session
+
+
+async def select(
+    client: Cluster,
+    action: SessionAction,
+    theme: Theme,
+    phase: Phase | None,
+    session_filter: SessionFilter,
+) -> list[SessionView]:
+    """List all sessions for an action. Raises ValueError.
+
+    The list is complete before the first change, so sessions that are created or fail later cannot
+    keep the action going.
+    """
+    if action not in _PHASES:
+        raise ValueError(f"action is {action!r}; use one of {', '.join(_PHASES)}")
+    phases = _PHASES[action]
+    if phase is not None:
+        if phase not in phases and (action, phase) != ("remove", "done"):
+            raise ValueError(f"cannot {action} {phase} sessions; select {' or '.join(phases)} ones")
+        phases = (phase,)
+
+    # Scheduled work and sessions that wait for a retry are in the same phase.
+    if action == "store" and session_filter.failed is None:
+        raise ValueError(
+            "this would also start work that is scheduled for later: pass failed=True to retry "
+            "the failed sessions, or failed=False to start the others early"
+        )
+
+    only_phase = phases[0] if len(phases) == 1 else None  # the server takes at most one
+    listed = list_strictly(client, session_filter, theme, only_phase)
+    sessions = [session async for session in listed if session.phase in phases]
+    if await _has_runs(client, theme, sessions):
+        name = theme_name(build.theme_of(theme)) or theme
+        raise ValueError(
+            f"{name} is a function: use `ritornello runs {_FOR_RUNS[action]} --function {name}`, "
+            "or `app.change_runs`"
+        )
+    return sessions
+
+
+async def _has_runs(client: Cluster, theme: Theme, sessions: list[SessionView]) -> bool:
+    """Whether a theme belongs to a function."""
+    core = client.bridge.core
+    answer = core.rest(rest_calls.of_theme("GET", theme), dict, core.options.timeout_s)
+    if (await client.bridge.wait(answer)).get("is_function"):
+        return True
+
+    # Runs can be started before any worker has declared their function.
+    for session in sessions:
+        with suppress(SessionNotFound):
+            chunks = session_of(await client.ask({"op": "get", "id": session.id})).chunks
+            return bool(chunks) and call_of(chunks[0]) is not None
+    return False
+
+
+async def change_batch(client: Cluster, action: str, sessions: Iterable[SessionView]) -> int:
+    """Change sessions concurrently, unless they have changed. Returns how many."""
+    changes = [build.named(action, session.id, session.revision) for session in sessions]
+    if action == "store":
+        changes = [build.store(change, 0, "requested", "") for change in changes]
+
+    count = 0
+    for answer in await client.ask_all(changes):
+        if isinstance(answer, SessionNotFound | RevisionMismatch | WrongPhase):
+            continue  # another client changed the session first
+        if isinstance(answer, RitornelloError):
+            raise answer
+        count += 1
+    return count
+
+
+async def change_selected(
+    client: Cluster,
+    action: SessionAction,
+    sessions: list[SessionView],
+    per_second: float | None,
+    progress: Callable[[int], object] | None,
+) -> int:
+    """Change the sessions of `select` in batches. Returns how many."""
+    if per_second is not None and not per_second > 0:
+        raise ValueError(f"per_second is {per_second}, but must be above 0")
+    # Pauses come only between batches, so a batch has the sessions of at most one second.
+    size = max(int(min(per_second or _BATCH, _BATCH)), 1)
+    report = progress or (lambda _: None)
+
+    count = 0
+    next_s = 0.0
+    for start in range(0, len(sessions), size):
+        while (left_s := next_s - time.monotonic()) > 0:
+            pause = partial(asyncio.sleep, min(left_s, _PAUSE_S))
+            await client.bridge.wait(client.bridge.core.run(pause))
+            report(count)
+
+        if per_second:
+            next_s = time.monotonic() + size / per_second
+        count += await change_batch(client, action, sessions[start : start + size])
+        report(count)
+    return count
