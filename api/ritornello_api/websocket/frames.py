@@ -66,6 +66,13 @@ class ResumedAnswer(Struct, kw_only=True):
     sessions: list[Any]  # Resumed or NotResumed
 
 
+class CreditAnswer(Struct, kw_only=True):
+    """Answer to Credit. `no_prefetch` names a setting that makes waiting sessions harmful."""
+
+    seq: int
+    no_prefetch: str | UnsetType = UNSET
+
+
 class Hello(Struct, kw_only=True):
     """The first push: the node's id, the consumer's name, and the limits for requests."""
 

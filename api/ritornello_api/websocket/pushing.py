@@ -3,6 +3,9 @@
 import asyncio
 from collections.abc import Callable
 
+from msgspec import UNSET, UnsetType
+
+from ritornello_api.node.gateway import Gateway
 from ritornello_api.operators.long_poll import Waiter, Waiters
 from ritornello_api.schemas.responses import SessionView
 from ritornello_state import Failure
@@ -13,6 +16,29 @@ _IN_FLIGHT_MAX = 2  # maximum number of Acquires in flight
 _RETRY_S = 0.5  # delay after a failure, or while there is no room
 
 Pushed = Callable[[list[SessionView]], None]
+
+
+def no_prefetch(gateway: Gateway, themes: tuple[int, ...]) -> str | UnsetType:
+    """The setting of these themes, if any, because of which no session should wait in a worker.
+
+    A waiting session counts as delivered: a crash would use up its only attempt, and meanwhile it
+    makes no progress, and takes a place of `max_active`.
+    """
+    state = gateway.state
+    setting: str | UnsetType = UNSET
+    for theme_id in themes:
+        theme = state.theme(theme_id)
+        if theme is None:
+            continue  # It has the default policy, which has none of these settings.
+
+        policy = theme.policy
+        if policy.max_attempts == 1:
+            return "max_attempts"
+        if policy.progress_ms:
+            setting = "progress_ms"
+        elif policy.max_active and setting is UNSET:
+            setting = "max_active"
+    return setting
 
 
 class Pusher:

@@ -65,6 +65,7 @@ from ritornello_api.telemetry.audit import Actor
 from ritornello_api.telemetry.audited_changes import is_cancellation
 from ritornello_api.telemetry.counters import TIMED_MAX, TIMED_ONE_IN
 from ritornello_api.websocket.frames import (
+    CreditAnswer,
     ErrorAnswer,
     LeaseLostPush,
     LevelPush,
@@ -74,7 +75,7 @@ from ritornello_api.websocket.frames import (
     ResumedAnswer,
     SessionPush,
 )
-from ritornello_api.websocket.pushing import Pusher
+from ritornello_api.websocket.pushing import Pusher, no_prefetch
 from ritornello_api.websocket.send_queue import SendQueue
 from ritornello_cluster.double_queue import Callback
 from ritornello_cluster.failures import Overloaded
@@ -885,10 +886,11 @@ class Service:
 
         # Credit that follows a verdict shares the frame of its response, which saves a wake-up.
         is_refill = self._pusher is not None and themes == self._pusher.themes
+        answer = CreditAnswer(seq=request.seq, no_prefetch=no_prefetch(self._gateway, themes))
         if is_refill and self._consumer.awaits_results:
-            self._out.answer_with_next(DoneAnswer(seq=request.seq))
+            self._out.answer_with_next(answer)
         else:
-            self._out.answer(DoneAnswer(seq=request.seq))
+            self._out.answer(answer)
 
         if self._pusher is None and not self._consumer.is_gone:
             self._pusher = Pusher(

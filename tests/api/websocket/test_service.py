@@ -889,3 +889,25 @@ async def test_every_request_is_answered(ws: Client) -> None:
     for op in get_args(ask.WebSocketRequest):
         answer = await ws.ask(ask.op_name(op))
         assert answer["seq"]
+
+
+@pytest.mark.parametrize(
+    ("first", "second", "expected"),
+    [
+        ({}, {}, None),
+        ({"max_attempts": 2}, {"max_active_per_group": 1}, None),
+        ({"max_active": 5}, {}, "max_active"),
+        ({"progress_ms": 60_000}, {"max_active": 5}, "progress_ms"),
+        ({"progress_ms": 60_000}, {"max_attempts": 1}, "max_attempts"),
+    ],
+)
+async def test_credit_names_the_setting_that_forbids_prefetch(
+    node: Running, first: dict[str, int], second: dict[str, int], expected: str | None
+) -> None:
+    async with connect(node) as ws:
+        assert "no_prefetch" not in await ws.ask("credit", themes=[THEME, OTHER])
+        await do(node, SetPolicy(THEME, tuple(first.items())))
+        await do(node, SetPolicy(OTHER, tuple(second.items())))
+        for themes in ([THEME, OTHER], [OTHER, THEME]):
+            assert (await ws.ask("credit", themes=themes)).get("no_prefetch") == expected
+        assert "no_prefetch" not in await ws.ask("credit", themes=[])
