@@ -6,7 +6,7 @@ from typing import Any, ClassVar, Protocol
 import msgspec
 
 from ritornello.values.encoding import NotKept, check_kind, encode
-from ritornello.values.faults import fault_in, names_in
+from ritornello.values.faults import fault_in, outer_names_in
 from ritornello.values.readers import reader_of, write
 
 # Other errors come from a bug in the user's class, and say nothing about the data.
@@ -73,7 +73,7 @@ class PayloadType:
     def write(self, payload: object) -> bytes:
         """Encode a payload. Raises TypeError if the handler would not get the same value."""
         chunk = bytes(encode(payload, self.kind, self._what))
-        if isinstance(payload, dict) and (names := names_in(self.kind)):
+        if isinstance(payload, dict) and (names := outer_names_in(self.kind)):
             self._refuse_unknown(payload.keys() - names, chunk)
         return chunk
 

@@ -26,7 +26,7 @@ def fault_in(error: BaseException, kind: Any) -> str:  # noqa: ANN401 - any type
         return "it is not JSON"
 
     parts, problem = _explain(error)
-    names = names_in(kind)
+    names = _names_in(kind)
     path = "".join(f".{part}" if part in names else "[]" for part in parts)
     return f"{path.removeprefix('.') or 'it'} {problem}"
 
@@ -55,7 +55,7 @@ def _explain(error: BaseException) -> tuple[list[object], str]:
 
 
 @remembered
-def names_in(kind: Any) -> set[str]:  # noqa: ANN401 - any type
+def _names_in(kind: Any) -> set[str]:  # noqa: ANN401 - any type
     """The field names that a type and its parts declare."""
     names: set[str] = set()
     seen: list[Any] = []  # types can be recursive, and need not be hashable
@@ -72,6 +72,12 @@ def names_in(kind: Any) -> set[str]:  # noqa: ANN401 - any type
         if type(part).__name__ == "TypeAliasType":  # from a `type` statement
             unvisited.append(part.__value__)
     return names
+
+
+@remembered
+def outer_names_in(kind: Any) -> set[str]:  # noqa: ANN401 - any type
+    """The field names of a class itself. Of another type, such as a union, those of all parts."""
+    return set(_fields_of(get_origin(kind) or kind)) or _names_in(kind)
 
 
 def _fields_of(kind: Any) -> dict[str, Any]:  # noqa: ANN401 - any type
