@@ -209,7 +209,11 @@ async def _has_runs(client: Cluster, theme: Theme, sessions: list[SessionView]) 
     for session in sessions:
         with suppress(SessionNotFound):
             chunks = session_of(await client.ask({"op": "get", "id": session.id})).chunks
-            return bool(chunks) and call_of(chunks[0]) is not None
+            call = call_of(chunks[0]) if chunks else None
+            # A handler's payload can have a field `function` too, but a run's names its theme.
+            if call is None or not build.is_theme(call.function):
+                return False
+            return build.theme_of(call.function) == session.theme
     return False
 
 

@@ -201,6 +201,12 @@ def test_the_theme_of_a_function_is_refused(shell: Shell, node: Running, client:
         client.change_sessions("remove", "bulk_job", phase="done")
 
 
+def test_a_payload_may_have_a_field_named_function(client: Client, theme: int) -> None:
+    for function in ("resize", "not a name!", ""):
+        client.new(theme, {"function": function}, after=DAY_S)
+        assert client.change_sessions("remove", theme).count == 1
+
+
 def test_an_ended_session_is_described_but_still_missing(shell: Shell, client: Client) -> None:
     client.set_policy("receipts", history="summary")
     with client.new("receipts", key="receipt-1") as session:
