@@ -153,12 +153,14 @@ class SessionChanges(Struct, frozen=True, kw_only=True):
     """The result of `change_sessions`: it `found` sessions, and changed `count` of them.
 
     The others have changed in the meantime. In a dry run, `count` equals `found`. `reasons` counts
-    the found sessions by their last reason, largest count first.
+    the found sessions by their last reason, largest count first. `dropped_messages` counts the
+    unhandled messages of removed sessions, including those that arrived after the listing.
     """
 
     found: int
     count: int
     reasons: dict[str, int]
+    dropped_messages: int = 0
 
 
 class Policy(Struct, frozen=True, kw_only=True):

@@ -6,7 +6,7 @@ from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, fields
 from functools import partial, wraps
-from typing import Any
+from typing import Any, TypeVar
 
 import click
 
@@ -20,6 +20,8 @@ from ritornello.sessions.blocking_methods import iterated
 from ritornello.sessions.bridge import run
 from ritornello.sessions.bulk import SessionFilter
 from ritornello.sync import Client
+
+T = TypeVar("T")
 
 # Shorter than the interval of `bridge.wait`, in which thousands of sessions could be removed.
 _POLL_S = 0.01
@@ -106,9 +108,11 @@ class Many:
         selection.confirm(_say_reasons, is_sure=self.is_sure)
 
         change = partial(bulk.change_selected, client, action, sessions, self.per_second)
-        count = selection.apply(lambda report: run(change(report)), _DONE[action], is_json=is_json)
-        if count < len(sessions):
-            output.note(f"skipped {len(sessions) - count}, which changed in the meantime")
+        done = selection.apply(lambda report: run(change(report)), _DONE[action], is_json=is_json)
+        if done.count < done.found:
+            output.note(f"skipped {done.found - done.count}, which changed in the meantime")
+        if done.dropped_messages:
+            output.note(f"dropped {done.dropped_messages} unhandled message(s)")
 
 
 def with_many(call: Callable[..., Any]) -> Callable[..., Any]:
@@ -162,8 +166,8 @@ class Selection:
             confirm("Continue?", is_sure=is_sure)
 
     def apply(
-        self, change: Callable[[Callable[[int], object]], int], done: str, *, is_json: bool
-    ) -> int:
+        self, change: Callable[[Callable[[int], object]], T], done: str, *, is_json: bool
+    ) -> T:
         """Call `change` with a progress callback. On Ctrl-C, changes in flight still finish."""
         count = 0
         is_over = False
@@ -184,7 +188,7 @@ class Selection:
                     changing = pool.submit(change, progress)
                     while not changing.done():  # Ctrl-C does not always interrupt `result()`
                         time.sleep(_POLL_S)
-                    changing.result()
+                    return changing.result()
                 finally:
                     is_over = True
         finally:
@@ -193,7 +197,6 @@ class Selection:
                 output.say_json({**found, "done": done, "count": count})
             else:
                 output.say(f"{count} of {self._description} {done}")
-        return count
 
 
 class Parked(Selection):

@@ -1,7 +1,7 @@
 """Selects many sessions, and changes them.
 
 Each change carries the revision with which its session was listed. So the cluster refuses it if a
-worker has taken the session since, or if anything else has changed it.
+worker has taken the session since, or if anything but a message has changed it.
 """
 
 import asyncio
@@ -24,7 +24,14 @@ from ritornello.errors import (
     WrongPhase,
 )
 from ritornello.fields import Fields, Theme
-from ritornello.models import Phase, SessionAction, SessionPage, SessionView, ThemePage
+from ritornello.models import (
+    Phase,
+    SessionAction,
+    SessionChanges,
+    SessionPage,
+    SessionView,
+    ThemePage,
+)
 from ritornello.runs.failures import FAILURES
 from ritornello.runs.records import CONTINUES_LATER, call_of
 from ritornello.sessions import rest_calls
@@ -217,20 +224,22 @@ async def _has_runs(client: Cluster, theme: Theme, sessions: list[SessionView]) 
     return False
 
 
-async def change_batch(client: Cluster, action: str, sessions: Iterable[SessionView]) -> int:
-    """Change sessions concurrently, unless they have changed. Returns how many."""
+async def change_batch(
+    client: Cluster, action: str, sessions: Iterable[SessionView]
+) -> list[Message]:
+    """Change sessions concurrently, unless they have changed. Returns an answer for each change."""
     changes = [build.named(action, session.id, session.revision) for session in sessions]
     if action == "store":
         changes = [build.store(change, 0, "requested", "") for change in changes]
 
-    count = 0
+    applied: list[Message] = []
     for answer in await client.ask_all(changes):
         if isinstance(answer, SessionNotFound | RevisionMismatch | WrongPhase):
             continue  # another client changed the session first
         if isinstance(answer, RitornelloError):
             raise answer
-        count += 1
-    return count
+        applied.append(answer)
+    return applied
 
 
 async def change_selected(
@@ -239,8 +248,8 @@ async def change_selected(
     sessions: list[SessionView],
     per_second: float | None,
     progress: Callable[[int], object] | None,
-) -> int:
-    """Change the sessions of `select` in batches. Returns how many."""
+) -> SessionChanges:
+    """Change the sessions of `select` in batches."""
     if per_second is not None and not per_second > 0:
         raise ValueError(f"per_second is {per_second}, but must be above 0")
     # Pauses come only between batches, so a batch has the sessions of at most one second.
@@ -248,6 +257,7 @@ async def change_selected(
     report = progress or (lambda _: None)
 
     count = 0
+    dropped = 0
     next_s = 0.0
     for start in range(0, len(sessions), size):
         while (left_s := next_s - time.monotonic()) > 0:
@@ -257,6 +267,10 @@ async def change_selected(
 
         if per_second:
             next_s = time.monotonic() + size / per_second
-        count += await change_batch(client, action, sessions[start : start + size])
+        applied = await change_batch(client, action, sessions[start : start + size])
+        count += len(applied)
+        dropped += sum(answer.dropped_messages for answer in applied)
         report(count)
-    return count
+    return SessionChanges(
+        found=len(sessions), count=count, reasons=count_reasons(sessions), dropped_messages=dropped
+    )

@@ -264,7 +264,7 @@ class ClientBase(Generic[S]):
         count = 0
         async for page in self.pages(rest_calls.sessions(theme, phase=phase), SessionPage, None):
             sessions = [view for view in page.sessions if where is None or where(view)]
-            count += await bulk.change_batch(self, op, sessions)
+            count += len(await bulk.change_batch(self, op, sessions))
             if progress is not None:
                 progress(count)
         return count
@@ -610,10 +610,10 @@ class Client(ClientBase[Session]):
         """
         session_filter = bulk.SessionFilter(reason, failed=failed)
         sessions = await bulk.select(self, action, theme, phase, session_filter)
-        count = found = len(sessions)
-        if not dry_run:
-            count = await bulk.change_selected(self, action, sessions, per_second, progress)
-        return SessionChanges(found=found, count=count, reasons=bulk.count_reasons(sessions))
+        if dry_run:
+            found = len(sessions)
+            return SessionChanges(found=found, count=found, reasons=bulk.count_reasons(sessions))
+        return await bulk.change_selected(self, action, sessions, per_second, progress)
 
     async def count_sessions(
         self,

@@ -207,6 +207,14 @@ def test_a_payload_may_have_a_field_named_function(client: Client, theme: int) -
         assert client.change_sessions("remove", theme).count == 1
 
 
+def test_dropped_messages_are_reported(shell: Shell, client: Client, backlog: int) -> None:
+    for key in ("a", "b", "b"):
+        client.send((backlog, key), "paid")
+    assert client.change_sessions("remove", backlog, reason=LINE_4).dropped_messages == 1
+    removed = shell.good("sessions", "remove", "--all", backlog)
+    assert removed.errors.endswith("dropped 2 unhandled message(s)\n")
+
+
 def test_an_ended_session_is_described_but_still_missing(shell: Shell, client: Client) -> None:
     client.set_policy("receipts", history="summary")
     with client.new("receipts", key="receipt-1") as session:
