@@ -1,5 +1,6 @@
 """The commands of docs/performance.md exist, and their loads work with the current code."""
 
+import asyncio
 import re
 import subprocess
 import sys
@@ -17,10 +18,12 @@ from benchmarks.markdown import read_tables
 from benchmarks.memory import fill
 from benchmarks.memory_kinds import KINDS
 from benchmarks.peers.__main__ import LOADS, compile_load, main, measure
+from benchmarks.peers.redis import Redis
 from benchmarks.peers.ritornello import Ritornello
 from benchmarks.programs import SystemFailed
 from benchmarks.status import MISSED_STATUS
-from benchmarks.workers.jobs import Jobs
+from benchmarks.workers import __main__ as workers
+from benchmarks.workers.jobs import Jobs, Settings, handle_fetched
 from ritornello.testing import LocalServer
 from ritornello_cluster import Node, NodeSettings
 
@@ -76,6 +79,7 @@ def test_apps_and_bare_workers_drain_a_backlog(tmp_path: Path) -> None:
 @pytest.mark.needs("cc")
 def test_ritornello_completes_each_kind_of_load_of_workers(tmp_path: Path) -> None:
     kinds = ["async-10", "sync-10", "latency", "http", "read", "read-c", "write-follower"]
+    kinds += ["async-10-5ms", "sync-10-5ms", "prefetch-async-64", "prefetch-sync-10", "batch-500"]
     tiny = ["--bursts=1", "--seconds=0.01", f"--directory={tmp_path}", "--loads", *kinds]
     command = [sys.executable, "-m", "benchmarks.workers", "--only=ritornello", *tiny]
     done = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=False)  # noqa: S603
@@ -89,6 +93,44 @@ async def test_a_repeated_job_does_not_hide_a_lost_one() -> None:
         jobs.handle(jobs.payloads[number])
     with pytest.raises(SystemFailed, match="1 were not handled, and 1 were repeated"):
         jobs.check()
+
+
+@pytest.mark.parametrize(
+    ("settings", "expected"), [(Settings(3, prefetch=20), 3), (Settings(3, batch=20), 1)]
+)
+async def test_a_larger_fetch_does_not_raise_the_concurrency(settings, expected) -> None:
+    running, handled, counts = set(), [], []
+
+    async def handle(number: int) -> None:
+        running.add(number)
+        counts.append(len(running))
+        await asyncio.sleep(0)
+        running.remove(number)
+        handled.append(number)
+
+    await handle_fetched(handle, range(settings.fetch_size), settings)
+    assert sorted(handled) == list(range(20))
+    assert max(counts) == expected
+
+
+async def test_a_job_sleeps_equally_long_in_bursts_of_any_size(monkeypatch) -> None:
+    sleeps_s = []
+    monkeypatch.setattr("benchmarks.workers.jobs.time.sleep", sleeps_s.append)
+    for jobs in (Jobs(50, 0.005), Jobs(80, 0.005)):
+        for payload in jobs.payloads[:50]:
+            jobs.handle(payload)
+    assert sleeps_s[:50] == sleeps_s[50:]
+    assert 0.0025 <= min(sleeps_s) < 0.004
+    assert 0.006 < max(sleeps_s) <= 0.0075
+
+
+def test_a_library_that_is_not_installed_is_skipped(tmp_path: Path, monkeypatch, capsys) -> None:
+    monkeypatch.setattr(Redis, "is_missing", lambda: False)
+    monkeypatch.setattr(workers, "find_spec", lambda package: package != "taskiq_redis")
+    monkeypatch.setattr(workers, "version", lambda _: "1.0")
+    systems = workers.choose_peers(["dramatiq", "taskiq", "saq"], list(workers.LOADS), tmp_path)
+    assert [system.name for system in systems] == ["Dramatiq", "SAQ"]
+    assert "Skipping taskiq: pip install" in capsys.readouterr().err
 
 
 def test_ritornello_completes_all_loads_of_functions(tmp_path: Path) -> None:

@@ -61,7 +61,7 @@ def _read_workers(tables: list[Table]) -> Panels:
     panel: Panel = defaultdict(dict)
     for load in worker_loads.LOADS:
         for peer in PEERS:
-            if peer.module in load.peers:
+            if load.is_basic and peer.module in load.peers:
                 panel[load.title][peer.name] = _number(speedups[load.title, peer.name])
     return {"Workers and reads: throughput, and delivery latency": panel}
 

@@ -4,6 +4,18 @@ Each system has three nodes and one client process. They all run at the same tim
 turns, in short bursts. A speedup is the median ratio of bursts from the same round, with its
 standard error. Above 1, Ritornello is faster. docs/performance.md says what each system guarantees.
 
+Dramatiq, taskiq and SAQ use the same Redis as the hand-written loop, with their default options,
+and one worker process at concurrency 10. All acknowledge a job after its handler. Each write waits
+for the primary's fsync, but unlike the loop, none waits for a replica. Dramatiq reads 20 jobs
+ahead, taskiq 100, and SAQ none. Dramatiq always runs its handlers in threads.
+
+In the loads with prefetch, the Redis and NATS loops appear twice: they fetch their concurrency, or
+as many jobs as Ritornello prefetches. A baseline without prefetch or batches runs a plain worker.
+
+Workers start on a full queue, and their first jobs are not timed. One that reads ahead skips 1,024
+jobs and a window. It is timed for at least 1,024 jobs and eight windows (two if handlers sleep),
+whatever `--seconds` says. Its clock runs until the server has the last acknowledgement.
+
 A system is skipped if its server or client is not installed. The exit status is 1 if a job was lost
 or repeated, or if a program failed.
 """
@@ -15,6 +27,7 @@ import signal
 import subprocess
 import sys
 from contextlib import AsyncExitStack
+from importlib.metadata import version
 from importlib.util import find_spec
 from pathlib import Path
 from statistics import median
@@ -23,11 +36,13 @@ from tempfile import TemporaryDirectory
 from benchmarks.machine import describe
 from benchmarks.markdown import head, row
 from benchmarks.peers.__main__ import PEERS
+from benchmarks.peers.peer import Peer
+from benchmarks.peers.redis import Redis
 from benchmarks.peers.ritornello import Ritornello
 from benchmarks.programs import SystemFailed
 from benchmarks.ratios import describe_ratios
 from benchmarks.status import FAILED_STATUS
-from benchmarks.workers.loads import LOADS, Load
+from benchmarks.workers.loads import LIBRARIES, LOADS, Load
 from benchmarks.workers.measuring import ROOT, System, compare
 
 HEAD = ("Load", "System", "Throughput or latency", "Ritornello's speedup")
@@ -61,20 +76,34 @@ def choose_builds(baseline: str | None, directory: Path) -> list[System]:
     return [ours, System("Baseline", Ritornello(directory / "baseline", baseline), baseline)]
 
 
+def _is_installed(name: str, kind: type[Peer], packages: tuple[str, ...] = ()) -> bool:
+    """Whether a system's server and client are installed. If not, print how to get them."""
+    if kind.is_missing():
+        fix = f"put {kind.program} on PATH"
+    elif not all(map(find_spec, _PACKAGES[kind.module] + packages)):
+        fix = "pip install -r benchmarks/workers/requirements.txt"
+    else:
+        return True
+    print(f"Skipping {name}: {fix}", file=sys.stderr)
+    return False
+
+
 def choose_peers(names: list[str], loads: list[Load], directory: Path) -> list[System]:
     wanted = {name for load in loads for name in load.peers if name in names}
+    wanted_with_prefetch = {name for load in loads if load.prefetch for name in load.peers}
+    peers = {kind: kind(directory / kind.module) for kind in PEERS}
+
     systems = []
-    for kind in PEERS:
-        if kind.module not in wanted:
-            continue
-        if kind.is_missing():
-            print(f"Skipping {kind.name}: put {kind.program} on PATH", file=sys.stderr)
-        elif not all(map(find_spec, _PACKAGES[kind.module])):
-            fix = "pip install -r benchmarks/workers/requirements.txt"
-            print(f"Skipping {kind.name}: {fix}", file=sys.stderr)
-        else:
+    for kind, peer in peers.items():
+        if kind.module in wanted and _is_installed(kind.name, kind):
             print(kind.name, kind.version())
-            systems.append(System(kind.name, kind(directory / kind.module)))
+            systems.append(System(kind.name, peer))
+            if kind.module in wanted_with_prefetch:
+                systems.append(System(f"{kind.name}, equal fetch size", peer, has_equal_fetch=True))
+    for library in LIBRARIES:
+        if library.module in wanted and _is_installed(library.name, Redis, library.packages):
+            print(library.name, version(library.module))
+            systems.append(System(library.name, peers[Redis], client=library.module))
     return systems
 
 
@@ -96,7 +125,8 @@ async def run(options: argparse.Namespace, directory: Path) -> None:
             await system.start(stack, options.loop)
         print(head(*HEAD))
         for load in loads:
-            times_s = await compare(systems, load, options.bursts, options.seconds)
+            bursts = options.bursts or load.default_bursts
+            times_s = await compare(systems, load, bursts, options.seconds)
             print_rows(load, times_s, ours=systems[0])
 
 
@@ -115,7 +145,7 @@ def parse() -> argparse.Namespace:
     )
     add = parser.add_argument
     loads = [load.name for load in LOADS]
-    systems = [kind.module for kind in PEERS]
+    systems = [kind.module for kind in PEERS] + [library.module for library in LIBRARIES]
     add(
         "--loads",
         nargs="+",
@@ -144,7 +174,11 @@ def parse() -> argparse.Namespace:
         default="uvloop",
         help="the event loop of all clients (default: uvloop)",
     )
-    add("--bursts", type=int, default=14, help="bursts of each load and system (default: 14)")
+    add(
+        "--bursts",
+        type=int,
+        help="bursts of each load and system (default: 14, or 6 with prefetch or batches)",
+    )
     add("--seconds", type=float, default=0.2, help="duration of a burst (default: 0.2)")
     add("--directory", type=Path, help="directory for all data, on a real disk")
 
@@ -152,7 +186,8 @@ def parse() -> argparse.Namespace:
     options.loads = options.loads or loads
     options.only = options.only or systems
     for name in ("bursts", "seconds"):
-        if getattr(options, name) <= 0:
+        value = getattr(options, name)
+        if value is not None and value <= 0:
             parser.error(f"--{name} must be above 0")
     return options
 

@@ -19,7 +19,7 @@ import uvloop
 
 from benchmarks.peers.peer import DATA
 from benchmarks.programs import SystemFailed
-from benchmarks.workers.jobs import Jobs
+from benchmarks.workers.jobs import Jobs, Settings
 
 if TYPE_CHECKING:
     from benchmarks.workers.on_ritornello import Client
@@ -28,6 +28,13 @@ _FILL_BATCH = 500
 _IDLE_S = 0.003  # time for a worker to ask for its next job
 _REMOVAL_S = 10.0
 _POLL_S = 0.01
+
+# A window is the number of jobs that a worker reads ahead. It is full when the clock starts, so a
+# burst needs many windows. Sleeping handlers need fewer, because fetching is little of their time.
+_RAMP_UP_JOBS = 1024  # not timed, like the first window
+_TIMED_JOBS_MIN = 1024
+_TIMED_WINDOWS_MIN = 8
+_TIMED_WINDOWS_MIN_SLEEPING = 2
 
 
 class Timing(NamedTuple):
@@ -38,17 +45,18 @@ class Timing(NamedTuple):
 class Driver:
     """One burst of `count` jobs or requests."""
 
-    def __init__(self, client: "Client", count: int, concurrency: int) -> None:
+    def __init__(self, client: "Client", count: int, settings: Settings, sleep_s: float) -> None:
         self._client = client
         self._count = count
-        self._concurrency = concurrency
+        self._settings = settings
+        self._sleep_s = sleep_s
 
     async def drain(self) -> Timing:
         return await self._drain(self._client.work)
 
     async def drain_in_threads(self) -> Timing:
         return await self._drain(
-            lambda jobs, threads: asyncio.to_thread(self._client.work_in_threads, jobs, threads)
+            lambda jobs, settings: asyncio.to_thread(self._client.work_in_threads, jobs, settings)
         )
 
     async def latency(self) -> Timing:
@@ -80,19 +88,26 @@ class Driver:
     async def write(self) -> Timing:
         return await self._repeat(self._client.write)
 
-    async def _drain(self, work: Callable[[Jobs, int], Awaitable[None]]) -> Timing:
-        jobs = Jobs(self._count)
+    async def _drain(self, work: Callable[[Jobs, Settings], Awaitable[None]]) -> Timing:
+        window = self._client.window(self._settings)
+        skipped = _RAMP_UP_JOBS + window
+        windows_min = _TIMED_WINDOWS_MIN_SLEEPING if self._sleep_s else _TIMED_WINDOWS_MIN
+        timed = max(self._count, _TIMED_JOBS_MIN, windows_min * window)
+        jobs = Jobs(skipped + timed if window else self._count, self._sleep_s)
         for start in range(0, jobs.count, _FILL_BATCH):
             await self._client.fill(jobs.payloads[start : start + _FILL_BATCH])
-        await work(jobs, self._concurrency)
+
+        await work(jobs, self._settings)
         await self._check(jobs)
-        return Timing(jobs.seconds_each(skipped=self._concurrency))
+        if window:
+            return Timing(jobs.seconds_each_from_handler(skipped))
+        return Timing(jobs.seconds_each(skipped=self._settings.concurrency))
 
     @asynccontextmanager
     async def _idle_worker(self) -> AsyncIterator[Jobs]:
         jobs = Jobs(self._count)
         async with asyncio.TaskGroup() as tasks:
-            worker = tasks.create_task(self._client.work(jobs, self._concurrency))
+            worker = tasks.create_task(self._client.work(jobs, self._settings))
             yield jobs
             await worker
         await self._check(jobs)
@@ -114,7 +129,7 @@ class Driver:
                 await request()
 
         begin_s = time.perf_counter()
-        await asyncio.gather(*(call() for _ in range(self._concurrency)))
+        await asyncio.gather(*(call() for _ in range(self._settings.concurrency)))
         return Timing((time.perf_counter() - begin_s) / self._count)
 
 
@@ -128,7 +143,8 @@ async def serve(system: str) -> None:
         if port not in clients:
             clients[port] = module.Client()
             await clients[port].connect(port)
-        driver = Driver(clients[port], command["count"], command["concurrency"])
+        settings = Settings(*command["settings"])
+        driver = Driver(clients[port], command["count"], settings, command["sleep_s"])
         print(json.dumps(await getattr(driver, command["do"])()), flush=True)
 
 

@@ -3,30 +3,89 @@
 import asyncio
 import time
 from collections import Counter
+from collections.abc import Awaitable, Callable, Collection
+from random import Random
+from typing import NamedTuple, TypeVar
 
 from benchmarks.peers.peer import DATA
 from benchmarks.programs import SystemFailed
+
+T = TypeVar("T")
+
+
+class Settings(NamedTuple):
+    """How a worker runs a burst."""
+
+    concurrency: int = 1
+    prefetch: int = 0
+    batch: int = 0
+
+    @property
+    def fetch_size(self) -> int:
+        """The number of jobs that a hand-written loop fetches at once."""
+        return self.batch or self.prefetch or self.concurrency
+
+
+async def handle_fetched(
+    handle: Callable[[T], Awaitable[None]], messages: Collection[T], settings: Settings
+) -> None:
+    """Handle what a hand-written loop has fetched, without exceeding its concurrency."""
+    shared = iter(messages)
+
+    async def handle_in_turn() -> None:
+        for message in shared:
+            await handle(message)
+
+    if settings.batch:
+        await handle_in_turn()
+    elif settings.prefetch:
+        await asyncio.gather(*(handle_in_turn() for _ in range(settings.concurrency)))
+    else:
+        await asyncio.gather(*map(handle, messages))
 
 
 class Jobs:
     """Create it in the event loop. A worker may call `handle` and `acknowledge` in any thread."""
 
-    def __init__(self, count: int) -> None:
+    def __init__(self, count: int, sleep_s: float = 0.0) -> None:
         self.count = count
         self.payloads = [(b"%d" % number).ljust(len(DATA), b"x") for number in range(count)]
         self.calls: list[tuple[float, bytes]] = []  # the time and payload of each handler call
         self.acknowledged_s: list[float] = []
+
+        # The seed gives a job the same duration in every system.
+        random = Random(0)
+        self._sleeps_s = {payload: sleep_s * random.uniform(0.5, 1.5) for payload in self.payloads}
+        self._is_sleeping = sleep_s > 0
+
         self._loop = asyncio.get_running_loop()
         self._awaited_count = count
         self._progress = asyncio.Event()
+        self._all_handled = asyncio.Event()
 
     @property
     def remaining(self) -> int:
         return self.count - len(self.acknowledged_s)
 
     def handle(self, payload: bytes) -> None:
-        """The handler of every system."""
+        """The handler of every system, for threads."""
+        if self._is_sleeping:
+            time.sleep(self._sleeps_s[payload])
+        self._record(payload)
+
+    async def handle_async(self, payload: bytes) -> None:
+        """The handler of every system, for the event loop."""
+        if self._is_sleeping:
+            await asyncio.sleep(self._sleeps_s[payload])
+        self._record(payload)
+
+    def _record(self, payload: bytes) -> None:
         self.calls.append((time.perf_counter(), payload))
+        if len(self.calls) >= self.count:
+            self._loop.call_soon_threadsafe(self._all_handled.set)
+
+    async def until_handled(self) -> None:
+        await self._all_handled.wait()
 
     def acknowledge(self, count: int = 1) -> None:
         """Record that the worker has finished this number of jobs."""
@@ -45,6 +104,14 @@ class Jobs:
         """The time per job. The first jobs are skipped, because they include the worker's start."""
         times_s = sorted(self.acknowledged_s)
         return (times_s[-1] - times_s[skipped - 1]) / (self.count - skipped)
+
+    def seconds_each_from_handler(self, skipped: int) -> float:
+        """Like `seconds_each`, for workers that may only know when their last job was removed.
+
+        The clock runs from the handler of the first job that counts to the last acknowledgement.
+        """
+        begin_s = sorted(time_s for time_s, _ in self.calls)[skipped]
+        return (max(self.acknowledged_s) - begin_s) / (self.count - skipped)
 
     def check(self) -> None:
         """Raise `SystemFailed` unless the handler got each payload exactly once."""

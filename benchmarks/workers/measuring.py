@@ -12,6 +12,7 @@ from benchmarks.peers.__main__ import compile_load, generate_load
 from benchmarks.peers.peer import Peer, Readable
 from benchmarks.programs import SystemFailed, ask_program, last_words, running
 from benchmarks.workers.driver import Timing
+from benchmarks.workers.jobs import Settings
 from benchmarks.workers.loads import READ_IN_C, Load
 
 ROOT = Path(__file__).parents[2]
@@ -24,19 +25,43 @@ _compile_once = cache(compile_load)
 
 
 class System:
-    """The nodes of a system, and one client process that runs all its bursts."""
+    """One client process that runs all bursts of a system, and the nodes that it uses.
 
-    def __init__(self, name: str, peer: Peer, python: str = sys.executable) -> None:
+    `client` names its module if that is not the peer's own. A hand-written loop with
+    `has_equal_fetch` fetches as many jobs as Ritornello prefetches.
+    """
+
+    def __init__(
+        self,
+        name: str,
+        peer: Peer,
+        python: str = sys.executable,
+        *,
+        client: str | None = None,
+        has_equal_fetch: bool = False,
+    ) -> None:
         self.name = name
         self.peer = peer
         self._python = python
-        self._log = peer.directory / "client.log"
+        self._client = client or peer.module
+        self._has_equal_fetch = has_equal_fetch
+        self._log = peer.directory / f"client of {name}.log"
         self._each_s: dict[Load, float] = {}  # from the last burst, to size the next one
 
+    @property
+    def is_ritornello(self) -> bool:
+        return self._client == "ritornello"
+
+    def is_peer_in(self, load: Load) -> bool:
+        if self._has_equal_fetch and not load.prefetch:
+            return False
+        return self._client in load.peers
+
     async def start(self, stack: AsyncExitStack, loop: str) -> None:
-        self.peer.directory.mkdir()
-        await self.peer.start(stack)
-        command = [self._python, "-m", "benchmarks.workers.driver", self.peer.module, loop]
+        if not self.peer.processes:  # several systems may share the nodes
+            self.peer.directory.mkdir()
+            await self.peer.start(stack)
+        command = [self._python, "-m", "benchmarks.workers.driver", self._client, loop]
         self._driver = await stack.enter_async_context(
             running(command, self._log, cwd=ROOT, stdin=PIPE, stdout=PIPE)
         )
@@ -61,11 +86,13 @@ class System:
         return self.peer
 
     async def _ask(self, load: Load, port: int, count: int, seconds: float) -> Timing:
+        prefetch = load.prefetch if self.is_ritornello or self._has_equal_fetch else 0
         command = {
             "do": load.command,
             "port": port,
             "count": count,
-            "concurrency": load.concurrency,
+            "settings": Settings(load.concurrency, prefetch, load.batch),
+            "sleep_s": load.sleep_s,
         }
         try:
             return Timing(*await ask_program(self._driver, command, seconds + _TIMEOUT_S))
@@ -88,8 +115,8 @@ async def compare(
     systems: list[System], load: Load, bursts: int, seconds: float
 ) -> dict[System, list[float]]:
     """Measure the systems that can run a load, in turns."""
-    builds = [system for system in systems if system.peer.module == "ritornello"]
-    peers = [system for system in systems if system.peer.module in load.peers]
+    builds = [system for system in systems if system.is_ritornello]
+    peers = [system for system in systems if system.is_peer_in(load)]
     times_s: dict[System, list[float]] = {system: [] for system in builds + peers}
     for number in range(_WARM_UPS + bursts):
         for system in builds + peers:

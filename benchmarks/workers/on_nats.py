@@ -5,7 +5,7 @@ import asyncio
 import nats
 from nats.aio.msg import Msg
 
-from benchmarks.workers.jobs import Jobs
+from benchmarks.workers.jobs import Jobs, Settings, handle_fetched
 from ritornello_api.dev import HOST
 
 _TIMEOUT_S = 30.0
@@ -23,9 +23,12 @@ class Client:
     async def fill(self, payloads: list[bytes]) -> None:
         await asyncio.gather(*map(self.create, payloads))
 
-    async def work(self, jobs: Jobs, concurrency: int) -> None:
+    def window(self, settings: Settings) -> int:
+        return settings.batch or settings.prefetch
+
+    async def work(self, jobs: Jobs, settings: Settings) -> None:
         async def handle(message: Msg) -> None:
-            jobs.handle(message.data)
+            await jobs.handle_async(message.data)
             if jobs.remaining > 1:
                 await message.ack()
             else:  # the clock must run until the server has caught up
@@ -34,8 +37,8 @@ class Client:
 
         while jobs.remaining > 0:
             # A larger batch than the backlog would wait for its timeout.
-            batch = await self._consumer.fetch(min(concurrency, jobs.remaining), _TIMEOUT_S)
-            await asyncio.gather(*map(handle, batch))
+            batch = await self._consumer.fetch(min(settings.fetch_size, jobs.remaining), _TIMEOUT_S)
+            await handle_fetched(handle, batch, settings)
 
     async def count_jobs(self) -> int:
         return int((await self._jetstream.stream_info("work")).state.messages)

@@ -4,14 +4,13 @@ A worker needs one round trip for each batch: a pipeline acknowledges and delete
 the next one, and waits for a replica.
 """
 
-import asyncio
 from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 
 import redis
 import redis.asyncio
 
-from benchmarks.workers.jobs import Jobs
+from benchmarks.workers.jobs import Jobs, Settings, handle_fetched
 from ritornello_api.dev import HOST
 
 _STREAM = "jobs"
@@ -38,7 +37,8 @@ class Client:
     async def connect(self, port: int) -> None:
         self._client = redis.asyncio.Redis(host=HOST, port=port)
         self._sync_client = redis.Redis(host=HOST, port=port)
-        await self._client.xgroup_create(_STREAM, _GROUP, mkstream=True)
+        if not await self._client.exists(_STREAM):  # the other loop may have created it
+            await self._client.xgroup_create(_STREAM, _GROUP, mkstream=True)
 
     async def create(self, payload: bytes) -> None:
         await self.fill([payload])
@@ -50,32 +50,34 @@ class Client:
         pipeline.wait(1, 0)
         await pipeline.execute()
 
-    async def work(self, jobs: Jobs, concurrency: int) -> None:
-        async def handle(payload: bytes) -> None:
-            jobs.handle(payload)
+    def window(self, settings: Settings) -> int:
+        return settings.batch or settings.prefetch
 
+    async def work(self, jobs: Jobs, settings: Settings) -> None:
+        count = settings.fetch_size
         streams = None
         while jobs.remaining > 0:
             if not streams:
-                streams = await self._client.xreadgroup(*_NEW_ENTRIES, count=concurrency, block=0)
+                streams = await self._client.xreadgroup(*_NEW_ENTRIES, count=count, block=0)
             batch = _parse_batch(streams)
-            await asyncio.gather(*map(handle, batch.values()))
-            acknowledged, _, streams, _ = await _finish_and_read(self._client, batch, concurrency)
+            await handle_fetched(jobs.handle_async, batch.values(), settings)
+            acknowledged, _, streams, _ = await _finish_and_read(self._client, batch, count)
             jobs.acknowledge(acknowledged)
 
-    def work_in_threads(self, jobs: Jobs, concurrency: int) -> None:
+    def work_in_threads(self, jobs: Jobs, settings: Settings) -> None:
+        count = settings.fetch_size
         client = self._sync_client
         streams = None
-        with ThreadPoolExecutor(concurrency) as threads:
+        with ThreadPoolExecutor(settings.concurrency) as threads:
             while jobs.remaining > 0:
                 if not streams:
-                    streams = client.xreadgroup(*_NEW_ENTRIES, count=concurrency, block=0)
+                    streams = client.xreadgroup(*_NEW_ENTRIES, count=count, block=0)
                 batch = _parse_batch(streams)
-                if concurrency == 1:  # such a worker needs no second thread
+                if count == 1:  # such a worker needs no second thread
                     jobs.handle(*batch.values())
                 else:
                     list(threads.map(jobs.handle, batch.values()))
-                acknowledged, _, streams, _ = _finish_and_read(client, batch, concurrency)
+                acknowledged, _, streams, _ = _finish_and_read(client, batch, count)
                 jobs.acknowledge(acknowledged)
 
     async def count_jobs(self) -> int:
