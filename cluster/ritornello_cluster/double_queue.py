@@ -334,6 +334,24 @@ class DoubleQueue:
         self._send_soon()
         return waiting
 
+    def amend(self, waiting: Waiting, encoded: bytes) -> bool:
+        """Replace the bytes of an unsent operation, and move it to the end of the intake.
+
+        Returns False if it is too late. Nothing may be behind the operation.
+        """
+        # A long intake is slow to search, and its end may miss the next batch.
+        intake = self._intake
+        if len(intake) >= self._settings.pipeline_from_operations or waiting not in intake:
+            return False
+
+        intake.remove(waiting)
+        intake.append(waiting)
+        self._taken_count += 1  # The operation has left the intake, and entered it again.
+        self._intake_bytes += len(encoded) - len(waiting.encoded)
+        waiting.encoded = encoded
+        self._send_soon()
+        return True
+
     def _send_soon(self) -> None:
         """Stop lingering, and ask for a turn, which sends the intake."""
         if self._linger_timer is not None:

@@ -33,7 +33,7 @@ from ritornello_api.schemas.responses import (
     TxnAnswer,
 )
 from ritornello_cluster import MemberStatus, Node, NodeSettings
-from ritornello_cluster.double_queue import Callback, DoubleQueue
+from ritornello_cluster.double_queue import Callback, DoubleQueue, Waiting
 from ritornello_cluster.history.keeper import Keeper
 from ritornello_cluster.network.tls import TlsSource
 from ritornello_runs.values import is_sealed_run
@@ -173,10 +173,10 @@ class Gateway:
         *,
         timeout_ms: int | None = None,
         late: Callback | None = None,
-    ) -> None:
+    ) -> Waiting | None:
         """Submit an Acquire or AcquireSession. `callback` gets the current data of the sessions.
 
-        `late` is as in `submit`.
+        `late` and the returned value are as in `submit`.
 
         By the time of the callback, a session can already have a newer epoch, or be stored again.
         An Acquire then leaves the session out, and an AcquireSession fails. That is rare: it only
@@ -197,7 +197,11 @@ class Gateway:
                 views = map(self._acquired_view, acquired_sessions)
                 callback([view for view in views if isinstance(view, SessionView)])
 
-        self.submit(encoded, on_result, timeout_ms=timeout_ms, late=late)
+        return self.submit(encoded, on_result, timeout_ms=timeout_ms, late=late)
+
+    def amend(self, waiting: Waiting, encoded: bytes) -> bool:
+        """Change an operation if it is not sent yet: see `DoubleQueue.amend`."""
+        return self._queue.amend(waiting, encoded)
 
     def without_messages(self, acquire: bytes) -> bytes:
         """Mark an encoded Acquire or AcquireSession whose response has no place for messages."""

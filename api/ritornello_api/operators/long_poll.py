@@ -29,6 +29,7 @@ from ritornello_api.node.gateway import Gateway
 from ritornello_api.operators.consumer_operator import is_unknown
 from ritornello_api.schemas import requests
 from ritornello_api.schemas.responses import SessionView
+from ritornello_cluster.double_queue import Waiting
 from ritornello_cluster.failures import NoLeader, Overloaded
 from ritornello_state import Applied, Failure, Phase, encode, targets_of_send, themes_of_new
 from ritornello_state.errors import LimitExceeded
@@ -58,6 +59,7 @@ class Waiter:
         "is_late",
         "is_leaving",
         "is_over",
+        "submitted",
         "themes",
         "timer",
         "with_messages",
@@ -73,6 +75,7 @@ class Waiter:
         self.callback = callback
         self.with_messages = True  # whether the response has a place for messages
         self.asks = False  # whether an Acquire for this waiter is in flight
+        self.submitted: Waiting | None = None  # that Acquire, if `Waiters.enlarge` may change it
         self.is_leaving = False  # the caller has given up, but the Acquire is still in flight
         # Whether the caller timed out while the Acquire was in flight: see `Waiters.limit`.
         self.is_late = False
@@ -337,7 +340,8 @@ class Waiters:
         # If one Acquire cannot name all themes, it names the ready ones whose turn is next.
         themes = waiter.themes
         themes_max = self._gateway.state.limits.acquire_themes
-        if len(themes) > themes_max:
+        is_complete = len(themes) <= themes_max
+        if not is_complete:
             themes = (*self._gateway.ready_by_turn(themes), cause)[:themes_max]
         encoded = encode(Acquire(themes, waiter.count, waiter.consumer))
         if offer is not None:
@@ -351,6 +355,7 @@ class Waiters:
 
             # The waiter goes back to the front of its queues.
             waiter.asks = False
+            waiter.submitted = None
             if not acquired:
                 self.empty_answers += 1
             for theme in waiter.themes:
@@ -378,7 +383,28 @@ class Waiters:
             elif cause in self.hand_backs.offers:
                 self._loop.call_soon(self._take_offers, cause)
 
-        self._gateway.acquire(encoded, on_result, timeout_ms=HOUR_MS)
+        submitted = self._gateway.acquire(encoded, on_result, timeout_ms=HOUR_MS)
+        if waiter.asks and offer is None and waiter.with_messages and is_complete:
+            waiter.submitted = submitted
+
+    def enlarge(self, waiter: Waiter, count: int) -> bool:
+        """Let a waiter's Acquire ask for `count` sessions, if it is unsent and more are ready.
+
+        The Acquire then follows all operations so far, as a new one would. So it finds the sessions
+        that the caller's verdicts make due.
+        """
+        if waiter.submitted is None or not any(
+            self._gateway.ready_count(theme) > self._queues[theme].asked for theme in waiter.themes
+        ):
+            return False
+        encoded = encode(Acquire(waiter.themes, count, waiter.consumer))
+        if not self._gateway.amend(waiter.submitted, encoded):
+            return False
+
+        for theme in waiter.themes:
+            self._queues[theme].asked += count - waiter.count
+        waiter.count = count
+        return True
 
     def _take_offers(self, theme: int) -> None:
         """Acquire each run that a worker has handed back, if it is offered to an idle waiter."""

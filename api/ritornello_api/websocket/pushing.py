@@ -11,8 +11,10 @@ from ritornello_api.schemas.responses import SessionView
 from ritornello_state import Failure
 
 CREDIT_MAX = 16_384
-AT_ONCE = 256  # maximum number of sessions for one Acquire
-_IN_FLIGHT_MAX = 2  # maximum number of Acquires in flight
+AT_ONCE = 1024  # maximum number of sessions for one Acquire
+# Maximum number of Acquires in flight. A batch usually has only one of them, and may be in the
+# intake, sent, or committed but not yet applied.
+_IN_FLIGHT_MAX = 4
 _RETRY_S = 0.5  # delay after a failure, or while there is no room
 
 Pushed = Callable[[list[SessionView]], None]
@@ -45,7 +47,8 @@ class Pusher:
     """Acquires sessions while there is credit.
 
     If an Acquire is in flight when more credit arrives, another one follows it at once. So it
-    travels in the same batch as the verdicts that came with the credit.
+    travels in the same batch as the verdicts that came with the credit. Until that batch is sent,
+    further credit enlarges its Acquire, which costs less than one Acquire for each free slot.
     """
 
     def __init__(
@@ -74,6 +77,11 @@ class Pusher:
         self._is_stopped = False
         self.themes: tuple[int, ...] = ()
         self.credit = 0
+
+    @property
+    def is_asking(self) -> bool:
+        """Whether an Acquire is in flight."""
+        return any(waiter.asks for waiter in self._waiting)
 
     def add_credit(self, themes: tuple[int, ...], count: int) -> None:
         """Add credit for these themes. Credit for other themes is dropped."""
@@ -115,11 +123,16 @@ class Pusher:
                     waiter.count = min(waiter.count + credit, count_max)
                 return
 
-        if len(waiting) == _IN_FLIGHT_MAX:
-            return
         if not self._has_room():
             self._retry_later()
             return
+        if waiting:
+            count = waiting[-1].count + credit
+            if count <= count_max and self._waiters.enlarge(waiting[-1], count):
+                return
+        if len(waiting) == _IN_FLIGHT_MAX:
+            return
+
         waiter = self._waiters.ask(
             self.themes, min(credit, count_max), self._consumer, self._on_result
         )

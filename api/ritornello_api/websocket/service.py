@@ -945,7 +945,8 @@ class Service:
 
         self._hold_and_answer(handed_out(views), push)
         self._front.websockets.pushed += len(views)
-        if not self.in_flight:  # no answer could share the frame, so the worker need not wait
+        # If no answer and no other Acquire could share the frame, the worker need not wait.
+        if not self.in_flight and (self._pusher is None or not self._pusher.is_asking):
             self._out.flush()
 
     @staticmethod

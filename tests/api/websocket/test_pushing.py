@@ -32,11 +32,11 @@ def test_more_credit_does_not_wait_for_the_acquire_in_flight() -> None:
     assert pushed == ["1", "2", "3", "4", "5"]
 
 
-def test_two_acquires_at_most_are_in_flight() -> None:
+def test_four_acquires_at_most_are_in_flight() -> None:
     node, pusher, pushed = push(10)
     for _ in range(5):
         pusher.add_credit((THEME,), 1)
-    assert node.submitted == 2
+    assert node.submitted == 4
     node.commit_all()
     assert len(pushed) == 5
     assert pusher.credit == 0
@@ -71,3 +71,10 @@ def test_dropped_credit_is_not_used_again() -> None:
     node.commit_all()
     assert len(pushed) == 2  # they were acquired already
     assert node.submitted == 2
+
+
+def test_a_large_credit_needs_one_acquire() -> None:
+    node, pusher, pushed = push(2000)
+    pusher.add_credit((THEME,), 1024)
+    node.commit()
+    assert (len(pushed), node.submitted) == (1024, 1)
