@@ -25,3 +25,4 @@ TIES_LEVEL: Final = 13  # an interrupted session keeps its place despite a tie o
 READ_INDEX_LEVEL: Final = 13  # nodes confirm reads without a log entry
 OVERFLOW_LEVEL: Final = 14  # verdicts cannot grow the state without bound: see `capacity`
 HAND_BACKS_LEVEL: Final = 14  # a hand-back undoes a delivery: see `interruptions`
+TRACEBACKS_LEVEL: Final = 14  # publishing a handler's traceback causes no event

@@ -10,7 +10,7 @@ from ritornello_state.apply.session_operations import SessionOperations
 from ritornello_state.errors import Malformed, Refused
 from ritornello_state.events import EventKind
 from ritornello_state.indexes.links import NO_NOTICE, ON_END, ON_VALUE
-from ritornello_state.levels import LINKS_LEVEL, VERDICTS_LEVEL
+from ritornello_state.levels import LINKS_LEVEL, TRACEBACKS_LEVEL, VERDICTS_LEVEL
 from ritornello_state.limits import (
     CHUNK_OVERHEAD_BYTES,
     FOLLOW_UPS_PERCENT,
@@ -289,7 +289,8 @@ class MessageOperations:
             tables.resize(session, growth_bytes)
 
         # A traceback is not the program's value, so its event streams must not report it.
-        if len(changes) != 1 or ERROR not in changes:
+        # Cursors count the events of a log entry, so all nodes must omit it, or none.
+        if len(changes) != 1 or ERROR not in changes or tables.level < TRACEBACKS_LEVEL:
             self._lifecycle.emit(_PUBLISHED, session)
         self._lifecycle.notify_parents(session, ON_VALUE)
         return session.revision
