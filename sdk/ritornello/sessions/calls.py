@@ -353,7 +353,8 @@ class Operations(LazyBase):
 
     def append(self, session: HeldSession | Target, data: Value) -> None:
         """Add a chunk."""
-        self._add("append", session, {"data": build.data_of(data)})
+        encode = session.chunk_of if isinstance(session, HeldSession) else build.data_of
+        self._add("append", session, {"data": encode(data)})
 
     def replace(self, session: HeldSession | Target, data: Value) -> None:
         """Replace all chunks with a single chunk."""

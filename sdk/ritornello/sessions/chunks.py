@@ -1,19 +1,31 @@
 """A session's chunks, which can be searched for the text or value that was appended."""
 
 from typing import Any, SupportsIndex
+from weakref import WeakKeyDictionary
 
 from ritornello.fields import data_of
 from ritornello.values.data import is_structured
+from ritornello.values.lookalikes import UsedClasses
 from ritornello.values.readers import reader_of
 
+_used: WeakKeyDictionary[object, dict[int, UsedClasses]] = WeakKeyDictionary()
 
-class Chunks(tuple[bytes, ...]):
+
+def classes_of(core: object, theme: int) -> UsedClasses:
+    """The classes that a client has used in the sessions of a theme."""
+    try:
+        return _used[core][theme]
+    except KeyError:
+        return _used.setdefault(core, {}).setdefault(theme, UsedClasses())
+
+
+class Chunks(tuple[bytes, ...]):  # noqa: SLOT001 - a tuple can have no slot for `owner`
     """A tuple of bytes whose `in`, `count` and `index` accept all that `append` accepts.
 
     In a plain tuple, `"paid" in chunks` is silently false, so each retry would pay again.
     """
 
-    __slots__ = ()
+    owner: tuple[object, int] | None = None  # the arguments for `classes_of`
 
     def __contains__(self, chunk: object) -> bool:
         return tuple.__contains__(self, self._comparable(chunk))
@@ -26,7 +38,10 @@ class Chunks(tuple[bytes, ...]):
 
     def __getitem__(self, position: Any) -> Any:  # noqa: ANN401 - a chunk or a slice
         selected = tuple.__getitem__(self, position)
-        return Chunks(selected) if isinstance(position, slice) else selected
+        if isinstance(position, slice):
+            selected = Chunks(selected)
+            selected.owner = self.owner
+        return selected
 
     def __reduce__(self) -> tuple[Any, ...]:
         """Pickle as a plain tuple, because the reader may not have this class."""
@@ -37,6 +52,8 @@ class Chunks(tuple[bytes, ...]):
             return chunk.encode(errors="surrogatepass")
         if isinstance(chunk, bytes) or not is_structured(chunk):
             return chunk
+        if self.owner is not None:
+            classes_of(*self.owner).add(type(chunk))
         return _Sought(chunk, self._payload())
 
     def _payload(self) -> bytes | None:
@@ -45,8 +62,6 @@ class Chunks(tuple[bytes, ...]):
 
 class ChunksWithPayload(Chunks):
     """No value matches the first chunk: `Paid(id=7)` has the same JSON as `Order(id=7)`."""
-
-    __slots__ = ()
 
     def _payload(self) -> bytes | None:
         return next(iter(self), None)

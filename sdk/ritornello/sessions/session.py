@@ -4,7 +4,6 @@ import asyncio
 from collections.abc import Callable, Coroutine, Generator
 from typing import Any, ClassVar, Generic, Self, TypeVar
 
-from ritornello import fields as build
 from ritornello.common.lazy import LazyBase
 from ritornello.errors import LeaseLost
 from ritornello.fields import Seconds, StoreCause, Value
@@ -51,7 +50,7 @@ class Session(HeldSession):
 
     async def append(self, data: Value, *, timeout: Seconds | None = None) -> int:
         """Add a chunk, and renew the lease. Returns the new revision."""
-        return await self.change("append", build.data_of(data), timeout)
+        return await self.change("append", self.chunk_of(data), timeout)
 
     async def replace(self, data: Value, *, timeout: Seconds | None = None) -> int:
         """Replace all chunks with a single chunk, and renew the lease. Returns the new revision.

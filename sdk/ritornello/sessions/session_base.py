@@ -18,7 +18,7 @@ from ritornello.models import Cause, SessionMessage, SessionView, Trace, json_of
 from ritornello.runs.failures import PAUSES
 from ritornello.runs.lines import one_line
 from ritornello.sessions.bridge import Bridge
-from ritornello.sessions.chunks import Chunks, ChunksWithPayload
+from ritornello.sessions.chunks import Chunks, ChunksWithPayload, classes_of
 from ritornello.sessions.inbox import OVERTAKEN, Inbox
 from ritornello.transport.frames import Message, Result
 from ritornello.transport.requests import FOREVER, Held, Request, Stage, Stay
@@ -182,7 +182,9 @@ class HeldSession:
     @property
     def chunks(self) -> Sequence[bytes]:
         """The session's data, including your changes. `in`, `count` and `index` accept values."""
-        return (Chunks if self.payload_type is None else ChunksWithPayload)(self._chunks)
+        chunks = (Chunks if self.payload_type is None else ChunksWithPayload)(self._chunks)
+        chunks.owner = self._core, self.view.theme
+        return chunks
 
     @property
     def messages(self) -> tuple[SessionMessage, ...]:
@@ -228,14 +230,32 @@ class HeldSession:
 
         Raises ValueError if a chunk does not fit, such as appended text. For values of several
         types, pass their union. Without a handler that has a payload, this reads all chunks.
+
+        Raises TypeError if the JSON of a class can be confused with that of another class that was
+        used in this theme. So do `append` and `in`.
         """
+        classes = classes_of(self._core, self.view.theme)
+        classes.add(kind)
         first = 0 if self.payload_type is None else 1
-        return read_chunks(self._chunks[first:], kind, first)
+        try:
+            return read_chunks(self._chunks[first:], kind, first)
+        except ValueError as error:
+            raise ValueError(f"{error}{classes.advice(kind)}") from None
+
+    def chunk_of(self, data: Value) -> bytes:
+        """Encode progress. Raises TypeError if its class resembles another. Not for users."""
+        if isinstance(data, bytes):
+            return data
+        if isinstance(data, str):
+            return data.encode()
+        chunk = build.data_of(data)
+        classes_of(self._core, self.view.theme).add(type(data))
+        return chunk
 
     def replacement_of(self, data: Value) -> bytes:
         """Encode the data for `replace`. It must be a valid payload, if any. Not for users."""
         if self.payload_type is None:
-            return build.data_of(data)
+            return self.chunk_of(data)
         if not isinstance(data, build.Data):
             return self.payload_type.write(data)
 

@@ -66,7 +66,7 @@ def _names_in(kind: Any) -> set[str]:  # noqa: ANN401 - any type
             continue
         seen.append(part)
 
-        fields = _fields_of(get_origin(part) or part)
+        fields = field_types_of(get_origin(part) or part)
         names.update(fields)
         unvisited += [*fields.values(), *get_args(part)]
         if type(part).__name__ == "TypeAliasType":  # from a `type` statement
@@ -77,10 +77,10 @@ def _names_in(kind: Any) -> set[str]:  # noqa: ANN401 - any type
 @remembered
 def outer_names_in(kind: Any) -> set[str]:  # noqa: ANN401 - any type
     """The field names of a class itself. Of another type, such as a union, those of all parts."""
-    return set(_fields_of(get_origin(kind) or kind)) or _names_in(kind)
+    return set(field_types_of(get_origin(kind) or kind)) or _names_in(kind)
 
 
-def _fields_of(kind: Any) -> dict[str, Any]:  # noqa: ANN401 - any type
+def field_types_of(kind: Any) -> dict[str, Any]:  # noqa: ANN401 - any type
     """The types of a class's fields, by their names in JSON."""
     if not isinstance(kind, type):
         return {}
