@@ -21,6 +21,7 @@ _MONTHS = re.compile(r"\s*[\d.]+\s*M(?![a-zA-Z]|\s*[\d.]+\s*[mM]?[sS])")
 _COMPACT_DATE = re.compile(r"\s*(19|20)\d\d(0[1-9]|1[0-2])(0[1-9]|[12]\d|3[01])(\d{4}|\d{6})?\s*")
 # `fromisoformat` would read 09.30 as 09:00:00.30, and the zone of 2030-01-31+01:00 as a time.
 _MISREAD = re.compile(r"[0-9-]{8,10}([T ][0-9]{1,2}(:?[0-9]{2})?[.,]|[+][0-9:]+$)")
+_REPEATED_HEADER = re.compile(r"[0-9]+(, [0-9]+)+")  # without the space, 1,500 may be one number
 _OR_DATE = ", or a date such as 2030-01-31T09:00+01:00"
 _NEVER_S = 1e12  # 31,000 years. Longer times are cut to this, so that no sum or date overflows
 
@@ -109,6 +110,13 @@ def http_date_of(text: str) -> datetime | None:
         with suppress(ValueError, OverflowError):
             return parsedate_to_datetime(text)
     return None
+
+
+def retry_after_of(text: str) -> datetime | str:
+    """Parse the date of a `Retry-After` header, or choose the longest delay of a repeated one."""
+    if _REPEATED_HEADER.fullmatch(text):
+        return max(text.split(", "), key=float)
+    return http_date_of(text) or text
 
 
 def warn_if_months(text: str, name: str) -> None:

@@ -198,3 +198,34 @@ def test_a_session_that_has_run_since_its_worker_died_is_not_isolated(app, ritor
         with ritornello_server.run(app) as running:
             running.advance(0)
         assert not list(client.list("mail"))
+
+
+@pytest.mark.parametrize("header", ["120, 120", "9, 120"])
+def test_a_repeated_header_gives_its_longest_delay(header, app, define, ritornello_server):
+    define(raising(Later(header)))
+    with ritornello_server.run(app) as running:
+        id = app.client().new("mail", after=0).id
+        running.advance(0)
+        view = app.client().get(id)
+    assert view.due_ms - view.updated_ms == 120_000
+
+
+def test_a_unix_time_is_reported_once(app, define, ritornello_server, caplog):
+    define(raising(Later("1799999999"), Later("1799999999")))
+    with ritornello_server.run(app) as running:
+        for _ in range(2):
+            app.client().new("mail", after=0)
+            running.advance(0)
+    assert caplog.text.count("if it is a Unix time") == 1
+
+
+def test_a_date_counts_by_the_real_clock_as_in_after(app, define, ritornello_server):
+    date = formatdate(time.time() + 3_600, usegmt=True)
+    define(raising(Later(date)))
+    with ritornello_server.run(app) as running:
+        running.advance("1d")
+        app.client().new("mail", after=0)
+        app.client().new("mail", after=date)
+        running.advance(0)
+        delays_ms = [view.due_ms - view.updated_ms for view in app.client().list("mail")]
+    assert delays_ms == pytest.approx([3_600_000] * 2, abs=120_000)

@@ -3,7 +3,7 @@
 from collections.abc import Container, Iterable
 
 from ritornello.common.interruptions import LaterBase, found_in
-from ritornello.common.times import http_date_of, seconds_of
+from ritornello.common.times import retry_after_of, seconds_of
 from ritornello.fields import Seconds
 from ritornello.models import SessionMessage
 from ritornello.runs.records import CANCEL, NEEDS_DATABASE
@@ -16,7 +16,7 @@ class Later(LaterBase, Exception):  # the reference shows only public bases
     """Raise this in a handler, step or function to retry later. It does not count as a failure.
 
         if response.status_code == 429:
-            raise ritornello.Later(response.headers["Retry-After"], group=True)
+            raise ritornello.Later(response.headers.get("Retry-After") or "1m", group=True)
 
     `after` is a duration such as `"5m"`, or the value of a `Retry-After` header. The step or
     handler is then retried. With `group=True`, no other run or session of the same theme and group
@@ -28,7 +28,7 @@ class Later(LaterBase, Exception):  # the reference shows only public bases
 
     def __init__(self, after: Seconds, reason: str = "", *, group: bool = False) -> None:
         if isinstance(after, str):
-            after = http_date_of(after) or after
+            after = retry_after_of(after)
         seconds_of(after, "after")
         super().__init__(after, reason)
         self.after = after
