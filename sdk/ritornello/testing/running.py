@@ -47,6 +47,7 @@ _BUSY_MAX_S = 30.0  # a test that waits longer in real time seems to hang
 _WAKE_UPS_MAX = 1_000
 _RENEW_MS = 30_000
 _GRACE_S = 3.0  # time for functions to end, at the end of a test
+_KILL_HANDLERS = ". To kill the handlers of an app that has functions, call kill(handlers=True)"
 
 # No `failures_max`: the worker does not stop, however often a test lets functions fail.
 _OPTIONS = WorkerOptions(failures_max=None, grace_s=_GRACE_S)
@@ -189,7 +190,7 @@ class RunningBase(Generic[A]):
         self._wake_ups = 0
         self._last = 0  # the theme of the last run
 
-    def kill(self, after: str | None = None) -> None:
+    def kill(self, after: str | None = None, *, handlers: bool = False) -> None:
         """From now on, kill functions after the step `after`, or after every step.
 
         A function is killed as soon as the step's result is recorded. It is then replayed
@@ -197,10 +198,11 @@ class RunningBase(Generic[A]):
         sleep and message. If no function was killed by the end of the `with` block, the block
         raises AssertionError.
 
-        In an app without functions, handlers are killed instead, after each `session.append` and
-        `session.replace`. The session is redelivered immediately, without a failure.
+        With `handlers=True`, or in an app without functions, handlers are killed instead, after
+        each `session.append` and `session.replace`. The session is redelivered immediately, without
+        a failure.
         """
-        if self._app.parts.noun == "run":
+        if self._app.parts.noun == "run" and not handlers:
             self._deaths.setdefault(after, 0)
         elif after is None:
             self._handler_killer.is_on = True
@@ -240,7 +242,7 @@ class RunningBase(Generic[A]):
         self._last = session.theme
         if not session.has_handler:
             self._clock_driver.rounds.count(session)
-        elif self._app.parts.noun == "session":
+        else:
             self._handler_killer.watch(session)
 
     def follows_schedule(self, function: str) -> bool:
@@ -371,8 +373,9 @@ class RunningBase(Generic[A]):
             if not times:
                 step_names = ", ".join(sorted(self._steps)) or "none"
                 after = "any step" if step is None else f"the step {step}"
+                advice = _KILL_HANDLERS if self._app.parts.handlers else ""
                 raise AssertionError(
-                    f"no function was killed after {after}; steps were: {step_names}"
+                    f"no function was killed after {after}; steps were: {step_names}{advice}"
                 )
 
 

@@ -18,10 +18,10 @@ def app(ritornello_server):
     return ritornello.sync.App(ritornello_server.url)
 
 
-def deliver(app, server):
+def deliver(app, server, **options):
     """Deliver a session of `ship` with kills. Returns its view."""
     with server.run(app) as running:
-        running.kill()
+        running.kill(**options)
         id = app.client().new("ship", after=0).id
         running.advance(0)
         return app.client().get(id)
@@ -82,6 +82,24 @@ def test_a_kill_without_effect_is_reported(app, ritornello_server):
         deliver(app, ritornello_server)
     with ritornello_server.run(app) as running, pytest.raises(TypeError, match="without it"):
         running.kill("pay")
+
+
+def test_handlers_beside_a_function_are_killed_on_request(app, ritornello_server):
+    calls = []
+
+    @app.function(cron="0 0 1 1 *")
+    def clean_up() -> None: ...
+
+    @app.handler("ship")
+    def ship(session):
+        calls.append(session.id)
+        session.replace("paid")
+        return Finish(keep="1h")
+
+    with pytest.raises(AssertionError, match=r"call kill\(handlers=True\)"):
+        deliver(app, ritornello_server)
+    assert len(calls) == 1
+    assert calls.count(deliver(app, ritornello_server, handlers=True).id) == 2
 
 
 def test_more_handlers_run_at_a_time(app, ritornello_server):
