@@ -1,7 +1,7 @@
 """Measures the throughput, the queue latency and the attempt duration of each theme.
 
 Every node applies the whole log, so its numbers cover the whole cluster. Counts come from the
-events that `Activity` reads anyway, and are exact from a theme's first scrape on. Times are
+events that `Activity` reads anyway, and begin with the counts of failures. Times are
 measured for a sample of deliveries.
 """
 
@@ -49,6 +49,13 @@ class ThemeMeters:
 
     def begin_step(self, events: Counter[tuple[EventKind, int]]) -> None:
         """Add up the step that has ended. The caller counts the next one in `events`."""
+        # Failures are counted before the first scrape, so deliveries must be too. But a flood of
+        # themes must not displace those that are scraped.
+        for _, theme in self.events:
+            if len(self._earlier) >= _THEMES_MAX:
+                break
+            self._earlier.setdefault(theme, Throughput())
+
         self._earlier = OrderedDict((theme, self._total(theme)) for theme in self._earlier)
         self.events = events
         self.removed_open = Counter()
@@ -72,7 +79,7 @@ class ThemeMeters:
         return dict(islice(reversed(self._times.items()), latest))
 
     def throughputs(self, themes: Iterable[int]) -> dict[int, Throughput]:
-        """The counts of these themes. A theme is counted from the step of its first call on."""
+        """The counts of these themes. Beyond `_THEMES_MAX`, a theme is counted from now on."""
         totals: dict[int, Throughput] = {}
         for theme in themes:
             _use(self._earlier, theme, Throughput)

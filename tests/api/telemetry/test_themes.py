@@ -52,6 +52,13 @@ async def test_each_delivery_and_each_end_counts_once(memory: Node, http: Client
     assert await read(http, "mail", *names) == [4, 1, 4]
 
 
+async def test_the_first_scrape_has_all_earlier_counts(memory: Node, http: Client) -> None:
+    await session_after(http, [FAIL, "finish?keep=60"])
+    await memory.front.activity.end_step(wall_ms())
+    names = "deliveries_total", "failed_attempts_total", "ended_sessions_total"
+    assert await read(http, "mail", *names) == [2, 1, 1]
+
+
 @pytest.mark.parametrize("verdict", [FAIL, "park", "finish?keep=60", "finish?keep=0"])
 async def test_themes_that_are_filled_in_turn_are_both_timed(
     memory: Node, http: Client, verdict: str
