@@ -79,6 +79,7 @@ class Failures:
                 session_text(session.session_id),
                 last.reason or ("" if last.cause == Cause.FAILED else "its worker was lost"),
                 is_function=self._gateway.is_declared(theme),
+                max_attempts=session.theme.policy.max_attempts,
             )
 
     def _failing_session(self, session_id: int) -> Session | None:

@@ -485,7 +485,9 @@ def overflow_advice(name: str) -> str:
     )
 
 
-def of_failing(name: str, session: str, reason: str, *, is_function: bool) -> ClusterWarning:
+def of_failing(
+    name: str, session: str, reason: str, *, is_function: bool, max_attempts: int | None
+) -> ClusterWarning:
     """Report a theme whose sessions keep failing. `session` is the id of an example."""
     noun = "run" if is_function else "session"
     text = f"{noun.title()}s of {name} keep failing, such as {noun} {session}"
@@ -494,13 +496,16 @@ def of_failing(name: str, session: str, reason: str, *, is_function: bool) -> Cl
         if is_function
         else f"run `ritornello themes policy {name} max_attempts=20`"
     )
+    parking = f"To park {noun}s that keep failing, {limit}."
+    if max_attempts and not is_function:
+        parking = f"Otherwise, it is parked after {max_attempts} failures in a row."
     return ClusterWarning(
         "sessions_failing",
         "warn",
         f"{text}: {one_line(reason[:300])}" if reason else text,
         f"It has failed at least {FAILURES_MIN} times in a row. `ritornello {noun}s show "
-        f"{session}` lists the errors. Fix the cause, and the next retry ends the warning. To park "
-        f"{noun}s that keep failing, {limit}.",
+        f"{session}` lists the errors. Fix the cause, and the next retry ends the warning. "
+        f"{parking}",
         theme=name,
         session=session,
     )

@@ -64,6 +64,15 @@ async def test_five_failures_in_a_row_are_a_warning_until_they_end(http: Client,
     assert await failing(http) == {}
 
 
+async def test_a_theme_with_max_attempts_is_not_told_to_set_it(http: Client) -> None:
+    await session_after(http, [FAIL] * 5)
+    assert b"max_attempts=20" in (await http.get("/v1/cluster")).body
+    await http.patch("/v1/themes/mail/policy", json={"max_attempts": 8})
+    body = (await http.get("/v1/cluster")).body
+    assert b"parked after 8 failures" in body
+    assert b"max_attempts=20" not in body
+
+
 async def test_the_log_omits_the_errors_of_sessions_and_schedules(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
