@@ -4,8 +4,11 @@ import sys
 import time
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
 from dataclasses import dataclass, fields
+from difflib import get_close_matches
 from functools import partial, wraps
+from itertools import islice
 from typing import Any, TypeVar
 
 import click
@@ -14,8 +17,9 @@ from ritornello.cli import output
 from ritornello.cli.global_options import THEME, confirm, together, utf8
 from ritornello.common.names import theme_name
 from ritornello.common.times import duration_of
-from ritornello.models import Phase, SessionAction, SessionView
-from ritornello.sessions import bulk
+from ritornello.errors import RitornelloError
+from ritornello.models import Phase, SessionAction, SessionView, ThemePage
+from ritornello.sessions import bulk, rest_calls
 from ritornello.sessions.blocking_methods import iterated
 from ritornello.sessions.bridge import run
 from ritornello.sessions.bulk import SessionFilter
@@ -26,6 +30,7 @@ T = TypeVar("T")
 # Shorter than the interval of `bridge.wait`, in which thousands of sessions could be removed.
 _POLL_S = 0.01
 _SHOWN_REASONS = 20
+_SAMPLE_MAX = 1_000  # sessions or themes that are read for a hint
 _DONE = {"store": "made due", "unpark": "unparked", "remove": "removed"}
 
 
@@ -102,7 +107,10 @@ class Many:
         is_json: bool,
     ) -> None:
         """Do an action with all matching sessions, after confirmation."""
+        bulk.check_rate(self.per_second)  # click accepts `nan`
         sessions = run(bulk.select(client, action, theme, self.phase, session_filter))
+        if not sessions:
+            explain_no_match(client, theme, session_filter.reason, self.phase)
         kind = " ".join(filter(None, ("failed" if self.failed else "", self.phase, "session")))
         selection = Selection(theme, sessions, (kind, "theme"))
         selection.confirm(_say_reasons, is_sure=self.is_sure)
@@ -142,6 +150,28 @@ def _say_reasons(sessions: list[SessionView]) -> None:
         output.note(f"{count:>7}  {output.plain(reason or '(no reason)')}")
     if others := counts[_SHOWN_REASONS:]:
         output.note(f"{sum(count for _, count in others):>7}  with {len(others)} other reason(s)")
+
+
+def explain_no_match(client: Client, theme: int, reason: str | None, phase: Phase | None) -> None:
+    """Print a hint if an empty selection may come from a mistyped theme or reason."""
+    with suppress(RitornelloError):  # a token may not be allowed to list themes
+        if next(iter(client.list(theme)), None) is None:
+            _suggest_theme(client, theme)
+        elif reason and (sample := list(islice(client.list(theme, phase=phase), _SAMPLE_MAX))):
+            output.note(f"nothing matches. The first {len(sample)} session(s) have these reasons:")
+            _say_reasons(sample)
+
+
+def _suggest_theme(client: Client, theme: int) -> None:
+    name = theme_name(theme)
+    if name is None:  # a number resembles no name
+        return
+    pages = iterated(client.pages(rest_calls.THEMES, ThemePage, None))
+    views = islice((view for page in pages for view in page.themes), _SAMPLE_MAX)
+    names = [view.theme_name for view in views]
+    if name not in names:
+        hint = "".join(f"; did you mean {near}?" for near in get_close_matches(name, names, 1))
+        output.note(output.plain(f"no theme {name} has sessions or a policy{hint}"))
 
 
 class Selection:
@@ -222,6 +252,8 @@ class Parked(Selection):
         listed = iterated(bulk.list_matching(client, session_filter, theme, phase="parked"))
         noun, owner = names
         super().__init__(theme, list(listed), (f"parked {noun}", owner))
+        if not self._sessions and owner == "theme":
+            explain_no_match(client, theme, session_filter.reason, "parked")
         self.confirm(describe, is_sure=is_sure)
 
     def change(self, change: Callable[..., int], done: str, *, is_json: bool) -> None:

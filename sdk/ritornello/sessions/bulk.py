@@ -10,7 +10,7 @@ import time
 from collections import Counter
 from collections.abc import AsyncIterator, Callable, Iterable
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import partial
 from typing import Protocol, TypeVar
 
@@ -32,7 +32,7 @@ from ritornello.models import (
     SessionView,
     ThemePage,
 )
-from ritornello.runs.failures import FAILURES
+from ritornello.runs.failures import FAILURES, PAUSES
 from ritornello.runs.records import CONTINUES_LATER, call_of
 from ritornello.sessions import rest_calls
 from ritornello.sessions.bridge import Bridge
@@ -53,6 +53,11 @@ _PHASES: dict[str, tuple[Phase, ...]] = {
     "remove": ("stored", "ready", "parked"),
 }
 _FOR_RUNS = {"store": "bring-forward", "unpark": "unpark", "remove": "cancel"}
+
+HANDLER_ERROR = re.compile(r"[\w.<>]+ at [^:]+:\d+")  # the reason of `errors="place"`
+_PLACE_AT_END = re.compile(r":\d+$")
+# `sessions list` shows the cause before the reason.
+_SHOWN_CAUSE = re.compile(rf"^({'|'.join(sorted({*FAILURES, *PAUSES, 'shutdown'}))}) +(?=\S)")
 
 
 class Cluster(Protocol):
@@ -75,13 +80,25 @@ class SessionFilter:
     reason: str | None
     older_s: float | None = None
     failed: bool | None = None
+    # Without it, only a handler's error is matched strictly: scripts rely on plain substrings.
+    is_strict: bool = False
 
     def __contains__(self, session: SessionView) -> bool:
-        if self.reason and self.reason.casefold() not in last_reason(session).casefold():
+        if self.reason and not self._has_reason(session, self.reason.casefold()):
             return False
         if self.failed is not None and _has_failed(session) != self.failed:
             return False
         return self.older_s is None or session.updated_ms <= (time.time() - self.older_s) * 1000
+
+    def _has_reason(self, session: SessionView, sought: str) -> bool:
+        reason = last_reason(session).casefold()
+        if not reason or not (self.is_strict or HANDLER_ERROR.fullmatch(reason)):
+            return sought in reason
+        if sought == f"{session.history[-1].cause} {reason}":  # pasted from `sessions list`
+            return True
+        if _PLACE_AT_END.search(sought):  # `notify.py:4` must not select the bug at `notify.py:41`
+            return re.search(re.escape(sought) + r"(?!\d)", reason) is not None
+        return sought in reason
 
 
 def last_reason(session: SessionView) -> str:
@@ -117,7 +134,7 @@ async def list_matching(
     try:
         ask = first_page(
             theme,
-            reason=session_filter.reason,
+            reason=session_filter.reason and _SHOWN_CAUSE.sub("", session_filter.reason),
             failed=session_filter.failed,
             older_than=session_filter.older_s,
         )
@@ -157,13 +174,9 @@ async def list_strictly(
     if reason is not None and not reason.strip():
         raise ValueError("the reason is empty; to select sessions with any reason, leave it out")
 
-    # `notify.py:4` must not select the bug at `notify.py:41`.
-    place = None
-    if reason and re.search(r":\d+$", reason):
-        place = re.compile(re.escape(reason.casefold()) + r"(?!\d)")
-    async for session in list_matching(client, session_filter, build.theme_of(theme), phase=phase):
-        if place is None or place.search(last_reason(session).casefold()):
-            yield session
+    strict_filter = replace(session_filter, is_strict=True)
+    async for session in list_matching(client, strict_filter, build.theme_of(theme), phase=phase):
+        yield session
 
 
 async def select(
@@ -242,6 +255,11 @@ async def change_batch(
     return applied
 
 
+def check_rate(per_second: float | None) -> None:
+    if per_second is not None and not per_second > 0:
+        raise ValueError(f"per_second is {per_second}, but must be above 0")
+
+
 async def change_selected(
     client: Cluster,
     action: SessionAction,
@@ -250,8 +268,6 @@ async def change_selected(
     progress: Callable[[int], object] | None,
 ) -> SessionChanges:
     """Change the sessions of `select` in batches."""
-    if per_second is not None and not per_second > 0:
-        raise ValueError(f"per_second is {per_second}, but must be above 0")
     # Pauses come only between batches, so a batch has the sessions of at most one second.
     size = max(int(min(per_second or _BATCH, _BATCH)), 1)
     report = progress or (lambda _: None)

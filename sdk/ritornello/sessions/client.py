@@ -259,12 +259,17 @@ class ClientBase(Generic[S]):
         phase: Phase,
         where: Callable[[SessionView], bool] | None = None,
         progress: Callable[[int], object] | None = None,
+        *,
+        on_dropped: Callable[[int], object] | None = None,
     ) -> int:
         """Change a theme's sessions in one phase. Returns how many. Not for users."""
         count = 0
         async for page in self.pages(rest_calls.sessions(theme, phase=phase), SessionPage, None):
             sessions = [view for view in page.sessions if where is None or where(view)]
-            count += len(await bulk.change_batch(self, op, sessions))
+            applied = await bulk.change_batch(self, op, sessions)
+            count += len(applied)
+            if on_dropped is not None:
+                on_dropped(sum(answer.dropped_messages for answer in applied))
             if progress is not None:
                 progress(count)
         return count
@@ -608,6 +613,7 @@ class Client(ClientBase[Session]):
         It skips those that are active, or have changed since they were listed. A `dry_run` only
         counts. `progress` is called repeatedly with the number of changed sessions.
         """
+        bulk.check_rate(per_second)
         session_filter = bulk.SessionFilter(reason, failed=failed)
         sessions = await bulk.select(self, action, theme, phase, session_filter)
         if dry_run:

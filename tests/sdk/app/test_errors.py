@@ -160,7 +160,7 @@ def test_a_token_for_one_theme_is_enough(tmp_path, monkeypatch):
 
 def test_a_cluster_without_values_gets_only_the_reason(tmp_path):
     with in_a_thread(server(tmp_path, replica=replace(REPLICA, level=5))) as node:
-        assert fail_on(node.url) == ""
+        assert fail_on(node.url).startswith("no traceback is stored")
 
 
 def test_a_full_cluster_gets_only_the_reason(app, ritornello_server):

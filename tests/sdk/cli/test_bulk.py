@@ -233,3 +233,49 @@ def test_an_ended_session_is_described_but_still_missing(shell: Shell, client: C
     assert "returned" not in shell("sessions", "show", purged.id).errors
     unknown = shell("sessions", "show", "receipts/other")
     assert (unknown.status, len(unknown.errors.splitlines())) == (3, 1)
+
+
+def test_parked_and_list_match_whole_line_numbers(shell: Shell, client: Client, theme: int) -> None:
+    park(client, theme, "a")
+    park(client, theme, "b", LINE_41)
+    park(client, theme, "own", "no answer from db:5432")
+    client.send((theme, "a"), "paid")
+    assert len(shell.good("sessions", "list", theme, "--reason", "notify.py:4").rows) == 1
+    assert len(shell.good("sessions", "list", theme, "--reason", "db:5").rows) == 1
+
+    removed = shell.good("sessions", "remove", "--parked", theme, "--reason", "notify.py:4")
+    assert removed.errors.endswith("dropped 1 unhandled message(s)\n")
+    assert keys(client, theme) == ["b", "own"]
+
+
+def test_a_dry_run_checks_the_rate(client: Client, theme: int) -> None:
+    with pytest.raises(ValueError, match="per_second is 0"):
+        client.change_sessions("remove", theme, per_second=0, dry_run=True)
+
+
+def test_a_reason_can_be_pasted_from_the_list(shell: Shell, backlog: int) -> None:
+    shown = shell.good("sessions", "list", backlog).rows[0][-1]
+    assert shown == f"failed {LINE_4}"
+    assert shell.good("sessions", "count", backlog, "--reason", shown).rows == [["1", LINE_4]]
+    assert len(shell.good("sessions", "list", backlog, "--reason", shown).rows) == 1
+
+
+@pytest.mark.parametrize("command", [("count",), ("unpark", "--all"), ("remove", "--parked")])
+def test_a_typo_gets_a_hint(shell: Shell, client: Client, command: tuple[str, ...]) -> None:
+    with client.new("newsletter") as session:
+        session.park(LINE_4)
+    assert "did you mean newsletter?" in shell.good("sessions", *command, "newsleter").errors
+    assert LINE_4 in shell.good("sessions", *command, "newsletter", "--reason", "KeyErorr").errors
+
+
+def test_show_says_where_a_traceback_is(shell: Shell, backlog: int) -> None:
+    shown = shell.good("sessions", "show", f"{backlog}/a")
+    assert f"sessions list {backlog} --reason '{LINE_4}'" in shown.errors
+    assert not shell.good("sessions", "show", f"{backlog}/later").errors
+
+
+def test_later_is_shown_beside_its_cause(shell: Shell, client: Client, theme: int) -> None:
+    with client.new(theme, key="a") as session:
+        session.store(DAY_S, cause="shutdown", reason="it continues later")
+    for command in (("list", theme), ("show", f"{theme}/a")):
+        assert "shutdown it continues later" in shell.good("sessions", *command).out

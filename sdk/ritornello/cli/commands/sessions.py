@@ -7,7 +7,7 @@ import sys
 from collections.abc import Callable, Iterator
 from functools import partial
 from itertools import islice
-from typing import TypeVar
+from typing import Any, TypeVar
 
 import click
 
@@ -32,6 +32,7 @@ from ritornello.cli.selection import (
     by_failure,
     by_phase,
     by_reason,
+    explain_no_match,
     filters,
     of_parked,
     with_many,
@@ -197,6 +198,8 @@ def count(
         columns, lambda row: (row["count"], row["reason"] or None), rows, is_json=is_json
     )
     output.note(f"in all: {sum(counts.values())}")
+    if not counts:
+        explain_no_match(client, theme, reason, phase)
 
 
 @sessions.command()
@@ -581,7 +584,19 @@ def remove(
         case theme:
             preview = partial(_warn_if_runs, client)
             selection = Parked(client, theme, session_filter, is_sure=many.is_sure, preview=preview)
-            selection.change(client.remove_parked, "removed", is_json=is_json)
+            _remove_parked(client, selection, is_json=is_json)
+
+
+def _remove_parked(client: Client, selection: Parked, *, is_json: bool) -> None:
+    dropped: list[int] = []
+
+    def remove_all(theme: int, **options: Any) -> int:  # noqa: ANN401 - passed on
+        removal = client.change_all("remove", theme, "parked", on_dropped=dropped.append, **options)
+        return run(removal)
+
+    selection.change(remove_all, "removed", is_json=is_json)
+    if any(dropped):
+        output.note(f"dropped {sum(dropped)} unhandled message(s)")
 
 
 def _warn_if_runs(client: Client, views: list[SessionView]) -> None:
