@@ -311,9 +311,14 @@ class App(AppBase):
         return FunctionWorker(self, self.parts, concurrency, options)
 
     @asynccontextmanager
-    async def working(self, concurrency: int | None = None) -> AsyncIterator[None]:
-        """Run a worker during an `async with` block. On exit, wait for work in progress."""
-        worker = self.worker(concurrency, background.OPTIONS)
+    async def working(
+        self, concurrency: int | None = None, *, prefetch: int = 0
+    ) -> AsyncIterator[None]:
+        """Run a worker during an `async with` block. On exit, wait for work in progress.
+
+        `WorkerOptions` explains `prefetch`.
+        """
+        worker = self.worker(concurrency, background.options_for(prefetch))
 
         async def work() -> None:
             if self.parts.test_environment is None:  # a test has its own worker
@@ -431,7 +436,7 @@ def add_async_work(worker: Worker, parts: AppParts) -> None:
             continue
         if isinstance(definition, Definition):
             worker.handler(definition.name)(_handler_for(definition, worker))
-        else:
+        elif definition.batching is None:
             worker.handler(definition.name)(handle_for(definition, parts, parts.hooks, worker))
 
 

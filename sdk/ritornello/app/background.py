@@ -11,8 +11,12 @@ from ritornello.transport.core import process
 from ritornello.workers.base import WorkerOptions
 from ritornello.workers.sigterm import sigterm
 
-OPTIONS = WorkerOptions(failures_max=None)  # nobody would restart a worker that gives up
 _kept_until_exit: list[Watchdog] = []  # garbage collection would close their sockets
+
+
+def options_for(prefetch: int) -> WorkerOptions:
+    """Nobody would restart a worker that gives up, so it has no `failures_max`."""
+    return WorkerOptions(failures_max=None, prefetch=prefetch)
 
 
 @contextmanager

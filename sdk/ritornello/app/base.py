@@ -22,6 +22,7 @@ from typing import (
 from ritornello.app.handler_definition import (
     Errors,
     HandlerDefinition,
+    batching_of,
     check_errors,
     policy_defaults_of,
 )
@@ -40,7 +41,7 @@ from ritornello.functions.execution import operations
 from ritornello.functions.execution.context import current, current_step
 from ritornello.functions.execution.own_thread import refuse_elsewhere
 from ritornello.functions.execution.unrecorded import refuse_without_run
-from ritornello.functions.hooks import Hooks, check_hooks
+from ritornello.functions.hooks import Hooks, check_batch_hooks, check_hooks
 from ritornello.functions.options import FunctionOptions, refuse_unknown, timeout_of
 from ritornello.functions.steps import IN_THREADS, is_on
 from ritornello.functions.values.secrets import Secrets
@@ -88,6 +89,23 @@ class PayloadDecorator(Protocol[App_co, T]):
     @overload
     def __call__(
         self: "PayloadDecorator[ritornello.sync.App, T]", call: Callable[[Any, T], Any], /
+    ) -> "ritornello.sync.TypedHandler[T]": ...
+
+
+class BatchDecorator(Protocol[App_co]):
+    """Like `HandlerDecorator`, for a handler that gets a list of payloads."""
+
+    @overload
+    def __call__(self, call: H, /) -> H: ...
+
+    @overload
+    def __call__(
+        self: "BatchDecorator[ritornello.App]", call: Callable[[Any, list[T]], Any], /
+    ) -> TypedHandler[T]: ...
+
+    @overload
+    def __call__(
+        self: "BatchDecorator[ritornello.sync.App]", call: Callable[[Any, list[T]], Any], /
     ) -> "ritornello.sync.TypedHandler[T]": ...
 
 
@@ -184,6 +202,8 @@ class AppBase:
     def add_hooks(self, hooks: Hooks) -> None:
         """Add hooks, nested inside the app's existing ones. Call this before a worker starts."""
         check_hooks(hooks, has_handlers=bool(self.parts.handlers))
+        if any(definition.batching for definition in self.parts.handlers.values()):
+            check_batch_hooks(hooks)
         if hooks not in self.hooks:
             self.hooks.append(hooks)
 
@@ -251,6 +271,18 @@ class AppBase:
         operations.restart(task, task.activation.definition.call_with(args, kwargs))
 
     @overload
+    def handler(
+        self,
+        *themes: Theme,
+        batch: int,
+        linger: Seconds | None = None,
+        payload: object = None,
+        timeout: Seconds | None = None,
+        errors: Errors | None = None,
+        **policy: Unpack[PolicyChanges],
+    ) -> BatchDecorator[Self]: ...
+
+    @overload
     def handler(  # type: ignore[overload-overlap]  # the next one is for unions
         self,
         *themes: Theme,
@@ -276,6 +308,8 @@ class AppBase:
         payload: object = None,
         timeout: Seconds | None = None,
         errors: Errors | None = None,
+        batch: int | None = None,
+        linger: Seconds | None = None,
         **policy: Unpack[PolicyChanges],
     ) -> Any:
         """Decorator: register a handler for these themes (`async def`, or `def` in `sync.App`).
@@ -298,6 +332,10 @@ class AppBase:
         error's type. `"place"` adds its file and line. `"message"` also puts messages and source
         lines into the stored traceback. The default is `"place"` with a payload, and else `"type"`.
 
+        With `batch`, the handler gets a list of up to that many sessions, and a list of their
+        payloads. It returns one verdict for all, or a list with one for each. `linger` is how long
+        the first session waits for a full batch. By default, a call takes what has arrived.
+
         The other options are the settings of a `Policy`. A worker sends them to the cluster at
         startup, as the themes' defaults. Values from `Client.set_policy` override them.
         """
@@ -307,6 +345,7 @@ class AppBase:
         timeout_s = timeout_of(timeout)
         check_errors(errors)
         defaults = policy_defaults_of(policy)
+        batching = batching_of(batch, linger, defaults)
         if self.parts.is_sealed:
             raise ValueError(
                 "this app is sealed, but the sessions of handlers are not encrypted: use another "
@@ -314,6 +353,8 @@ class AppBase:
             )
         for hooks in self.hooks:
             check_hooks(hooks, has_handlers=True)
+            if batching is not None:
+                check_batch_hooks(hooks)
 
         def define(call: Callable[..., Any] | TypedHandlerBase[Any]) -> object:
             kind = payload
@@ -323,12 +364,14 @@ class AppBase:
                 inner_themes = call.themes
                 call = call.__wrapped__
             self._check_style(call, "handler")
-            payload_type = payload_type_of(call, kind)
+            payload_type = payload_type_of(call, kind, is_batch=batching is not None)
 
             distinct_themes = list(dict.fromkeys(themes))
             for theme in distinct_themes:
                 self.parts.add_handler(
-                    HandlerDefinition(call, theme, timeout_s, defaults, errors, payload_type)
+                    HandlerDefinition(
+                        call, theme, timeout_s, defaults, errors, payload_type, batching
+                    )
                 )
             if payload_type is None:
                 return call

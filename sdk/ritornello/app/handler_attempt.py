@@ -176,16 +176,26 @@ class _Handling:
             WatchedLoop.of(task.get_loop())  # its `run_in_executor` uses these threads
             handler_threads.set(HandlerThreads(self._worker.hung))
 
-        self._session.core_held.explain = partial(self._explain, task, threading.get_ident())
+        self._session.core_held.explain = partial(
+            explain_hang, self._definition, self._session.log_label, task, threading.get_ident()
+        )
         self._time_limit = TimeLimit(self._session, seconds, self._worker.progress_s)
         self._session.timeout_ends_s = awake_s() + seconds
 
-    def _explain(self, task: asyncio.Task[Any] | None, thread: int, reason: str, _: object) -> str:
-        """Log where the handler hangs, and add that to the reason. Called in any thread."""
-        places = []
-        with never_failing():  # the handler keeps running, and the limit must hold
-            stack = stack_of_thread(thread) if task is None else stack_of_task(task, thread)
-            hang = hang_in([stack], self._definition.package)
-            log_hang(self._session, hang)
-            places = hang.places
-        return with_places(reason, places)
+
+def explain_hang(
+    definition: HandlerDefinition,
+    label: str,
+    task: asyncio.Task[Any] | None,
+    thread: int,
+    reason: str,
+    _: object,
+) -> str:
+    """Log where a handler hangs, and add that to the reason. Called in any thread."""
+    places = []
+    with never_failing():  # the handler keeps running, and the limit must hold
+        stack = stack_of_thread(thread) if task is None else stack_of_task(task, thread)
+        hang = hang_in([stack], definition.package)
+        log_hang(label, hang)
+        places = hang.places
+    return with_places(reason, places)

@@ -4,12 +4,15 @@ import inspect
 from collections.abc import Callable, Mapping
 from typing import Any, Literal, get_args
 
+from ritornello import limits
 from ritornello.app.payloads import with_payload
 from ritornello.common.origins import Origin
-from ritornello.fields import Theme, setting_of, theme_of
+from ritornello.common.times import duration_of
+from ritornello.fields import Seconds, Theme, setting_of, theme_of
 from ritornello.functions.options import refuse_unknown
 from ritornello.models import PolicyChanges
 from ritornello.values.data import PayloadType
+from ritornello.workers.batches.collector import Batching
 
 Errors = Literal["type", "place", "message"]  # how much a handler's failures reveal
 
@@ -60,8 +63,13 @@ class HandlerDefinition:
         defaults: Mapping[str, int | str],
         errors: Errors | None = None,
         payload_type: PayloadType | None = None,
+        batching: Batching | None = None,
     ) -> None:
-        self.call = call if payload_type is None else with_payload(call, payload_type)
+        self.call = call
+        if payload_type is not None and batching is None:
+            self.call = with_payload(call, payload_type)
+        self.payload_type = payload_type
+        self.batching = batching
         self.theme = theme_of(theme)
         self.name = theme if isinstance(theme, str) else str(int(theme))
         self.timeout_s = timeout_s
@@ -92,7 +100,38 @@ class HandlerDefinition:
                 f"the handler of {self.name} cannot change between `def` and `async def` while a "
                 "worker runs it: stop the worker first"
             )
+        if has_worker and self.batching != before.batching:
+            raise ValueError(
+                f"the handler of {self.name} cannot change its batch or linger while a worker "
+                "runs it: stop the worker first"
+            )
         before.successor = self
+
+
+def batching_of(
+    batch: object, linger: Seconds | None, defaults: Mapping[str, int | str]
+) -> Batching | None:
+    """Check the options `batch` and `linger` of `App.handler`. Raises TypeError and ValueError."""
+    if batch is None:
+        if linger is not None:
+            raise TypeError("linger is the time to wait for a full batch, so it needs batch=N")
+        return None
+    if type(batch) is not int or not 1 <= batch <= limits.COUNT_MAX:
+        raise ValueError(
+            f"batch is {batch!r}; it must be a number of sessions from 1 to {limits.COUNT_MAX}"
+        )
+    if defaults.get("max_attempts") == 1:
+        raise ValueError(
+            "with batch and max_attempts=1, one bad session would park its whole batch: allow at "
+            "least 3 attempts"
+        )
+
+    linger_s = 0 if linger is None else duration_of(linger, "linger")
+    if linger_s > _DAY_MS / 1000:
+        raise ValueError(f"linger is {linger!r}; it must be at most a day")
+    if 0 < int(defaults.get("progress_ms", 0)) <= linger_s * 1000:
+        raise ValueError("linger must be shorter than progress_ms, which includes that wait")
+    return Batching(batch, linger_s)
 
 
 def check_errors(errors: Errors | None) -> None:
@@ -108,7 +147,7 @@ def policy_defaults_of(settings: Mapping[str, object]) -> dict[str, int | str]:
             raise TypeError(f"@app.handler has no option {name!r}: {_ALTERNATIVES[name]}")
 
     kinds = PolicyChanges.__annotations__
-    refuse_unknown("handler", settings, ["timeout", "errors", "payload", *kinds])
+    refuse_unknown("handler", settings, ["timeout", "errors", "payload", "batch", "linger", *kinds])
     return {
         name: _checked(name, value, () if name in RANGES else get_args(kinds[name]))
         for name, value in settings.items()

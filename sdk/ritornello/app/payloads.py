@@ -3,10 +3,10 @@
 import inspect
 import logging
 import sys
-from collections.abc import Callable
+from collections.abc import Callable, Collection, Iterable, Sequence
 from functools import partial, wraps
 from types import SimpleNamespace
-from typing import Any, get_type_hints
+from typing import Any, get_args, get_origin, get_type_hints
 
 from ritornello.sessions.session_base import HeldSession
 from ritornello.values.data import InvalidPayload, PayloadType
@@ -24,7 +24,9 @@ else:
     _signature = inspect.signature
 
 
-def payload_type_of(call: Callable[..., Any], given: object) -> PayloadType | None:
+def payload_type_of(
+    call: Callable[..., Any], given: object, *, is_batch: bool
+) -> PayloadType | None:
     """The type of a handler's payload, or None without one. `given` is the option `payload`.
 
     Raises TypeError.
@@ -42,7 +44,22 @@ def payload_type_of(call: Callable[..., Any], given: object) -> PayloadType | No
             f"the handler {name} must take one argument, the session, or two: the session and "
             "its payload"
         )
-    return PayloadType(_annotation_of(call, signature) if given is None else given, name)
+    if given is not None:
+        return PayloadType(given, name)
+    annotation = _annotation_of(call, signature)
+    return PayloadType(_element_of(annotation, name) if is_batch else annotation, name)
+
+
+def _element_of(annotation: object, name: str) -> object:
+    """The type of one payload, from the annotation of a batch's payloads."""
+    if annotation is Any:
+        return Any
+    if (get_origin(annotation) or annotation) not in (list, Sequence, Collection, Iterable):
+        single = getattr(annotation, "__name__", "...")
+        raise TypeError(
+            f"with batch=, {name} gets a list of payloads: annotate it as list[{single}]"
+        )
+    return next(iter(get_args(annotation)), Any)
 
 
 def _accepts(signature: inspect.Signature, count: int) -> bool:
@@ -79,14 +96,18 @@ def with_payload(call: Callable[..., Any], payload_type: PayloadType) -> Callabl
 
     @wraps(call)
     def call_with_payload(session: HeldSession) -> object:
-        session.payload_type = payload_type
-        chunks = session.view.chunks
-        try:
-            payload = payload_type.read(chunks[0] if chunks else b"")
-        except InvalidPayload as fault:
-            reason = f"invalid payload: {fault}"
-            _log.error("parking %s: %s", session.log_label, reason)
-            raise Park(reason) from None
-        return call(session, payload)
+        return call(session, read_payload(session, payload_type))
 
     return call_with_payload
+
+
+def read_payload(session: HeldSession, payload_type: PayloadType) -> object:
+    """Decode a session's payload. Raises `Park` if it is invalid."""
+    session.payload_type = payload_type
+    chunks = session.view.chunks
+    try:
+        return payload_type.read(chunks[0] if chunks else b"")
+    except InvalidPayload as fault:
+        reason = f"invalid payload: {fault}"
+        _log.error("parking %s: %s", session.log_label, reason)
+        raise Park(reason) from None

@@ -139,9 +139,12 @@ class App(AppBase):
         return FunctionWorker(self, self.parts, concurrency, options)
 
     @contextmanager
-    def working(self, concurrency: int | None = None) -> Iterator[None]:
-        """Run a worker during a `with` block. On exit, wait for work in progress."""
-        worker = self.worker(concurrency, background.OPTIONS)
+    def working(self, concurrency: int | None = None, *, prefetch: int = 0) -> Iterator[None]:
+        """Run a worker during a `with` block. On exit, wait for work in progress.
+
+        `WorkerOptions` explains `prefetch`.
+        """
+        worker = self.worker(concurrency, background.options_for(prefetch))
         errors: list[BaseException] = []
 
         def work() -> None:
@@ -223,7 +226,7 @@ class FunctionWorker(WorkerShell[App]):
                 continue
             if isinstance(definition, Definition):
                 threads.handler(definition.name)(_handle(definition, worker))
-            else:
+            elif definition.batching is None:
                 threads.handler(definition.name)(handle_for(definition, parts, parts.hooks, worker))
 
 

@@ -6,6 +6,7 @@ from contextlib import suppress
 from functools import partial
 from typing import Generic, TypeVar
 
+from ritornello.app.batch_attempt import batch_handler_for
 from ritornello.app.parts import AnyDefinition, AppParts
 from ritornello.app.registration.name_collisions import warn_of_namesakes
 from ritornello.app.registration.policies import send_limits, send_limits_again, watch_limits
@@ -24,6 +25,7 @@ from ritornello.sessions.client import Client
 from ritornello.transport.nodes import folder_of
 from ritornello.workers.async_worker import Worker
 from ritornello.workers.base import AnyWorker, WorkerOptions
+from ritornello.workers.batches.worker import BatchWorker
 from ritornello.workers.ctrl_c import CtrlC
 
 A = TypeVar("A")
@@ -76,6 +78,7 @@ class WorkerShell(Generic[A]):
         self._around.enter()
         client = access.client
         self._client = client
+        self._add_batch_workers(worker, client)
 
         # Declare the functions only after this wait: the cluster relies on a declared worker.
         needs = self._parts.needs if self._parts.test_environment is None else ()
@@ -123,6 +126,14 @@ class WorkerShell(Generic[A]):
             self.prepare(worker)
         if self._is_stopped:
             worker.stop()
+
+    def _add_batch_workers(self, worker: AnyWorker, client: Client) -> None:
+        for definition in self._parts.served:
+            if not isinstance(definition, Definition) and definition.batching is not None:
+                handler = batch_handler_for(
+                    definition, definition.batching, self._parts, worker.name
+                )
+                worker.batch_workers.append(BatchWorker(worker, client.core, handler))
 
     async def _leave(self) -> None:
         presence = self._presence

@@ -20,6 +20,7 @@ from ritornello.sessions.bridge import run
 from ritornello.sessions.calls import Calls
 from ritornello.transport.core import Core
 from ritornello.transport.frames import Message
+from ritornello.transport.kept_out import has_lost_worker
 from ritornello.transport.requests import FOREVER, Held, Request
 from ritornello.workers import poison_isolation
 
@@ -145,7 +146,7 @@ class Receiver:
         held.watch(partial(self._on_loss, held))
         delivery = Delivery(self._core, held, view)
 
-        if poison_isolation.has_lost_worker(view):
+        if has_lost_worker(view):
             is_suspect = poison_isolation.attempt_of(view) >= poison_isolation.SUSPECT_ATTEMPT
             if not poison_isolation.enter(held, view, is_suspect=is_suspect):
                 verdict = poison_isolation.hand_back(held, view)

@@ -1,7 +1,7 @@
 """Hooks: code of a program that runs around workers, handlers, attempts and steps."""
 
 import inspect
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import AbstractContextManager, nullcontext
 from typing import TYPE_CHECKING
 
@@ -80,6 +80,14 @@ class Hooks:
         """
         return nullcontext()
 
+    def handling_batch(self, sessions: Sequence[HeldSession]) -> AbstractContextManager[object]:  # noqa: ARG002
+        """Like `handling`, for each call of a handler with `batch`.
+
+        A verdict for some of the sessions is no error, not even `Park`, and neither is the loss of
+        some. Hooks that define `handling` must define this too, if the app has a batch handler.
+        """
+        return nullcontext()
+
     def worker(self) -> AbstractContextManager[object]:
         """Return a context manager for a worker's lifetime, in the worker's own process."""
         return nullcontext()
@@ -106,15 +114,33 @@ def check_hooks(hooks: object, *, has_handlers: bool) -> None:
             raise TypeError(f"{type(hooks).__name__}.handling hides a method of Hooks: rename it")
 
     for name in names:
-        method = getattr(hooks, name)
-        full_name = f"{type(hooks).__name__}.{name}"
-        undecorated = inspect.unwrap(method)
-        if inspect.iscoroutinefunction(undecorated) or inspect.isasyncgenfunction(undecorated):
-            raise TypeError(
-                f"write {full_name} without `async`: it works for `async def` functions too"
-            )
-        if name != "carry" and inspect.isgeneratorfunction(method):
-            raise TypeError(f"{full_name} has a `yield`, so it needs @contextlib.contextmanager")
+        _check_method(hooks, name)
+
+
+def check_batch_hooks(hooks: Hooks) -> None:
+    """Refuse hooks that a batch handler would silently skip, such as those of a transaction."""
+    _check_method(hooks, "handling_batch")
+    if _overrides(hooks, "handling") and not _overrides(hooks, "handling_batch"):
+        raise TypeError(
+            f"{type(hooks).__name__}.handling takes one session, so it cannot wrap a batch "
+            "handler: also define handling_batch(self, sessions)"
+        )
+
+
+def _overrides(hooks: Hooks, name: str) -> bool:
+    return getattr(getattr(hooks, name), "__func__", None) is not getattr(Hooks, name)
+
+
+def _check_method(hooks: Hooks, name: str) -> None:
+    method = getattr(hooks, name)
+    full_name = f"{type(hooks).__name__}.{name}"
+    undecorated = inspect.unwrap(method)
+    if inspect.iscoroutinefunction(undecorated) or inspect.isasyncgenfunction(undecorated):
+        raise TypeError(
+            f"write {full_name} without `async`: it works for `async def` functions too"
+        )
+    if name != "carry" and inspect.isgeneratorfunction(method):
+        raise TypeError(f"{full_name} has a `yield`, so it needs @contextlib.contextmanager")
 
 
 def carried_by(hooks: Iterable[Hooks]) -> dict[str, str]:

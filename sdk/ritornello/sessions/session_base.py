@@ -17,6 +17,7 @@ from ritornello.fields import Fields, Seconds, Value
 from ritornello.models import Cause, SessionMessage, SessionView, Trace, json_of
 from ritornello.runs.failures import PAUSES
 from ritornello.runs.lines import one_line
+from ritornello.sessions import detached
 from ritornello.sessions.bridge import Bridge
 from ritornello.sessions.chunks import Chunks, ChunksWithPayload, classes_of
 from ritornello.sessions.inbox import OVERTAKEN, Inbox
@@ -558,6 +559,8 @@ class HeldSession:
 
     async def _ask(self, request: Request) -> Message:
         try:
+            if request.is_verdict and self.core_held.is_detached:
+                return await detached.response_to(request)
             return await self.bridge.ask(request, self.core_held.consumer)
         except RitornelloError as error:
             self._note_failure(request, error)
@@ -576,6 +579,26 @@ class HeldSession:
                 NoVerdictWarning,
                 stacklevel=2,
             )
+
+    async def give_detached(
+        self, verdict: Verdict | None, error: BaseException | None = None
+    ) -> Exception | None:
+        """Give a verdict, or else the default one for `error`, in `detached.start`. Not for users.
+
+        Returns the error if that fails.
+        """
+        try:
+            try:
+                await self.give(verdict)
+            except Exception as refusal:  # noqa: BLE001 - encoding a result runs the user's code
+                await self._end_without_verdict(refusal)
+                return refusal
+            await self._end_without_verdict(error)
+        except RitornelloError as failure:
+            return failure
+        finally:
+            self.core_held.is_detached = False
+        return None
 
     async def end_run(self, verdict: Finish | Remove, handled: int) -> Result:
         """Give a verdict that covers a run's messages below `handled`. Not for users."""
@@ -600,6 +623,13 @@ class HeldSession:
 
         Returns True if the caller should warn that there was no verdict.
         """
+        if self.core_held.is_detached:  # its verdict follows the block
+            return False
+        return await self._end_without_verdict(error, was_told_to_stop=was_told_to_stop)
+
+    async def _end_without_verdict(
+        self, error: BaseException | None, *, was_told_to_stop: bool = True
+    ) -> bool:
         if self._has_verdict:
             self._release()
             return False

@@ -32,6 +32,7 @@ from ritornello.errors import (
     encoding_error,
     request_error,
 )
+from ritornello.fields import Seconds
 from ritornello.limits import Options
 from ritornello.models import SessionView
 from ritornello.runs.lines import one_line
@@ -39,11 +40,12 @@ from ritornello.runs.records import UNSTARTED
 from ritornello.transport import frames, levels, theme_names
 from ritornello.transport.credit import Credit
 from ritornello.transport.frames import Message, Result
-from ritornello.transport.kept_out import KeptOut
+from ritornello.transport.kept_out import KeptOut, has_lost_worker
 from ritornello.transport.leases import Leases
+from ritornello.transport.prefetch import Prefetch
 from ritornello.transport.request_order import RequestOrder, count_failure, is_asked_again
 from ritornello.transport.requests import FOREVER, Held, Request, Stage, Stay, ignore, own_error
-from ritornello.transport.slots import Arrival, Slots
+from ritornello.transport.slots import Arrival, Slots, size_of
 
 _log = logging.getLogger("ritornello")
 
@@ -79,6 +81,7 @@ class Consumer:
     # Stored sessions whose handlers wait in memory for them to come back, oldest first
     stays: dict[str, tuple[Held, Stay]] = field(default_factory=dict)
     kept_out: KeptOut = field(default_factory=KeptOut)
+    prefetch: Prefetch | None = None
     on_session: OnSession | None = None
     worker_id: str = ""  # set only for a worker that declares functions
     # Called with the name of each new connection, and with "" when this object is closed
@@ -276,7 +279,7 @@ class Consumer:
         if held.is_unstarted:
             reason = f"{UNSTARTED}: {reason}" if reason else UNSTARTED
         if held.stage is Stage.HELD:
-            self._store_unconditionally(held, "shutdown", reason)
+            self.store_unconditionally(held, "shutdown", reason)
 
     def give_back_unused(self, held: Held, reason: str = "") -> None:
         """Give a session back to the cluster, unless it has a user or is about to get one."""
@@ -289,13 +292,13 @@ class Consumer:
         for held in self._claimed_by(request):
             self.give_back_unused(held)
 
-    def _store_unconditionally(
-        self, held: Held, cause: str, reason: str, *, at_once: bool = False
+    def store_unconditionally(
+        self, held: Held, cause: str, reason: str, after_s: Seconds | None = None
     ) -> None:
         """Give the client's own verdict for a session."""
         fields = {"op": "store", "id": held.id, "epoch": held.epoch, "cause": cause}
-        if at_once:
-            fields["repeat_after"] = 0
+        if after_s is not None:
+            fields["repeat_after"] = after_s
         if reason:
             fields["reason"] = reason
 
@@ -343,9 +346,8 @@ class Consumer:
 
         # If the run has no attempts left after this timeout, make it due at once. A worker will
         # only give the run up, so a pause is of no use.
-        self._store_unconditionally(
-            held, "failed", reason, at_once=is_over_total and "timeout" in held.exhausted_failures
-        )
+        is_last = is_over_total and "timeout" in held.exhausted_failures
+        self.store_unconditionally(held, "failed", reason, 0 if is_last else None)
         held.loss = held.lost("overdue", reason)  # the error for later requests
         held.tell_loss(held.loss)
 
@@ -566,13 +568,26 @@ class Consumer:
         if now_s >= self._next_bound_s:
             self._check_bounds(now_s)
         self._end_stays(now_s)
-        if self.slots.waiting:  # saves the lock, because this runs before each frame
-            for held in self.slots.pop_overdue(now_s):
-                self.give_back(held, _NO_SLOT)
+        next_s = self._check_waiting(now_s) if self.slots.waiting else FOREVER
 
         heartbeat_s = self.leases.beat()
-        retry_s = self._retries[0][0] if self._retries else FOREVER
-        return min(retry_s, self._soonest_s, self._expiring_s, self._next_bound_s, heartbeat_s)
+        if self._retries:
+            next_s = min(next_s, self._retries[0][0])
+        return min(next_s, self._soonest_s, self._expiring_s, self._next_bound_s, heartbeat_s)
+
+    def _check_waiting(self, now_s: float) -> float:
+        """Hand back the sessions that have waited too long. Returns when to check again."""
+        self._hand_back(self.slots.pop_overdue(now_s))
+        if self.prefetch is not None:
+            self.slots.on_several_waiting()  # their verdicts can share the next frame
+        return self.slots.overdue_s
+
+    def _hand_back(self, sessions: Sequence[Held]) -> None:
+        """Hand back sessions that got no slot. First withdraw the credit, or they would return."""
+        if sessions:
+            self.credit.give()
+        for held in sessions:
+            self.give_back(held, _NO_SLOT)
 
     def _note_suspend(self) -> float:
         """Extend timeouts by the time that the machine was suspended. Returns the current time."""
@@ -1072,11 +1087,17 @@ class Consumer:
         # A node leaves out the chunks if it believes that the worker still has the run in memory,
         # from an earlier epoch. The worker does not, so it must read the whole session.
         is_partial = not view.chunks and bool(self.worker_id) and view.epoch > 1
-        self.slots.add(Arrival(held, view, held.since_s, is_partial))
+        if not self.slots.add(Arrival(held, view, held.since_s, is_partial, size_of(view))):
+            self._hand_back((held,))
+
+        # This session may kill the process, or may have no attempt to spare for another's crash.
+        if self.prefetch is not None and view.history and has_lost_worker(view):
+            self.prefetch.pause(self.now())
+            self._hand_back(self.slots.pop_waiting())
 
     def _start_work(self, arrival: Arrival) -> None:
         """Pass on a session that has got a slot. Any thread can, unless the session is partial."""
-        held, view, _, is_partial = arrival
+        held, view, _, is_partial, _ = arrival
         if is_partial:
             fields = {"op": "get", "id": held.id}
             until_s = self.now() + self.options.timeout_s

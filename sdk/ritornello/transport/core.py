@@ -28,6 +28,7 @@ from ritornello.transport.frames import Message
 from ritornello.transport.mailbox import Mailbox
 from ritornello.transport.nodes import Nodes, folder_of
 from ritornello.transport.outage import Outage
+from ritornello.transport.prefetch import Prefetch
 from ritornello.transport.requests import Held, Request, Stage
 from ritornello.transport.resolver import new_resolver
 from ritornello.transport.rest import Ask, EventStream, Rest, check
@@ -114,16 +115,17 @@ class Intake:
     def __init__(self, core: "Core", link: Connection) -> None:
         self._core = core
         self._link = link
+        self.consumer = link.consumer  # call its methods in the core's thread
 
     @property
     def node(self) -> str:
         """The current or last node; empty before the first connection."""
-        return self._link.consumer.node
+        return self.consumer.node
 
     @property
     def trouble(self) -> str:
         """Why the cluster may not push sessions at this moment. Empty if it does."""
-        return self._link.consumer.why_no_pushes
+        return self.consumer.why_no_pushes
 
     @property
     def silent_s(self) -> float:
@@ -137,7 +139,7 @@ class Intake:
 
     def note_level(self, level: int) -> None:
         """Note that the cluster has reached a level. Call this in the core's thread."""
-        consumer = self._link.consumer
+        consumer = self.consumer
         consumer.level = max(consumer.level, level)
 
     def subscribe(self, themes: Iterable[int], slots: int, *, messages: bool = False) -> None:
@@ -145,13 +147,13 @@ class Intake:
         self._core.post(self._subscribe, (tuple(themes), slots, messages))
 
     def _subscribe(self, subscription: tuple[tuple[int, ...], int, bool]) -> None:
-        if self._link.consumer.on_session is not None:  # `end` was not called
+        if self.consumer.on_session is not None:  # `end` was not called
             themes, slots, messages = subscription
-            self._link.consumer.credit.subscribe(themes, slots, messages=messages)
+            self.consumer.credit.subscribe(themes, slots, messages=messages)
 
     def fetch(self, request: Request) -> None:
         """Send a `take`. Its session arrives like a pushed one."""
-        self._core.post(self._link.consumer.fetch, request)
+        self._core.post(self.consumer.fetch, request)
 
     def end(self) -> "Future[None]":
         """Accept no more sessions.
@@ -160,7 +162,7 @@ class Intake:
         """
 
         async def end() -> None:
-            self._link.consumer.unsubscribe()
+            self.consumer.unsubscribe()
 
         return self._core.run(end)
 
@@ -168,8 +170,8 @@ class Intake:
         """Give back the sessions on which no work has begun."""
 
         async def give() -> None:
-            for held in list(self._link.consumer.held.values()):
-                self._link.consumer.give_back_unused(held)
+            for held in list(self.consumer.held.values()):
+                self.consumer.give_back_unused(held)
 
         self._core.run(give)
 
@@ -177,7 +179,7 @@ class Intake:
         """Give back all sessions without a verdict, even those in use. Returns how many."""
 
         async def give() -> int:
-            consumer = self._link.consumer
+            consumer = self.consumer
             unfinished = [held for held in consumer.held.values() if held.stage is Stage.HELD]
             for held in unfinished:
                 consumer.give_back(held, reason)
@@ -187,7 +189,7 @@ class Intake:
 
     def free_slot(self, held: Held) -> None:
         """Report that the work on a session has ended, so that the next session can come."""
-        consumer = self._link.consumer
+        consumer = self.consumer
         if not self._core.is_open or not consumer.slots.hand_over(held):
             self._core.post(consumer.free_slot, held)
         elif not consumer.slots.waiting:
@@ -424,7 +426,7 @@ class Core:
             raise ClientClosed("the client is closed")
         if consumer is None:
             self.post(self._ask, request, here)
-        elif here is None and request.lends_slot and consumer.slots.waiting:
+        elif here is None and request.lends_slot and consumer.slots.can_gather:
             self._ask_together(request, consumer)
         else:  # urgent: the work is repeated if the program dies before the request is sent
             self.post(consumer.ask, request, here, is_urgent=True)
@@ -433,6 +435,7 @@ class Core:
         """Let a thread's verdict share a frame with those of sessions that are about to start.
 
         The last thread wakes the core before its handler starts, so no verdict waits for a handler.
+        With `prefetch`, the verdicts wait for the mailbox's timer.
         """
         self._check_process()
         try:
@@ -491,6 +494,7 @@ class Core:
         on_refused: Callable[[RitornelloError], None],
         worker_id: str = "",
         is_stopping: Callable[[], bool] = lambda: False,
+        prefetch: int = 0,
     ) -> Intake:
         """Open a separate connection for a worker. The core's thread calls `on_refused`."""
 
@@ -501,6 +505,10 @@ class Core:
             link.consumer.credit.on_refused = on_refused
             link.consumer.credit.is_stopping = is_stopping
             link.consumer.slots.on_several_waiting = self._thread.mailbox.gather
+            if prefetch:
+                link.consumer.prefetch = Prefetch(
+                    link.consumer.slots, link.consumer.credit, prefetch
+                )
             link.start()
             return Intake(self, link)
 

@@ -32,6 +32,7 @@ class Credit:
         self._is_on = False  # whether credit may be given over the current connection
         self._themes: tuple[int, ...] = ()
         self._wants_messages = False
+        self.no_prefetch = ""  # the setting of a theme that forbids it, from the last response
         self.is_owed = False  # whether slots were lent since the last call of `give`
 
         self._sent_themes: tuple[int, ...] = ()  # the themes for which the server has credit
@@ -52,7 +53,9 @@ class Credit:
 
     def lend_slot(self, held: Held, now_s: float) -> None:
         """Owe credit for a session whose verdict is in a frame. `give` must follow."""
-        self._slots.lend(held, now_s)
+        # Otherwise a crash could use up the only attempt of a session that has not started.
+        if self.no_prefetch != "max_attempts":
+            self._slots.lend(held, now_s)
         self.is_owed = True
 
     def begin(self) -> None:
@@ -106,21 +109,22 @@ class Credit:
             return
 
         # Credit for the same themes adds up. With other themes, the server drops the old credit.
-        slots = min(self._slots.wanted, limits.COUNT_MAX)
-        is_new = self._themes != self._sent_themes
+        themes = () if self._slots.is_returning else self._themes
+        slots = min(self._slots.wanted, limits.COUNT_MAX) if themes else 0
+        is_new = themes != self._sent_themes
         count = slots if is_new else slots - self._unused_credit
-        if not is_new and count <= 0:
+        if not is_new and (count <= 0 or not themes):
             return
 
         self.is_settled = False
-        self._sent_themes = self._themes
+        self._sent_themes = themes
         self._unused_credit = slots
         if self._pending is not None and not self._pending.is_sent and not is_new:
             self._pending.fields["count"] += count  # extend the unsent request instead
             return
 
         self._theme_changes += is_new
-        fields = {"op": "credit", "themes": self._themes, "count": count}
+        fields = {"op": "credit", "themes": themes, "count": count}
         if self._wants_messages:
             fields["messages"] = True
         request = Request(fields, is_own=True)
@@ -139,6 +143,8 @@ class Credit:
         if isinstance(answer, Message):
             self._theme_changes -= is_new
             self.is_accepted = True
+            if request.fields["themes"]:
+                self.no_prefetch = answer.no_prefetch
             # The worker has unsubscribed, but sessions may still be on their way.
             if not self._themes:
                 self._settle()

@@ -58,6 +58,7 @@ class Message(Result, kw_only=True):
     results: Raw = Raw()
     now_ms: int | None = None
     workers: int = 0
+    no_prefetch: str = ""  # the setting of a theme that forbids it
     output: Raw = Raw()  # chunks of live output; the next three fields belong to them
     missed: int | None = 0
     place: str = ""

@@ -8,7 +8,10 @@ import threading
 from collections import OrderedDict
 from typing import NamedTuple
 
-from ritornello.transport.requests import FOREVER, Held
+from ritornello.models import SessionView
+from ritornello.runs.failures import is_death
+from ritornello.runs.records import CONTINUES_LATER
+from ritornello.transport.requests import FOREVER, Held, Stage
 
 PAUSE_S = 0.25  # the time in which sessions that arrive together are handed back
 
@@ -16,6 +19,16 @@ _DELAY_MIN_S = 1.0
 # Sessions return to the head of their queue. If they did so more often, they could starve it.
 _DELAY_EACH_S = 0.05
 _FORGET_S = 60.0  # another worker has taken a session that is this late
+
+
+def has_lost_worker(view: SessionView) -> bool:
+    """Whether the session's last attempt has ended with the death of its worker."""
+    for end in reversed(view.history):
+        if end.cause != "shutdown":  # a hand-back is no attempt
+            return is_death(end.cause, end.reason)
+        if end.reason.startswith(CONTINUES_LATER):  # the handler has run, and its worker survived
+            return False
+    return False
 
 
 class Absent(NamedTuple):
@@ -32,6 +45,16 @@ class KeptOut:
         self._absent: OrderedDict[str, Absent] = OrderedDict()  # by id, oldest hand-back first
         self._added_s = -FOREVER
         self._recalled_id = ""
+        self._last_added: Held | None = None
+        # A *wave* is a series of sessions that stay, and follow each other closely.
+        self._wave_begun_s = -FOREVER
+        self._wave_ends_s = -FOREVER
+
+    @property
+    def is_leaving(self) -> bool:
+        """Whether the last hand-back is pending, so that a crash would count against it."""
+        last = self._last_added
+        return last is not None and last.stage is not Stage.OVER
 
     @property
     def _first_due_s(self) -> float:
@@ -47,6 +70,7 @@ class KeptOut:
             delay_s = max(len(self._absent) * _DELAY_EACH_S, _DELAY_MIN_S)
             self._absent[held.id] = Absent(held, theme, now_s + delay_s)
             self._added_s = now_s
+            self._last_added = held
             return delay_s
 
     def recall(self) -> Absent | None:
@@ -62,11 +86,18 @@ class KeptOut:
         with self._lock:
             self._absent.pop(held.id, None)
 
-    def pause_s(self, held: Held, now_s: float) -> float:
-        """How long the neighbours of a session that stays may still be in flight."""
+    def pause_s(self, held: Held, now_s: float, *, is_shared: bool) -> float:
+        """How long the neighbours of a session that stays may still be in flight.
+
+        A whole wave can share one pause, because a dead worker may have held thousands of sessions.
+        """
         with self._lock:
+            if now_s > self._wave_ends_s:
+                self._wave_begun_s = now_s
+            self._wave_ends_s = now_s + 2 * PAUSE_S
             if held.id != self._recalled_id:
-                return PAUSE_S
+                begun_s = max(self._wave_begun_s, self._added_s) if is_shared else now_s
+                return max(begun_s + PAUSE_S - now_s, 0)
 
             # A recalled session comes alone, unless another has just left, or is nearly due.
             self._recalled_id = ""

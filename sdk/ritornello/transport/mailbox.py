@@ -8,6 +8,7 @@ through a `Mailbox`, too.
 import asyncio
 import contextlib
 import logging
+import sys
 from collections import deque
 from collections.abc import Callable
 from contextvars import Context
@@ -23,10 +24,12 @@ _GATHER_TURNS = 3
 class Mailbox:
     """Runs calls from any thread in an event loop."""
 
-    __slots__ = ("_calls", "_gathering", "_is_closed", "_is_woken", "_waker", "loop")
+    __slots__ = ("_calls", "_gathering", "_is_closed", "_is_woken", "_turn_calls", "_waker", "loop")
 
-    def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
+    def __init__(self, loop: asyncio.AbstractEventLoop, turn_calls: int = sys.maxsize) -> None:
+        """After `turn_calls` calls, the loop's other callbacks get their turn."""
         self.loop = loop
+        self._turn_calls = turn_calls
         self._calls: deque[tuple[Callable[..., object], Any]] = deque()
         self._is_woken = False
         self._is_closed = False
@@ -137,11 +140,13 @@ class Mailbox:
             self._gathering.cancel()
             self._gathering = None
         calls = self._calls
+        left = self._turn_calls
         try:
-            while calls:
+            while calls and left:
+                left -= 1
                 call, argument = calls.popleft()
                 call(argument)
         finally:
-            if calls:  # one call has failed; run the others later
+            if calls and not self._is_woken:  # the turn is over, or a call has failed
                 self._is_woken = True
                 self.loop.call_soon(self.run_calls)

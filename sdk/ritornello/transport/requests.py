@@ -193,6 +193,7 @@ class Held:
     users: int = 0
     is_unstarted: bool = False  # it was pushed, and no code of the program has got it yet
     is_isolating: bool = False  # a session that was kept out may get its slot: see `kept_out`
+    is_detached: bool = False  # no task or thread waits for its verdict: see `sessions.detached`
 
     # Whether messages may have arrived since the user has last reset this. It is only reliable
     # if the server pushes messages: see `Credit.subscribe`.

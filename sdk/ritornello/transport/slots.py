@@ -3,11 +3,14 @@
 When the work on a session is over, its verdict *lends* the slot: the credit for the next session
 follows in the same frame, so that one commit serves both. That session starts only when the slot is
 freed, after the verdict's response and the hooks. So a crash repeats no additional work.
+
+A worker can also want *spare* sessions, which wait for a slot: see `prefetch`. A batch handler has
+no slots, and takes its sessions from those that wait.
 """
 
 import threading
 from collections import OrderedDict
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from typing import NamedTuple
 
 from ritornello.models import SessionView
@@ -16,6 +19,7 @@ from ritornello.transport.requests import FOREVER, Held
 WAIT_MAX_S = 5.0  # a session that has waited this long is better off with another worker
 # After that, no slot is lent for a while: a session that goes back too often loses its position.
 _PAUSE_S = 60.0
+WAITING_BYTES_MAX = 64 << 20  # further spare sessions go back
 
 
 class Arrival(NamedTuple):
@@ -25,47 +29,104 @@ class Arrival(NamedTuple):
     view: SessionView
     at_s: float
     is_partial: bool  # the core's thread must read its chunks first
+    size_bytes: int
+
+
+def size_of(view: SessionView) -> int:
+    """The bytes of a session's chunks and messages."""
+    size_bytes = sum(map(len, view.chunks))
+    for message in view.messages:
+        size_bytes += len(message.data)
+    return size_bytes
 
 
 class Slots:
-    """The slots of one worker. Only `hand_over` may be called outside of the core's thread."""
+    """The slots of one worker. Only `hand_over` and `pass_on` are for any thread."""
 
     def __init__(self, start: Callable[[Arrival], None]) -> None:
         self._start = start
         self.on_several_waiting: Callable[[], None] = lambda: None
-        self._lock = threading.RLock()  # also held during `start`, which keeps sessions in order
+        self.on_waiting: Callable[[Arrival], None] | None = None
+        self.lock = threading.RLock()  # also held during `start`, which keeps sessions in order
         self._count = 0
+        self.spare = 0  # how many sessions are wanted beyond the slots
+        self.wait_max_s = WAIT_MAX_S
+
         self._busy: set[Held] = set()
-        self._lent: set[Held] = set()  # a subset of `_busy`
+        self._finished: set[Held] = set()  # they have left their slots; their verdicts are pending
+        self._lent: set[Held] = set()  # a subset of `_busy` and `_finished`
         self._lends_from_s = -FOREVER
         # Sessions without a slot. Those that go back count until they have ended, or else their
         # successors could overtake them.
         self._unstarted: set[Held] = set()
         self.waiting: OrderedDict[Held, Arrival] = OrderedDict()
+        self.waiting_bytes = 0
 
     @property
     def wanted(self) -> int:
         """How many more sessions the server may push."""
-        with self._lock:
-            return max(self._count - len(self._busy) + len(self._lent) - len(self._unstarted), 0)
+        with self.lock:
+            present = len(self._busy) + len(self._finished) + len(self._unstarted)
+            return max(self._count + self.spare + len(self._lent) - present, 0)
+
+    @property
+    def is_returning(self) -> bool:
+        """Whether sessions are going back. No other may come meanwhile, and overtake them."""
+        with self.lock:
+            return len(self._unstarted) > len(self.waiting)
+
+    @property
+    def can_gather(self) -> bool:
+        """Whether a verdict may wait for others. Its credit must come before the work runs out."""
+        unsent = len(self._finished) - len(self._lent)
+        return len(self.waiting) > max(unsent, 0)
+
+    @property
+    def overdue_s(self) -> float:
+        """When the first waiting session must go back."""
+        with self.lock:
+            first = next(iter(self.waiting.values()), None)
+            return FOREVER if first is None else first.at_s + self.wait_max_s
 
     def resize(self, count: int) -> None:
-        with self._lock:
+        with self.lock:
             self._count = count
             self._start_waiting()
 
-    def add(self, arrival: Arrival) -> None:
-        """Start a session as soon as a slot is free."""
-        with self._lock:
+    def add(self, arrival: Arrival) -> bool:
+        """Start a session as soon as a slot is free. Returns False if it must go back."""
+        with self.lock:
+            is_returning = len(self._unstarted) > len(self.waiting)
+            if not self.waiting and not is_returning and len(self._busy) < self._count:
+                self._busy.add(arrival.held)
+                self._start(arrival)
+                return True
+
             self._unstarted.add(arrival.held)
+            if is_returning:
+                return False
+            if self.spare and self.waiting_bytes > WAITING_BYTES_MAX:
+                self.spare = len(self.waiting)
+                return False
+
             self.waiting[arrival.held] = arrival
-            self._start_waiting()
-            if len(self.waiting) > 1:
+            self.waiting_bytes += arrival.size_bytes
+            if self.on_waiting is not None:
+                self.on_waiting(arrival)
+            elif len(self.waiting) > 1:
                 self.on_several_waiting()
+            return True
+
+    def take(self, sessions: Iterable[Held]) -> None:
+        """Remove waiting sessions that need no slot, and want others in their place."""
+        with self.lock:
+            for held in sessions:
+                self._unstarted.discard(held)
+                self.waiting_bytes -= self.waiting.pop(held).size_bytes
 
     def occupy(self, held: Held) -> bool:
         """Take a slot for work that needs no start. Returns False if all slots are busy."""
-        with self._lock:
+        with self.lock:
             if len(self._busy) >= self._count:
                 return False
             self._busy.add(held)
@@ -73,25 +134,39 @@ class Slots:
 
     def lend(self, held: Held, now_s: float) -> None:
         """Want a successor for a session whose verdict is being sent."""
-        with self._lock:
-            if held in self._busy and now_s >= self._lends_from_s:
+        with self.lock:
+            if (held in self._busy or held in self._finished) and now_s >= self._lends_from_s:
                 self._lent.add(held)
 
     def end_loans(self) -> None:
         """Count lent slots as busy again."""
-        with self._lock:
+        with self.lock:
             self._lent.clear()
 
     def free(self, held: Held) -> None:
         """Free a session's slot, and start the next session. A second call has no effect."""
-        with self._lock:
+        with self.lock:
             self._busy.discard(held)
+            self._finished.discard(held)
             self._lent.discard(held)
             self._start_waiting()
 
+    def pass_on(self, held: Held, finished_max: int) -> bool:
+        """Start the next session before this one's verdict is queued. `free` must follow.
+
+        Returns False if too many verdicts are pending, because a crash repeats their work.
+        """
+        with self.lock:
+            if held not in self._busy or len(self._finished) >= finished_max:
+                return False
+            self._busy.remove(held)
+            self._finished.add(held)
+            self._start_waiting()
+            return True
+
     def hand_over(self, held: Held) -> bool:
         """Free a lent slot without a thread switch. Returns False if the core's thread must."""
-        with self._lock:
+        with self.lock:
             if held not in self._lent:
                 return False
             if self.waiting and next(iter(self.waiting.values())).is_partial:
@@ -103,30 +178,35 @@ class Slots:
         """Forget a session that has ended without a slot. Returns False for any other."""
         if held not in self._unstarted:  # the usual case needs no lock
             return False
-        with self._lock:
+        with self.lock:
             self._unstarted.discard(held)
-            self.waiting.pop(held, None)
+            if (arrival := self.waiting.pop(held, None)) is not None:
+                self.waiting_bytes -= arrival.size_bytes
         return True
 
     def pop_overdue(self, now_s: float) -> list[Held]:
         """Remove all waiting sessions if the first has waited too long, as behind a hung hook."""
-        with self._lock:
-            if not self.waiting or now_s < next(iter(self.waiting.values())).at_s + WAIT_MAX_S:
+        with self.lock:
+            if now_s < self.overdue_s:
                 return []
-            self._lends_from_s = now_s + _PAUSE_S
+            if self.wait_max_s == WAIT_MAX_S:  # only lent slots made them wait
+                self._lends_from_s = now_s + _PAUSE_S
             return self.pop_waiting()
 
     def pop_waiting(self) -> list[Held]:
         """Remove all waiting sessions, and want no others in their place."""
-        with self._lock:
+        with self.lock:
             sessions = [*self.waiting]
             self.waiting.clear()
+            self.waiting_bytes = 0
+            self.spare = 0
             self.end_loans()
             return sessions
 
     def _start_waiting(self) -> None:
         while self.waiting and len(self._busy) < self._count:
             held, arrival = self.waiting.popitem(last=False)
+            self.waiting_bytes -= arrival.size_bytes
             self._unstarted.discard(held)
             self._busy.add(held)
             self._start(arrival)

@@ -16,6 +16,7 @@ session.
 """
 
 import asyncio
+import sys
 import time
 from collections.abc import Awaitable, Callable, Iterable
 from contextlib import nullcontext, suppress
@@ -45,6 +46,7 @@ Middleware = Callable[[Session, Handle], Awaitable[Verdict | None]]  # Wraps a h
 H = TypeVar("H", bound=Handle)
 
 _CANCEL_S = 1.0  # a run counts as hung if it still runs this long after its timeout
+_TURN_STARTS = 16
 
 
 @runtime_checkable
@@ -70,8 +72,10 @@ class Worker(WorkerBase[Handle, Middleware]):
         *,
         concurrency: int | None = None,
         options: WorkerOptions | None = None,
+        prefetch: int | None = None,
     ) -> None:
-        super().__init__(concurrency, options)
+        """`concurrency` and `prefetch` override those of `options`."""
+        super().__init__(concurrency, options, prefetch)
         self._client = client
         self._tasks: dict[asyncio.Task[None], Held] = {}
         self._stopping = asyncio.Event()
@@ -129,7 +133,8 @@ class Worker(WorkerBase[Handle, Middleware]):
 
     async def _work(self, loop: asyncio.AbstractEventLoop) -> None:
         """Connect, and accept sessions until `stop`. Then wait for the handlers, and disconnect."""
-        mailbox = Mailbox(loop)
+        # Eager tasks run inside the mailbox, and each can add the next one.
+        mailbox = Mailbox(loop, max(self._options.concurrency, _TURN_STARTS))
         core = self._client.core
 
         def on_session(held: Held, view: SessionView) -> None:
@@ -143,8 +148,10 @@ class Worker(WorkerBase[Handle, Middleware]):
 
         def on_refused(error: RitornelloError) -> None:
             with suppress(RuntimeError):  # the loop may be closed
-                mailbox.post(self._on_refused, error)
+                mailbox.post(self.on_refused, error)
 
+        for batch_worker in self.batch_workers:
+            batch_worker.connect()
         intake = self._open(on_session, on_refused)
         self.intake = intake
         try:
@@ -152,16 +159,27 @@ class Worker(WorkerBase[Handle, Middleware]):
             await self._stopping.wait()
         finally:
             self.stop()
+            draining = self._drain_batches()
             try:
                 await self._finish()
+                with suppress(RitornelloError):
+                    await asyncio.gather(*map(asyncio.wrap_future, draining))
             finally:  # close the connection even if the task is cancelled again
                 with suppress(RitornelloError):
-                    await asyncio.shield(asyncio.wrap_future(intake.close(core.options.close_s)))
+                    closing = self._disconnect(intake, core.options.close_s)
+                    await asyncio.shield(asyncio.gather(*map(asyncio.wrap_future, closing)))
 
     def _open(self, on_session: OnSession, on_refused: Callable[[RitornelloError], None]) -> Intake:
         return self._client.core.intake(
-            on_session, on_refused, self.worker_id, lambda: self.is_stopping
+            on_session, on_refused, self.worker_id, lambda: self.is_stopping, self._prefetch_limit()
         )
+
+    def _give_up(self, error: RitornelloError) -> None:
+        if running_loop() is self._loop:
+            super()._give_up(error)
+        else:  # `stop` is not thread-safe
+            with suppress(RuntimeError):  # the loop is closed
+                self._loop.call_soon_threadsafe(super()._give_up, error)
 
     async def _finish(self) -> None:
         """Let handlers finish, and cancel them after `grace_s`."""
@@ -189,11 +207,18 @@ class Worker(WorkerBase[Handle, Middleware]):
 
         session = Session(self._client.bridge, held, view)
         is_admitted = self._admit_at_once(session)
-        task = asyncio.get_running_loop().create_task(
-            self._handle(session, handle, is_admitted=is_admitted),
-            name=f"ritornello-session-{session.id}",
-            context=self._new_context(),
-        )
+        work = self._handle(session, handle, is_admitted=is_admitted)
+        name = f"ritornello-session-{session.id}"
+        loop = self._loop
+        context = self.new_context()
+
+        # An eager start saves a turn of the loop, but would bypass the program's task factory.
+        if sys.version_info >= (3, 12) and held.consumer.prefetch and not loop.get_task_factory():
+            task = asyncio.Task(work, loop=loop, name=name, context=context, eager_start=True)
+            if task.done() and held.is_detached:
+                return
+        else:
+            task = loop.create_task(work, name=name, context=context)
         self._tasks[task] = held
         task.add_done_callback(self._on_task_done)
 
@@ -208,7 +233,8 @@ class Worker(WorkerBase[Handle, Middleware]):
         held = self._tasks.pop(task)
         if held in self.hung:
             self.hung.discard(held)
-        self._free_slot(held)
+        if not held.is_detached:
+            self._free_slot(held)
 
     def _on_lost(self, task_ref: "ref[asyncio.Task[None]]", _: LeaseLost) -> None:
         """Watch the task of a lost run, which may hang although it was cancelled.
@@ -255,13 +281,17 @@ class Worker(WorkerBase[Handle, Middleware]):
                     verdict = store_for(raised, session)
                     if verdict is None:
                         raise
-                await session.give(verdict)
-                lacks_verdict = session.is_held
+                if not self._pass_slot_on(session, verdict, begun_s):
+                    await session.give(verdict)
+                    lacks_verdict = session.is_held
         except (KeyboardInterrupt, SystemExit) as fatal:
             self._log_exit(session, fatal)
             raise
         except BaseException as failure:  # noqa: BLE001 - the user's code
             error = failure
+        if session.core_held.is_detached:
+            self._give_detached(session, verdict, begun_s)
+            return
 
         # Only `cancel` on this task is a request to stop. Any other CancelledError is a failure.
         task = asyncio.current_task()

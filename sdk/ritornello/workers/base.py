@@ -6,7 +6,9 @@ import os
 import socket
 import sys
 import threading
+import time
 from collections.abc import Callable, Collection, Iterable
+from concurrent.futures import Future
 from contextlib import suppress
 from contextvars import Context, copy_context
 from dataclasses import dataclass, replace
@@ -20,6 +22,7 @@ from ritornello.common.origins import Origin
 from ritornello.errors import RitornelloError
 from ritornello.fields import Theme
 from ritornello.runs.lines import one_line
+from ritornello.sessions import detached
 from ritornello.sessions.session_base import (
     TOLD_TO_STOP,
     HeldSession,
@@ -27,9 +30,11 @@ from ritornello.sessions.session_base import (
     is_left_too_often,
 )
 from ritornello.transport.core import Intake
+from ritornello.transport.kept_out import has_lost_worker
 from ritornello.transport.requests import Held
 from ritornello.verdicts import Finish, Remove, Store, Verdict
 from ritornello.workers import poison_isolation
+from ritornello.workers.batches.worker import BatchWorker
 from ritornello.workers.hung_threads import HungThreads, hung_threads
 from ritornello.workers.postponing import check_group_pause
 from ritornello.workers.tracebacks import drop_frames, hide_ours
@@ -73,6 +78,10 @@ class WorkerOptions:
 
     By default, a worker stops after 100 different sessions have failed in a row. If you set
     `failures_max`, each failed attempt counts.
+
+    With `prefetch`, the worker holds up to that many sessions beyond `concurrency`, and does not
+    wait for verdicts. Short handlers get several times faster. But a crash repeats up to `prefetch`
+    finished handlers, and as many sessions can overtake a more urgent one.
     """
 
     concurrency: int = 10  # concurrent sessions
@@ -80,11 +89,17 @@ class WorkerOptions:
     handler_timeout_s: float | None = None  # time limit for a session
     progress_s: float | None = None  # maximum time between two operations on a session
     failures_max: int | None = _DifferentSessions(100)
+    prefetch: int = 0  # spare sessions
 
     def __post_init__(self) -> None:
         if not 1 <= self.concurrency <= limits.COUNT_MAX:
             maximum = limits.COUNT_MAX
             raise ValueError(f"concurrency is {self.concurrency}; it must be from 1 to {maximum}")
+        if type(self.prefetch) is not int or not 0 <= self.prefetch <= limits.COUNT_MAX:
+            raise ValueError(
+                f"prefetch is {self.prefetch!r}; it must be a number of sessions from 0 to "
+                f"{limits.COUNT_MAX}"
+            )
         for name in ("handler_timeout_s", "progress_s", "failures_max"):
             limit = getattr(self, name)
             if limit is not None and not 0 < limit < inf:
@@ -122,10 +137,14 @@ class WorkerBase(Generic[Handle, Around]):
     worker_id = ""  # the id under which the worker declares functions. Not for users
     is_held_back = False  # whether the worker asks for no sessions yet. Not for users
 
-    def __init__(self, concurrency: int | None, options: WorkerOptions | None) -> None:
+    def __init__(
+        self, concurrency: int | None, options: WorkerOptions | None, prefetch: int | None
+    ) -> None:
         options = options or WorkerOptions()
         if concurrency is not None:
             options = replace(options, concurrency=concurrency)
+        if prefetch is not None:
+            options = replace(options, prefetch=prefetch)
         self._options = options
         self.name = f"{socket.gethostname()}:{os.getpid()}"  # recorded in runs. Not for users
 
@@ -144,6 +163,7 @@ class WorkerBase(Generic[Handle, Around]):
 
         self._error: RitornelloError | None = None
         self.intake: Intake | None = None  # the connection, once the worker runs. Not for users
+        self.batch_workers: list[BatchWorker] = []  # Not for users
         self._context = Context()  # the program's context when it called `run`
         self.hung = HungThreads(options.concurrency, self._adjust_slots)  # Not for users
 
@@ -183,6 +203,11 @@ class WorkerBase(Generic[Handle, Around]):
         """The option with this name. Not for users."""
         return self._options.progress_s
 
+    @property
+    def options(self) -> WorkerOptions:
+        """Not for users."""
+        return self._options
+
     def join_app(self, worker_id: str, run_themes: Collection[int]) -> None:
         """Make this the worker of an app, with functions for these themes. Not for users."""
         self.is_of_app = True
@@ -200,6 +225,18 @@ class WorkerBase(Generic[Handle, Around]):
             if self.intake is not None and not self.is_held_back:
                 # Only functions need pushed messages: see `Held.has_mail`.
                 self.intake.subscribe(self._themes, self._slots, messages=bool(self.run_themes))
+                for batch_worker in self.batch_workers:
+                    batch_worker.begin()
+
+    def _drain_batches(self) -> list[Future[None]]:
+        """Let the batch handlers finish, beside the other handlers."""
+        with suppress(RitornelloError):
+            return [worker.drain(self._options.grace_s) for worker in self.batch_workers]
+        return []
+
+    def _disconnect(self, intake: Intake, close_s: float) -> list[Future[None]]:
+        """Close all connections, after their pending requests."""
+        return [intake.close(close_s), *(worker.close() for worker in self.batch_workers)]
 
     def _adjust_slots(self, count: int) -> None:
         """Add or remove slots as threads hang or return. Stops if no new thread can start."""
@@ -257,7 +294,7 @@ class WorkerBase(Generic[Handle, Around]):
     def _start(self) -> None:
         if self._has_started:
             raise RuntimeError("a worker can run only once: create another one")
-        if not self._themes:
+        if not self._themes and not self.batch_workers:
             raise ValueError("a worker needs at least one handler")
 
         self._has_started = True
@@ -265,8 +302,21 @@ class WorkerBase(Generic[Handle, Around]):
         if self.is_of_app:
             self._context.run(hung_threads.set, self.hung)
 
-    def _new_context(self) -> Context:
-        """A copy of the program's context, for one session."""
+    def _prefetch_limit(self) -> int:
+        """The option `prefetch`, or 0 if this worker cannot use it."""
+        if self._options.prefetch and self._hooks:
+            _log.warning("prefetch is off, because the worker has an on_handled hook")
+        elif self._options.prefetch and self.run_themes:
+            _log.warning(
+                "prefetch is off, because this worker also runs durable functions. Give the "
+                "handlers a worker of their own, as with `ritornello run --theme`"
+            )
+        else:
+            return self._options.prefetch
+        return 0
+
+    def new_context(self) -> Context:
+        """A copy of the program's context, for one session. Not for users."""
         context = self._context.copy()
         if "decimal" in sys.modules:
             context.run(_copy_decimal_context)
@@ -278,6 +328,32 @@ class WorkerBase(Generic[Handle, Around]):
             with suppress(RitornelloError):
                 self.intake.free_slot(held)
 
+    def _pass_slot_on(self, session: HeldSession, verdict: object, begun_s: float) -> bool:
+        """With `prefetch`, start the next session. If True, `_give_detached` must follow."""
+        held = session.core_held
+        prefetch = held.consumer.prefetch
+        if prefetch is None or not isinstance(verdict, Verdict) or not session.is_held:
+            return False
+        if session.has_hook or held.is_isolating:
+            return False
+        held.is_detached = prefetch.pass_on(held, time.monotonic() - begun_s)
+        return held.is_detached
+
+    def _give_detached(self, session: HeldSession, verdict: Verdict | None, begun_s: float) -> None:
+        """Send a verdict. The core's thread reports the outcome."""
+
+        async def end() -> None:
+            error = await session.give_detached(verdict)
+            held = session.core_held
+            if not held.consumer.slots.hand_over(held):
+                self._free_slot(held)
+            duration_s = time.monotonic() - begun_s
+            self._report_outcome(
+                session, duration_s, verdict, error, was_told_to_stop=False, lacks_verdict=False
+            )
+
+        detached.start(end(), session.bridge.core)
+
     def _give_up(self, error: RitornelloError) -> None:
         """Stop the worker. `run` raises the first error that has stopped it."""
         if self._error is None:
@@ -285,12 +361,16 @@ class WorkerBase(Generic[Handle, Around]):
             _log.error("the worker stops: %s", one_line(error))
         self.stop()
 
-    def _on_refused(self, error: RitornelloError) -> None:
+    def on_refused(self, error: RitornelloError) -> None:
+        """Stop, because the cluster refuses to push sessions. Not for users."""
         if not self.is_stopping:
             self._give_up(error)
 
-    def _count_outcome(self, session: HeldSession, failure: str | None) -> None:
-        """Count failures in a row, and stop at the limit. `failure` is None after a success."""
+    def count_outcome(self, session: HeldSession, failure: str | None) -> None:
+        """Count failures in a row, and stop at the limit. `failure` is None after a success.
+
+        Not for users.
+        """
         limit = self._options.failures_max
         with self._count_lock:
             if failure is None:
@@ -319,7 +399,7 @@ class WorkerBase(Generic[Handle, Around]):
         # attempts.
         if session.theme not in self.run_themes:
             session.has_handler = True
-            if poison_isolation.has_lost_worker(session.view):
+            if has_lost_worker(session.view):
                 return False
         self._set_time_limits(session)
         return True
@@ -381,11 +461,9 @@ class WorkerBase(Generic[Handle, Around]):
 
         # Lost and stopped sessions neither add to the failures in a row, nor reset their count.
         if failure is not None or lacks_verdict:
-            self._count_outcome(
-                session, "no verdict" if error is None else type(error).__qualname__
-            )
+            self.count_outcome(session, "no verdict" if error is None else type(error).__qualname__)
         elif error is None and not is_lost:
-            self._count_outcome(session, None)
+            self.count_outcome(session, None)
 
         for _, hook in self._hooks:
             handled = Handled(

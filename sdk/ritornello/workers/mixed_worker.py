@@ -125,8 +125,8 @@ class _Threads(Worker):
     def stop(self) -> None:
         self._owner.stop()
 
-    def _count_outcome(self, session: HeldSession, failure: str | None) -> None:
-        self._owner._count_outcome(session, failure)  # noqa: SLF001 - failures in a row are counted over both kinds
+    def count_outcome(self, session: HeldSession, failure: str | None) -> None:
+        self._owner.count_outcome(session, failure)  # over both kinds of handlers
 
     def _give_up(self, error: RitornelloError) -> None:
         self._owner._give_up(error)  # noqa: SLF001

@@ -11,16 +11,17 @@ Handlers, durable functions and Celery's tasks all use this module.
 
 import asyncio
 import threading
+from collections import OrderedDict
 from contextlib import suppress
-from itertools import takewhile
-from typing import NamedTuple
+from itertools import chain, takewhile
 
 from ritornello.common.clock import now_s
 from ritornello.errors import RitornelloError
 from ritornello.models import Cause, SessionView, ThemeView
-from ritornello.runs.failures import failures_in_a_row, is_death, is_unstarted
-from ritornello.runs.records import CONTINUES_LATER, ISOLATED, KEPT_APART, UNSTARTED
+from ritornello.runs.failures import failures_in_a_row, is_unstarted
+from ritornello.runs.records import ISOLATED, KEPT_APART, UNSTARTED
 from ritornello.sessions import rest_calls
+from ritornello.sessions.bridge import Bridge
 from ritornello.sessions.session_base import HeldSession
 from ritornello.transport.requests import Held, Stage
 from ritornello.verdicts import Store
@@ -32,25 +33,12 @@ _REASONS = frozenset((ISOLATED, ISOLATED.removeprefix(f"{UNSTARTED}: "), KEPT_AP
 _POLICY_TIMEOUT_S = 5.0
 # A handler may never end. So it keeps others out, and stays out itself, only for this long.
 _WAIT_MAX_MS = 600_000
+_POLL_S = 0.01
 
-
-class _Entry(NamedTuple):
-    is_suspect: bool
-    has_handler: bool
-
-
-_here: dict[Held, _Entry] = {}  # the sessions of this process whose last worker died
+# The sessions of this process whose last worker died, and whether each has a handler
+_suspects: OrderedDict[Held, bool] = OrderedDict()
+_others: OrderedDict[Held, bool] = OrderedDict()
 _lock = threading.Lock()
-
-
-def has_lost_worker(view: SessionView) -> bool:
-    """Whether the session's last attempt has ended with the death of its worker."""
-    for end in reversed(view.history):
-        if end.cause != "shutdown":  # a hand-back is no attempt
-            return is_death(end.cause, end.reason)
-        if end.reason.startswith(CONTINUES_LATER):  # the handler has run, and its worker survived
-            return False
-    return False
 
 
 def attempt_of(view: SessionView) -> int:
@@ -66,16 +54,18 @@ def enter(held: Held, view: SessionView, *, is_suspect: bool, has_handler: bool 
     """
     has_waited_long = _waited_ms(view) >= _WAIT_MAX_MS
     with _lock:
-        for other in [*_here]:
-            if other is held or not _is_in_progress(other):
-                del _here[other]
+        # Do not scan all sessions, because a batch handler brings thousands.
+        for entered in (_suspects, _others):
+            entered.pop(held, None)
+            while entered and not _is_in_progress(next(iter(entered))):
+                entered.popitem(last=False)
 
-        for entry in _here.values():
-            if has_waited_long and (has_handler or entry.has_handler):
-                continue
-            if is_suspect or entry.is_suspect:
+        rivals = chain(_suspects.items(), _others.items() if is_suspect else ())
+        for rival, rival_has_handler in rivals:
+            may_share = has_waited_long and (has_handler or rival_has_handler)
+            if _is_in_progress(rival) and not may_share:
                 return False
-        _here[held] = _Entry(is_suspect, has_handler)
+        (_suspects if is_suspect else _others)[held] = has_handler
 
     held.consumer.kept_out.discard(held)
     return True
@@ -87,7 +77,7 @@ def hand_back(held: Held, view: SessionView) -> Store:
     return Store(held.consumer.kept_out.add(held, view.theme, now_s()), ISOLATED, "shutdown")
 
 
-async def pause(session: HeldSession) -> None:
+async def pause(session: HeldSession, *, is_shared: bool = False) -> None:
     """Wait until the sessions that must stay out are handed back, before the process may die.
 
     When this session ends, its worker recalls one of them. Celery does neither, because most of its
@@ -96,8 +86,18 @@ async def pause(session: HeldSession) -> None:
     held = session.core_held
     held.is_isolating = True
     bridge = session.bridge
-    if pause_s := held.consumer.kept_out.pause_s(held, now_s()):
-        await bridge.wait(bridge.core.run(lambda: asyncio.sleep(pause_s)))
+    kept_out = held.consumer.kept_out
+    pause_s = kept_out.pause_s(held, now_s(), is_shared=is_shared)
+    if pause_s or kept_out.is_leaving:
+        await bridge.wait(bridge.core.run(lambda: until_handed_back(held, pause_s)))
+
+
+async def until_handed_back(held: Held, pause_s: float) -> None:
+    """Pause, and then wait for a slow cluster to confirm the last hand-back of this worker."""
+    await asyncio.sleep(pause_s)
+    end_s = now_s() + _POLICY_TIMEOUT_S
+    while held.consumer.kept_out.is_leaving and now_s() < end_s:  # noqa: ASYNC110 - rare
+        await asyncio.sleep(_POLL_S)
 
 
 async def admit_to_handler(session: HeldSession, *, only_last_attempts: bool) -> bool:
@@ -110,25 +110,25 @@ async def admit_to_handler(session: HeldSession, *, only_last_attempts: bool) ->
         return False
 
     if not is_suspect:
-        max_attempts = await _read_max_attempts(session)
+        max_attempts = await read_max_attempts(session.bridge, session.theme)
         if not max_attempts:
             return True
-        if not enter(held, view, is_suspect=attempt >= max_attempts, has_handler=True):
+        is_suspect = attempt >= max_attempts
+        if not enter(held, view, is_suspect=is_suspect, has_handler=True):
             return False
 
     # Also if this is no suspect, because its neighbours need time to learn that they are.
-    await pause(session)
+    await pause(session, is_shared=not is_suspect)
     return True
 
 
-async def _read_max_attempts(session: HeldSession) -> int:
-    """Ask the cluster, because an administrator may have changed it. 0 if there is no response."""
-    bridge = session.bridge
+async def read_max_attempts(bridge: Bridge, theme: int) -> int | None:
+    """Ask the cluster, because an administrator may have changed it. None without a response."""
     with suppress(RitornelloError):
-        request = rest_calls.of_theme("GET", session.theme)
-        theme = await bridge.wait(bridge.core.rest(request, ThemeView, _POLICY_TIMEOUT_S))
-        return theme.policy.max_attempts
-    return 0
+        request = rest_calls.of_theme("GET", theme)
+        view = await bridge.wait(bridge.core.rest(request, ThemeView, _POLICY_TIMEOUT_S))
+        return view.policy.max_attempts
+    return None
 
 
 def _is_in_progress(held: Held) -> bool:

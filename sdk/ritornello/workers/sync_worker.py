@@ -74,8 +74,10 @@ class Worker(WorkerBase[Handle, Middleware]):
         *,
         concurrency: int | None = None,
         options: WorkerOptions | None = None,
+        prefetch: int | None = None,
     ) -> None:
-        super().__init__(concurrency, options)
+        """`concurrency` and `prefetch` override those of `options`."""
+        super().__init__(concurrency, options, prefetch)
         self._client = client
         self._deliveries: queue.SimpleQueue[_Delivery | None] = queue.SimpleQueue()
         self._threads: list[threading.Thread] = []
@@ -135,8 +137,14 @@ class Worker(WorkerBase[Handle, Middleware]):
 
     def _work(self) -> None:
         core = self._client.core
+        for batch_worker in self.batch_workers:
+            batch_worker.connect()
         intake = core.intake(
-            self._queue_session, self._on_refused, self.worker_id, lambda: self.is_stopping
+            self._queue_session,
+            self.on_refused,
+            self.worker_id,
+            lambda: self.is_stopping,
+            self._prefetch_limit(),
         )
         self.intake = intake
 
@@ -145,15 +153,20 @@ class Worker(WorkerBase[Handle, Middleware]):
             self._watch()
         finally:  # nested, so that a second interrupt does not skip the later steps
             self.is_stopping = True
+            draining = self._drain_batches()
             try:
                 with suppress(RitornelloError):
                     intake.end().result()  # after this, no session is added to the queue
             finally:
                 try:
                     self._finish()
+                    for future in draining:
+                        with suppress(RitornelloError):
+                            run(self._client.bridge.wait(future))
                 finally:
                     with suppress(RitornelloError):
-                        intake.close(core.options.close_s).result()
+                        for future in self._disconnect(intake, core.options.close_s):
+                            future.result()
 
     def _watch(self) -> None:
         """Wait for `stop`, `POLL_S` at a time, so that a signal is never missed for long."""
@@ -278,9 +291,9 @@ class Worker(WorkerBase[Handle, Middleware]):
                 if self.is_stopping or handle is None or held.is_gone_at(self._client.core.now_s()):
                     self._client.core.give_back(held)
                 else:
-                    self._new_context().run(self._handle, held, view, handle)
+                    self.new_context().run(self._handle, held, view, handle)
             finally:
-                if thread not in self._hanging:
+                if thread not in self._hanging and not held.is_detached:
                     self._free_slot(held)
 
             # Another thread has replaced this thread while it hung, so this thread ends.
@@ -316,7 +329,8 @@ class Worker(WorkerBase[Handle, Middleware]):
                 except (KeyboardInterrupt, SystemExit):
                     self.is_stopping = True  # or another thread could get the stored session
                     raise
-                if held in self._busy:  # false if the session was given back meanwhile
+                # The session is no longer busy if it was given back meanwhile.
+                if held in self._busy and not self._pass_slot_on(session, verdict, begun_s):
                     run(session.give(verdict))
                 lacks_verdict = session.is_held
         except (KeyboardInterrupt, SystemExit) as fatal:  # `run` raises this error at the end
@@ -330,6 +344,9 @@ class Worker(WorkerBase[Handle, Middleware]):
         finally:
             with self._lock:
                 was_given_back = self._busy.pop(held, None) is None
+        if held.is_detached:
+            self._give_detached(session, verdict, begun_s)
+            return
         if was_given_back:
             return
 

@@ -156,8 +156,9 @@ def test_a_session_behind_a_hung_hook_goes_back_once() -> None:
     worker.ask(worker.working[0], "remove", is_returned=True)
     worker.exchange()
     worker.wait(WAIT_MAX_S)
-    assert worker.exchange() == ["store"]
-    assert worker.exchange() == []
+    assert worker.exchange() == ["credit", "store"]  # the credit is withdrawn first
+    assert worker.exchange() == ["credit"]  # for no session
+    assert not worker.consumer.slots.wanted
 
     worker.leave(worker.working[0])
     assert worker.exchange() == ["credit"]

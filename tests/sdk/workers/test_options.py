@@ -14,7 +14,7 @@ def test_the_default_options_can_be_serialised():
     options = WorkerOptions()
     assert msgspec.json.decode(msgspec.json.encode(options), type=WorkerOptions) == options
     assert yaml.safe_load(yaml.safe_dump(asdict(options)))["failures_max"] == 100
-    assert "failures_max=100)" in repr(options)
+    assert "failures_max=100," in repr(options)
 
 
 def test_a_copy_of_the_default_limit_is_still_the_default():

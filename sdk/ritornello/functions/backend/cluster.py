@@ -31,6 +31,7 @@ from ritornello.runs.records import Record, encoded, format_of, is_progress
 from ritornello.runs.status import OpenRun
 from ritornello.sessions.session_base import HeldSession
 from ritornello.transport.frames import Linked
+from ritornello.transport.kept_out import has_lost_worker
 from ritornello.transport.levels import VERDICTS_LEVEL
 from ritornello.transport.requests import Request, Stay
 from ritornello.verdicts import Finish, Park, Remove, Store, Verdict
@@ -285,7 +286,7 @@ class ClusterBackend(RunBackend):
         except Exception:  # noqa: BLE001 - the code goes on meanwhile, and the limit must hold
             log.exception("cannot find out where %s hangs", self.session.log_label)
             return reason
-        log_hang(self.session, hang)
+        log_hang(self.session.log_label, hang)
         return self.placed(reason, hang)
 
     def allow(self, retry_budget: RetryBudget) -> None:
@@ -298,11 +299,7 @@ class ClusterBackend(RunBackend):
                 self.session.limiter(self, None, "")
 
     async def admit(self, attempts: int, *, is_task: bool = False) -> Store | None:
-        if (
-            not poison_isolation.has_lost_worker(self.view)
-            or self.is_test
-            or self.failures > attempts
-        ):
+        if not has_lost_worker(self.view) or self.is_test or self.failures > attempts:
             return None
 
         view = self.session.view  # it still has the earlier hand-backs

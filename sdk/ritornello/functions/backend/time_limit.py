@@ -51,6 +51,6 @@ class TimeLimit:
             )
 
 
-def log_hang(session: HeldSession, hang: Hang) -> None:
+def log_hang(label: str, hang: Hang) -> None:
     if hang.stack:
-        log.warning(_HANGS, session.log_label, hang.stack)
+        log.warning(_HANGS, label, hang.stack)

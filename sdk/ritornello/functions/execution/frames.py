@@ -19,7 +19,13 @@ from ritornello.sessions.bridge import running_loop
 
 _RUNTIME = f"{Path(__file__).parents[2]}{os.sep}", f"{Path(asyncio.__file__).parent}{os.sep}"
 _ENTRANCES = frozenset(("Activation.execute", "_call", "Handle._run"))
-_THREAD_ENTRANCES = frozenset(("Activation.execute", "handle_for.<locals>.handle_sync"))
+_THREAD_ENTRANCES = frozenset(
+    (
+        "Activation.execute",
+        "handle_for.<locals>.handle_sync",
+        "batch_handler_for.<locals>.handle_sync",
+    )
+)
 _HAS_SNAPSHOTS = sys.version_info < (3, 13)  # whether `f_locals` fills a dict of the frame
 _AWAITS = CO_COROUTINE | CO_ASYNC_GENERATOR
 

@@ -1,0 +1,207 @@
+"""One call of a batch handler in an app: its payloads, its hooks and its verdicts."""
+
+import asyncio
+import threading
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
+from functools import cache, partial
+from typing import Any
+
+from ritornello.app.handler_attempt import explain_hang
+from ritornello.app.handler_definition import HandlerDefinition
+from ritornello.app.handler_errors import ErrorRecorder
+from ritornello.app.parts import AppParts
+from ritornello.app.payloads import read_payload
+from ritornello.common.interruptions import found_in
+from ritornello.functions.backend.testing import KILLED, Killed, in_test
+from ritornello.functions.hooks import AroundHandler
+from ritornello.functions.log import handled_session
+from ritornello.functions.needs import hand_back_for
+from ritornello.sessions.inbox import OVERTAKEN
+from ritornello.sessions.session_base import HeldSession, NotAVerdict
+from ritornello.verdicts import Park, Store, Verdict
+from ritornello.workers.batches.collector import Batching
+from ritornello.workers.batches.worker import Batch, BatchHandler
+from ritornello.workers.postponing import store_for
+from ritornello.workers.tracebacks import exit_error
+
+_TEST_LINGER_S = 0.05  # it is real time, which a test's clock cannot skip
+
+
+def batch_handler_for(
+    original: HandlerDefinition, batching: Batching, parts: AppParts, worker_name: str
+) -> BatchHandler:
+    """Wrap a batch handler for a worker. Each call gets the handler's newest definition."""
+    recorder = ErrorRecorder(worker_name)
+
+    async def handle_async(batch: Batch) -> None:
+        call = _Call(original.newest, batch, parts, recorder)
+        with call.catching():
+            if arguments := call.prepare():
+                with call.in_hooks():
+                    call.note(await call.definition.call(*arguments))
+
+    # `frames.stack_of_thread` knows this function by its name.
+    def handle_sync(batch: Batch) -> None:
+        call = _Call(original.newest, batch, parts, recorder)
+        with call.catching():
+            if arguments := call.prepare():
+                with call.in_hooks():
+                    call.note(call.definition.call(*arguments))
+
+    if parts.test_environment is not None:
+        batching = batching._replace(linger_s=min(batching.linger_s, _TEST_LINGER_S))
+    return BatchHandler(
+        theme=original.theme,
+        call=handle_async if original.is_async else handle_sync,
+        is_async=original.is_async,
+        batching=batching,
+        max_attempts=int(original.defaults.get("max_attempts", 0)),
+        timeout_s=lambda: original.newest.timeout_s,
+    )
+
+
+class _Call:
+    def __init__(
+        self, definition: HandlerDefinition, batch: Batch, parts: AppParts, recorder: ErrorRecorder
+    ) -> None:
+        self.definition = definition
+        self._batch = batch
+        self._parts = parts
+        self._recorder = recorder
+        self._sessions: Sequence[HeldSession] = batch.sessions  # those with a valid payload
+        self._given: list[HeldSession] = []  # the handler's list, which it may change
+        self._returned: dict[HeldSession, Verdict] = {}  # valid once the hooks have ended
+
+    def prepare(self) -> tuple[list[Any], ...]:
+        """The arguments for the handler. Empty if no session has a valid payload."""
+        definition = self.definition
+        first = self._sessions[0]
+        handled_session.set((definition.name, first.id, first.key, first.attempts))
+        if (test_environment := self._parts.test_environment) is not None:
+            in_test.set(True)
+            for session in self._sessions:
+                test_environment.begun(session)
+        if definition.timeout_s is not None:
+            self._explain_hangs()
+
+        if definition.payload_type is None:
+            self._given = [*self._sessions]
+            return (self._given,)
+
+        payloads = []
+        valid = []
+        for session in self._sessions:
+            try:
+                payloads.append(read_payload(session, definition.payload_type))
+            except Park as parked:
+                self._batch.verdicts[session] = Park(parked.reason)
+            else:
+                valid.append(session)
+        self._sessions = valid
+        self._given = [*valid]
+        return (self._given, payloads) if valid else ()
+
+    def _explain_hangs(self) -> None:
+        task = asyncio.current_task() if self.definition.is_async else None
+        thread = threading.get_ident()
+        explain = cache(partial(explain_hang, self.definition, self._batch.label, task, thread))
+        for session in self._sessions:
+            session.core_held.explain = explain
+
+    def note(self, returned: object) -> None:
+        """Assign the handler's verdicts to its sessions. Raises TypeError and ValueError."""
+        sessions = self._sessions
+        if not isinstance(returned, list | tuple):
+            returned = [returned] * len(sessions)
+        elif self._given != sessions:
+            raise ValueError(
+                "the handler has changed its list of sessions, so the order of its verdicts is "
+                "unclear: sort or filter a copy, and return the verdicts in the original order"
+            )
+        elif len(returned) != len(sessions):
+            raise ValueError(
+                f"the handler returned {len(returned)} verdicts for {len(sessions)} sessions: "
+                "return one verdict for all, or a list with one for each"
+            )
+
+        for session, verdict in zip(sessions, returned, strict=True):
+            if verdict is not None and not isinstance(verdict, Verdict):
+                raise NotAVerdict(verdict)
+            if not session.is_held:  # it was lost, or the handler has ended it
+                continue
+            if verdict is None:
+                raise NotAVerdict(None)
+            session.verdict = verdict
+            self._returned[session] = verdict
+
+    @contextmanager
+    def in_hooks(self) -> Iterator[None]:
+        """Surround the handler with the hooks. An error at their end prevents the verdicts."""
+        sessions = tuple(self._sessions)
+        around = AroundHandler(self._parts.hooks, lambda hook: hook.handling_batch(sessions))
+        try:
+            around.enter()
+            yield
+        except BaseException as error:
+            around.leave(self._timeout_error() or error)
+            raise
+        timeout_error = self._timeout_error()
+        around.leave(timeout_error, may_refuse=timeout_error is None)
+        self._batch.verdicts |= self._returned
+
+    def _timeout_error(self) -> TimeoutError | None:
+        if not self._batch.is_overdue:
+            return None
+        return TimeoutError(f"{self._batch.label} was not done within its time limit")
+
+    @contextmanager
+    def catching(self) -> Iterator[None]:
+        """Turn each error into verdicts, or into the batch's failure."""
+        try:
+            yield
+        except BaseException as error:  # noqa: BLE001 - the user's code
+            if not self._batch.is_overdue and not self._batch.is_stopped:
+                self._on_error(error)
+        finally:
+            for session in self._batch.sessions:
+                session.core_held.explain = None
+
+    def _on_error(self, error: BaseException) -> None:
+        failure = _as_exception(error)
+        for session in self._sessions:
+            if not session.is_held or session in self._batch.verdicts:
+                continue
+            verdict = self._verdict_for(error, session)
+            if verdict is not None:
+                self._batch.verdicts[session] = verdict
+                continue
+
+            self._batch.error = failure
+            if failure is not error:
+                session.trouble = type(error).__qualname__
+            if not isinstance(error, NotAVerdict):
+                self._recorder.record(failure, session, self.definition)
+
+    def _verdict_for(self, error: BaseException, session: HeldSession) -> Verdict | None:
+        """The verdict for an error that is no failure."""
+        if isinstance(error, Park):
+            # It cannot tell which session is bad. So the batch fails, until that session is alone.
+            return Park(error.reason) if len(self._sessions) == 1 else None
+        if found_in(error, Killed):
+            return Store(0, KILLED, "shutdown")
+        if unreachable := hand_back_for(error):
+            return unreachable.verdict
+        return OVERTAKEN if session.inbox.is_overtaken(error) else store_for(error, session)
+
+
+def _as_exception(error: BaseException) -> Exception:
+    """An exit or a cancellation that the worker has not caused is a failure."""
+    if isinstance(error, Exception):
+        return error
+    if isinstance(error, SystemExit):
+        failure = exit_error(error, "a handler")
+    else:
+        failure = RuntimeError(f"a batch handler was interrupted by {type(error).__qualname__}")
+    failure.__cause__ = error
+    return failure

@@ -1,0 +1,79 @@
+"""The option `prefetch`: a worker holds spare sessions, so that no slot waits for a commit.
+
+A handler that returns passes its slot on at once, and its verdict follows in the background. The
+worker holds as many spare sessions as it has just ended, so slow handlers get almost none.
+"""
+
+import logging
+from collections import deque
+
+from ritornello.transport.credit import Credit
+from ritornello.transport.levels import HAND_BACKS_LEVEL
+from ritornello.transport.requests import FOREVER, Held
+from ritornello.transport.slots import Slots
+
+_log = logging.getLogger("ritornello.worker")
+
+WAIT_MAX_S = 0.25  # a spare session that has waited this long is better off with another worker
+_WINDOW_S = 0.05
+_PAUSE_S = 60.0
+
+_OFF = "prefetch is off, because %s"
+_OLD_LEVEL = (
+    f"it needs level {HAND_BACKS_LEVEL}. The cluster reaches it a minute after all nodes are "
+    "upgraded, unless node.hold_level is set"
+)
+_POLICY = (
+    "one of this worker's themes has {}, against which waiting sessions would count. Give that "
+    "theme a worker of its own"
+)
+
+
+class Prefetch:
+    """Decides how many spare sessions one worker holds. Any thread can call `pass_on`."""
+
+    def __init__(self, slots: Slots, credit: Credit, limit: int) -> None:
+        self._slots = slots
+        self._credit = credit
+        self._limit = limit
+        self._ends_s: deque[float] = deque(maxlen=limit)  # of the short handlers in the window
+        self._paused_until_s = -FOREVER
+        self._logged: set[str] = set()
+
+    def pass_on(self, held: Held, duration_s: float) -> bool:
+        """Give the slot of a handler that has returned to the next session. False if it cannot."""
+        slots = self._slots
+        now_s = held.consumer.now()
+        with slots.lock:
+            if now_s < self._paused_until_s or self._is_forbidden(held.consumer.level):
+                slots.spare = 0
+                return False
+
+            ends_s = self._ends_s
+            if duration_s < WAIT_MAX_S:
+                ends_s.append(now_s)
+            while ends_s and ends_s[0] < now_s - _WINDOW_S:
+                ends_s.popleft()
+            slots.spare = len(ends_s)
+            slots.wait_max_s = WAIT_MAX_S
+            return slots.pass_on(held, self._limit)
+
+    def pause(self, now_s: float) -> None:
+        """Stop for a while, because a crash costs each spare session an attempt."""
+        with self._slots.lock:
+            self._paused_until_s = now_s + _PAUSE_S
+            self._slots.spare = 0
+
+    def _is_forbidden(self, level: int) -> bool:
+        setting = self._credit.no_prefetch
+        if level < HAND_BACKS_LEVEL:  # a hand-back could lose its queue position
+            why = _OLD_LEVEL
+        elif setting:
+            why = _POLICY.format("max_attempts=1" if setting == "max_attempts" else setting)
+        else:
+            return False
+
+        if why not in self._logged:
+            self._logged.add(why)
+            _log.warning(_OFF, why)
+        return True

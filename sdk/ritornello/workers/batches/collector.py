@@ -1,0 +1,170 @@
+"""Forms the batches of one theme. It runs in the core's thread.
+
+One bad session fails its whole batch. So each failure in a row divides a session's batch size by
+ten, and its last attempt runs alone. After an outage, sessions still run in batches.
+"""
+
+import asyncio
+from collections.abc import Callable
+from contextlib import suppress
+from typing import NamedTuple
+
+from ritornello.common.clock import now_s
+from ritornello.models import SessionView
+from ritornello.sessions.bridge import LoopBridge
+from ritornello.transport.core import Core, Intake
+from ritornello.transport.kept_out import has_lost_worker
+from ritornello.transport.requests import FOREVER
+from ritornello.transport.slots import WAIT_MAX_S, Arrival
+from ritornello.workers import poison_isolation
+
+BATCH_BYTES = 16 << 20  # a larger session runs alone
+_SHRINK = 10
+_POLICY_S = 1.0  # how long the theme's `max_attempts` is cached
+
+
+class Batching(NamedTuple):
+    """The options `batch` and `linger` of a handler."""
+
+    size: int
+    linger_s: float
+
+
+class Collector:
+    """Requests a batch's worth of sessions, and passes on each batch that is due."""
+
+    def __init__(
+        self,
+        core: Core,
+        intake: Intake,
+        theme: int,
+        batching: Batching,
+        max_attempts: int,
+        *,
+        count_free_calls: Callable[[], int],
+        start_call: Callable[[list[Arrival]], None],
+    ) -> None:
+        """`max_attempts` is the handler's, which applies until the cluster has told its own."""
+        self._bridge = LoopBridge(core)
+        self._consumer = intake.consumer
+        self._slots = intake.consumer.slots
+        self._theme = theme
+        self._batching = batching
+        self._count_free_calls = count_free_calls
+        self._start_call = start_call
+
+        self._max_attempts = max_attempts
+        self._policy_expires_s = -FOREVER
+        self._fetch_size = batching.size
+        self._failed: list[Arrival] = []  # arrivals after a failure that were not checked yet
+        self._changed = asyncio.Event()
+
+    def wake(self) -> None:
+        """Check again for a batch, because a call has ended."""
+        self._changed.set()
+
+    async def run(self) -> None:
+        """Collect batches until the task is cancelled."""
+        self._slots.on_waiting = self._on_arrival
+        self._slots.wait_max_s = self._batching.linger_s + WAIT_MAX_S
+        while True:
+            self._changed.clear()
+            if self._failed:
+                await self._read_policy()
+                self._isolate()
+
+            due_s = self._start_due_batches()
+            with suppress(TimeoutError):
+                async with asyncio.timeout(None if due_s == FOREVER else due_s - now_s()):
+                    await self._changed.wait()
+
+    def _on_arrival(self, arrival: Arrival) -> None:
+        if arrival.view.history and _failures_of(arrival.view) != _NO_FAILURES:
+            self._failed.append(arrival)
+        self._changed.set()
+
+    async def _read_policy(self) -> None:
+        if now_s() >= self._policy_expires_s:
+            max_attempts = await poison_isolation.read_max_attempts(self._bridge, self._theme)
+            if max_attempts is not None:
+                self._max_attempts = max_attempts
+            self._policy_expires_s = now_s() + _POLICY_S
+
+    def _isolate(self) -> None:
+        """Hand back the new sessions that must not share this process with another one."""
+        arrivals, self._failed = self._failed, []
+        for held, view, *_ in arrivals:
+            if held not in self._slots.waiting or not has_lost_worker(view):
+                continue
+            is_suspect = self._size_for(view) == 1
+            if not poison_isolation.enter(held, view, is_suspect=is_suspect, has_handler=True):
+                self._slots.take((held,))
+                verdict = poison_isolation.hand_back(held, view)
+                self._consumer.store_unconditionally(
+                    held, "shutdown", verdict.reason, verdict.after
+                )
+
+    def _size_for(self, view: SessionView) -> int:
+        """The largest batch in which a session may run."""
+        attempt = _failures_of(view).attempt
+        is_last = attempt > 1 and 0 < self._max_attempts <= attempt
+        if is_last or self._consumer.credit.no_prefetch == "max_attempts":
+            return 1
+        size = self._batching.size
+        for _ in range(min(attempt - 1, size)):
+            size //= _SHRINK
+        return max(size, 1)
+
+    def _start_due_batches(self) -> float:
+        """Returns when the next batch is due, unless a session arrives or a call ends first."""
+        slots = self._slots
+        due_s = FOREVER
+        while due_s == FOREVER and self._count_free_calls() > 0:
+            slots.spare = self._fetch_size  # also after sessions have waited too long
+            first = next(iter(slots.waiting.values()), None)
+            if first is None:
+                break
+
+            size = self._size_for(first.view)
+            is_full = len(slots.waiting) >= min(size, self._fetch_size)
+            lingers_until_s = first.at_s + self._batching.linger_s
+            if is_full or slots.waiting_bytes >= BATCH_BYTES or now_s() >= lingers_until_s:
+                self._start_call(self._take_batch(first, size))
+            else:
+                due_s = lingers_until_s
+
+        self._consumer.credit.give()
+        return due_s
+
+    def _take_batch(self, first: Arrival, size: int) -> list[Arrival]:
+        """Take the first waiting session, with the next ones that have failed as often."""
+        failures = _failures_of(first.view)
+        batch: list[Arrival] = []
+        size_bytes = 0
+        for arrival in self._slots.waiting.values():
+            if _failures_of(arrival.view) != failures:
+                continue
+            if batch and (len(batch) == size or size_bytes + arrival.size_bytes > BATCH_BYTES):
+                break
+            batch.append(arrival)
+            size_bytes += arrival.size_bytes
+        self._slots.take(arrival.held for arrival in batch)
+
+        # If the next sessions are like these, fetch no more of them than can start soon.
+        fitting = BATCH_BYTES * len(batch) // max(size_bytes, 1)
+        self._fetch_size = max(min(self._batching.size, fitting, size * _SHRINK), 1)
+        return batch
+
+
+class _Failures(NamedTuple):
+    attempt: int  # 1, plus the failures in a row
+    has_lost_worker: bool
+
+
+_NO_FAILURES = _Failures(attempt=1, has_lost_worker=False)
+
+
+def _failures_of(view: SessionView) -> _Failures:
+    if not view.history:
+        return _NO_FAILURES
+    return _Failures(poison_isolation.attempt_of(view), has_lost_worker(view))

@@ -1,0 +1,298 @@
+"""Starts the calls of one batch handler, gives their verdicts, and stops with its worker.
+
+Only the handler runs in the program's loop or thread. All the rest runs in the core's thread.
+"""
+
+import asyncio
+import logging
+from collections.abc import Callable
+from concurrent.futures import Future
+from dataclasses import dataclass, field
+from functools import partial
+from typing import TYPE_CHECKING, Any
+
+from ritornello import limits
+from ritornello.common.clock import awake_s, now_s
+from ritornello.runs.lines import one_line
+from ritornello.sessions import detached
+from ritornello.sessions.bridge import LoopBridge, ThreadBridge
+from ritornello.sessions.session import Session
+from ritornello.sessions.session_base import TOLD_TO_STOP, HeldSession, NotAVerdict
+from ritornello.sessions.sync_session import Session as SyncSession
+from ritornello.transport.core import Core, Intake
+from ritornello.transport.kept_out import has_lost_worker
+from ritornello.transport.requests import FOREVER
+from ritornello.transport.slots import Arrival
+from ritornello.verdicts import Verdict
+from ritornello.workers import poison_isolation
+from ritornello.workers.batches.collector import Batching, Collector
+from ritornello.workers.batches.runners import LoopRunner, ThreadRunner
+from ritornello.workers.postponing import check_group_pause
+from ritornello.workers.tracebacks import drop_frames, hide_ours
+
+if TYPE_CHECKING:
+    from ritornello.workers.base import AnyWorker
+
+_log = logging.getLogger("ritornello.worker")
+
+_CANCEL_S = 1.0  # a call counts as hung if it still runs this long after its timeout
+
+
+@dataclass(eq=False)
+class Batch:
+    """One call. The handler's wrapper sets `verdicts` and `error`."""
+
+    sessions: list[HeldSession]
+    verdicts: dict[HeldSession, Verdict] = field(default_factory=dict)
+    error: Exception | None = None  # fails the sessions without a verdict
+    begun_s: float = field(default_factory=now_s)
+    is_overdue: bool = False
+    is_stopped: bool = False  # the worker has stopped, and its grace period is over
+    ended: Future[None] = field(default_factory=Future)  # the handler no longer runs
+
+    @property
+    def label(self) -> str:
+        """Describes the batch in the log."""
+        first = self.sessions[0]
+        if len(self.sessions) == 1:
+            return first.log_label
+        return f"a batch of {len(self.sessions)} sessions of {first.theme_name or first.theme}"
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class BatchHandler:
+    """What a worker needs to know of a batch handler."""
+
+    theme: int
+    call: Callable[[Batch], Any]  # it raises no errors
+    is_async: bool
+    batching: Batching
+    max_attempts: int
+    timeout_s: Callable[[], float | None]  # a redefinition can change it
+
+
+class BatchWorker:
+    """The part of a worker that serves one batch handler."""
+
+    def __init__(self, owner: "AnyWorker", core: Core, handler: BatchHandler) -> None:
+        """For an `async def` handler, call this in its event loop."""
+        self._owner = owner
+        self._core = core
+        self._handler = handler
+        self._runner = (
+            LoopRunner(asyncio.get_running_loop()) if handler.is_async else ThreadRunner()
+        )
+        self._bridge = LoopBridge(core) if handler.is_async else ThreadBridge(core)
+        self._session_class = Session if handler.is_async else SyncSession
+
+        # The client limits its pending requests, and each session needs one for its verdict.
+        fitting = max(limits.COUNT_MAX // handler.batching.size, 1)
+        self.calls_max = min(owner.options.concurrency, fitting)
+        self.batches: set[Batch] = set()  # those whose handlers run, and are not hung
+        self.given_back = 0  # sessions whose handlers did not finish when the worker stopped
+        self._calls: set[asyncio.Task[None]] = set()  # until their verdicts are answered
+        self._collecting: asyncio.Task[None] | None = None
+        self.intake: Intake
+        self._collector: Collector
+
+    # Start and stop. The worker calls these methods in this order, in any thread.
+
+    def connect(self) -> None:
+        """Open the connection. Not in the core's thread."""
+        owner = self._owner
+        self.intake = self._core.intake(
+            _never_called, owner.on_refused, owner.worker_id, lambda: owner.is_stopping
+        )
+        self._collector = Collector(
+            self._core,
+            self.intake,
+            self._handler.theme,
+            self._handler.batching,
+            self._handler.max_attempts,
+            count_free_calls=self._count_free_calls,
+            start_call=self._start_call,
+        )
+
+    def begin(self) -> None:
+        """Request sessions. A second call has no effect."""
+        self._core.post(self._begin, None)
+
+    def drain(self, grace_s: float) -> Future[None]:
+        """Accept no more sessions, and wait up to `grace_s` for the calls."""
+
+        async def drain() -> None:
+            if self._collecting is not None:
+                self._collecting.cancel()
+            self.intake.consumer.unsubscribe()
+            if self._calls:
+                await asyncio.wait(self._calls, timeout=grace_s)
+
+        return self._core.run(drain)
+
+    def close(self) -> Future[None]:
+        """Cancel the remaining calls, return their sessions, and disconnect."""
+        return self._core.run(self._close)
+
+    def _begin(self, _: None) -> None:
+        if self._collecting is None and not self._owner.is_stopping:
+            self._collecting = asyncio.create_task(self._collector.run())
+            self.intake.subscribe((self._handler.theme,), 0)
+
+    async def _close(self) -> None:
+        close_s = self._core.options.close_s
+        unfinished = [*self.batches]
+        for batch in unfinished:
+            batch.is_stopped = True
+            self.given_back += sum(session.is_held for session in batch.sessions)
+        if unfinished:
+            _log.warning("%d batches did not finish: their sessions are returned", len(unfinished))
+
+        if [batch for batch in unfinished if self._runner.cancel(batch.ended)]:
+            await asyncio.wait(self._calls, timeout=close_s)
+        for batch in unfinished:
+            self._give_back(batch)
+        self._runner.close()
+        await asyncio.wrap_future(self.intake.close(close_s))
+
+    def _give_back(self, batch: Batch) -> None:
+        for session in batch.sessions:
+            self.intake.consumer.give_back(session.core_held, TOLD_TO_STOP)
+
+    # Calls
+
+    def _count_free_calls(self) -> int:
+        if self._owner.is_stopping:
+            return 0
+        return self.calls_max - len(self._calls) - self._owner.hung.blocked
+
+    def _start_call(self, arrivals: list[Arrival]) -> None:
+        task = asyncio.create_task(self._call(arrivals))
+        self._calls.add(task)
+        task.add_done_callback(self._calls.discard)
+        task.add_done_callback(lambda _: self._collector.wake())
+
+    async def _call(self, arrivals: list[Arrival]) -> None:
+        consumer = self.intake.consumer
+        first = arrivals[0].held
+        if has_lost_worker(arrivals[0].view):
+            first.is_isolating = True
+            pause_s = consumer.kept_out.pause_s(first, now_s(), is_shared=True)
+            await poison_isolation.until_handed_back(first, pause_s)
+
+        sessions = self._open_sessions(arrivals)
+        if sessions:
+            batch = Batch(sessions)
+            await self._run_handler(batch)
+            await self._end(batch)
+        consumer.free_slot(first)  # recalls a session that was kept out
+
+    def _open_sessions(self, arrivals: list[Arrival]) -> list[HeldSession]:
+        sessions: list[HeldSession] = []
+        begun_s = now_s()
+        for held, view, *_ in arrivals:
+            if self._owner.is_stopping or held.is_gone_at(begun_s):
+                held.consumer.give_back(held)
+            else:
+                session = self._session_class(self._bridge, held, view)
+                session.has_handler = True
+                sessions.append(session)
+        return sessions
+
+    async def _run_handler(self, batch: Batch) -> None:
+        """Wait until the handler has ended, or hangs."""
+        timeout_s = self._set_time_limits(batch)
+        call = partial(self._handler.call, batch)
+        batch.ended.set_running_or_notify_cancel()  # only the runner may end it
+        try:
+            self._runner.start(call, self._owner.new_context(), batch.ended)
+        except RuntimeError as error:
+            batch.error = error
+            return
+
+        ended = asyncio.wrap_future(batch.ended)
+        self.batches.add(batch)
+        await asyncio.wait((ended,), timeout=timeout_s)
+        if not ended.done():
+            batch.is_overdue = True
+            self.intake.consumer.tick()  # stores the sessions, before the handler can return
+            self._runner.cancel(batch.ended)
+            await asyncio.wait((ended,), timeout=_CANCEL_S)
+        self.batches.discard(batch)
+
+        if not ended.done():
+            _log.warning(
+                "%s is over its time limit, but blocks and cannot be stopped. It may still have "
+                "its effects, even beside its next attempt",
+                batch.label,
+            )
+            self._owner.hung.add(batch)
+            ended.add_done_callback(lambda _: self._owner.hung.discard(batch))
+            ended.add_done_callback(lambda _: self._collector.wake())
+
+    def _set_time_limits(self, batch: Batch) -> float | None:
+        """Returns the time limit of the whole call, if any."""
+        options = self._owner.options
+        total_s = min(self._handler.timeout_s() or FOREVER, options.handler_timeout_s or FOREVER)
+        progress_s = options.progress_s or FOREVER
+        if min(total_s, progress_s) < FOREVER:
+            for session in batch.sessions:
+                session.timeout_ends_s = awake_s() + total_s
+                self.intake.consumer.bound(session.core_held, progress_s, total_s)
+        return None if total_s == FOREVER else total_s
+
+    async def _end(self, batch: Batch) -> None:
+        """Give the verdicts, and wait for their responses."""
+        error = TimeoutError() if batch.is_overdue else batch.error
+        verdicts = {} if batch.is_overdue else batch.verdicts
+        sessions = [session for session in batch.sessions if session.is_held]
+        if batch.is_stopped and not verdicts:
+            self._give_back(batch)
+            return
+        self._report(batch, error, lacks_verdict=any(one not in verdicts for one in sessions))
+
+        pending = len(sessions)
+        answered = asyncio.Event()
+
+        async def end(session: HeldSession) -> None:
+            nonlocal pending
+            verdict = verdicts.get(session)
+            check_group_pause(verdict, session)
+            refusal = await session.give_detached(verdict, error)
+            if refusal is not None and not session.is_lost:
+                _log.warning("the verdict of %s failed: %s", session.log_label, one_line(refusal))
+            pending -= 1
+            if not pending:
+                answered.set()
+
+        for session in sessions:
+            session.core_held.is_detached = True
+            detached.start(end(session), self._core)
+        if sessions:
+            await answered.wait()
+        if error is not None:
+            drop_frames(error)
+
+    def _report(self, batch: Batch, error: Exception | None, *, lacks_verdict: bool) -> None:
+        """Log and count the outcome of a call."""
+        first = batch.sessions[0]
+        failure = None if error is None else type(error).__qualname__
+        if isinstance(error, NotAVerdict) or (lacks_verdict and error is None):
+            failure = "no verdict"
+            _log.error(
+                "the handler returned %s instead of a verdict for %s: return ritornello.Remove() "
+                "when the work is done, or a list with a verdict for each session",
+                error.answer if isinstance(error, NotAVerdict) else "None",
+                batch.label,
+            )
+        elif batch.is_overdue:
+            _log.warning("handler timed out: %s, attempt %d", batch.label, first.attempts)
+        elif error is not None and not any(session.is_reported for session in batch.sessions):
+            hide_ours(error)
+            _log.warning(
+                "handler failed: %s, attempt %d", batch.label, first.attempts, exc_info=error
+            )
+        self._owner.count_outcome(first, failure)
+
+
+def _never_called(*_: object) -> None:
+    """A batch handler has no slots, so no session starts by itself."""

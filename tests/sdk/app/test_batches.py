@@ -1,0 +1,307 @@
+"""Handlers with `batch`."""
+
+import asyncio
+import threading
+from collections.abc import Sequence
+from contextlib import contextmanager
+from dataclasses import dataclass
+
+import pytest
+
+import ritornello.sync
+from ritornello import Finish, Later, Park, Remove, Store
+from ritornello.workers.batches import collector
+from tests.sdk.apps import connections_of
+from tests.sdk.cli.commands import Shell
+from tests.waiting import until, until_sync
+
+pytestmark = pytest.mark.live
+
+
+@dataclass
+class Event:
+    number: int
+
+
+@pytest.fixture
+def app(ritornello_server):
+    app = ritornello.sync.App(ritornello_server.url)
+    yield app
+    connections_of(app).close()
+
+
+@pytest.fixture(params=[True, False], ids=["async", "sync"])
+def define(request, app):
+    """Registers `handle(sessions, numbers)` for `events`. It can return an `Event` to wait for."""
+
+    def define(handle, **options):
+        async def insert_async(sessions, events: list[Event]):
+            verdict = handle(sessions, [event.number for event in events])
+            if isinstance(verdict, threading.Event):
+                await until(verdict.is_set)
+                return Remove()
+            return verdict
+
+        def insert_sync(sessions, events: Sequence[Event]):
+            verdict = handle(sessions, [event.number for event in events])
+            if isinstance(verdict, threading.Event):
+                verdict.wait(60)
+                return Remove()
+            return verdict
+
+        options = {"batch": 100, "max_attempts": 3, "jitter_permille": 0, **options}
+        if request.param:
+            return app.aio.handler("events", **options)(insert_async)
+        return app.handler("events", **options)(insert_sync)
+
+    return define
+
+
+def fill(app, count):
+    for start in range(0, count, 100):
+        with app.client().txn() as txn:
+            for number in range(start, min(start + 100, count)):
+                txn.new("events", Event(number), key=str(number), after=0)
+
+
+def keys_in(app, phase):
+    return sorted(int(view.key) for view in app.client().list("events", phase=phase))
+
+
+def last_reason(app, key):
+    return app.client().get(("events", str(key))).history[-1].reason
+
+
+def test_a_backlog_fills_the_batches(app, define):
+    calls = []
+    define(lambda _, numbers: calls.append(numbers) or Remove(), linger="1h")
+    fill(app, 1000)
+    with app.working():
+        until_sync(lambda: len(calls) == 10)
+    assert sorted(calls) == [[*range(start, start + 100)] for start in range(0, 1000, 100)]
+    assert not [*app.client().list("events")]
+
+
+def test_a_partial_batch_lingers_and_goes_back_at_a_stop(app, define):
+    calls = []
+    insert = define(lambda _, numbers: calls.append(numbers) or Remove(), batch=3, linger="1h")
+    with app.working():
+        for number in range(5):
+            insert.sync.new(Event(number), key=str(number))
+        until_sync(lambda: calls and keys_in(app, "active") == [3, 4])
+    assert calls == [[0, 1, 2]]
+    assert [view.attempts for view in app.client().list("events", phase="ready")] == [0, 0]
+
+
+def test_each_session_can_have_its_own_verdict(app, define, ritornello_server):
+    verdicts = [Remove(), Finish(Event(7), keep="1h"), Store("1h"), Park("no")]
+    define(lambda _, numbers: [verdicts[number] for number in numbers])
+    fill(app, 4)
+    with ritornello_server.run(app) as running:
+        running.advance(0)
+    assert [keys_in(app, phase) for phase in ("done", "stored", "parked")] == [[1], [2], [3]]
+
+
+def test_an_invalid_payload_parks_only_itself(app, define, ritornello_server):
+    define(lambda *_: 1 / 0)
+    fill(app, 3)
+    app.client().new("events", "{}", key="9", after=0)
+    with ritornello_server.run(app) as running:
+        running.advance(0)
+    assert (keys_in(app, "stored"), keys_in(app, "parked")) == ([0, 1, 2], [9])
+    assert last_reason(app, 9) == "invalid payload: number is missing"
+    assert last_reason(app, 0).startswith("ZeroDivisionError at test_batches.py:")
+
+
+@pytest.mark.parametrize(
+    "error", [KeyError(), Park("bad"), SystemExit(1), asyncio.CancelledError()]
+)
+@pytest.mark.parametrize("max_attempts", [2, 3, 5])
+def test_a_bad_session_parks_only_itself(app, define, ritornello_server, error, max_attempts):
+    def handle(_, numbers):
+        if 17 in numbers:
+            raise type(error)(*error.args)
+        return Remove()
+
+    define(handle, max_attempts=max_attempts)
+    fill(app, 120)
+    with ritornello_server.run(app) as running:
+        running.advance("1h")
+    assert [(view.key, view.phase) for view in app.client().list("events")] == [("17", "parked")]
+
+
+def test_sessions_stay_in_batches_after_an_outage(app, define):
+    retried = []
+
+    def handle(sessions, numbers):
+        if sessions[0].attempts == 1:
+            raise ConnectionError
+        retried.append(len(numbers))
+        return Remove()
+
+    define(handle, batch=500, linger="1h", repeat_ms=0)
+    fill(app, 500)
+    with app.working():
+        until_sync(lambda: sum(retried) == 500)
+    assert retried == [50] * 10
+
+
+@pytest.mark.parametrize(
+    ("returned", "reason"),
+    [
+        (lambda _: None, "it was left without a verdict"),
+        (lambda _: [Remove(), Remove], "it was left without a verdict"),
+        (lambda _: [Remove()], "ValueError"),
+        (lambda sessions: sessions.reverse() or [Remove(), Park()], "ValueError"),
+    ],
+    ids=["none", "class", "short", "reordered"],
+)
+def test_unclear_verdicts_fail_the_call(app, define, ritornello_server, returned, reason):
+    define(lambda sessions, _: returned(sessions))
+    fill(app, 2)
+    with ritornello_server.run(app) as running:
+        running.advance(0)
+    assert keys_in(app, "stored") == [0, 1]
+    assert last_reason(app, 0).startswith(reason)
+
+
+def test_a_handler_can_end_some_sessions_itself(app, ritornello_server):
+    @app.handler("events", batch=10)
+    def insert(sessions):
+        sessions[0].park("bad")
+        return Remove()
+
+    fill(app, 3)
+    with ritornello_server.run(app) as running:
+        running.advance(0)
+    assert [(view.key, view.phase) for view in app.client().list("events")] == [("0", "parked")]
+
+
+def test_later_postpones_the_whole_batch(app, define, ritornello_server):
+    sizes = []
+
+    def handle(sessions, _):
+        sizes.append(len(sessions))
+        raise Later("1m")
+
+    define(handle, batch=20)
+    fill(app, 20)
+    with ritornello_server.run(app) as running:
+        running.advance("10m")
+    assert sum(sizes) >= 10 * 20
+    assert max(sizes[5:]) > 2
+    assert not keys_in(app, "parked")
+
+
+def test_a_batch_has_a_limit_in_bytes(app, define, ritornello_server, monkeypatch):
+    monkeypatch.setattr(collector, "BATCH_BYTES", 3 * len('{"number":0}'))
+    sizes = []
+    define(lambda sessions, _: sizes.append(len(sessions)) or Remove())
+    fill(app, 10)
+    with ritornello_server.run(app) as running:
+        running.advance(0)
+    assert (max(sizes), sum(sizes)) == (3, 10)
+
+
+def test_a_timeout_fails_the_call_and_frees_its_slot(app, define):
+    release = threading.Event()
+    define(lambda _, numbers: release if 0 in numbers else Remove(), timeout=0.2, repeat_ms="1h")
+    fill(app, 2)
+    with app.working(1):
+        until_sync(lambda: keys_in(app, "stored") == [0, 1])
+        app.client().new("events", Event(2), key="2", after=0)
+        until_sync(lambda: last_reason(app, 0) and len([*app.client().list("events")]) == 2)
+        release.set()
+    assert last_reason(app, 0).startswith("not done within 0.2 s")
+
+
+def test_a_lost_session_does_not_cancel_the_call(app, define, ritornello_server):
+    release = threading.Event()
+    began = []
+    define(lambda sessions, _: began.extend(sessions) or release, batch=3, linger="1h")
+    fill(app, 3)
+    with app.working():
+        until_sync(lambda: began)
+        Shell(ritornello_server.url).good("sessions", "park", began[1].id, "--force")
+        until_sync(lambda: began[1].is_lost)
+        release.set()
+    assert [(view.key, view.phase) for view in app.client().list("events")] == [("1", "parked")]
+
+
+@pytest.mark.parametrize("is_in_time", [True, False])
+def test_a_stop_waits_for_the_call(app, define, is_in_time):
+    release = threading.Event()
+    began = []
+    define(lambda *_: began.append(1) or release, batch=3, linger="1h")
+    fill(app, 3)
+    worker = app.worker(options=ritornello.WorkerOptions(grace_s=60 if is_in_time else 0))
+    thread = threading.Thread(target=worker.run)
+    thread.start()
+    until_sync(lambda: began)
+
+    worker.stop()
+    if is_in_time:
+        release.set()
+    thread.join()
+    release.set()
+    assert keys_in(app, "ready") == ([] if is_in_time else [0, 1, 2])
+    assert not keys_in(app, "active")
+
+
+def test_blocked_batches_starve_no_other_handler(app, define):
+    release = threading.Event()
+    began = []
+    define(lambda *_: began.append(1) or release)
+    app.handler("other")(lambda _: Finish(keep="1h"))
+    fill(app, 300)
+    with app.working(1):
+        until_sync(lambda: began)
+        assert app.client().get(app.client().new("other", after=0).id, wait=50).phase == "done"
+        assert began == [1]
+        release.set()
+
+
+def test_a_hook_can_prevent_the_verdicts(app, define, ritornello_server):
+    seen = []
+
+    class Transaction(ritornello.Hooks):
+        @contextmanager
+        def handling_batch(self, sessions):
+            yield
+            seen.extend(session.verdict for session in sessions)
+            raise ConnectionError
+
+    app.add_hooks(Transaction())
+    define(lambda *_: Remove())
+    fill(app, 2)
+    with ritornello_server.run(app) as running:
+        running.advance(0)
+    assert (seen, keys_in(app, "stored")) == ([Remove()] * 2, [0, 1])
+
+
+class ForOne(ritornello.Hooks):
+    @contextmanager
+    def handling(self, _session):
+        yield
+
+
+def single(sessions, event: Event): ...
+
+
+@pytest.mark.parametrize(
+    ("mistake", "message"),
+    [
+        (lambda app: app.handler("a", batch=5, max_attempts=1), "would park its whole batch"),
+        (lambda app: app.handler("a", batch=0), "batch is 0"),
+        (lambda app: app.handler("a", batch=True), "batch is True"),
+        (lambda app: app.handler("a", linger="1s"), "needs batch=N"),
+        (lambda app: app.handler("a", batch=5, linger="soon"), "linger"),
+        (lambda app: app.handler("a", batch=5, linger=5, progress_ms="5s"), "shorter than"),
+        (lambda app: app.handler("a", batch=5)(single), r"annotate it as list\[Event\]"),
+        (lambda app: app.add_hooks(ForOne()) or app.handler("a", batch=5), "takes one session"),
+        (lambda app: app.handler("a", batch=5)(print) and app.add_hooks(ForOne()), "also define"),
+    ],
+)
+def test_mistakes_fail_at_import(mistake, message):
+    with pytest.raises((TypeError, ValueError), match=message):
+        mistake(ritornello.sync.App("http://127.0.0.1:1"))
