@@ -16,7 +16,8 @@ first.
 An operation may depend on operations that have no answer yet (it is *behind* them), and is then
 done only if these succeed. The first operation of a batch (`Behind`) lists these dependencies, at
 most one for each operation. An operation with more dependencies waits in the intake until the
-others are answered, and so do all operations after it.
+others are answered, and so do all operations after it. So does one that depends on a part of a
+RemoveMany, which `Behind` cannot name.
 
 A read waits in the intake as a barrier. While the intake has only reads, they are not sent: a round
 of `read_index` confirms them instead. If a batch is sent anyway, it takes them along.
@@ -39,7 +40,7 @@ from ritornello_cluster.metrics import COUNT_BUCKETS, LATENCY_BUCKETS_S, SIZE_BU
 from ritornello_state import Applied, Failure, Limits, Result, StateMachine, encode, encode_batch
 from ritornello_state.errors import Skipped
 from ritornello_state.limits import HOUR_MS, LIMITS, NODE_LIMIT_RANGES, bounded
-from ritornello_state.operations import Barrier, Behind
+from ritornello_state.operations import Barrier, Behind, RemoveMany
 
 _log = logging.getLogger("ritornello_cluster.queues")  # users configure this name
 
@@ -52,8 +53,10 @@ ENVELOPE_BYTES: Final = 512
 _DEPENDENCY_BYTES: Final = 20
 
 _BARRIER: Final = encode(Barrier())
+_REMOVE_MANY: Final = encode(RemoveMany((), ()))[:2]  # the length of the array, and the code
 _SKIPPED: Final = Skipped()
 _encoded: Final = attrgetter("encoded")
+_count: Final = attrgetter("count")
 _is_read: Final = attrgetter("is_read")
 
 
@@ -98,6 +101,7 @@ class Waiting:
         "asker",
         "behind",
         "callback",
+        "count",
         "deadline_s",
         "encoded",
         "is_read",
@@ -123,6 +127,8 @@ class Waiting:
         self.since_s = since_s
         self.deadline_s = deadline_s
         self.weight = weight
+        # How many operations this one stands for, so that metrics do not depend on merging.
+        self.count = weight if weight > 1 and encoded.startswith(_REMOVE_MANY) else 1
         self.late = late  # gets the result instead of `callback` after the deadline
         # The operations that must succeed first. Cleared when this operation enters a batch.
         self.behind = behind
@@ -138,6 +144,11 @@ class Waiting:
 OPEN: Final = object()  # marks an operation without a result
 
 
+def new_part() -> Waiting:
+    """Stands for one removal of a RemoveMany, in `behind`. The caller must set its `result`."""
+    return Waiting(b"", bool, 0.0, 0.0, 0, None, (), None)
+
+
 class Batch:
     """Operations that are sent together."""
 
@@ -147,6 +158,7 @@ class Batch:
         "command",
         "committed_s",
         "is_committed",
+        "operation_count",
         "positions",
         "sent_s",
         "sequence",
@@ -157,6 +169,10 @@ class Batch:
         self.sequence = sequence
         self.command = command
         self.waiting = waiting  # None for the node's own operations, and for answered ones
+        self.operation_count = len(waiting)
+        for caller in waiting:
+            if caller is not None:
+                self.operation_count += caller.count - 1
         # Positions in `waiting`, created on demand.
         self.positions: dict[Waiting, int] | None = None
         self.is_committed = False
@@ -506,7 +522,7 @@ class DoubleQueue:
     @property
     def depth(self) -> int:
         """The number of operations in the intake."""
-        return len(self._intake)
+        return sum(map(_count, self._intake))
 
     def metrics(self) -> dict[str, Any]:
         """The queue's part of `NodeMetrics`."""
@@ -713,7 +729,7 @@ class DoubleQueue:
 
                 # A batch names at most one predecessor for each operation. An operation with
                 # more waits for their answers, and blocks the rest of the intake.
-                if len(unanswered) > self._predecessors_max:
+                if not self._can_name(unanswered):
                     is_blocked = True
                     break
                 if unanswered:
@@ -748,10 +764,12 @@ class DoubleQueue:
             self._answer(waiting, _SKIPPED)
         return bool(callers)
 
-    @property
-    def _predecessors_max(self) -> int:
-        """How many unanswered predecessors an operation may have when it enters a batch."""
-        return int(self.may_order and self.limits.batch_operations > 1)
+    def _can_name(self, unanswered: list[Waiting]) -> bool:
+        """Whether an operation may enter a batch with these unanswered predecessors."""
+        if len(unanswered) != 1:
+            return not unanswered
+        is_part = not unanswered[0].encoded  # see `new_part`
+        return self.may_order and self.limits.batch_operations > 1 and not is_part
 
     def _encode_dependencies(
         self, dependencies: list[tuple[Waiting, Waiting]], callers: list[Waiting | None]
@@ -789,12 +807,12 @@ class DoubleQueue:
         sequence = self._sequence
         self._sequence += 1
         self.batches += 1
-        self.operations += len(operations)
         command = encode_batch(self.proposer, self.incarnation, sequence, self.term, operations)
-        self.batch_operations.observe(len(operations))
+        batch = Batch(sequence, command, callers)
+        self.operations += batch.operation_count
+        self.batch_operations.observe(batch.operation_count)
         self.batch_bytes.observe(len(command))
 
-        batch = Batch(sequence, command, callers)
         self._confirm[sequence] = batch
         self._uncommitted_count += 1
         return batch
@@ -830,7 +848,7 @@ class DoubleQueue:
     def _linger_after(self, batch: Batch) -> None:
         """If a few operations have missed this batch, let them wait briefly for more."""
         settings = self._settings
-        are_few = 0 < self._intake_weight < len(batch.waiting) < settings.linger_below_operations
+        are_few = 0 < self._intake_weight < batch.operation_count < settings.linger_below_operations
         if are_few and self._linger_timer is None:
             self._linger_timer = self._host.call_later(settings.linger_ms / 1000, self._send_soon)
 
@@ -850,7 +868,7 @@ class DoubleQueue:
 
         if self._intake:
             self._sender.need_turn()  # the intake may wait for these answers
-        self.answered += len(batch.waiting)
+        self.answered += batch.operation_count
         self.commit_s.observe(batch.committed_s - batch.begun_s)
 
         # If the batch as a whole has failed, all its callers get the same failure.
@@ -937,7 +955,7 @@ class DoubleQueue:
     def _answer(self, waiting: Waiting, failure: Failure) -> None:
         """Answer with a failure. If the callback raises, the other callers still get answers."""
         waiting.result = failure
-        self.failed[failure.code] += 1
+        self.failed[failure.code] += waiting.count
         try:
             waiting.callback(failure)
         except Exception:  # noqa: BLE001 - a defect of the caller

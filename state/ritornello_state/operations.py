@@ -570,6 +570,17 @@ class WithoutMessages(Operation):
     operation: Operation
 
 
+@_operation(code=45, since=14, ends=True)
+class RemoveMany(Operation):
+    """Apply a Remove for each session and its epoch, in order. Returns `Done` with their results.
+
+    It is not atomic: a Remove that fails has its failure as its result, and the others are applied.
+    """
+
+    session_ids: tuple[int, ...]
+    epochs: tuple[int, ...]
+
+
 OPERATIONS = tuple(OPERATION_BY_CODE.values())
 # Operations whose last field was added later. This field is encoded only if it is not empty.
 GROWN = frozenset((New, Replace))

@@ -56,7 +56,7 @@ class Linked(NamedTuple):
 
 
 class Done(NamedTuple):
-    """Result of Txn: the results of its operations, in order."""
+    """Result of Txn and RemoveMany: the results of their operations, in order."""
 
     results: tuple[Any, ...]
 

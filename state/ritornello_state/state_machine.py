@@ -120,6 +120,8 @@ class Applied:
     """The ids and themes of the results that were evicted: see `superseded`."""
     removed_open: tuple[int, ...]
     """The theme of each session that was removed before it was done."""
+    merged_count: int
+    """How many more results the batch would have with single removals instead of RemoveMany."""
 
     def __init__(  # mypyc would not compile a generated `__init__`
         self,
@@ -138,6 +140,7 @@ class Applied:
         removed_runs: tuple[RemovedRun, ...] = (),
         evicted: tuple[tuple[int, int], ...] = (),
         removed_open: tuple[int, ...] = (),
+        merged_count: int = 0,
     ) -> None:
         self.index = index
         self.results = results
@@ -154,6 +157,7 @@ class Applied:
         self.removed_runs = removed_runs
         self.evicted = evicted
         self.removed_open = removed_open
+        self.merged_count = merged_count
 
     def events(self) -> Iterator[Event]:
         """The changes, in order."""
@@ -237,6 +241,7 @@ class StateMachine:
             op.SetLimits: admin_operations.set_limits,
             op.ForgetProposer: admin_operations.forget_proposer,
             op.Release: session_operations.release,
+            op.RemoveMany: session_operations.remove_many,
             op.Claim: session_operations.claim,
             op.Erase: retention.erase,
             op.ShortenKeep: retention.shorten_keep,
@@ -316,6 +321,7 @@ class StateMachine:
         lifecycle.term = header.term
         admin_operations.term = header.term
         lifecycle.handed_out = 0
+        lifecycle.merged_count = 0
         moved: list[int] = []
         lifecycle.moved = moved
         admin_operations.proposer = header.proposer
@@ -345,6 +351,7 @@ class StateMachine:
         awake = tables.end_batch()
         applied = Applied(index, answers, awake=awake, raw_events=tuple(events), moved=tuple(moved))
         applied.evicted = evicted
+        applied.merged_count = lifecycle.merged_count
         self._take_reports(applied, header)
         return applied
 

@@ -94,6 +94,7 @@ from ritornello_state.operations import (
     Publish,
     Release,
     Remove,
+    RemoveMany,
     Renew,
     Replace,
     ResetFailures,
@@ -1128,6 +1129,12 @@ class Model:
         counts = self._close_inbox(session, Act.REMOVE, self.handled)
         revision = self._remove(session, Act.REMOVE)
         return Dropped(revision, *counts) if any(counts) else revision
+
+    def do_RemoveMany(self, operation: RemoveMany) -> Result:  # noqa: N802
+        if not 0 < len(operation.session_ids) == len(operation.epochs) <= 1024:
+            raise Fail(MALFORMED)
+        removals = map(Remove, operation.session_ids, operation.epochs)
+        return Done(tuple(map(self._answer, removals)))
 
     def _check_handled(self, session: ModelSession) -> None:
         """Within a Handled, a session ends only if all its other messages are sent again."""

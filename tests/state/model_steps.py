@@ -223,6 +223,7 @@ _WEIGHTS: dict[type[Operation] | type[Raw], float] = {
     op.Handled: 5,
     op.WithoutMessages: 2,
     op.Abandon: 3,
+    op.RemoveMany: 2,
     Raw: 1,
 }
 
@@ -540,6 +541,8 @@ class Writer:
                 if isinstance(inner, Send) and self.chance(50):
                     inner = Send(inner.target, "ritornello.cancel")
                 return op.Signed(random.choice(("anna", "")), inner)
+            case "RemoveMany":
+                return self._remove_many()
             case "WithoutMessages":
                 return op.WithoutMessages(self._inside((Acquire, AcquireSession)))
             case "Handled":
@@ -586,6 +589,16 @@ class Writer:
                     return op.Abandon(self.model.state.last_session_id, 1)
                 one = random.choice(found)
                 return op.Abandon(one.session_id, one.epoch if one.phase is Phase.ACTIVE else None)
+
+    def _remove_many(self) -> op.RemoveMany:
+        """Mostly active sessions; sometimes with a wrong epoch, twice, or without an epoch."""
+        sessions = [
+            one for one in self._sessions() if self.chance(50 if one.phase is Phase.ACTIVE else 10)
+        ]
+        sessions += sessions[: self.mostly(0, 20, 1)]
+        epochs = [one.epoch + self.mostly(0, 10, 1) for one in sessions]
+        ids = tuple(one.session_id for one in sessions)
+        return op.RemoveMany(ids, tuple(epochs[self.mostly(0, 3, 1) :]))
 
     def _declare(self, worker: bytes, active: int) -> op.Declare:
         known, new = [], []

@@ -11,6 +11,7 @@ from ritornello_state.levels import (
     DECLARATIONS_LEVEL,
     INBOXES_LEVEL,
     MARKERS_LEVEL,
+    OVERFLOW_LEVEL,
     RESULTS_LEVEL,
     TURNS_LEVEL,
 )
@@ -58,6 +59,8 @@ class DeclaringModel(Model):
         self.workers: dict[bytes, ModelWorker] = {}
 
     def _is_known(self, operation: Operation) -> bool:
+        if operation.since >= OVERFLOW_LEVEL:
+            return self.knows_overflow
         if operation.since > INBOXES_LEVEL:
             return self.knows_verdicts
         if operation.since >= INBOXES_LEVEL:

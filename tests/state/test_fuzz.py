@@ -16,6 +16,7 @@ from ritornello_state import Applied, Failure, Operation, encode, encode_batch, 
 from ritornello_state.apply.worker_operations import hash_of
 from ritornello_state.codec import plain
 from ritornello_state.errors import LimitExceeded, Malformed, UnknownOperation
+from ritornello_state.levels import LEVEL
 from ritornello_state.limits import LIMIT_RANGES
 from ritornello_state.operations import (
     GROWN,
@@ -48,6 +49,7 @@ from ritornello_state.operations import (
     Publish,
     Release,
     Remove,
+    RemoveMany,
     Renew,
     Replace,
     ResetFailures,
@@ -85,12 +87,13 @@ from tests.state.driver import (
     Driver,
     contents,
     everything,
+    level_entry,
     replay,
     rich_batches,
 )
 from tests.state.model_steps import random_batches
 
-RICH = rich_batches()
+RICH = [*rich_batches(), level_entry(LEVEL)]
 DEFAULT_LIMITS = SetLimits(tuple((name, one.default) for name, one in LIMIT_RANGES.items()))
 
 
@@ -229,6 +232,7 @@ VALID: tuple[Operation, ...] = (
     Handled(1, Finish(CONSUMED_ID, 1, b"result", 1000)),
     Handled(0, Remove(ACTIVE_ID, 1)),
     WithoutMessages(AcquireSession(STORED_ID)),
+    RemoveMany((ACTIVE_ID, STORED_ID, CONSUMED_ID), (1, 1, 1)),
     Send((RICH_THEME, b"active"), "late", b"data", b"start"),
 )
 

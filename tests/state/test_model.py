@@ -70,7 +70,7 @@ def test_runs_reach_every_operation_failure_and_transition() -> None:
         run.do(step)
 
     coverage = run.coverage
-    for number in (4, 5, 11, 17, 22, 38):
+    for number in (9, 15, 22, 28, 36):
         coverage.add(play(f"everything {number}", STEPS_A_RUN))
     assert coverage.missing() == []
 

@@ -273,6 +273,7 @@ _WORD_TO_FIELD: dict[str, Callable[[str], object]] = {
     "known": lambda word: tuple(map(_to_known, word.split(","))),
     "new": lambda word: tuple(map(_to_new, word.split(","))),
     "session_id": to_int,
+    "epochs": lambda word: tuple(map(int, word.split(","))),
     "session_ids": lambda word: tuple(map(_to_session_id, word.split(","))),
     "worker": _to_bytes,
     "cause": _to_member(Cause),

@@ -19,24 +19,25 @@ until their leases expire. Sessions that the consumer was given, but never learn
 
 import asyncio
 import logging
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import replace
 from enum import Enum, auto
 from functools import partial
-from typing import Final, NamedTuple, Protocol
+from typing import Any, Final, NamedTuple, Protocol
 
 from ritornello_api.node.gateway import Gateway
 from ritornello_api.node.views import message_view
 from ritornello_api.operators.error_budget import ErrorBudget
 from ritornello_api.schemas.identifiers import session_number
 from ritornello_api.schemas.responses import MessageView, SessionView
-from ritornello_cluster.double_queue import OPEN, Callback, Waiting
+from ritornello_cluster.double_queue import OPEN, Callback, Waiting, new_part
 from ritornello_runs.records import UNSTARTED
 from ritornello_state import (
     Acquired,
     Applied,
     Cause,
     Created,
+    Done,
     Dropped,
     EventKind,
     Failure,
@@ -128,6 +129,8 @@ class ConsumerOperator:
         # By session: the newest unanswered request, and the number of failed requests.
         self._last_requests: dict[Target, Waiting] = {}
         self._failure_counts: dict[Target, int] = {}
+        # The sessions of unanswered RemoveManys. A removal gets a part once a request is behind it.
+        self._removals: dict[Target, Waiting | None] = {}
         self._pushed_themes: dict[int, int] = {}  # by held session that has had a pushed message
 
         self._period_s = consumers.idle_period_s
@@ -172,6 +175,8 @@ class ConsumerOperator:
             predecessors = [last_requests[target] for target in about if target in last_requests]
             if predecessors:
                 behind = tuple(dict.fromkeys(predecessors))
+        if self._removals:
+            behind += tuple([self._part(target) for target in about if target in self._removals])
 
         waiting = self._gateway.submit(
             encoded,
@@ -186,10 +191,56 @@ class ConsumerOperator:
             for target in about:
                 last_requests[target] = waiting
 
+    def is_settled(self, session_id: int, epoch: int) -> bool:
+        """Whether the consumer holds a session, and no request for it is pending or has failed."""
+        return (
+            self.held.get(session_id) == epoch
+            and session_id not in self._last_requests
+            and session_id not in self._removals
+            and session_id not in self._failure_counts
+        )
+
+    def submit_removals(
+        self,
+        encoded: bytes,
+        session_ids: tuple[int, ...],
+        callback: Callable[[tuple[Any, ...]], None],
+        *,
+        late: Callback,
+    ) -> None:
+        """Submit a RemoveMany of settled sessions. `callback` gets one result for each."""
+        self._removals.update(dict.fromkeys(session_ids))
+        on_result = partial(self._on_removed, session_ids, callback)
+        self._gateway.submit(
+            encoded, on_result, weight=len(session_ids), is_ending=True, late=late, asker=self
+        )
+
+    def _part(self, target: Target) -> Waiting:
+        part = self._removals[target] or new_part()
+        self._removals[target] = part
+        return part
+
+    def _on_removed(
+        self,
+        session_ids: tuple[int, ...],
+        callback: Callable[[tuple[Any, ...]], None],
+        result: Result,
+    ) -> None:
+        # A failure of the whole operation, such as a timeout, is that of each removal.
+        results = result.results if isinstance(result, Done) else (result,) * len(session_ids)
+        for position, session_id in enumerate(session_ids):
+            own_result = results[position]
+            part = self._removals.pop(session_id)
+            if part is not None:
+                part.result = own_result
+            if isinstance(own_result, Failure) and session_id in self.held:
+                self.count_failure(session_id)
+        callback(results)
+
     @property
     def awaits_results(self) -> bool:
         """Whether an operation on a session is in flight."""
-        return bool(self._last_requests)
+        return bool(self._last_requests or self._removals)
 
     def _on_result(self, about: Sequence[Target], callback: Callback, result: Result) -> None:
         last_requests = self._last_requests
@@ -258,6 +309,11 @@ class ConsumerOperator:
         """Forget a session that the consumer has ended itself, without reporting a loss."""
         epoch = self.held.get(session_id)
         if epoch is not None and not self._gateway.is_held(session_id, epoch, self.name):
+            self._drop(session_id)
+
+    def forget(self, session_id: int) -> None:
+        """Like `end`, for a session that no longer exists."""
+        if session_id in self.held:
             self._drop(session_id)
 
     def lose(self, session_id: int, cause: str) -> None:

@@ -153,7 +153,7 @@ class Activity:
         if applied.duplicate:
             return
 
-        self._operations += len(applied.results)
+        self._operations += len(applied.results) + applied.merged_count
         events = applied.raw_events
         notes = self.notes
         self._events.update(map(_kind_and_theme, events))

@@ -33,6 +33,7 @@ from ritornello_api.websocket.frames import (
     Hello,
     UnreadableError,
 )
+from ritornello_api.websocket.removals import RemovalMerger
 from ritornello_api.websocket.send_queue import SendQueue
 from ritornello_api.websocket.service import Service
 from ritornello_state import Cause
@@ -47,6 +48,7 @@ _CLEAN = frozenset({0, 1005, WSCloseCode.OK, WSCloseCode.GOING_AWAY})  # 0 and 1
 _CLOSE_S = 5.0  # timeout of the closing handshake
 _LOST_S = 1.0  # maximum time to read requests that arrived before the connection was lost
 _REASON_BYTES_MAX = 123  # RFC 6455, 5.5
+_SHORT_FRAME_REQUESTS = 2  # such as a verdict and its credit, where nothing is worth merging
 _WORK_PER_TURN = 512  # frames and requests that are handled before other tasks get a turn
 
 
@@ -173,6 +175,7 @@ class Connection:
         consumer = self._consumer
         service = self._service
         send_queue = self._out
+        merger = RemovalMerger(self._front, consumer, send_queue, service)
         metrics = self._metrics
         frame_type = WSMsgType.TEXT if self._codec.is_text else WSMsgType.BINARY
         requests_max = self._settings.websocket_requests_in_flight
@@ -199,6 +202,8 @@ class Connection:
                 requests = self._codec.decode(message.data)
                 metrics.frames_in += 1
                 metrics.bytes_in += len(message.data)
+                if type(requests) is list and len(requests) > _SHORT_FRAME_REQUESTS:
+                    requests = merger.others(requests)
                 for request in requests:
                     while (
                         service.in_flight >= requests_max

@@ -117,7 +117,7 @@ class Service:
         self.consumer: bytes | None = consumer.name
         self.worker = ""  # the id with which the client declares its functions
         self._hand_backs = front.waiters.hand_backs
-        self._is_unrestricted = _is_unrestricted(principal)  # may operate on all themes
+        self.is_unrestricted = _is_unrestricted(principal)  # may operate on all themes
         self._on_checked = on_checked
 
         self._counts = front.websockets.requests
@@ -159,12 +159,27 @@ class Service:
         try:
             if type(request.theme) is str or kind in ALWAYS_RESOLVED:
                 self._front.names.resolve(self.principal, request)
-            if self._is_unrestricted or kind in _OPEN_TO_ALL:
+            if self.is_unrestricted or kind in _OPEN_TO_ALL:
                 _HANDLERS[kind](self, request)
             else:
                 self._authorize(request)
         except Exception as error:  # noqa: BLE001 - see `_answer_exception`
             self._answer_exception(request, error)
+
+    def count_requests(self, kind: type, seqs: list[int]) -> None:
+        """Count, time and trace requests that bypass `handle`, which inlines this for speed."""
+        count = self._counts[kind]
+        trace = self._out.trace
+        for seq in seqs:
+            count += 1
+            self.in_flight += 1
+            if self.in_flight <= TIMED_MAX:
+                self._out.timed[seq] = self._seconds[kind], perf_counter(), 1
+            elif not count % TIMED_ONE_IN:
+                self._out.timed[seq] = self._seconds[kind], perf_counter(), TIMED_ONE_IN
+            if trace is not None:
+                trace.asked(kind, seq)
+        self._counts[kind] = count
 
     def _authorize(self, request: Any) -> None:  # noqa: ANN401 - any request
         """Handle a request if the principal may use its themes and sessions."""
@@ -215,7 +230,7 @@ class Service:
         """Use the permissions of this principal from now on."""
         self.principal = principal
         self.actor = self.actor._replace(name=principal.name)
-        self._is_unrestricted = _is_unrestricted(principal)
+        self.is_unrestricted = _is_unrestricted(principal)
         pusher = self._pusher
         if pusher is not None and not (
             principal.may(Scope.OPERATE) and all(map(principal.may_theme, pusher.themes))
@@ -365,7 +380,7 @@ class Service:
             if request.repeat_after and request.may_have_date:  # 0 saves the call
                 self._gateway.request_tick()
             late = None
-            on_result: Callback = partial(self._on_changed, request.seq, 0, op.New)
+            on_result: Callback = partial(self.on_changed, request.seq, 0, op.New)
         else:
             self._prepare_to_hold(request)
             encoded = request.encoded(self._consumer.name)
@@ -588,7 +603,7 @@ class Service:
         heard = None if request.heard is None else {session: request.heard}
 
         # The audit log skips a holder's usual changes of its own sessions.
-        on_result: Callback = partial(self._on_changed, request.seq, ended_id, kind)
+        on_result: Callback = partial(self.on_changed, request.seq, ended_id, kind)
         if session not in self._consumer.held or (ends and is_cancellation(request)):
             encoded = self._front.audit.sign(self, request, encoded)
             on_result = self._front.audit.watch(self, request, on_result)
@@ -598,7 +613,7 @@ class Service:
             encoded, on_result, (session,), is_ending=ends, late=late, heard=heard
         )
 
-    def _on_changed(self, seq: int, ended_id: int, kind: object, result: Result) -> None:
+    def on_changed(self, seq: int, ended_id: int, kind: object, result: Result) -> None:
         """Answer a change. `ended_id` is the session that the change ends, or 0."""
         if ended_id and not isinstance(result, Failure):
             if type(result) is Dropped and kind is not op.Handled:

@@ -101,6 +101,7 @@ class Lifecycle:
         self.events: list[RawEvent] = []
         self.term = 0
         self.handed_out = 0
+        self.merged_count = 0  # see `Applied.merged_count`
         self.moved: list[int] = []
         self.signed_by = ""  # the sender's name, while a `Signed` is applied
         # The number of handled messages, while a `Handled` is applied.

@@ -43,6 +43,7 @@ from ritornello_state.limits import (
     GROUP_OVERHEAD_BYTES,
     NAME_CHARS_MAX,
     PRIORITY_MAX,
+    REMOVED_MAX,
     SESSION_OVERHEAD_BYTES,
     STARTS_PERCENT,
     THEME_MAX,
@@ -50,7 +51,7 @@ from ritornello_state.limits import (
 )
 from ritornello_state.operations import Cause, Handled, Link, OnConflict, Park, Remove, Replace
 from ritornello_state.records import HELD_MS, SCHEDULE_KEY, Session, Theme
-from ritornello_state.results import Acquired, Created, Dropped, Stored
+from ritornello_state.results import Acquired, Created, Done, Dropped, Stored
 from ritornello_state.tables import Tables
 from ritornello_state.transitions import (
     ACTIVE,
@@ -613,6 +614,22 @@ class SessionOperations:
         revision = self._lifecycle.remove(session, epoch, is_abandoned=is_abandoned)
         self._lifecycle.settle_messages()
         return Dropped(revision, dropped, resent) if dropped or resent else revision
+
+    def remove_many(self, operation: tuple[Any, ...]) -> Done:
+        _, session_ids, epochs = operation
+        if not 0 < len(session_ids) == len(epochs) <= REMOVED_MAX:
+            raise Refused(Malformed(f"RemoveMany needs 1 to {REMOVED_MAX} sessions with epochs"))
+        if set(map(type, session_ids + epochs)) != {int}:
+            raise Refused(Malformed("a field of RemoveMany has the wrong type"))
+
+        results: list[Any] = []
+        for position, session_id in enumerate(session_ids):
+            try:
+                results.append(self.remove((None, session_id, epochs[position], None)))
+            except Refused as refused:
+                results.append(refused.failure)
+        self._lifecycle.merged_count += len(results) - 1
+        return Done(tuple(results))
 
     def finish(self, operation: tuple[Any, ...]) -> int | Dropped:
         _, target, epoch, result_data, keep_ms, seen = operation

@@ -42,7 +42,7 @@ OTHERS = {
     "its route writes the line": (op.Erase, op.DeleteHistory, op.ShortenKeep),
     "it wraps or orders other operations": (op.Txn, op.Idempotent, op.Signed, op.Behind),
     "it wraps an acquire, whose request is logged": (op.WithoutMessages,),
-    "it is for the holder": (op.Heartbeat, op.Release, op.Abandon),
+    "it is for the holder": (op.Heartbeat, op.Release, op.Abandon, op.RemoveMany),
     "it only keeps results longer": (op.Link,),
     "only nodes send it": (op.Tick, op.Barrier, op.ForgetProposer),
     "it changes a worker": (op.Declare, op.Renew, op.Leave),
