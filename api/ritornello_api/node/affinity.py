@@ -42,6 +42,9 @@ class WorkerAffinity:
         # By session id: the time at which the stay expires, and the stay. The oldest comes first.
         self._stays: OrderedDict[int, tuple[float, Stay]] = OrderedDict()
 
+    def __len__(self) -> int:
+        return len(self._stays)
+
     def add(self, data: bytes) -> None:
         """Add an encoded `Stay`."""
         with suppress(DecodeError):  # nodes relay other things too

@@ -194,8 +194,7 @@ class Gateway:
                 )
             else:
                 acquired_sessions: Any = result
-                views = map(self._acquired_view, acquired_sessions)
-                callback([view for view in views if isinstance(view, SessionView)])
+                callback(self._acquired_views(acquired_sessions))
 
         return self.submit(encoded, on_result, timeout_ms=timeout_ms, late=late)
 
@@ -206,6 +205,24 @@ class Gateway:
     def without_messages(self, acquire: bytes) -> bytes:
         """Mark an encoded Acquire or AcquireSession whose response has no place for messages."""
         return encode_without_messages(acquire) if self.state.level >= VERDICTS_LEVEL else acquire
+
+    def _acquired_views(self, acquired_sessions: Sequence[Acquired]) -> list[SessionView]:
+        """The acquired sessions that their holder has not lost yet."""
+        state = self.state
+        has_stays = bool(self.stays)
+        views: list[SessionView] = []
+        for acquired in acquired_sessions:
+            session_id, epoch, _ = acquired
+            session = state.session(session_id)
+            if session is None or session.phase is not ACTIVE or session.epoch != epoch:
+                continue
+
+            # Most sessions have neither a stay nor messages, and need none of the steps for them.
+            if not has_stays and not state.messages(session_id):
+                views.append(view_of(session, state.theme_name(session.theme.theme_id)))
+            elif isinstance(view := self._acquired_view(acquired), SessionView):
+                views.append(view)
+        return views
 
     def _acquired_view(self, acquired: Acquired) -> SessionView | Failure:
         """An acquired session for its new holder, or a failure if the holder has lost it."""

@@ -281,6 +281,19 @@ class ConsumerOperator:
                 self._consumers.give_back((session,), self.name)
         return [] if self.is_gone else already_lost
 
+    def hold_views(self, views: list[SessionView]) -> list[Held]:
+        """Like `hold`, with fewer steps for each session that the consumer still has."""
+        held_ms = self._gateway.held_ms
+        others: list[Held] = []
+        for view in views:
+            session_id = int(view.id, 16)
+            lease_ms = held_ms(session_id, view.epoch, self.name)
+            if lease_ms and not self.is_gone:
+                self._hold(session_id, view.epoch, lease_ms)
+            else:
+                others.append(Held(session_id, view.epoch))
+        return self.hold(others)
+
     def _hold(self, session_id: int, epoch: int, lease_ms: int) -> None:
         previous_holder = self._consumers.holders.get(session_id)
         if previous_holder is not None and previous_holder is not self:

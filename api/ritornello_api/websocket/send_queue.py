@@ -25,8 +25,10 @@ from msgspec import UNSET
 from ritornello_api.schemas.responses import (
     LinkedAnswer,
     OutputAnswer,
+    RevisionAnswer,
     SessionAnswer,
     SessionsAnswer,
+    SessionView,
 )
 from ritornello_api.telemetry.counters import WebSocketMeters
 from ritornello_api.telemetry.tracing import ConnectionTrace
@@ -41,7 +43,9 @@ from ritornello_api.websocket.frames import (
 from ritornello_cluster.histogram import Histogram
 
 _BUFFER_BYTES_MAX = 256 * 1024  # size of the transport's buffer above which messages wait here
-_TOGETHER_BYTES = 64 * 1024  # maximum total size of sessions that share a frame
+# Maximum total size of sessions that share a frame. A batch handler takes what arrives together.
+_TOGETHER_BYTES = _BUFFER_BYTES_MAX
+_COPIED_BYTES_MAX = 64 * 1024  # a larger frame is not copied to join it with its head
 _OUTPUT_BYTES = 32 * 1024  # the size assumed for any page of live output
 # Opcodes of frames (RFC 6455, 11.8).
 _TEXT = 1
@@ -145,6 +149,13 @@ class SendQueue:
         """Send a message that may be large."""
         self.session_bytes += _session_bytes(push)
         self.push(push)
+
+    def push_sessions(self, views: list[SessionView]) -> None:
+        """Push acquired sessions. They have no `starts`, so only their data counts."""
+        if views:
+            self.session_bytes += sum([view.size_bytes for view in views])
+            self._out += [SessionPush(session=view) for view in views[:-1]]
+            self.push(SessionPush(session=views[-1]))  # schedules the flush
 
     def ping(self) -> bool:
         """Send a ping. Returns False if the send buffer is full or the connection is closed."""
@@ -286,7 +297,7 @@ class SendQueue:
     def _write(self, opcode: int, data: bytes) -> None:
         """Write a frame. If this fills the send buffer, later messages wait until it has room."""
         head = frame_head(opcode, len(data))
-        if len(data) < _TOGETHER_BYTES:
+        if len(data) < _COPIED_BYTES_MAX:
             self._transport.write(head + data)
         else:
             self._transport.write(head)
@@ -351,6 +362,8 @@ def _retrieve(done: "asyncio.Future[None]") -> None:
 
 def _session_bytes(out: Any) -> int:  # noqa: ANN401 - any answer or push
     match out:
+        case RevisionAnswer():  # the most frequent case
+            return 0
         case SessionAnswer() if out.session.chunks is UNSET:  # only a part of the session
             messages_bytes = sum([len(message.data) for message in out.session.messages or ()])
             return messages_bytes + len(out.session.value or b"")

@@ -73,7 +73,6 @@ from ritornello_api.websocket.frames import (
     NotResumed,
     Resumed,
     ResumedAnswer,
-    SessionPush,
 )
 from ritornello_api.websocket.pushing import Pusher, no_prefetch
 from ritornello_api.websocket.send_queue import SendQueue
@@ -954,11 +953,10 @@ class Service:
         self._out.answer(DoneAnswer(seq=request.seq))  # `handle` has already sent the names
 
     def _push_sessions(self, views: list[SessionView]) -> None:
-        def push() -> None:
-            for view in views:
-                self._out.push_session(SessionPush(session=view))
-
-        self._hold_and_answer(handed_out(views), push)
+        self._push_level()
+        already_lost = self._consumer.hold_views(views)
+        self._out.push_sessions(views)
+        self._consumer.report_lost(already_lost)
         self._front.websockets.pushed += len(views)
         # If no answer and no other Acquire could share the frame, the worker need not wait.
         if not self.in_flight and (self._pusher is None or not self._pusher.is_asking):
