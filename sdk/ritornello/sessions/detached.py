@@ -5,6 +5,7 @@ and continues in the core's thread when the response arrives.
 """
 
 import types
+from asyncio import AbstractEventLoop
 from collections.abc import Coroutine, Generator
 from functools import partial
 from typing import Any
@@ -25,8 +26,12 @@ def response_to(verdict: Request) -> Generator[Request, Message | RitornelloErro
     raise reply
 
 
-def start(ending: Ending, core: Core) -> None:
-    """Run a coroutine until its first verdict, and send that. Any thread can call this."""
+def start(ending: Ending, core: Core, here: AbstractEventLoop | None) -> None:
+    """Run a coroutine until its first verdict, and send that. `here` is the caller's loop."""
+    if core.owns(here):
+        _on_response(ending, None)
+        return
+
     verdict = _advance(ending, None)
     while verdict is not None:
         try:
@@ -46,7 +51,7 @@ def _advance(ending: Ending, reply: Message | RitornelloError | None) -> Request
     return verdict
 
 
-def _on_response(ending: Ending, reply: Message | RitornelloError) -> None:
-    # A refused verdict has a successor. It must be pending before the connection can seem idle.
+def _on_response(ending: Ending, reply: Message | RitornelloError | None) -> None:
+    # Do not use the mailbox: the verdict must be pending before the connection can seem idle.
     if (verdict := _advance(ending, reply)) is not None:
         verdict.held[0].consumer.ask(verdict)

@@ -3,7 +3,9 @@
 import contextlib
 import logging
 import warnings
+from asyncio import AbstractEventLoop
 from collections.abc import Callable, Collection, Hashable, Iterable, Sequence
+from functools import partial
 from itertools import takewhile
 from json import JSONDecodeError
 from typing import Any, ClassVar, TypeVar, overload
@@ -12,13 +14,13 @@ from ritornello import fields as build
 from ritornello import limits
 from ritornello.common.clock import awake_s
 from ritornello.common.names import theme_name
-from ritornello.errors import LeaseLost, RitornelloError, UnseenMessages
+from ritornello.errors import ClientClosed, LeaseLost, RitornelloError, UnseenMessages
 from ritornello.fields import Fields, Seconds, Value
 from ritornello.models import Cause, SessionMessage, SessionView, Trace, json_of
 from ritornello.runs.failures import PAUSES
 from ritornello.runs.lines import one_line
 from ritornello.sessions import detached
-from ritornello.sessions.bridge import Bridge
+from ritornello.sessions.bridge import Bridge, running_loop
 from ritornello.sessions.chunks import Chunks, ChunksWithPayload, classes_of
 from ritornello.sessions.inbox import OVERTAKEN, Inbox
 from ritornello.transport.frames import Message, Result
@@ -27,6 +29,8 @@ from ritornello.values.data import InvalidPayload, PayloadType, read_chunks
 from ritornello.verdicts import Finish, Park, Remove, Store, Verdict
 
 T = TypeVar("T")
+# Called when a detached verdict is over, usually in the core's thread. Gets its error, if any.
+OnEnd = Callable[[Exception | None], None]
 
 _log = logging.getLogger("ritornello")
 _workers_log = logging.getLogger("ritornello.worker")
@@ -580,25 +584,51 @@ class HeldSession:
                 stacklevel=2,
             )
 
-    async def give_detached(
-        self, verdict: Verdict | None, error: BaseException | None = None
-    ) -> Exception | None:
-        """Give a verdict, or else the default one for `error`, in `detached.start`. Not for users.
+    def give_detached(
+        self,
+        verdict: Verdict | None,
+        error: BaseException | None,
+        on_end: OnEnd,
+        here: AbstractEventLoop | None,
+    ) -> None:
+        """Give a verdict, or else the default one for `error`, without waiting. Not for users.
 
-        Returns the error if that fails.
+        `here` is the caller's loop. Set `Held.is_detached` first.
         """
-        try:
+        if type(verdict) is Remove and not self.view.messages and not self.inbox.is_received:
+            self.verdict = verdict
+            self._has_verdict = True
             try:
-                await self.give(verdict)
-            except Exception as refusal:  # noqa: BLE001 - encoding a result runs the user's code
-                await self._end_without_verdict(refusal)
-                return refusal
-            await self._end_without_verdict(error)
-        except RitornelloError as failure:
-            return failure
-        finally:
-            self.core_held.is_detached = False
-        return None
+                self._core.remove((self.core_held, partial(self._on_removal, on_end)), here)
+            except ClientClosed as closed:
+                on_end(closed)
+        else:
+            detached.start(self._give_or_fail(verdict, error, on_end), self._core, here)
+
+    def _on_removal(self, on_end: OnEnd, answer: Message | None) -> None:
+        if answer is None:
+            self._has_verdict = False
+            detached.start(self._give_or_fail(Remove(), None, on_end), self._core, running_loop())
+            return
+        self.core_held.is_detached = False
+        if answer.dropped_messages:
+            self.inbox.report_end({"op": "remove"}, answer)
+        on_end(None)
+
+    async def _give_or_fail(
+        self, verdict: Verdict | None, error: BaseException | None, on_end: OnEnd
+    ) -> None:
+        failure = None
+        try:
+            await self.give(verdict)
+        except Exception as refusal:  # noqa: BLE001 - encoding a result runs the user's code
+            failure = refusal
+        try:
+            await self._end_without_verdict(failure or error)
+        except RitornelloError as loss:
+            failure = loss
+        self.core_held.is_detached = False
+        on_end(failure)
 
     async def end_run(self, verdict: Finish | Remove, handled: int) -> Result:
         """Give a verdict that covers a run's messages below `handled`. Not for users."""

@@ -43,6 +43,7 @@ from ritornello.transport.frames import Message, Result
 from ritornello.transport.kept_out import KeptOut, has_lost_worker
 from ritornello.transport.leases import Leases
 from ritornello.transport.prefetch import Prefetch
+from ritornello.transport.removals import REQUEST_BYTES, Removal, Removals
 from ritornello.transport.request_order import RequestOrder, count_failure, is_asked_again
 from ritornello.transport.requests import FOREVER, Held, Request, Stage, Stay, ignore, own_error
 from ritornello.transport.slots import Arrival, Slots, size_of
@@ -127,6 +128,7 @@ class Consumer:
 
     _is_closed: bool = False
     _request_order: RequestOrder = field(init=False)
+    _removals: Removals = field(init=False)
     leases: Leases = field(init=False)
     slots: Slots = field(init=False)
     credit: Credit = field(init=False)
@@ -136,6 +138,7 @@ class Consumer:
         self._noted_s = self.now()
         self._suspended_s = self.suspended()
         self._request_order = RequestOrder(self)
+        self._removals = Removals(self._seqs, self.forget_session)
         self.leases = Leases(self.held, self._send_first, self.now)
         self.slots = Slots(self._start_work)
         self.credit = Credit(self.slots, self._send_first, self.try_later)
@@ -169,6 +172,12 @@ class Consumer:
         if error is not None:
             count_failure(request)
             self.answer(request, error)
+
+    def remove(self, removal: Removal) -> None:
+        """Remove a session by the short cut of `removals`."""
+        if not self._removals.unsent:
+            self.wake()
+        self._removals.add(removal)
 
     def _refusal(self, request: Request) -> RitornelloError | None:
         """The error with which the client itself refuses a new request, if any."""
@@ -356,7 +365,7 @@ class Consumer:
         """Whether no request is pending, except those that wait for sessions."""
         if any(held.current is not None or held.waiting for held in self.held.values()):
             return False
-        if not self.credit.is_settled:
+        if not self.credit.is_settled or self._removals.is_pending:
             return False
         return all(request.until_s > 0 for request in self._open_requests)
 
@@ -379,7 +388,7 @@ class Consumer:
     @property
     def is_quiet(self) -> bool:
         """Whether no answer is pending, except to requests that wait for a change."""
-        if not self.credit.is_settled:
+        if not self.credit.is_settled or self._removals.sent:
             return False
         return all(
             request.until_s > 0 or request.is_own or request.fields.get("wait")
@@ -460,6 +469,7 @@ class Consumer:
 
         for held in self.held.values():
             self._request_order.recall(held)
+        self._removals.end_connection()
 
     def _note_claims(self, request: Request) -> None:
         """Record that an unanswered request may still resume its sessions."""
@@ -496,7 +506,10 @@ class Consumer:
 
             request = sent.pop(message.seq, None)
             if request is None:
-                continue  # the client no longer waits for this answer
+                # Otherwise, the client no longer waits for this answer.
+                if self._removals.on_response(message):
+                    self._in_flight -= 1
+                continue
 
             # The next heartbeat may be due earlier now.
             must_wake = must_wake or request.is_own or request.gives
@@ -507,7 +520,7 @@ class Consumer:
             else:
                 self._on_success(request, message)
 
-        if must_wake or self._ready_requests or self._urgent_requests:
+        if must_wake or self._ready_requests or self._urgent_requests or self._removals.unsent:
             self.wake()
 
     def take(self, *, is_own: bool = False) -> bytes | None:
@@ -516,8 +529,8 @@ class Consumer:
             return None
 
         now_s = self.now()
-        parts: list[bytes] = []
-        size_bytes = _HEAD_BYTES
+        parts = self._take_removals(now_s) if self._removals.unsent and not is_own else []
+        size_bytes = _HEAD_BYTES + len(parts) * REQUEST_BYTES
         while len(parts) < self._frame_requests:
             request = self._next_request(is_own=is_own)
             if request is None:
@@ -552,8 +565,17 @@ class Consumer:
             self._in_flight += request.weight
             parts.append(part)
             if request.lends_slot and not request.held[0].is_isolating:
-                self.credit.lend_slot(request.held[0], now_s)
+                self.credit.lend_slots(request.held, now_s)
         return frames.together(parts) if parts else None
+
+    def _take_removals(self, now_s: float) -> list[bytes]:
+        fitting = max((self._frame_bytes - _HEAD_BYTES) // REQUEST_BYTES, 1)
+        count_max = min(self._window - self._in_flight, self._frame_requests, fitting)
+        parts, sessions = self._removals.take(count_max)
+        self._in_flight += len(parts)
+        if sessions:
+            self.credit.lend_slots(sessions, now_s)
+        return parts
 
     def tick(self) -> float:
         """Do everything that is due. Returns the time by which to call `tick` again."""
@@ -569,6 +591,8 @@ class Consumer:
             self._check_bounds(now_s)
         self._end_stays(now_s)
         next_s = self._check_waiting(now_s) if self.slots.waiting else FOREVER
+        if self.prefetch is not None and self.slots.has_several:
+            self.slots.on_several_waiting()  # their verdicts can share the next frame
 
         heartbeat_s = self.leases.beat()
         if self._retries:
@@ -578,8 +602,6 @@ class Consumer:
     def _check_waiting(self, now_s: float) -> float:
         """Hand back the sessions that have waited too long. Returns when to check again."""
         self._hand_back(self.slots.pop_overdue(now_s))
-        if self.prefetch is not None:
-            self.slots.on_several_waiting()  # their verdicts can share the next frame
         return self.slots.overdue_s
 
     def _hand_back(self, sessions: Sequence[Held]) -> None:
@@ -1097,13 +1119,13 @@ class Consumer:
 
     def _start_work(self, arrival: Arrival) -> None:
         """Pass on a session that has got a slot. Any thread can, unless the session is partial."""
-        held, view, _, is_partial, _ = arrival
-        if is_partial:
+        held = arrival.held
+        if arrival.is_partial:
             fields = {"op": "get", "id": held.id}
             until_s = self.now() + self.options.timeout_s
             self.ask(Request(fields, until_s, partial(self._on_session_read, held)))
         else:
-            self._pass_to_worker(held, view)
+            self._pass_to_worker(held, arrival.view)
 
     def _on_session_read(self, held: Held, answer: Message | RitornelloError) -> None:
         view = answer.session if isinstance(answer, Message) and not held.loss else None

@@ -29,6 +29,7 @@ from ritornello.transport.mailbox import Mailbox
 from ritornello.transport.nodes import Nodes, folder_of
 from ritornello.transport.outage import Outage
 from ritornello.transport.prefetch import Prefetch
+from ritornello.transport.removals import Removal
 from ritornello.transport.requests import Held, Request, Stage
 from ritornello.transport.resolver import new_resolver
 from ritornello.transport.rest import Ask, EventStream, Rest, check
@@ -193,7 +194,7 @@ class Intake:
         if not self._core.is_open or not consumer.slots.hand_over(held):
             self._core.post(consumer.free_slot, held)
         elif not consumer.slots.waiting:
-            self._core.wake()  # see `Core._ask_together`
+            self._core.wake()  # see `Core._post_together`
 
     def close(self, within_s: float) -> "Future[None]":
         """Wait up to `within_s` for pending requests, then disconnect."""
@@ -427,11 +428,21 @@ class Core:
         if consumer is None:
             self.post(self._ask, request, here)
         elif here is None and request.lends_slot and consumer.slots.can_gather:
-            self._ask_together(request, consumer)
+            self._post_together(consumer.ask, request, consumer)
         else:  # urgent: the work is repeated if the program dies before the request is sent
             self.post(consumer.ask, request, here, is_urgent=True)
 
-    def _ask_together(self, verdict: Request, consumer: Consumer) -> None:
+    def remove(self, removal: Removal, here: asyncio.AbstractEventLoop | None) -> None:
+        """Like `ask`, for the short cut of `removals`. Raises `ClientClosed`."""
+        consumer = removal[0].consumer
+        if here is self._thread.loop:
+            consumer.remove(removal)
+        elif consumer.slots.can_gather:
+            self._post_together(consumer.remove, removal, consumer)
+        else:
+            self.post(consumer.remove, removal, here, is_urgent=True)
+
+    def _post_together(self, send: Callable[[T], None], verdict: T, consumer: Consumer) -> None:
         """Let a thread's verdict share a frame with those of sessions that are about to start.
 
         The last thread wakes the core before its handler starts, so no verdict waits for a handler.
@@ -439,7 +450,7 @@ class Core:
         """
         self._check_process()
         try:
-            self._thread.mailbox.post_gathered(consumer.ask, verdict)
+            self._thread.mailbox.post_gathered(send, verdict)
         except RuntimeError as error:
             raise ClientClosed("the client is closed") from error
         if not consumer.slots.waiting:  # the last session has started meanwhile

@@ -51,11 +51,11 @@ class Credit:
         self._slots.resize(slots)
         self.give()
 
-    def lend_slot(self, held: Held, now_s: float) -> None:
-        """Owe credit for a session whose verdict is in a frame. `give` must follow."""
+    def lend_slots(self, sessions: Iterable[Held], now_s: float) -> None:
+        """Owe credit for sessions whose verdicts are in a frame. `give` must follow."""
         # Otherwise a crash could use up the only attempt of a session that has not started.
         if self.no_prefetch != "max_attempts":
-            self._slots.lend(held, now_s)
+            self._slots.lend(sessions, now_s)
         self.is_owed = True
 
     def begin(self) -> None:

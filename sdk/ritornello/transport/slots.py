@@ -11,7 +11,8 @@ no slots, and takes its sessions from those that wait.
 import threading
 from collections import OrderedDict
 from collections.abc import Callable, Iterable
-from typing import NamedTuple
+
+from msgspec import Struct
 
 from ritornello.models import SessionView
 from ritornello.transport.requests import FOREVER, Held
@@ -22,7 +23,7 @@ _PAUSE_S = 60.0
 WAITING_BYTES_MAX = 64 << 20  # further spare sessions go back
 
 
-class Arrival(NamedTuple):
+class Arrival(Struct):
     """A pushed session that has not started yet."""
 
     held: Held
@@ -76,10 +77,15 @@ class Slots:
             return len(self._unstarted) > len(self.waiting)
 
     @property
+    def has_several(self) -> bool:
+        """Whether several sessions are running or waiting."""
+        return len(self._busy) + len(self.waiting) > 1
+
+    @property
     def can_gather(self) -> bool:
         """Whether a verdict may wait for others. Its credit must come before the work runs out."""
         unsent = len(self._finished) - len(self._lent)
-        return len(self.waiting) > max(unsent, 0)
+        return bool(self.waiting) and 2 * unsent <= self.spare
 
     @property
     def overdue_s(self) -> float:
@@ -132,11 +138,14 @@ class Slots:
             self._busy.add(held)
             return True
 
-    def lend(self, held: Held, now_s: float) -> None:
-        """Want a successor for a session whose verdict is being sent."""
+    def lend(self, sessions: Iterable[Held], now_s: float) -> None:
+        """Want successors for sessions whose verdicts are being sent."""
+        if now_s < self._lends_from_s:
+            return
         with self.lock:
-            if (held in self._busy or held in self._finished) and now_s >= self._lends_from_s:
-                self._lent.add(held)
+            for held in sessions:
+                if held in self._busy or held in self._finished:
+                    self._lent.add(held)
 
     def end_loans(self) -> None:
         """Count lent slots as busy again."""
@@ -169,6 +178,10 @@ class Slots:
         with self.lock:
             if held not in self._lent:
                 return False
+            if held in self._finished:  # it has no slot to free
+                self._finished.remove(held)
+                self._lent.remove(held)
+                return True
             if self.waiting and next(iter(self.waiting.values())).is_partial:
                 return False
             self.free(held)

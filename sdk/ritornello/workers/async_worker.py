@@ -29,7 +29,7 @@ from ritornello.common.signals import on_signals
 from ritornello.errors import LeaseLost, RitornelloError
 from ritornello.fields import Theme
 from ritornello.models import SessionView
-from ritornello.sessions.bridge import running_loop
+from ritornello.sessions.bridge import Bridge, running_loop
 from ritornello.sessions.client import Client
 from ritornello.sessions.session import Session
 from ritornello.transport.consumer import OnSession
@@ -80,6 +80,7 @@ class Worker(WorkerBase[Handle, Middleware]):
         self._tasks: dict[asyncio.Task[None], Held] = {}
         self._stopping = asyncio.Event()
         self._loop: asyncio.AbstractEventLoop
+        self._bridge: Bridge
 
     # Handlers
 
@@ -135,7 +136,8 @@ class Worker(WorkerBase[Handle, Middleware]):
         """Connect, and accept sessions until `stop`. Then wait for the handlers, and disconnect."""
         # Eager tasks run inside the mailbox, and each can add the next one.
         mailbox = Mailbox(loop, max(self._options.concurrency, _TURN_STARTS))
-        core = self._client.core
+        self._bridge = self._client.bridge
+        core = self._bridge.core
 
         def on_session(held: Held, view: SessionView) -> None:
             here = running_loop()
@@ -205,7 +207,7 @@ class Worker(WorkerBase[Handle, Middleware]):
             self._free_slot(held)
             return
 
-        session = Session(self._client.bridge, held, view)
+        session = Session(self._bridge, held, view)
         is_admitted = self._admit_at_once(session)
         work = self._handle(session, handle, is_admitted=is_admitted)
         name = f"ritornello-session-{session.id}"
@@ -290,7 +292,7 @@ class Worker(WorkerBase[Handle, Middleware]):
         except BaseException as failure:  # noqa: BLE001 - the user's code
             error = failure
         if session.core_held.is_detached:
-            self._give_detached(session, verdict, begun_s)
+            self._give_detached(session, verdict, begun_s, self._loop)
             return
 
         # Only `cancel` on this task is a request to stop. Any other CancelledError is a failure.

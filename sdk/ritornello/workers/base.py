@@ -7,12 +7,14 @@ import socket
 import sys
 import threading
 import time
+from asyncio import AbstractEventLoop
 from collections.abc import Callable, Collection, Iterable
 from concurrent.futures import Future
 from contextlib import suppress
 from contextvars import Context, copy_context
 from dataclasses import dataclass, replace
 from enum import IntEnum
+from functools import partial
 from math import inf
 from typing import Any, ClassVar, Generic, TypeVar
 
@@ -22,7 +24,6 @@ from ritornello.common.origins import Origin
 from ritornello.errors import RitornelloError
 from ritornello.fields import Theme
 from ritornello.runs.lines import one_line
-from ritornello.sessions import detached
 from ritornello.sessions.session_base import (
     TOLD_TO_STOP,
     HeldSession,
@@ -339,20 +340,30 @@ class WorkerBase(Generic[Handle, Around]):
         held.is_detached = prefetch.pass_on(held, time.monotonic() - begun_s)
         return held.is_detached
 
-    def _give_detached(self, session: HeldSession, verdict: Verdict | None, begun_s: float) -> None:
+    def _give_detached(
+        self,
+        session: HeldSession,
+        verdict: Verdict | None,
+        begun_s: float,
+        here: AbstractEventLoop | None = None,
+    ) -> None:
         """Send a verdict. The core's thread reports the outcome."""
+        on_end = partial(self._on_detached_end, session, verdict, begun_s)
+        session.give_detached(verdict, None, on_end, here)
 
-        async def end() -> None:
-            error = await session.give_detached(verdict)
-            held = session.core_held
-            if not held.consumer.slots.hand_over(held):
-                self._free_slot(held)
-            duration_s = time.monotonic() - begun_s
-            self._report_outcome(
-                session, duration_s, verdict, error, was_told_to_stop=False, lacks_verdict=False
-            )
+    def _on_detached_end(
+        self, session: HeldSession, verdict: Verdict | None, begun_s: float, error: Exception | None
+    ) -> None:
+        held = session.core_held
+        if not held.consumer.slots.hand_over(held):
+            self._free_slot(held)
+        if error is None and type(verdict) is Remove and not self._failures:
+            return  # there is nothing to report, and this case must be fast
 
-        detached.start(end(), session.bridge.core)
+        duration_s = time.monotonic() - begun_s
+        self._report_outcome(
+            session, duration_s, verdict, error, was_told_to_stop=False, lacks_verdict=False
+        )
 
     def _give_up(self, error: RitornelloError) -> None:
         """Stop the worker. `run` raises the first error that has stopped it."""
@@ -555,9 +566,11 @@ def _applied(
 
 def _copy_decimal_context() -> None:
     """Give a session its own context of `decimal`, because programs change it in place."""
-    with suppress(AttributeError):  # another thread is still importing the module
-        decimal = sys.modules["decimal"]
+    decimal = sys.modules["decimal"]
+    try:  # noqa: SIM105 - faster, and this runs for every session
         decimal.setcontext(decimal.getcontext().copy())
+    except AttributeError:  # another thread is still importing the module
+        pass
 
 
 def _add_or_replace(calls: list[tuple[Origin, Call]], call: Call) -> None:

@@ -93,7 +93,9 @@ class Collector:
     def _isolate(self) -> None:
         """Hand back the new sessions that must not share this process with another one."""
         arrivals, self._failed = self._failed, []
-        for held, view, *_ in arrivals:
+        for arrival in arrivals:
+            held = arrival.held
+            view = arrival.view
             if held not in self._slots.waiting or not has_lost_worker(view):
                 continue
             is_suspect = self._size_for(view) == 1

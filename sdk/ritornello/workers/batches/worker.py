@@ -14,7 +14,6 @@ from typing import TYPE_CHECKING, Any
 from ritornello import limits
 from ritornello.common.clock import awake_s, now_s
 from ritornello.runs.lines import one_line
-from ritornello.sessions import detached
 from ritornello.sessions.bridge import LoopBridge, ThreadBridge
 from ritornello.sessions.session import Session
 from ritornello.sessions.session_base import TOLD_TO_STOP, HeldSession, NotAVerdict
@@ -189,11 +188,12 @@ class BatchWorker:
     def _open_sessions(self, arrivals: list[Arrival]) -> list[HeldSession]:
         sessions: list[HeldSession] = []
         begun_s = now_s()
-        for held, view, *_ in arrivals:
+        for arrival in arrivals:
+            held = arrival.held
             if self._owner.is_stopping or held.is_gone_at(begun_s):
                 held.consumer.give_back(held)
             else:
-                session = self._session_class(self._bridge, held, view)
+                session = self._session_class(self._bridge, held, arrival.view)
                 session.has_handler = True
                 sessions.append(session)
         return sessions
@@ -253,20 +253,20 @@ class BatchWorker:
         pending = len(sessions)
         answered = asyncio.Event()
 
-        async def end(session: HeldSession) -> None:
+        def on_end(session: HeldSession, refusal: Exception | None) -> None:
             nonlocal pending
-            verdict = verdicts.get(session)
-            check_group_pause(verdict, session)
-            refusal = await session.give_detached(verdict, error)
             if refusal is not None and not session.is_lost:
                 _log.warning("the verdict of %s failed: %s", session.log_label, one_line(refusal))
             pending -= 1
             if not pending:
                 answered.set()
 
+        loop = asyncio.get_running_loop()
         for session in sessions:
+            verdict = verdicts.get(session)
+            check_group_pause(verdict, session)
             session.core_held.is_detached = True
-            detached.start(end(session), self._core)
+            session.give_detached(verdict, error, partial(on_end, session), loop)
         if sessions:
             await answered.wait()
         if error is not None:
