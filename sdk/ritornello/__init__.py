@@ -16,7 +16,7 @@ that are redelivered until they are done:
 from ritornello import old_paths as _old_paths
 from ritornello import sync as sync  # every app has the view `app.sync`
 from ritornello.app.async_app import App, FunctionWorker
-from ritornello.app.typed_handler import TypedHandler
+from ritornello.app.typed_handler import TypedBatchHandler, TypedHandler
 from ritornello.common.names import theme_number
 from ritornello.errors import Outcome, RitornelloError
 from ritornello.fields import Data, OnConflict, Seconds, StoreCause, Target, Theme, Value
@@ -143,6 +143,7 @@ __all__ = [
     "Trace",
     "Transferred",
     "Txn",
+    "TypedBatchHandler",
     "TypedHandler",
     "Value",
     "Verdict",

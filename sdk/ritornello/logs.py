@@ -5,7 +5,8 @@
 
 In a function, both add the fields `run_function`, `run_id`, `run_key`, `run_attempt` and
 `run_step`. In an app's handler, they add `session_theme`, `session_id`, `session_key` and
-`session_attempt`. The app needs no hooks for this.
+`session_attempt`. A batch of several sessions has only `session_theme` and `session_count`. The
+app needs no hooks for this.
 """
 
 import logging
@@ -14,11 +15,12 @@ from typing import Any
 
 from ritornello.functions.attempts.attempt import attempting
 from ritornello.functions.execution.context import current_step
-from ritornello.functions.log import handled_session
+from ritornello.functions.log import HandledBatch, handled_session
 from ritornello.runs.lines import one_line
 
 _NAMES = ("run_function", "run_id", "run_key", "run_attempt", "run_step")
 _SESSION_NAMES = ("session_theme", "session_id", "session_key", "session_attempt")
+_BATCH_NAMES = ("session_theme", "session_count")
 
 
 def fields() -> dict[str, str | int]:
@@ -28,7 +30,9 @@ def fields() -> dict[str, str | int]:
     """
     attempt = attempting.get()
     if attempt is None:
-        pairs = zip(_SESSION_NAMES, handled_session.get() or (), strict=False)
+        handled = handled_session.get()
+        names = _BATCH_NAMES if isinstance(handled, HandledBatch) else _SESSION_NAMES
+        pairs = zip(names, handled or (), strict=False)
     else:
         work = current_step.get()
         step = None if work is None else work.record.name or work.record.step
@@ -38,8 +42,11 @@ def fields() -> dict[str, str | int]:
 
 def label() -> str:
     """Not for users: the caller's run or session in a few words, or empty."""
-    if (session := handled_session.get()) is not None:
-        theme, id, key, _ = session
+    handled = handled_session.get()
+    if isinstance(handled, HandledBatch):
+        return one_line(f"a batch of {handled.size} sessions of {handled.theme}")
+    if handled is not None:
+        theme, id, key, _ = handled
         return one_line(f"session {key or id} of {theme}")
 
     run = fields()

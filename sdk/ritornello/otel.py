@@ -21,8 +21,9 @@ Install the `ritornello[otel]` extra. Your program configures sampling and expor
 OpenTelemetry.
 """
 
-from collections.abc import Awaitable, Callable, Iterator, Mapping
+from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager, contextmanager
+from itertools import islice
 from typing import Any
 
 from opentelemetry import trace
@@ -44,6 +45,7 @@ from ritornello.verdicts import Verdict
 _propagator = TraceContextTextMapPropagator()
 _baggage = W3CBaggagePropagator()
 _BAGGAGE_CHARS = 8192  # the limit of W3C Baggage
+_LINKS_MAX = 128  # by default, OpenTelemetry keeps no more for a span
 
 
 class Tracing(Hooks):
@@ -53,7 +55,8 @@ class Tracing(Hooks):
     result has no span. Attributes name the run's id, key and group, and the step. The starter's
     baggage is propagated to the run's function and steps.
 
-    A handler's span is linked to the span in which `App.client` has created its session.
+    A handler's span is linked to the span in which `App.client` has created its session. A batch
+    handler has one span for each call, with up to 128 such links.
     """
 
     def carry(self) -> Mapping[str, str]:
@@ -98,6 +101,16 @@ class Tracing(Hooks):
             finally:
                 _record_verdict(span, session.verdict)
 
+    @contextmanager
+    def handling_batch(self, sessions: Sequence[HeldSession]) -> Iterator[None]:
+        """Not for users: the app calls it."""
+        with trace.use_span(trace.INVALID_SPAN), _batch_span(sessions) as span:
+            try:
+                yield
+            finally:
+                if len({type(session.verdict) for session in sessions}) == 1:
+                    _record_verdict(span, sessions[0].verdict)
+
     def _trace_for_new_session(self) -> Trace | None:
         return current()
 
@@ -139,13 +152,29 @@ def _span(session: HeldSession) -> AbstractContextManager[trace.Span]:
     )
 
 
+def _batch_span(sessions: Sequence[HeldSession]) -> AbstractContextManager[trace.Span]:
+    theme = sessions[0].theme_name or str(sessions[0].theme)
+    # One span may have created many of the sessions.
+    creators = {session.trace.traceparent: session.trace for session in sessions if session.trace}
+    links = (link for creator in creators.values() for link in _links(_carrier_of(creator)))
+    return _recorded(
+        f"process {theme}",
+        {**_of_theme(theme), "messaging.batch.message_count": len(sessions)},
+        kind=trace.SpanKind.CONSUMER,
+        links=[*islice(links, _LINKS_MAX)],
+    )
+
+
 def _of_message(theme: str, id: str) -> dict[str, str]:
+    return {**_of_theme(theme), "messaging.message.id": id}
+
+
+def _of_theme(theme: str) -> dict[str, str]:
     return {
         "messaging.system": "ritornello",
         "messaging.operation.type": "process",
         "messaging.operation.name": "process",
         "messaging.destination.name": theme,
-        "messaging.message.id": id,
     }
 
 

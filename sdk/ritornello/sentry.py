@@ -8,7 +8,7 @@ Install the `ritornello[sentry]` extra.
 
 import logging
 from collections import deque
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from contextvars import ContextVar
 from dataclasses import dataclass
@@ -24,6 +24,7 @@ from ritornello.functions.core.interruptions import Later
 from ritornello.functions.execution.current import CurrentRun
 from ritornello.functions.hooks import Hooks
 from ritornello.sessions.session_base import HeldSession
+from ritornello.verdicts import Park
 from ritornello.workers.tracebacks import causes_of
 
 _ERRORS_MAX = 16  # errors that an attempt remembers, each with its frames
@@ -40,7 +41,8 @@ class Reporting(Hooks):
     `run_function`, `run_id`, `run_key`, `run_attempt` and `run_step`, and belong to the trace in
     which the run was started. A sleep, `Later`, and errors that the function catches send nothing.
 
-    Handler events have `session_theme`, `session_id`, `session_key` and `session_attempt`.
+    Handler events have `session_theme`, `session_id`, `session_key` and `session_attempt`. Those
+    of a batch with several sessions have `session_theme` and `session_count`.
     """
 
     def carry(self) -> Mapping[str, str]:
@@ -83,15 +85,19 @@ class Reporting(Hooks):
     @contextmanager
     def handling(self, session: HeldSession) -> Iterator[None]:
         """Not for users: the app calls it."""
-        with _own_scope(session.theme_name or str(session.theme)) as (_, events):
-            try:
-                yield
-            except Exception as error:
-                # A lost session, a late message or `Later` is no failure of the handler.
-                is_lost = isinstance(error, LeaseLost) and session.is_lost
-                if not (is_lost or session.inbox.is_overtaken(error) or is_only(error, Later)):
-                    events.fail(error)
-                raise
+        with _handler_scope((session,)):
+            yield
+
+    @contextmanager
+    def handling_batch(self, sessions: Sequence[HeldSession]) -> Iterator[None]:
+        """Not for users: the app calls it."""
+        with _handler_scope(sessions) as events:
+            yield
+            # A call sends one event at most, however many sessions it parks.
+            for session in sessions:
+                if isinstance(session.verdict, Park):
+                    events.fail(session.verdict)
+                    break
 
     @contextmanager
     def step(self, run: CurrentRun, name: str) -> Iterator[None]:  # noqa: ARG002
@@ -109,6 +115,21 @@ class Reporting(Hooks):
             yield
         finally:
             sentry_sdk.flush()  # a worker's process may end without `atexit`
+
+
+@contextmanager
+def _handler_scope(sessions: Sequence[HeldSession]) -> Iterator["_Events"]:
+    """A scope for one call of a handler, which reports its error."""
+    with _own_scope(sessions[0].theme_name or str(sessions[0].theme)) as (_, events):
+        try:
+            yield events
+        except Exception as error:
+            # A lost session, a late message or `Later` is no failure of the handler.
+            is_lost = isinstance(error, LeaseLost) and any(session.is_lost for session in sessions)
+            is_overtaken = any(session.inbox.is_overtaken(error) for session in sessions)
+            if not (is_lost or is_overtaken or is_only(error, Later)):
+                events.fail(error)
+            raise
 
 
 @contextmanager

@@ -29,7 +29,7 @@ from ritornello.app.handler_definition import (
 from ritornello.app.parts import AppParts
 from ritornello.app.payloads import payload_type_of
 from ritornello.app.typed_handler import KINDS as HANDLER_KINDS
-from ritornello.app.typed_handler import TypedHandler, TypedHandlerBase
+from ritornello.app.typed_handler import TypedBatchHandler, TypedHandler, TypedHandlerBase
 from ritornello.fields import Seconds, Theme, themes_of
 from ritornello.functions.backend.access import Access
 from ritornello.functions.backend.output import chunk_of
@@ -101,12 +101,12 @@ class BatchDecorator(Protocol[App_co]):
     @overload
     def __call__(
         self: "BatchDecorator[ritornello.App]", call: Callable[[Any, list[T]], Any], /
-    ) -> TypedHandler[T]: ...
+    ) -> TypedBatchHandler[T]: ...
 
     @overload
     def __call__(
         self: "BatchDecorator[ritornello.sync.App]", call: Callable[[Any, list[T]], Any], /
-    ) -> "ritornello.sync.TypedHandler[T]": ...
+    ) -> "ritornello.sync.TypedBatchHandler[T]": ...
 
 
 class AppBase:
@@ -376,7 +376,8 @@ class AppBase:
             if payload_type is None:
                 return call
             all_themes = list(dict.fromkeys([*themes, *inner_themes]))
-            return HANDLER_KINDS[self.is_async](self.parts, call, all_themes, payload_type)
+            handler_class = HANDLER_KINDS[self.is_async, batching is not None]
+            return handler_class(self.parts, call, all_themes, payload_type)
 
         return define
 

@@ -2,8 +2,9 @@
 
 import asyncio
 import threading
-from collections.abc import Iterator, Sequence
-from contextlib import contextmanager
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import AbstractContextManager, contextmanager, nullcontext
+from contextvars import ContextVar
 from functools import cache, partial
 from typing import Any
 
@@ -15,7 +16,7 @@ from ritornello.app.payloads import read_payload
 from ritornello.common.interruptions import found_in
 from ritornello.functions.backend.testing import KILLED, Killed, in_test
 from ritornello.functions.hooks import AroundHandler
-from ritornello.functions.log import handled_session
+from ritornello.functions.log import HandledBatch, handled_session
 from ritornello.functions.needs import hand_back_for
 from ritornello.sessions.inbox import OVERTAKEN
 from ritornello.sessions.session_base import HeldSession, NotAVerdict
@@ -27,6 +28,11 @@ from ritornello.workers.tracebacks import exit_error
 
 _TEST_LINGER_S = 0.05  # it is real time, which a test's clock cannot skip
 
+around_batch: ContextVar[Callable[[Batch], AbstractContextManager[object]]] = ContextVar(
+    "ritornello_around_batch", default=nullcontext
+)
+"""`ritornello run` tracks the calls with this. Hooks would slow down the app's other handlers."""
+
 
 def batch_handler_for(
     original: HandlerDefinition, batching: Batching, parts: AppParts, worker_name: str
@@ -36,7 +42,7 @@ def batch_handler_for(
 
     async def handle_async(batch: Batch) -> None:
         call = _Call(original.newest, batch, parts, recorder)
-        with call.catching():
+        with call.catching(), around_batch.get()(batch):
             if arguments := call.prepare():
                 with call.in_hooks():
                     call.note(await call.definition.call(*arguments))
@@ -44,7 +50,7 @@ def batch_handler_for(
     # `frames.stack_of_thread` knows this function by its name.
     def handle_sync(batch: Batch) -> None:
         call = _Call(original.newest, batch, parts, recorder)
-        with call.catching():
+        with call.catching(), around_batch.get()(batch):
             if arguments := call.prepare():
                 with call.in_hooks():
                     call.note(call.definition.call(*arguments))
@@ -77,7 +83,11 @@ class _Call:
         """The arguments for the handler. Empty if no session has a valid payload."""
         definition = self.definition
         first = self._sessions[0]
-        handled_session.set((definition.name, first.id, first.key, first.attempts))
+        if len(self._sessions) == 1:
+            handled_session.set((definition.name, first.id, first.key, first.attempts))
+        else:
+            handled_session.set(HandledBatch(definition.name, len(self._sessions)))
+
         if (test_environment := self._parts.test_environment) is not None:
             in_test.set(True)
             for session in self._sessions:

@@ -1,5 +1,6 @@
 """Handlers with a payload, without an event loop."""
 
+from collections.abc import Sequence
 from typing import Literal, TypeVar
 
 from ritornello.app.typed_handler import TypedHandlerBase
@@ -54,3 +55,16 @@ class TypedHandler(TypedHandlerBase[T]):
                 timeout=timeout,
             )
         )
+
+
+class TypedBatchHandler(TypedHandler[T]):
+    """A `TypedHandler` with the option `batch`. Its `new` still takes one payload."""
+
+    _is_batch = True
+
+    def __call__(  # type: ignore[override]  # only producers can treat both kinds alike
+        self, sessions: list[Session], payloads: list[T], /
+    ) -> Verdict | Sequence[Verdict | None] | None:
+        """Call the handler like any other function, for example in a test."""
+        verdicts: Verdict | Sequence[Verdict | None] | None = self._call_batch(sessions, payloads)
+        return verdicts

@@ -19,8 +19,9 @@ if TYPE_CHECKING:
 
 T = TypeVar("T")
 
-# The class of each style, by `is_async`. Subclasses add themselves, to avoid a circular import.
-KINDS: dict[bool, type["TypedHandlerBase[Any]"]] = {}
+# The class of each style, by `is_async` and `is_batch`. Subclasses add themselves, to avoid a
+# circular import.
+KINDS: dict[tuple[bool, bool], type["TypedHandlerBase[Any]"]] = {}
 
 
 class _BlockingClient(AppClient):
@@ -33,10 +34,11 @@ class TypedHandlerBase(TakesPayload[T]):
     """The base of handlers with a payload, with and without an event loop."""
 
     _is_async: ClassVar[bool]
+    _is_batch: ClassVar[bool] = False
 
     def __init_subclass__(cls) -> None:
         super().__init_subclass__()
-        KINDS.setdefault(cls._is_async, cls)
+        KINDS.setdefault((cls._is_async, cls._is_batch), cls)
 
     def __init__(
         self,
@@ -69,7 +71,8 @@ class TypedHandlerBase(TakesPayload[T]):
         return cast("ritornello.sync.TypedHandler[T]", self._in_style(is_async=False))
 
     def _in_style(self, *, is_async: bool) -> "TypedHandlerBase[T]":
-        return KINDS[is_async](self._parts, self.__wrapped__, self.themes, self.payload_type)
+        kind = KINDS[is_async, self._is_batch]
+        return kind(self._parts, self.__wrapped__, self.themes, self.payload_type)
 
     def theme_and_data(self, payload: T, on_conflict: OnConflict) -> tuple[Theme, bytes]:
         """Check the arguments for a new session, and encode its payload. Not for users."""
@@ -98,10 +101,18 @@ class TypedHandlerBase(TakesPayload[T]):
         return self._client.new(theme, data, after=after, on_conflict=on_conflict, **options)
 
     def _call(self, session: object, payload: T) -> Any:  # noqa: ANN401 - a verdict or a coroutine
+        self._mark_payload(session)
+        return self.__wrapped__(session, payload)
+
+    def _call_batch(self, sessions: Sequence[object], payloads: Sequence[T]) -> Any:  # noqa: ANN401
+        for session in sessions:
+            self._mark_payload(session)
+        return self.__wrapped__(sessions, payloads)
+
+    def _mark_payload(self, session: object) -> None:
         # Tests may pass a mock, or a session without data.
         if isinstance(session, HeldSession) and session.payload_type is None and session.chunks:
             session.payload_type = self.payload_type
-        return self.__wrapped__(session, payload)
 
 
 class TypedHandler(TypedHandlerBase[T]):
@@ -144,3 +155,16 @@ class TypedHandler(TypedHandlerBase[T]):
             idempotency_key=idempotency_key,
             timeout=timeout,
         )
+
+
+class TypedBatchHandler(TypedHandler[T]):
+    """A `TypedHandler` with the option `batch`. Its `new` still takes one payload."""
+
+    _is_batch = True
+
+    def __call__(  # type: ignore[override]  # only producers can treat both kinds alike
+        self, sessions: list[Session], payloads: list[T], /
+    ) -> Coroutine[Any, Any, Verdict | Sequence[Verdict | None] | None]:
+        """Call the handler like any other function, for example in a test."""
+        coroutine: Coroutine[Any, Any, Any] = self._call_batch(sessions, payloads)
+        return coroutine

@@ -4,9 +4,9 @@ import os
 import sys
 import threading
 import weakref
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import Future, ThreadPoolExecutor
-from contextlib import contextmanager, suppress
+from contextlib import AbstractContextManager, contextmanager, suppress
 from contextvars import ContextVar
 from traceback import walk_tb
 from typing import Any, ParamSpec, TypeVar
@@ -24,6 +24,7 @@ from django.db import (
 from django.db.backends.base.base import BaseDatabaseWrapper
 from django.db.utils import DatabaseErrorWrapper
 
+from ritornello import logs
 from ritornello.django import shared_connection
 from ritornello.django.internals import is_testing, shared_pools
 from ritornello.functions.execution.current import CurrentRun
@@ -81,14 +82,18 @@ class Connections(Hooks):
             _between_steps.set(thread)
             yield
 
+    def handling(self, session: HeldSession) -> AbstractContextManager[object]:
+        return self.handling_batch((session,))
+
     @contextmanager
-    def handling(self, session: HeldSession) -> Iterator[None]:
+    def handling_batch(self, sessions: Sequence[HeldSession]) -> Iterator[None]:
         with _request() as thread:
             yield
             alias = _in_transaction() if thread is None else thread.in_transaction
             if alias:
                 reason = _LEFT_OPEN_BY_HANDLER.format(alias=alias)
-                log.error("%s: %s", session.log_label, reason)
+                label = sessions[0].log_label if len(sessions) == 1 else logs.label()
+                log.error("%s: %s", label, reason)
                 raise NotDone(reason)
 
     @contextmanager

@@ -7,13 +7,22 @@ import warnings
 from collections.abc import Hashable, Iterator
 from contextlib import contextmanager
 from contextvars import ContextVar
+from typing import NamedTuple
 
 log = logging.getLogger("ritornello.functions")
 
-handled_session: ContextVar[tuple[str, str, str | None, int] | None] = ContextVar(
+
+class HandledBatch(NamedTuple):
+    """A call of a batch handler with several sessions."""
+
+    theme: str
+    size: int
+
+
+handled_session: ContextVar[tuple[str, str, str | None, int] | HandledBatch | None] = ContextVar(
     "ritornello_handled_session", default=None
 )
-"""In the handler of an app: the theme, id, key and attempt of its session."""
+"""In the handler of an app: the theme, id, key and attempt of its session, or its batch."""
 
 shown: list[warnings.WarningMessage] = []
 """The warnings of the current test. The pytest plugin takes them from here."""

@@ -52,6 +52,12 @@ class Need(Hooks):
         raise_if_still_unmet(session.history)
         return nullcontext()
 
+    def handling_batch(self, sessions: Sequence[HeldSession]) -> AbstractContextManager[object]:
+        _unmet.set(self if self.trouble else None)
+        for session in sessions:
+            raise_if_still_unmet(session.history)
+        return nullcontext()
+
     async def wait(self, client: Client, is_stopped: Callable[[], bool], noun: str) -> None:
         """Wait briefly for the service. A thread keeps retrying until the worker is stopped."""
         self.trouble = f"waiting for {self._name}"

@@ -12,7 +12,7 @@ Threads can share clients and sessions.
 """
 
 from ritornello.app.sync_app import App, FunctionWorker
-from ritornello.app.sync_typed_handler import TypedHandler
+from ritornello.app.sync_typed_handler import TypedBatchHandler, TypedHandler
 from ritornello.functions.calling.sync_functions import Function, Run, Starter
 from ritornello.functions.sync_steps import Step
 from ritornello.sessions.sync_client import Client, Txn
@@ -32,6 +32,7 @@ __all__ = [
     "Starter",
     "Step",
     "Txn",
+    "TypedBatchHandler",
     "TypedHandler",
     "Worker",
 ]

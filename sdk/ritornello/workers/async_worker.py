@@ -125,7 +125,7 @@ class Worker(WorkerBase[Handle, Middleware]):
                 self.intake.end()  # if more sessions arrive, `_begin` returns them
 
     @property
-    def load(self) -> tuple[int, int]:
+    def slot_load(self) -> tuple[int, int]:
         """The number of sessions that are being handled, and their maximum. Not for users."""
         busy = [held for held in [*self._tasks.values()] if held not in self.hung]
         # A function that stays in memory for its next message uses no slot.

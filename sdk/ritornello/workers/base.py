@@ -191,9 +191,26 @@ class WorkerBase(Generic[Handle, Around]):
         raise NotImplementedError
 
     @property
-    def load(self) -> tuple[int, int]:
+    def slot_load(self) -> tuple[int, int]:
         """The number of sessions that are being handled, and their maximum. Not for users."""
         raise NotImplementedError
+
+    @property
+    def load(self) -> tuple[int, int]:
+        """Like `slot_load`, unless a batch handler is busier. Not for users."""
+        active, slots = self.slot_load
+        # A sum would hide a full batch handler behind idle slots, and the other way round.
+        for batch_worker in self.batch_workers:
+            active = max(active, batch_worker.calls_active * slots // batch_worker.calls_max)
+        return active, slots
+
+    @property
+    def intakes(self) -> list[Intake]:
+        """The connections that request sessions. Empty until the worker runs. Not for users."""
+        if self.intake is None:  # it is opened last
+            return []
+        of_batches = [batch_worker.intake for batch_worker in self.batch_workers]
+        return [self.intake, *of_batches] if self._themes else of_batches
 
     @property
     def _themes(self) -> list[int]:

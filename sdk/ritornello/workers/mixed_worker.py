@@ -44,8 +44,8 @@ class MixedWorker(LoopWorker):
             self._loop.call_soon_threadsafe(super().stop)
 
     @property
-    def load(self) -> tuple[int, int]:
-        active, slots = super().load
+    def slot_load(self) -> tuple[int, int]:
+        active, slots = super().slot_load
         return active + self.threads._active, slots  # noqa: SLF001
 
     @property

@@ -131,7 +131,7 @@ class Worker(WorkerBase[Handle, Middleware]):
         return sum(held.stay is None for held in self._busy.copy() if held not in self.hung)
 
     @property
-    def load(self) -> tuple[int, int]:
+    def slot_load(self) -> tuple[int, int]:
         """The number of sessions that are being handled, and their maximum. Not for users."""
         return self._active + self.hung.blocked, self._options.concurrency
 

@@ -287,3 +287,34 @@ def test_a_handler_that_leaves_its_transaction_open_is_parked(shop, ritornello_s
     assert (left.key, left.phase) == ("open", "parked")
     assert "has left a transaction of the database 'default'" in left.history[-1].reason
     assert texts(shop) == ["committed"]
+
+
+@pytest.mark.parametrize("kind", ["def", "async"])
+def test_a_batch_that_leaves_its_transaction_open_parks_only_the_cause(
+    shop, ritornello_server, kind
+):
+    from asgiref.sync import sync_to_async
+    from django.db import transaction
+
+    app = new_app()
+
+    @app.handler("def", batch=10)
+    def debit(sessions):
+        transaction.set_autocommit(all(session.key != "open" for session in sessions))
+        for session in sessions:
+            shop.durable.write(session.key)
+        return Remove()
+
+    @app.aio.handler("async", batch=10)
+    async def debit_later(sessions):
+        return await sync_to_async(debit)(sessions)
+
+    with ritornello_server.run(app, concurrency=1) as running:
+        with app.client().txn() as txn:
+            for key in ("open", "committed"):
+                txn.new(kind, key=key, after=0)
+        running.advance("1m")
+        (left,) = app.client().list(kind)
+    assert (left.key, left.phase) == ("open", "parked")
+    assert "has left a transaction of the database 'default'" in left.history[-1].reason
+    assert texts(shop) == ["committed"]

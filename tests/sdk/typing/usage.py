@@ -297,3 +297,22 @@ async def payloads(app: ritornello.App, sync_app: ritornello.sync.App, txn: rito
     assert_type(await file.aio.new({"text": "a"}), Created)
     txn.new(send, Parcel("a"))
     txn.new(file, Note(text="a"))
+
+
+async def batches(app: ritornello.App, txn: ritornello.Txn, session: Session) -> None:
+    @app.handler("parcels", batch=500, linger="50ms")
+    async def insert(sessions: list[Session], _parcels: list[Parcel]) -> list[Verdict]:
+        return [Remove() for _ in sessions]
+
+    @app.sync.handler("notes", batch=500)
+    def file(_sessions: list[ritornello.sync.Session], _notes: Sequence[Note]) -> Verdict:
+        return Remove()
+
+    assert_type(insert, ritornello.TypedBatchHandler[Parcel])
+    assert_type(file, ritornello.sync.TypedBatchHandler[Note])
+    assert_type(await insert.new(Parcel("a")), Created)
+    assert_type(insert.sync.new(Parcel("a")), Created)
+    assert_type(file.new({"text": "a"}), Created)
+    txn.new(insert, Parcel("a"))
+    await insert([session], [Parcel("a")])
+    file([], [{"text": "a"}])

@@ -300,7 +300,7 @@ class Presence:
         self, planner: Planner, schedule: Schedule, status: Planned, now_ms: int
     ) -> None:
         """Plan one schedule, and fetch its round if that is due."""
-        active, slots = self._worker.load
+        active, slots = self._worker.slot_load
         intake = self._worker.intake if active < slots else None
         if status.removed_by == "worker":
             await restore(planner, schedule, status, now_ms, intake)

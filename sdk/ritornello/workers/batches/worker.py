@@ -94,6 +94,11 @@ class BatchWorker:
         self.intake: Intake
         self._collector: Collector
 
+    @property
+    def calls_active(self) -> int:
+        """How many of `calls_max` are in use. Any thread can read this."""
+        return min(len(self._calls) + self._owner.hung.blocked, self.calls_max)
+
     # Start and stop. The worker calls these methods in this order, in any thread.
 
     def connect(self) -> None:

@@ -64,6 +64,7 @@ class Worker:
     presence: Presence | None = None
     name = "worker"
     load = 0, 1
+    slot_load = 0, 1
     intake = None
     is_stopping = False
 
