@@ -65,6 +65,21 @@ def letters(session):
     return ritornello.Finish(query(message.name), keep="1h")
 """
 
+WITH_BATCHES = """
+from django.db import connection
+
+from ritornello import Finish
+from ritornello.django import app
+
+@app.handler("rows", batch=10)
+def rows(sessions):
+    return Finish(str(connection.cursor().execute("SELECT 1").fetchone()), keep="1h")
+
+@app.handler("mail")
+def mail(session):
+    return Finish(str(session.core_held.consumer.prefetch is not None), keep="1h")
+"""
+
 
 @contextmanager
 def worker(folder, *options, **settings):
@@ -104,6 +119,18 @@ def test_workers_in_several_processes_use_the_settings(tmp_path, ritornello_serv
     checked = manage("ritornello", "--json", "check", "--no-color", "-v", "0", **settings)
     assert checked.returncode == 0, checked.stderr
     assert '"function":"book"' in checked.stdout
+
+
+def test_a_worker_prefetches_and_runs_batches(tmp_path, ritornello_server, ritornello_sync_client):
+    (tmp_path / "extra.py").write_text(WITH_BATCHES)
+    settings = {
+        "DATABASES": {"default": sqlite(tmp_path / "shop.db")},
+        "RITORNELLO": {"URL": ritornello_server.url, "IMPORTS": ["extra"]},
+    }
+    client = ritornello_sync_client
+    with worker(tmp_path, "--theme=rows,mail", "--prefetch", "50", **settings):
+        ids = [client.new(theme, after=0).id for theme in ("rows", "mail")]
+        assert [client.get(id, wait=50).data for id in ids] == [b"(1,)", b"True"]
 
 
 def test_a_worker_that_reloads_outlives_a_bad_edit(tmp_path, ritornello_server):

@@ -4,6 +4,7 @@ import asyncio
 import os
 import signal
 import sys
+from collections.abc import Collection
 from functools import partial
 from typing import Any
 
@@ -12,6 +13,7 @@ import click
 from ritornello import WorkerOptions
 from ritornello.app.base import AppBase
 from ritornello.app.dead_workers import take_over
+from ritornello.app.handler_definition import HandlerDefinition
 from ritornello.app.watchdog import Watchdog, tell_cluster
 from ritornello.cli.app_loader import BrokenModuleError, NoAppError, find
 from ritornello.cli.global_options import GlobalOptions
@@ -72,6 +74,12 @@ class Processes(click.IntRange):
     help="Concurrent sessions or runs per process.",
 )
 @click.option(
+    "--prefetch",
+    type=click.IntRange(min=0, max=COUNT_MAX),
+    default=0,
+    help="Spare sessions per process, to speed up short handlers. A crash repeats up to that many.",
+)
+@click.option(
     "--processes",
     type=Processes(min=1),
     default=1,
@@ -105,6 +113,7 @@ def run(
     functions: tuple[str, ...],
     queues: tuple[str, ...],
     concurrency: int,
+    prefetch: int,
     processes: int,
     isolates: bool,
     runs_max: int | None,
@@ -127,12 +136,13 @@ def run(
     Examples:
       ritornello run shop:app
       ritornello run shop:app --concurrency 20 --processes 4
+      ritornello run shop:app --theme clicks --prefetch 256
       ritornello run shop:app --function report --isolate --processes 4
       ritornello run shop:app --reload
       ritornello run shop:app --health-bind 7602
     """
     _check_platform(processes, reloads=reloads)
-    _check_isolation(concurrency, runs_max, isolates=isolates)
+    _check_isolation(concurrency, prefetch, runs_max, isolates=isolates)
     concurrency = 1 if isolates else concurrency
 
     work_in_a_child()
@@ -160,6 +170,8 @@ def run(
     name, app = _import_app(name, watch, reloader)
     choose(app.parts, functions, queues)
     wording.has_functions = bool(app.parts.served_functions)
+    batch_sizes = _batch_sizes(app)
+    _check_batches(batch_sizes, isolates=isolates)
 
     unsent = "limits and schedules of the functions" if wording.has_functions else "policy defaults"
     watch.stage = f"waiting for the cluster, to send the {unsent}"
@@ -173,8 +185,11 @@ def run(
         _print_summary(name, app, urls, global_options)
 
     show_log(label)
-    fit_collector(concurrency)
-    options = WorkerOptions(concurrency=concurrency, grace_s=grace_s, failures_max=None)
+    # Each batch handler has its own calls, and collects one more batch meanwhile.
+    fit_collector(concurrency + prefetch + (concurrency + 1) * sum(batch_sizes.values()))
+    options = WorkerOptions(
+        concurrency=concurrency, grace_s=grace_s, failures_max=None, prefetch=prefetch
+    )
     runs = Runs(app, options, label, watch, isolation)
     runs.before_exit = restart.at_end
     if sys.platform != "win32":
@@ -210,6 +225,23 @@ def _import_app(name: str, watch: Watch, reloader: Reloader | None) -> tuple[str
         reloader.wait_after(error)
 
 
+def _batch_sizes(app: AppBase) -> dict[str, int]:
+    """The option `batch` of this worker's batch handlers, by theme."""
+    return {
+        definition.name: definition.batching.size
+        for definition in app.parts.served
+        if isinstance(definition, HandlerDefinition) and definition.batching is not None
+    }
+
+
+def _check_batches(themes: Collection[str], *, isolates: bool) -> None:
+    if isolates and themes:
+        raise click.UsageError(
+            "with --isolate, each process has one session at a time, so it cannot run the batch "
+            f"handler of {', '.join(themes)}: remove --isolate, or choose other work with --theme"
+        )
+
+
 def _check_cluster(app: AppBase, urls: tuple[str, ...]) -> None:
     """A request during the import binds the app to the default cluster, whatever --url says."""
     if app.parts.addresses == ",".join(sorted(urls)):
@@ -227,7 +259,8 @@ def _print_summary(
     name: str, app: AppBase, urls: tuple[str, ...], global_options: GlobalOptions
 ) -> None:
     """Print the functions and the cluster of this worker, and warn of likely mistakes."""
-    served = ", ".join(definition.name for definition in app.parts.served)
+    notes = {theme: f" (batches of {size})" for theme, size in _batch_sizes(app).items()}
+    served = ", ".join(work.name + notes.get(work.name, "") for work in app.parts.served)
     verb = "runs" if wording.has_functions else "handles"
     tell(f"{name} {verb} {served}; cluster: {', '.join(urls)}")
     global_options.warn_if_ignored(urls)
@@ -257,7 +290,9 @@ def _check_platform(processes: int, *, reloads: bool) -> None:
         )
 
 
-def _check_isolation(concurrency: int, runs_max: int | None, *, isolates: bool) -> None:
+def _check_isolation(
+    concurrency: int, prefetch: int, runs_max: int | None, *, isolates: bool
+) -> None:
     source = click.get_current_context().get_parameter_source("concurrency")
     if isolates and sys.platform == "win32":
         raise click.UsageError("--isolate does not work on Windows")
@@ -265,6 +300,10 @@ def _check_isolation(concurrency: int, runs_max: int | None, *, isolates: bool) 
         raise click.UsageError(
             "with --isolate, each process has one run at a time: use --processes instead of "
             "--concurrency"
+        )
+    if isolates and prefetch:
+        raise click.UsageError(
+            "with --isolate, each process has one session at a time: remove --prefetch or --isolate"
         )
     if runs_max and not isolates:
         raise click.UsageError("--max-runs needs --isolate")

@@ -91,9 +91,8 @@ class Watch:
             return Health(not_live, STOPPING.not_ready)
 
         # A ready worker stays ready during an election, or a move to another node.
-        problem = (
-            stuck or self.why_useless or self.why_waiting() or one_line(self.worker.intake.trouble)
-        )
+        trouble = next(filter(None, (intake.trouble for intake in self.worker.intakes)), "")
+        problem = stuck or self.why_useless or self.why_waiting() or one_line(trouble)
         if not problem:
             self._ready_s = now_s
         not_ready = problem if now_s - self._ready_s >= OUTAGE_S else ""

@@ -28,12 +28,12 @@ class ProcessState:
                 if os.get_inheritable(number) and not _is_closed(number):
                     self._copies[number] = os.dup(number)
 
-    def restore(self, busy: Collection[object]) -> None:
+    def restore(self, busy: Collection[object], batches: Collection[object] = ()) -> None:
         """Undo what earlier runs have done. Call this before a run, with the runs in progress."""
         folder = _folder()
         if folder != self._folder or self._suspects is not None:
             with self._lock:
-                self._restore_folder(_folder(), set(busy))
+                self._restore_folder(_folder(), {*busy, *batches})
 
         for number, copy in self._copies.items():
             if _is_closed(number):

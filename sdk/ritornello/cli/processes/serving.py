@@ -24,6 +24,7 @@ from ritornello import (
     sync,
 )
 from ritornello.app.base import AppBase
+from ritornello.app.batch_attempt import around_batch
 from ritornello.cli import INTERRUPTED, output
 from ritornello.cli.loops import new_loop
 from ritornello.cli.main import STATUSES
@@ -37,6 +38,7 @@ from ritornello.cli.processes.stopping import soon, tell
 from ritornello.cli.processes.wording import wording
 from ritornello.sessions.session_base import HeldSession
 from ritornello.workers.base import AnyWorker
+from ritornello.workers.batches.worker import Batch, BatchWorker
 from ritornello.workers.mixed_worker import MixedWorker
 
 _log = logging.getLogger("ritornello")
@@ -76,6 +78,8 @@ class Runs:
         # The id of the process that hung threads have blocked. A flag would restart its forks too.
         self._blocked_process: int | None = None
         self._busy: dict[HeldSession, float] = {}  # current runs, and when they began
+        self._batches: dict[Batch, float] = {}  # likewise, the calls of batch handlers
+        self._batch_workers: list[BatchWorker] = []
         self._given_back = 0
         self._stop_count = 0  # number of times that `end` was called
         self._skip_grace: Callable[[], object] = _nothing  # ends the wait for runs to finish
@@ -143,6 +147,9 @@ class Runs:
         Without the delay, a run that needs more than the grace period might never end.
         """
         since_s = time.monotonic() - LONG_S
+        for batch, begun_s in self._batches.copy().items():
+            if begun_s < since_s and not batch.is_overdue:
+                return True
         long_runs = (session for session, begun_s in self._busy.copy().items() if begun_s < since_s)
         return any(not session.is_lost and session.core_held.stay is None for session in long_runs)
 
@@ -162,7 +169,10 @@ class Runs:
             if self.needs_restart:
                 # Overdue runs have failed already.
                 left = [session for session in left if not session.is_overdue]
-            given_back = max(self._given_back + len(left), self._shutdown_deadline.returned)
+            of_batches = sum(batch_worker.given_back for batch_worker in self._batch_workers)
+            given_back = max(
+                self._given_back + len(left) + of_batches, self._shutdown_deadline.returned
+            )
             self._status = INTERRUPTED if given_back else int(self.needs_restart)
             if given_back:
                 what = f"unfinished {wording.runs}, returned for other workers"
@@ -205,8 +215,12 @@ class Runs:
         # Only runs on the event loop count, because the worker replaces threads that hang.
         busy = [session for session in self._busy.copy() if not isinstance(session, sync.Session)]
         busy = [session for session in busy if session.core_held.stay is None]
+        batches = [
+            batch for batch in self._batches.copy() if isinstance(batch.sessions[0], Session)
+        ]
+        overdue = [session.is_overdue for session in busy] + [batch.is_overdue for batch in batches]
         # A single step can block the event loop.
-        if busy and all(session.is_overdue for session in busy):
+        if overdue and all(overdue):
             if not wording.has_functions:
                 return "all handlers hang, and have exceeded their timeout"
             return "all runs hang in steps that have exceeded their function's timeout"
@@ -216,6 +230,8 @@ class Runs:
         if self._isolation is not None:
             _add_middleware(worker, self._isolate_async, self._isolate_sync)
         _add_middleware(worker, self._track_async, self._track_sync)
+        around_batch.set(self._track_batch)
+        self._batch_workers = worker.batch_workers
         self._skip_grace = worker.skip_grace
         self._watch.worker = worker
         self._shutdown_deadline.worker = worker
@@ -245,7 +261,8 @@ class Runs:
             case 1:
                 self._shutdown_deadline.stop_within(self._grace_s)
                 self._finish()  # this comes first, because a second signal may interrupt `tell`
-                if any(session.core_held.stay is None for session in self._busy.copy()):
+                busy = self._busy.copy()
+                if self._batches or any(session.core_held.stay is None for session in busy):
                     tell(
                         f"{self._name}waiting up to {self._grace_s:g} s for {self._describe_runs()}"
                     )
@@ -259,14 +276,32 @@ class Runs:
     def _describe_runs(self) -> str:
         """The current runs and how long they have run, the oldest first."""
         now_s = time.monotonic()
-        oldest_first = sorted(self._busy.copy().items(), key=lambda entry: entry[1])
+        current: list[tuple[HeldSession | Batch, float]] = [*self._busy.copy().items()]
+        current += self._batches.copy().items()
+        oldest_first = sorted(current, key=lambda entry: entry[1])
         labels = [
-            f"{self._names[session.theme]} {output.plain(session.key or session.id)}"
-            f" (for {now_s - begun_s:.0f} s)"
-            for session, begun_s in oldest_first[:_NAMED_MAX]
+            f"{self._label_of(work)} (for {now_s - begun_s:.0f} s)"
+            for work, begun_s in oldest_first[:_NAMED_MAX]
         ]
         more = [f"{len(oldest_first) - _NAMED_MAX} more"] if len(oldest_first) > _NAMED_MAX else []
         return ", ".join(labels + more)
+
+    def _label_of(self, work: HeldSession | Batch) -> str:
+        if isinstance(work, Batch):
+            return work.label
+        return f"{self._names[work.theme]} {output.plain(work.key or work.id)}"
+
+    @contextmanager
+    def _track_batch(self, batch: Batch) -> Iterator[None]:
+        self._surroundings.restore(self._busy, self._batches)
+        self._batches[batch] = time.monotonic()
+        try:
+            yield
+        except Exception:
+            self._memory.release_soon()
+            raise
+        finally:
+            del self._batches[batch]
 
     # These two use no context manager, which would slow down short handlers.
 
@@ -294,7 +329,7 @@ class Runs:
         now_s = time.monotonic()
         if not session.has_handler or now_s - self._restored_s >= self._together_s:
             self._restored_s = now_s
-            self._surroundings.restore(self._busy)
+            self._surroundings.restore(self._busy, self._batches)
         self._busy[session] = now_s
 
     def _on_error(self, session: HeldSession, error: BaseException) -> None:

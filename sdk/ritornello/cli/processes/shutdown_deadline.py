@@ -21,6 +21,7 @@ from queue import Empty, SimpleQueue
 
 from ritornello.errors import RitornelloError
 from ritornello.sessions.session_base import TOLD_TO_STOP
+from ritornello.transport.core import Intake
 from ritornello.workers.base import AnyWorker
 
 _SPARE_S = 1.0
@@ -45,15 +46,19 @@ class ShutdownDeadline:
             self.worker.is_stopping = True  # set here, because the event loop may be blocked
         self._ends_s.put(time.monotonic() + grace_s + self._close_s)
 
+    @property
+    def _intakes(self) -> list[Intake]:
+        return [] if self.worker is None else self.worker.intakes
+
     def _watch(self) -> None:
         end_s = self._ends_s.get()
         # Set the timer now: on a busy machine, the time may be over before the loop below begins.
         self._exit_after(max(end_s - time.monotonic(), 0) + self._close_s + _SPARE_S)
 
-        if self.worker is not None and self.worker.intake is not None:
+        for intake in self._intakes:
             with suppress(RitornelloError):  # the client is closed
-                self.worker.intake.end()
-                self.worker.intake.give_back_unused()
+                intake.end()
+                intake.give_back_unused()
 
         # Wait for the deadline, which another signal can bring forward.
         while (left_s := end_s - time.monotonic()) > 0:
@@ -74,10 +79,10 @@ class ShutdownDeadline:
                 faulthandler.dump_traceback_later(seconds, exit=True, file=nowhere)
 
     def _return_runs(self) -> None:
-        if self.worker is None or self.worker.intake is None:
-            return
-        intake = self.worker.intake
+        intakes = self._intakes
         end_s = time.monotonic() + self._close_s
         with suppress(RitornelloError, TimeoutError):
-            self.returned = intake.give_back_all(TOLD_TO_STOP).result(self._close_s)
-            intake.close(self._close_s).result(end_s - time.monotonic())
+            for intake in intakes:
+                self.returned += intake.give_back_all(TOLD_TO_STOP).result(end_s - time.monotonic())
+            for closing in [intake.close(self._close_s) for intake in intakes]:
+                closing.result(end_s - time.monotonic())
