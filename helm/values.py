@@ -155,6 +155,12 @@ WORKER_VALUES: tuple[Value, ...] = (
         "Concurrent sessions or runs per process. With `isolate`, it is 1.",
         _COUNT,
     ),
+    Value(
+        "prefetch",
+        0,
+        "Spare sessions per process, to speed up short handlers. A crash repeats up to that many.",
+        {"minimum": 0, "maximum": 16384},
+    ),
     Value("processes", 1, "Worker processes per pod.", _COUNT),
     Value(
         "isolate",

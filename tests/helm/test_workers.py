@@ -81,6 +81,13 @@ def test_workers_choose_their_work_and_isolate_it():
     assert only(manifests, "ScaledObject")["spec"]["advanced"]["scalingModifiers"]["target"] == "4"
 
 
+@pytest.mark.parametrize(("prefetch", "flags"), [(256, ["--prefetch=256"]), (0, [])])
+def test_prefetch_is_passed_only_if_set_because_older_images_lack_it(prefetch, flags):
+    deployment = only(with_shop(prefetch=prefetch), "Deployment")
+    [container] = deployment["spec"]["template"]["spec"]["containers"]
+    assert [word for word in container["command"] if "prefetch" in word] == flags
+
+
 def test_maps_are_merged_with_their_defaults_and_null_is_the_default():
     manifests = with_shop(podSecurityContext={"runAsUser": 1000}, keda=None, replicas=None)
     spec = only(manifests, "Deployment")["spec"]
@@ -116,6 +123,8 @@ def test_keda_adds_ready_and_active_runs_and_owns_the_number_of_pods():
         ({"shop": SHOP | {"keda": {"maxReplicas": 3}}}, "'functions' required"),
         ({"shop": SHOP | {"keda": KEDA, "replicas": 10}}, "cannot be more than keda.maxReplicas"),
         ({"shop": SHOP | {"isolate": True, "concurrency": 5}}, "processes instead of concurrency"),
+        ({"shop": SHOP | {"isolate": True, "prefetch": 5}}, "remove prefetch or isolate"),
+        ({"shop": SHOP | {"prefetch": -1}}, "prefetch"),
         ({"shop": SHOP | {"maxRuns": 5}}, "maxRuns needs isolate"),
     ],
 )

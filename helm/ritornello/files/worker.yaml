@@ -6,6 +6,7 @@ replicas: 2
 functions: []
 queues: []
 concurrency: 10
+prefetch: 0
 processes: 1
 isolate: false
 maxRuns: 0

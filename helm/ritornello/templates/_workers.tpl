@@ -14,6 +14,9 @@
 {{- if gt (int $given.concurrency) 1 -}}
 {{- fail (printf "workers.%s: with isolate, each process has one session or run at a time; set processes instead of concurrency" $name) -}}
 {{- end -}}
+{{- if $worker.prefetch -}}
+{{- fail (printf "workers.%s: with isolate, each process has one session or run at a time; remove prefetch or isolate" $name) -}}
+{{- end -}}
 {{- $_ := set $worker "concurrency" 1 -}}
 {{- else if $worker.maxRuns -}}
 {{- fail (printf "workers.%s: maxRuns needs isolate" $name) -}}

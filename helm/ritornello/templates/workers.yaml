@@ -39,6 +39,9 @@ spec:
             - run
             - {{ $worker.app | quote }}
             - --concurrency={{ int $worker.concurrency }}
+            {{- with $worker.prefetch }}
+            - --prefetch={{ int . }}
+            {{- end }}
             - --processes={{ int $worker.processes }}
             {{- range $worker.functions }}
             - {{ printf "--function=%s" . | quote }}
