@@ -18,6 +18,8 @@ PAUSE_S = 0.25  # the time in which sessions that arrive together are handed bac
 _DELAY_MIN_S = 1.0
 # Sessions return to the head of their queue. If they did so more often, they could starve it.
 _DELAY_EACH_S = 0.05
+# They return in groups. A recalled session needs a pause only while a group may be in flight.
+_GROUP_S = 2.0
 _FORGET_S = 60.0  # another worker has taken a session that is this late
 
 
@@ -41,20 +43,23 @@ class KeptOut:
     """The handed-back sessions of one worker. Any thread can use it."""
 
     def __init__(self) -> None:
+        self.return_rate = 1.0  # a worker that fetches many sessions at once bears more returns
         self._lock = threading.Lock()
         self._absent: OrderedDict[str, Absent] = OrderedDict()  # by id, oldest hand-back first
         self._added_s = -FOREVER
+        self._group_due_s = -FOREVER  # when the last hand-back returns
         self._recalled_id = ""
         self._last_added: Held | None = None
         # A *wave* is a series of sessions that stay, and follow each other closely.
         self._wave_begun_s = -FOREVER
         self._wave_ends_s = -FOREVER
 
-    @property
-    def is_leaving(self) -> bool:
-        """Whether the last hand-back is pending, so that a crash would count against it."""
+    def is_leaving(self, now_s: float) -> bool:
+        """Whether a crash could count against the last hand-back, or against its successors."""
         last = self._last_added
-        return last is not None and last.stage is not Stage.OVER
+        if last is None:
+            return False
+        return last.stage is not Stage.OVER or now_s < self._added_s + PAUSE_S
 
     @property
     def _first_due_s(self) -> float:
@@ -67,11 +72,14 @@ class KeptOut:
             while self._first_due_s < now_s - _FORGET_S:
                 self._absent.popitem(last=False)
 
-            delay_s = max(len(self._absent) * _DELAY_EACH_S, _DELAY_MIN_S)
-            self._absent[held.id] = Absent(held, theme, now_s + delay_s)
+            each_s = _DELAY_EACH_S / self.return_rate
+            due_s = now_s + max(len(self._absent) * each_s, _DELAY_MIN_S)
+            if abs(due_s - self._group_due_s) >= _GROUP_S or self._group_due_s < now_s + PAUSE_S:
+                self._group_due_s = due_s
+            self._absent[held.id] = Absent(held, theme, self._group_due_s)
             self._added_s = now_s
             self._last_added = held
-            return delay_s
+            return self._group_due_s - now_s
 
     def recall(self) -> Absent | None:
         """Remove the session that has waited longest."""

@@ -88,15 +88,15 @@ async def pause(session: HeldSession, *, is_shared: bool = False) -> None:
     bridge = session.bridge
     kept_out = held.consumer.kept_out
     pause_s = kept_out.pause_s(held, now_s(), is_shared=is_shared)
-    if pause_s or kept_out.is_leaving:
-        await bridge.wait(bridge.core.run(lambda: until_handed_back(held, pause_s)))
+    if pause_s or kept_out.is_leaving(now_s()):
+        await bridge.wait(bridge.core.run(lambda: _until_handed_back(held, pause_s)))
 
 
-async def until_handed_back(held: Held, pause_s: float) -> None:
-    """Pause, and then wait for a slow cluster to confirm the last hand-back of this worker."""
+async def _until_handed_back(held: Held, pause_s: float) -> None:
+    """Pause, and then wait until this worker hands back no more sessions."""
     await asyncio.sleep(pause_s)
     end_s = now_s() + _POLICY_TIMEOUT_S
-    while held.consumer.kept_out.is_leaving and now_s() < end_s:  # noqa: ASYNC110 - rare
+    while held.consumer.kept_out.is_leaving(now_s()) and now_s() < end_s:  # noqa: ASYNC110
         await asyncio.sleep(_POLL_S)
 
 

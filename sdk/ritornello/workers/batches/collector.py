@@ -5,21 +5,25 @@ ten, and its last attempt runs alone. After an outage, sessions still run in bat
 """
 
 import asyncio
-from collections.abc import Callable
-from contextlib import suppress
+from collections.abc import AsyncIterator, Callable
+from contextlib import asynccontextmanager, suppress
 from typing import NamedTuple
 
 from ritornello.common.clock import now_s
 from ritornello.models import SessionView
 from ritornello.sessions.bridge import LoopBridge
 from ritornello.transport.core import Core, Intake
-from ritornello.transport.kept_out import has_lost_worker
-from ritornello.transport.requests import FOREVER
+from ritornello.transport.kept_out import PAUSE_S, has_lost_worker
+from ritornello.transport.requests import FOREVER, Held
 from ritornello.transport.slots import WAIT_MAX_S, Arrival
 from ritornello.workers import poison_isolation
 
 BATCH_BYTES = 16 << 20  # a larger session runs alone
 _SHRINK = 10
+_RETURN_RATE_MAX = 10  # see `KeptOut.return_rate`
+_SETTLE_MAX_S = 5.0
+_POLL_S = 0.002
+_NO_PUSHES_MAX_S = 30.0  # a call that hangs must not block its theme
 _POLICY_S = 1.0  # how long the theme's `max_attempts` is cached
 
 
@@ -58,6 +62,8 @@ class Collector:
         self._fetch_size = batching.size
         self._failed: list[Arrival] = []  # arrivals after a failure that were not checked yet
         self._changed = asyncio.Event()
+        self._risky: set[Held] = set()  # the first sessions of the calls that stop pushes
+        self._risky_s = -FOREVER  # when the last such call began
 
     def wake(self) -> None:
         """Check again for a batch, because a call has ended."""
@@ -65,18 +71,57 @@ class Collector:
 
     async def run(self) -> None:
         """Collect batches until the task is cancelled."""
+        self._consumer.kept_out.return_rate = min(self._batching.size, _RETURN_RATE_MAX)
         self._slots.on_waiting = self._on_arrival
         self._slots.wait_max_s = self._batching.linger_s + WAIT_MAX_S
         while True:
             self._changed.clear()
             if self._failed:
+                self._isolate()  # at once, because a suspect may be about to start
                 await self._read_policy()
                 self._isolate()
+                self._failed.clear()
 
             due_s = self._start_due_batches()
             with suppress(TimeoutError):
                 async with asyncio.timeout(None if due_s == FOREVER else due_s - now_s()):
                     await self._changed.wait()
+
+    @asynccontextmanager
+    async def without_pushes(self, first: Held) -> AsyncIterator[None]:
+        """Surround a call that may kill the process, because its sessions have lost their worker.
+
+        A crash would cost each session in flight an attempt, and thousands may be due.
+        """
+        first.is_isolating = True
+        self._risky.add(first)
+        self._subscribe()
+        timer = asyncio.get_running_loop().call_later(_NO_PUSHES_MAX_S, self._end_risk, first)
+        try:
+            if now_s() > self._risky_s + _POLICY_S:  # other handlers hand their sessions back
+                await asyncio.sleep(PAUSE_S)
+            end_s = now_s() + _SETTLE_MAX_S
+            while not self._is_settled() and now_s() < end_s:  # noqa: ASYNC110 - rare
+                await asyncio.sleep(_POLL_S)
+            self._risky_s = now_s()
+            yield
+        finally:
+            timer.cancel()
+            self._end_risk(first)
+
+    def _is_settled(self) -> bool:
+        """Whether no session is in flight, and all that must stay out are handed back."""
+        consumer = self._consumer
+        return consumer.credit.is_stopping() or (consumer.is_idle and not self._failed)
+
+    def _end_risk(self, first: Held) -> None:
+        self._risky.discard(first)
+        self._slots.spare = self._fetch_size
+        self._subscribe()
+
+    def _subscribe(self) -> None:
+        if self._consumer.on_session is not None:  # the worker has not stopped
+            self._consumer.credit.subscribe(() if self._risky else (self._theme,), 0)
 
     def _on_arrival(self, arrival: Arrival) -> None:
         if arrival.view.history and _failures_of(arrival.view) != _NO_FAILURES:
@@ -92,8 +137,7 @@ class Collector:
 
     def _isolate(self) -> None:
         """Hand back the new sessions that must not share this process with another one."""
-        arrivals, self._failed = self._failed, []
-        for arrival in arrivals:
+        for arrival in self._failed:
             held = arrival.held
             view = arrival.view
             if held not in self._slots.waiting or not has_lost_worker(view):
@@ -155,6 +199,8 @@ class Collector:
         # If the next sessions are like these, fetch no more of them than can start soon.
         fitting = BATCH_BYTES * len(batch) // max(size_bytes, 1)
         self._fetch_size = max(min(self._batching.size, fitting, size * _SHRINK), 1)
+        if size == 1 and failures.has_lost_worker:  # further suspects would only go back
+            self._fetch_size = 1
         return batch
 
 

@@ -7,6 +7,7 @@ import asyncio
 import logging
 from collections.abc import Callable
 from concurrent.futures import Future
+from contextlib import nullcontext
 from dataclasses import dataclass, field
 from functools import partial
 from typing import TYPE_CHECKING, Any
@@ -23,7 +24,6 @@ from ritornello.transport.kept_out import has_lost_worker
 from ritornello.transport.requests import FOREVER
 from ritornello.transport.slots import Arrival
 from ritornello.verdicts import Verdict
-from ritornello.workers import poison_isolation
 from ritornello.workers.batches.collector import Batching, Collector
 from ritornello.workers.batches.runners import LoopRunner, ThreadRunner
 from ritornello.workers.postponing import check_group_pause
@@ -178,16 +178,12 @@ class BatchWorker:
     async def _call(self, arrivals: list[Arrival]) -> None:
         consumer = self.intake.consumer
         first = arrivals[0].held
-        if has_lost_worker(arrivals[0].view):
-            first.is_isolating = True
-            pause_s = consumer.kept_out.pause_s(first, now_s(), is_shared=True)
-            await poison_isolation.until_handed_back(first, pause_s)
-
-        sessions = self._open_sessions(arrivals)
-        if sessions:
-            batch = Batch(sessions)
-            await self._run_handler(batch)
-            await self._end(batch)
+        is_risky = has_lost_worker(arrivals[0].view)
+        async with self._collector.without_pushes(first) if is_risky else nullcontext():
+            if sessions := self._open_sessions(arrivals):
+                batch = Batch(sessions)
+                await self._run_handler(batch)
+                await self._end(batch)
         consumer.free_slot(first)  # recalls a session that was kept out
 
     def _open_sessions(self, arrivals: list[Arrival]) -> list[HeldSession]:
