@@ -28,6 +28,8 @@ SEARCHES = {
     "models": f"{_TESTS} --tier=long tests/state tests/cluster/storage tests/api/operators",
     "undo": f"{_TESTS} --tier=long tests/sdk/functions/test_undo.py",
     "workers": f"{_TESTS} --tier=long tests/sdk/cli/test_crossing.py",
+    "slots": f"{_TESTS} tests/sdk/transport/test_prefetch_generator.py",
+    "prefetch": f"{_TESTS} tests/sdk/workers/test_crossed_faults.py",
     "disks": f"{_TESTS} -n0 --tier=long tests/crash -k 'power or disks'",
     "data": f"{_TESTS} -m data",
     "outbox": "{python} -m tests.sdk.outbox.generator --first {seed} --seeds 10",
