@@ -3,7 +3,9 @@
 import asyncio
 import json
 import os
+import shutil
 import signal
+import subprocess
 from asyncio.subprocess import Process
 from collections.abc import AsyncIterator, Callable, Iterable
 from contextlib import asynccontextmanager, suppress
@@ -20,6 +22,16 @@ T = TypeVar("T")
 
 class SystemFailed(Exception):
     """A program of a system failed. The message includes the last lines of its log."""
+
+
+def compile_c(source: Path, directory: Path) -> Path:
+    """Compile a program into a directory. Returns its path."""
+    compiler = shutil.which("cc")
+    if compiler is None:
+        raise SystemFailed("cc is missing; install a C compiler, such as gcc")
+    program = directory / source.stem
+    subprocess.run([compiler, "-O2", "-o", program, source], check=True)  # noqa: S603 - ours
+    return program
 
 
 @asynccontextmanager

@@ -31,7 +31,7 @@ from benchmarks.peers.nats import Nats
 from benchmarks.peers.peer import Peer, packed
 from benchmarks.peers.redis import Redis
 from benchmarks.peers.ritornello import Ritornello
-from benchmarks.programs import SystemFailed, cpu_s
+from benchmarks.programs import SystemFailed, compile_c, cpu_s
 
 PEERS: tuple[type[Peer], ...] = (Ritornello, Redis, Etcd, Nats)
 LOADS: dict[str, Callable[[Peer, int], list[bytes]]] = {
@@ -63,13 +63,7 @@ class Burst(NamedTuple):
 
 def compile_load(directory: Path) -> Path:
     """Compile the load generator."""
-    compiler = shutil.which("cc")
-    if compiler is None:
-        raise SystemFailed("cc is missing; install a C compiler, such as gcc")
-    program = directory / "load"
-    source = Path(__file__).with_name("load.c")
-    subprocess.run([compiler, "-O2", "-o", program, source], check=True)  # noqa: S603 - ours
-    return program
+    return compile_c(Path(__file__).with_name("load.c"), directory)
 
 
 def measure(program: Path, peer: Peer, load: str, callers: int, seconds: float) -> Burst:
@@ -78,13 +72,22 @@ def measure(program: Path, peer: Peer, load: str, callers: int, seconds: float) 
 
 
 def generate_load(
-    program: Path, peer: Peer, requests: Callable[[int], list[bytes]], callers: int, seconds: float
+    program: Path,
+    peer: Peer,
+    requests: Callable[[int], list[bytes]],
+    callers: int,
+    seconds: float,
+    *,
+    port: int | None = None,
 ) -> Burst:
-    """Run the load generator. `requests` returns the steps that a caller repeats."""
+    """Run the load generator. `requests` returns the steps that a caller repeats.
+
+    Without a `port`, the callers use the leader.
+    """
     connections = min(callers, peer.connections_max)
     hellos = [packed(peer.hello(range(one, callers, connections))) for one in range(connections)]
     steps = [requests(one) for one in range(callers)]
-    values = [peer.module, peer.port(), callers, connections, len(steps[0]), seconds]
+    values = [peer.module, port or peer.port(), callers, connections, len(steps[0]), seconds]
     before_s = cpu_s(peer.processes)
     done = subprocess.run(  # noqa: S603 - ours
         [program, *map(str, values)],

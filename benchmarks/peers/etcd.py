@@ -67,15 +67,19 @@ class Etcd(Readable):
 
     async def start(self, stack: AsyncExitStack) -> None:
         ports = free_ports(6)
-        self._ports, peers = ports[:3], [f"http://{HOST}:{one}" for one in ports[3:]]
+        self.ports = ports[:3]
+        binds = ports[3:]
+        peers = [
+            f"http://{HOST}:{self.site.route_to(number, bind)}" for number, bind in enumerate(binds)
+        ]
         members = ",".join(f"n{number}={url}" for number, url in enumerate(peers))
         commands = []
-        for number, (port, peer) in enumerate(zip(self._ports, peers, strict=True)):
+        for number, (port, bind, peer) in enumerate(zip(self.ports, binds, peers, strict=True)):
             url = f"http://{HOST}:{port}"
             command = (
                 f"etcd --name n{number} --data-dir {self.directory}/n{number} --log-level error "
                 f"--listen-client-urls {url} --advertise-client-urls {url} "
-                f"--listen-peer-urls {peer} --initial-advertise-peer-urls {peer} "
+                f"--listen-peer-urls http://{HOST}:{bind} --initial-advertise-peer-urls {peer} "
                 f"--initial-cluster {members} --quota-backend-bytes {8 << 30}"
             )
             commands.append(command.split())
@@ -83,14 +87,14 @@ class Etcd(Readable):
         await self.first(self._leader)
 
     def _leader(self) -> int | None:
-        for port in self._ports:
+        for port in self.ports:
             found = ask(port, "/v3/maintenance/status", {})
             if found.get("leader") == found["header"]["member_id"]:
                 return port
         return None
 
     def port(self) -> int:
-        return self._leader() or self._ports[0]
+        return self._leader() or self.ports[0]
 
     def hello(self, _callers: range) -> bytes:
         window = (1 << 30).to_bytes(4, "big")  # large enough for all answers

@@ -38,6 +38,18 @@ def ask(port: int, path: str, body: dict[str, Any] | None = None) -> Any:  # noq
         return json.load(answer)
 
 
+class Site:
+    """Where three nodes run. This one delays nothing; see `benchmarks.gray` for one that does."""
+
+    def route_to(self, number: int, port: int) -> int:  # noqa: ARG002 - subclasses use it
+        """The port at which the other nodes reach a node that listens for them at `port`."""
+        return port
+
+    def launcher(self, number: int) -> list[str]:  # noqa: ARG002 - subclasses use it
+        """The words before a node's command."""
+        return []
+
+
 class Peer(ABC):
     """Three nodes of a system on this machine."""
 
@@ -46,8 +58,9 @@ class Peer(ABC):
     program: ClassVar[str]
     connections_max: ClassVar[int] = 8  # callers share connections
 
-    def __init__(self, directory: Path) -> None:
+    def __init__(self, directory: Path, site: Site | None = None) -> None:
         self.directory = directory
+        self.site = site or Site()
         self._log = directory / "nodes.log"
         self._nodes: list[Process] = []
 
@@ -88,9 +101,16 @@ class Peer(ABC):
 
     async def run(self, stack: AsyncExitStack, commands: Iterable[list[str]]) -> None:
         """Start a program for each node."""
-        for one in commands:
-            node = running(one, self._log, cwd=self.directory)
+        for number, command in enumerate(commands):
+            node = running([*self.site.launcher(number), *command], self._log, cwd=self.directory)
             self._nodes.append(await stack.enter_async_context(node))
+
+    async def kill(self) -> None:
+        """End the nodes at once."""
+        for node in self._nodes:
+            if node.returncode is None:
+                node.kill()
+                await node.wait()
 
     async def first(self, find: Callable[[], T | None]) -> T:
         """Call `find` until it returns a result, which means that the nodes are ready."""
@@ -100,11 +120,11 @@ class Peer(ABC):
 class Readable(Peer):
     """A system in which every node serves linearizable reads."""
 
-    _ports: list[int]
+    ports: list[int]  # for clients, by the number of the node
 
     def follower_ports(self) -> list[int]:
         leader = self.port()
-        return [port for port in self._ports if port != leader]
+        return [port for port in self.ports if port != leader]
 
     @abstractmethod
     def read(self, caller: int) -> list[bytes]:

@@ -1,6 +1,7 @@
 """Three nodes of Ritornello with default settings, over WebSockets, one request per frame."""
 
 import sys
+from collections.abc import Sequence
 from contextlib import AsyncExitStack
 from importlib.metadata import version
 from pathlib import Path
@@ -8,8 +9,8 @@ from typing import Any
 
 import msgspec
 
-from benchmarks.peers.peer import DATA, READ_KEY, TAG, Readable, ask, packed
-from ritornello_api.dev import LocalCluster
+from benchmarks.peers.peer import DATA, READ_KEY, TAG, Readable, Site, ask, packed
+from ritornello_api.dev import HOST, LocalCluster
 from ritornello_api.dev.local_cluster import LocalNode
 
 STORED_THEME = 1  # no worker takes its sessions
@@ -30,12 +31,25 @@ def _held(caller: int, op: str, **fields: Any) -> bytes:  # noqa: ANN401 - any f
 class _Cluster(LocalCluster):
     """Three nodes of the build that an interpreter has."""
 
-    def __init__(self, directory: Path, python: str) -> None:
-        super().__init__(directory, nodes=3, http_port=0, restarts=False)
+    def __init__(self, directory: Path, python: str, site: Site, flags: Sequence[str]) -> None:
+        super().__init__(
+            directory, nodes=3, http_port=0, arguments=flags, on_line=self._keep, restarts=False
+        )
         self._python = python
+        self._site = site
+        self.log_lines: list[str] = []
+
+    def _keep(self, _node: str, line: str) -> None:
+        self.log_lines.append(line)
 
     def command(self, node: LocalNode) -> list[str]:
-        return [self._python, *super().command(node)[1:]]
+        arguments = super().command(node)[1:]
+        arguments[arguments.index("--node-peers") + 1] = ",".join(
+            f"{member.name}={HOST}:{self._site.route_to(number, member.peer_port)}"
+            for number, member in enumerate(self.nodes.values())
+        )
+        launcher = self._site.launcher(list(self.nodes).index(node.name))
+        return [*launcher, self._python, *arguments, "--node-bind", f"{HOST}:{node.peer_port}"]
 
 
 class Ritornello(Readable):
@@ -43,24 +57,29 @@ class Ritornello(Readable):
     module = "ritornello"
     program = sys.executable
 
-    def __init__(self, directory: Path, python: str | None = None) -> None:
-        super().__init__(directory)
-        self._python = python or sys.executable
+    def __init__(
+        self,
+        directory: Path,
+        python: str | None = None,
+        site: Site | None = None,
+        flags: Sequence[str] = (),
+    ) -> None:
+        super().__init__(directory, site)
+        self.cluster = _Cluster(directory, python or sys.executable, self.site, flags)
 
     @classmethod
     def version(cls) -> str:
         return version("ritornello-server")
 
     async def start(self, stack: AsyncExitStack) -> None:
-        cluster = _Cluster(self.directory, self._python)
+        cluster = self.cluster
         await stack.enter_async_context(cluster)
         await cluster.wait_until_ready()
-        self._cluster = cluster
-        self._ports = [node.http_port for node in cluster.nodes.values()]
+        self.ports = [node.http_port for node in cluster.nodes.values()]
         self._nodes = [one.process for one in cluster.nodes.values() if one.process]
 
     def port(self) -> int:
-        nodes = self._cluster.nodes
+        nodes = self.cluster.nodes
         leader = ask(nodes["node-1"].http_port, "/v1/cluster")["leader"]
         return nodes[leader or "node-1"].http_port
 
