@@ -1,0 +1,1 @@
+"""Benchmarks with slow links and slow disks: simulated, and with real processes beside etcd."""
