@@ -68,9 +68,10 @@ async def handle_async(sessions):
     return Remove()
 
 handle = handle_async if style == "async" else handle_sync
-app.handler("single", **POLICY)(handle)
-app.handler("batch", batch=int(batch), linger=0.01, **POLICY)(handle)
-app.handler("probe", lease_ms=3000)(handle)
+handler = app.sync.handler if style == "mixed" else app.handler
+handler("single", **POLICY)(handle)
+handler("batch", batch=int(batch), linger=0.01, **POLICY)(handle)
+handler("probe", lease_ms=3000)(handle)
 
 options = WorkerOptions(
     concurrency=int(concurrency), prefetch=int(prefetch), grace_s=0.2, failures_max=None
