@@ -112,7 +112,8 @@ class Slots:
             if is_returning:
                 return False
             if self.spare and self.waiting_bytes > WAITING_BYTES_MAX:
-                self.spare = len(self.waiting)
+                self.spare = min(self.spare, len(self.waiting))
+                self.end_loans()  # or their credit would bring this session back at once
                 return False
 
             self.waiting[arrival.held] = arrival

@@ -312,6 +312,7 @@ def take_step(worker, chance):
     rare = {
         worker.settle: 3,
         worker.reconnect: 0.5,
+        partial(server.add, BYTES_MAX * 2 // 3): 3,
         partial(server.add, history=[DEATH]): 0.1,
         partial(server.serve, OVERLOADED): 1,
         partial(server.serve, REFUSED): 1,
