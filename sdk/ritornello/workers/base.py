@@ -82,7 +82,8 @@ class WorkerOptions:
 
     With `prefetch`, the worker holds up to that many sessions beyond `concurrency`, and does not
     wait for verdicts. Short handlers get several times faster. But a crash repeats up to `prefetch`
-    finished handlers, and as many sessions can overtake a more urgent one.
+    finished handlers, or costs as many unstarted sessions an attempt. They can also overtake a more
+    urgent session.
     """
 
     concurrency: int = 10  # concurrent sessions
@@ -177,7 +178,7 @@ class WorkerBase(Generic[Handle, Around]):
         """Call a function after each handled session. The function must not block.
 
         If handlers run in threads, several threads may call the function at the same time. A
-        worker with such a hook does not prefetch, so each session needs two commits.
+        worker with such a hook neither pipelines nor prefetches, so each session needs two commits.
         """
         _add_or_replace(self._hooks, call)
         return call
