@@ -9,10 +9,15 @@ lower median counts, so that sessions do not fall due early.
 
 Members send each other their wall clocks when they connect, and every `COMPARE_S`. All members get
 all clocks, so that a new leader knows them at once.
+
+A reading may queue for any time, behind entries or a snapshot, and then shows a clock as too slow.
+That only delays the replicated time, but must not be reported as skew. So members also tell each
+other what they have read. A peer's reading of this node errs in the other direction: the true
+difference is between the two, and they are a round trip apart.
 """
 
 import logging
-from collections.abc import Callable, Collection
+from collections.abc import Callable, Collection, Mapping
 from dataclasses import dataclass
 from statistics import median_high, median_low
 
@@ -44,11 +49,25 @@ class Clock:
         # By peer: what the peer's wall clock showed (in ms) when `time` was 0,
         # and when the peer's clock was last read.
         self._readings: dict[str, tuple[float, float]] = {}
+        # By peer: how far its clock is ahead at most. Earlier releases do not tell.
+        self._ahead_max_ms: dict[str, int] = {}
 
     def add_reading(self, peer: str, wall_ms: int) -> None:
         """Record another member's current wall clock."""
         now_s = self.time()
         self._readings[peer] = (wall_ms - now_s * 1000, now_s)
+
+    def seen_ahead_ms(self) -> dict[str, int]:
+        """How far each peer's clock is ahead of this node's, less the delay of its reading."""
+        clocks = self._read(_FRESH_S)
+        own_ms = clocks.pop(self.node_id)
+        return {peer: wall_ms - own_ms for peer, wall_ms in clocks.items()}
+
+    def add_report(self, peer: str, seen_ahead_ms: Mapping[str, int]) -> None:
+        """Record a peer's `seen_ahead_ms`."""
+        self._ahead_max_ms.pop(peer, None)
+        if self.node_id in seen_ahead_ms:
+            self._ahead_max_ms[peer] = -seen_ahead_ms[self.node_id]
 
     def _read(self, age_s: float = float("inf")) -> dict[str, int]:
         """The members' current wall clocks, computed from readings of the last `age_s` seconds."""
@@ -61,8 +80,12 @@ class Clock:
         return clocks
 
     def offsets_ms(self) -> dict[str, int]:
-        """How far each known wall clock is ahead of the median."""
+        """How far each known wall clock is ahead of the median, as far as no delay explains it."""
         clocks = self._read(_FRESH_S)
+        own_ms = clocks[self.node_id]
+        for peer in clocks.keys() & self._ahead_max_ms.keys():
+            # Of the times that the peer's clock may show, take the nearest to this node's.
+            clocks[peer] = max(clocks[peer], own_ms + min(self._ahead_max_ms[peer], 0))
         median_ms = median_low(clocks.values())
         return {node_id: wall_ms - median_ms for node_id, wall_ms in clocks.items()}
 

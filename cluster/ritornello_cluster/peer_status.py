@@ -38,10 +38,13 @@ class PeerStatus(NamedTuple):
     connected: tuple[str, ...] | None = None  # the peers that the node is connected to
     # Whether the node has clients that may wait for changes. Sent only in `StatusReport` messages.
     has_clients: bool | None = None
+    clocks_ms: dict[str, int] | None = None  # see `Clock.seen_ahead_ms`
 
     def without_moment(self) -> "PeerStatus":
         """Return a copy without short-lived values, for a node that is not connected."""
-        return self._replace(is_ready=None, problem=None, lag=None, shortage=None, connected=None)
+        return self._replace(
+            is_ready=None, problem=None, lag=None, shortage=None, connected=None, clocks_ms=None
+        )
 
 
 UNKNOWN = PeerStatus()
@@ -85,6 +88,7 @@ def unpack(data: bytes) -> PeerStatus:
         notes=_data(fields.get("notes")),
         connected=_names(fields.get("connected")),
         has_clients=has_clients if isinstance(has_clients, bool) else None,
+        clocks_ms=_offsets(fields.get("clocks_ms")),
     )
 
 
@@ -96,6 +100,12 @@ def _names(value: object) -> tuple[str, ...] | None:
     if not isinstance(value, list):
         return None
     return tuple(name for name in value if isinstance(name, str))
+
+
+def _offsets(value: object) -> dict[str, int] | None:
+    if not isinstance(value, dict):
+        return None
+    return {name: offset_ms for name, offset_ms in value.items() if type(offset_ms) is int}
 
 
 def _data(value: object) -> bytes | None:

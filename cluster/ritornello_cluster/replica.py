@@ -570,6 +570,7 @@ class Replica:
                 self.clock.add_reading(peer, message.wall_ms)
             case messages.StatusReport():
                 self.peer_statuses[peer] = unpack(message.data)
+                self.clock.add_report(peer, self.peer_statuses[peer].clocks_ms or {})
                 # An earlier release does not report this, so assume that it has clients.
                 has_clients = self.peer_statuses[peer].has_clients is not False
                 self.member.replication.on_reported(peer, has_clients=has_clients)
@@ -1024,7 +1025,9 @@ class Replica:
 
     def _report_to(self, peers: list[str]) -> None:
         if peers:
-            peer_status = self.describe()._replace(has_clients=self._had_clients)
+            peer_status = self.describe()._replace(
+                has_clients=self._had_clients, clocks_ms=self.clock.seen_ahead_ms()
+            )
             report = messages.StatusReport(self.member.term, pack(peer_status))
             for peer in peers:
                 self.member.send(peer, report)

@@ -125,6 +125,7 @@ def peer_status(
         disk_free_bytes=space.free_bytes,
         disk_bytes=space.total_bytes,
         shortage=shortage,
+        clocks_ms=replica.clock.seen_ahead_ms(),
         connected=tuple(
             peer for peer, progress in member.replication.progress.items() if progress.is_connected
         ),

@@ -9,6 +9,7 @@ FINE = PeerStatus("0.1.0", 1, True, "", 0, 5, 10, 20)  # noqa: FBT003 - a field 
 def test_unknown_and_invalid_fields_of_other_releases_are_ignored() -> None:
     assert unpack(pack(FINE)) == FINE
     assert unpack(pack(FINE._replace(connected=("a", "b")))).connected == ("a", "b")
+    assert unpack(msgpack.packb({"clocks_ms": {"a": -3, "b": "x"}})).clocks_ms == {"a": -3}
     later = {**FINE._asdict(), "lag": "none", "disk_bytes": -1, "connected": 7, "load": 0.5}
     assert unpack(msgpack.packb(later)) == FINE._replace(lag=None, disk_bytes=None)
 

@@ -129,7 +129,7 @@ def _find(call: Call, node_id: str) -> MemberStatus:
 def _answer(member: MemberStatus) -> ListedMember:
     status = member.peer_status._asdict()
     # Only other nodes need these fields.
-    for name in ("shortage", "notes", "connected", "has_clients"):
+    for name in ("shortage", "notes", "connected", "has_clients", "clocks_ms"):
         del status[name]
     return ListedMember(
         id=member.node_id,
