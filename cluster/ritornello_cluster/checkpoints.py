@@ -123,7 +123,7 @@ class CheckpointSettings:
     behind_records: int = 32_768
     behind_factor: int = 16
     chunk_bytes: int = 256 * 1024  # a snapshot is sent in chunks of this size
-    chunks_in_flight: int = 4
+    chunks_in_flight: int = 64  # the widest window, which bounds the memory at both ends
     transfer_timeout_ms: int = 30_000  # a transfer without progress for this long is ended
 
     def for_disk(self, disk_bytes: int | None) -> Self:

@@ -5,6 +5,9 @@ the whole copy. Then it replaces its own checkpoint, and its log begins after th
 transfer has a number, and chunks have offsets, so chunks of other transfers or out of order are
 ignored.
 
+Heartbeats wait behind the chunks in flight. So the window starts small, and doubles with each round
+trip only while chunks do not queue, as they do before a thin link or a slow disk.
+
 A transfer fails if the follower's disk is full, or if it cannot load the copy. The leader can tell
 these two cases apart by how much the follower has written. Each attempt costs the leader a copy of
 the whole checkpoint. So the leader pauses after a failure, and doubles the pause each time. A new
@@ -12,8 +15,10 @@ connection ends the pause, because the follower may have been restarted with mor
 """
 
 import logging
-from dataclasses import dataclass
+from collections import deque
+from dataclasses import dataclass, field
 from functools import partial
+from math import inf
 from typing import NamedTuple
 
 from ritornello_cluster.checkpoints import Arrival, CheckpointSettings, Copy, Owner, Store
@@ -29,6 +34,8 @@ from ritornello_state import StateMachine
 
 _LOADING_FACTOR = 20  # the timeout is this many times longer while a state is copied or loaded
 _RESEND_S = 1.0  # resend after this time without an answer; the follower's disk may be slow
+_WINDOW_MIN_CHUNKS = 2  # one is on its way while the follower writes the other
+_QUEUED_S = 0.2  # a chunk has queued if it took this much longer than the fastest one
 _PAUSE_MIN_S = 1.0  # the pause after the first failure; doubles after each further failure
 # With this limit, the leader retries within a minute after the follower's disk has space again, and
 # logs at most one failure a minute.
@@ -47,6 +54,15 @@ class _Sending:
     copy: Copy | None = None
     read_offset: int = 0
     written_offset: int = 0
+    window_chunks: int = _WINDOW_MIN_CHUNKS
+    fastest_s: float = inf  # the shortest time from reading a chunk to its acknowledgement
+    # The end of each unacknowledged chunk, and when it was first read.
+    in_flight: deque[tuple[int, float]] = field(default_factory=deque)
+
+    @property
+    def sent_offset(self) -> int:
+        """How far chunks were ever sent. Unlike `read_offset`, a resend does not move it back."""
+        return self.in_flight[-1][0] if self.in_flight else self.written_offset
 
 
 class _Pause(NamedTuple):
@@ -159,16 +175,29 @@ class Snapshots:
         sending = self._sending.get(peer)
         if sending is None or sending.number != message.transfer or sending.copy is None:
             return
-        if message.offset > sending.read_offset:
+        if message.offset > sending.sent_offset:
             return
 
         sending.written_offset = max(sending.written_offset, message.offset)
+        sending.read_offset = max(sending.read_offset, message.offset)
         sending.moved_s = self._host.time()
         sending.sent_s = sending.moved_s
+        self._resize_window(sending)
         self._send_chunks(peer, sending, sending.copy)
 
+    def _resize_window(self, sending: _Sending) -> None:
+        """Widen the window for each newly acknowledged chunk, or narrow it if that has queued."""
+        while sending.in_flight and sending.in_flight[0][0] <= sending.written_offset:
+            _, read_s = sending.in_flight.popleft()
+            took_s = sending.moved_s - read_s
+            sending.fastest_s = min(sending.fastest_s, took_s)
+            if took_s > sending.fastest_s + _QUEUED_S:
+                sending.window_chunks = max(sending.window_chunks - 1, _WINDOW_MIN_CHUNKS)
+            elif sending.window_chunks < self._settings.chunks_in_flight:
+                sending.window_chunks += 1
+
     def _send_chunks(self, peer: str, sending: _Sending, copy: Copy) -> None:
-        window = self._settings.chunks_in_flight * self._settings.chunk_bytes
+        window = sending.window_chunks * self._settings.chunk_bytes
         while (
             sending.read_offset < copy.size_bytes
             and sending.read_offset - sending.written_offset < window
@@ -176,6 +205,8 @@ class Snapshots:
             offset = sending.read_offset
             size = min(self._settings.chunk_bytes, copy.size_bytes - offset)
             sending.read_offset += size
+            if sending.read_offset > sending.sent_offset:
+                sending.in_flight.append((sending.read_offset, self._host.time()))
             copy.read(offset, size, partial(self._on_chunk_read, peer, sending, offset))
 
     def _on_chunk_read(
@@ -280,6 +311,7 @@ class Snapshots:
                 if sending.written_offset == 0:
                     self._send_offer(peer, sending, copy)
                 sending.read_offset = sending.written_offset
+                sending.window_chunks = _WINDOW_MIN_CHUNKS  # the first copies may only be late
                 self._send_chunks(peer, sending, copy)
 
     def _end(self, peer: str) -> None:
