@@ -92,6 +92,7 @@ class FrontEnd:
             gateway, self.metrics.functions, self.metrics.http, self.websockets
         )
         self.warnings = WarningList(gateway, self.node_id, self.metrics.files, self.activity)
+        self.warnings.loop_lag = self.metrics.loop_lag
         self.dropped_messages = DroppedMessages(gateway, self.warnings.is_celery_queue)
         self.evictions = Evictions(gateway)
         gateway.work_watchers.extend((self.dropped_messages, self.evictions))

@@ -26,9 +26,11 @@ from ritornello_api.security.files import Watched
 from ritornello_api.security.tls import ServerTls
 from ritornello_api.telemetry import stall_causes, warnings
 from ritornello_api.telemetry.activity import Activity, wall_ms
+from ritornello_api.telemetry.counters import LoopLag
 from ritornello_api.telemetry.forecast import Forecast
 from ritornello_api.telemetry.full_workers import full_workers
 from ritornello_api.telemetry.last_backup import LastBackup
+from ritornello_api.telemetry.slow_commits import Counters, SlowCommits, Vitals
 from ritornello_api.telemetry.unserved_runs import UnservedRuns
 from ritornello_api.telemetry.warnings import CODES, IDLE_MS, LEVELS, ClusterWarning
 from ritornello_cluster import MemberStatus
@@ -58,6 +60,7 @@ class _Notes(Struct):
     failing_ids: tuple[
         int, ...
     ] = ()  # failing or stalled sessions, for nodes that have missed that
+    vitals: Vitals = Vitals()
 
 
 class _Sample(NamedTuple):
@@ -92,12 +95,14 @@ class WarningList:
         self.has_earlier_nodes = True
         self.last_backup = LastBackup()
         self.login_problem: Callable[[], str] = lambda: ""
+        self.loop_lag = LoopLag()  # the front end sets the one that runs
 
         self._gateway = gateway
         self._node_id = node_id
         self._files = files
         self._seen: dict[tuple[str, str | None, str | None], _Seen] = {}
         self._samples = deque([_Sample(0, 0.0, 0)], maxlen=10 * _MINUTE + 1)
+        self._slow_commits = SlowCommits(node_id)
 
         self._themes: dict[int, int | None] = {}  # see `Gateway.troubled_themes`
         self._full: tuple[set[int], ClusterWarning | None] = set(), None  # see `full_workers`
@@ -137,6 +142,7 @@ class WarningList:
             *self._of_this_node(
                 members, max((member_notes.backup_ms for member_notes in notes), default=0)
             ),
+            *self._of_commits(members),
             *warnings.of_members(members),
             *warnings.of_standbys(self._standby_lags_s),
             *warnings.of_last_backup(backup.time_ms, backup.age_max_ms, wall_ms()),
@@ -189,6 +195,19 @@ class WarningList:
         # A later successful backup from any node ends the warning.
         if self._failed_backup_ms > max(self._backup_ms, backup_ms):
             yield from warnings.of_backup(node, self._failed_backup_ms, self._backup_error)
+
+    def _of_commits(self, members: list[MemberStatus]) -> Iterator[ClusterWarning]:
+        voters = [member for member in members if member.is_voter]
+        vitals: dict[str, Vitals] = {}
+        for voter in voters:
+            if voter.node_id == self._node_id:
+                vitals[voter.node_id] = self._slow_commits.vitals
+            elif voter.is_connected:
+                notes = _notes_of(voter)
+                vitals[voter.node_id] = notes.vitals
+                if voter.is_leader and "commits_slow" in {found.code for found in notes.warnings}:
+                    return  # the leader's warning covers all nodes
+        yield from self._slow_commits.check(vitals, len(voters))
 
     def is_celery_queue(self, name: str) -> bool:
         """Whether the broker for Celery keeps bindings under the prefix of this theme."""
@@ -288,6 +307,8 @@ class WarningList:
         writes = metrics.fsync_s
         self._samples.append(_Sample(writes.count, writes.total, metrics.reaped["stale"]))
         self._standby_lags_s = metrics.standby_lag_s
+        counters = Counters.read(metrics, self.loop_lag.late_s.values())
+        self._slow_commits.add(counters, gateway.members(), gateway.leader or "")
         self._forecast.update(gateway.state, gateway.time_ms)
 
         others = gateway.other_members()
@@ -319,6 +340,7 @@ class WarningList:
             knows_ids=True,
             last_backup_ms=self.last_backup.time_ms,
             failing_ids=(*failing, *stalled),
+            vitals=self._slow_commits.vitals,
         )
         gateway.tell_members(msgspec.msgpack.encode(notes))
 

@@ -24,6 +24,7 @@ Code = Literal[
     "certificate_expires",
     "clock_wrong",
     "code_missing",
+    "commits_slow",
     "disk_full",
     "disk_slow",
     "files_not_in_use",

@@ -119,7 +119,7 @@ groups:
           description: "`ritornello status` names the function, and advises a shorter `keep`."
           runbook: docs/operations.md#when-results-fill-the-state
       - alert: RitornelloWarning
-        expr: max by (code) (ritornello_warnings{SELECTOR,code=~"(peer_)?certificate_expires|disk_full|disk_slow|backup_failed|backup_old|login_failing"}) > 0
+        expr: max by (code) (ritornello_warnings{SELECTOR,code=~"(peer_)?certificate_expires|commits_slow|disk_full|disk_slow|backup_failed|backup_old|login_failing"}) > 0
         for: 5m
         labels: {severity: warning}
         annotations:
