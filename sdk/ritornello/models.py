@@ -322,7 +322,11 @@ class Transferred(Struct, frozen=True, kw_only=True):
 class Event(Struct, frozen=True, kw_only=True):
     """A session or theme event. To resume a stream after it, pass its `place` as `after`.
 
-    The kind `resync` means that events are missing: read the current state, and continue.
+    The kinds are `created`, `appended`, `replaced`, `acquired`, `stored`, `ready`, `message`,
+    `parked`, `done`, `removed`, and `policy_changed` for a theme.
+
+    The kind `resync` means that events are missing: read the current state, and continue. A node
+    retains only about the last 100,000 events.
     """
 
     kind: str

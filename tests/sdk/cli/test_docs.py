@@ -1,4 +1,4 @@
-"""The examples on the command line's page work, in one shell and against a real server."""
+"""The examples for the CLI and for workers work, in one shell and against a real server."""
 
 import re
 from pathlib import Path
@@ -7,6 +7,7 @@ import pytest
 
 from ritornello.cli import INTERRUPTED, UNREAD
 from ritornello.cli.main import COMMANDS, STATUSES, ritornello
+from ritornello.testing.ports import free_ports
 from tests.api.servers import in_a_thread, server
 from tests.sdk.docs.pages import PAGES, run_shell, sections
 
@@ -15,8 +16,11 @@ PAGE = PAGES / "cli.md"
 
 @pytest.mark.live
 @pytest.mark.first
-def test_the_examples_of_the_page_work(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    blocks = [block for section in sections(PAGE) for block in section.blocks]
+@pytest.mark.parametrize("page", [PAGE, PAGES / "workers.md"], ids=lambda page: page.name)
+def test_the_examples_of_the_page_work(
+    page: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    blocks = [block for section in sections(page) for block in section.blocks]
     assert {block.language for block in blocks} == {"console", "python"}
     folder = tmp_path / "folder"
     folder.mkdir()
@@ -25,7 +29,8 @@ def test_the_examples_of_the_page_work(tmp_path: Path, monkeypatch: pytest.Monke
     monkeypatch.delenv("RITORNELLO_TOKEN", raising=False)
     with in_a_thread(server(tmp_path / "data")) as node:
         monkeypatch.setenv("RITORNELLO_URL", node.url)
-        run_shell(blocks, {"http://127.0.0.1:7601": node.url})
+        probes = f"127.0.0.1:{free_ports(1)[0]}"
+        run_shell(blocks, {"http://127.0.0.1:7601": node.url, "127.0.0.1:8081": probes})
 
 
 def test_all_exit_statuses_and_commands_are_documented() -> None:

@@ -5,8 +5,9 @@ The conventions, for `docs/python/*.md` and `sdk/README.md`:
 - A `python` block runs in an event loop, so it can use `await` at the top level, as in
   `python -m asyncio`.
 - All pages use one server, as readers do. So each has themes of its own. Only `recipes.md`,
-  `cancellation.md`, `replay.md`, `guard.md` and `hooks.md` start servers of the test kit.
-- On those five, `how-to.md` and `client.md`, each section (a `##` heading) runs on its own: first
+  `cancellation.md`, `replay.md`, `guard.md`, `hooks.md` and `delivery.md` start servers of the test
+  kit.
+- On those six, `how-to.md` and `client.md`, each section (a `##` heading) runs on its own: first
   the blocks above the first section, then the section's blocks. On other pages, all blocks run
   together. Blocks that run together share one namespace.
 - A `text` block is the output of the block before it, where `…` stands for any text. Each block
@@ -21,8 +22,8 @@ The conventions, for `docs/python/*.md` and `sdk/README.md`:
 - `toml` and `sh` blocks are not run.
 
 `README.md`, `http.md` and the other pages about functions run in a shell, as does `sessions.md`:
-see `test_tutorial.py`. The reference has only declarations (`py`). `clusters.md`, `testing.md` and
-`cli.md` have tests elsewhere.
+see `test_tutorial.py`. The reference has only declarations (`py`). `clusters.md`, `testing.md`,
+`cli.md` and `workers.md` have tests elsewhere.
 """
 
 import re
@@ -49,7 +50,8 @@ SECURE = "https://orders.example.org:7601"
 NO_SERVER = "http://127.0.0.1:9"
 RECIPES = (PAGES / "how-to.md", PAGES / "client.md")
 FUNCTION_RECIPES = tuple(
-    PAGES / f"{name}.md" for name in ("recipes", "cancellation", "replay", "guard", "hooks")
+    PAGES / f"{name}.md"
+    for name in ("recipes", "cancellation", "replay", "guard", "hooks", "delivery")
 )
 STORIES = (ROOT / "sdk" / "README.md",)
 FOLLOWED = (
