@@ -2,8 +2,8 @@
 
 Safety (Raft, figure 3): each term has at most one leader, elected by a majority; logs that agree on
 an entry agree on all earlier entries; a committed entry is on a majority's disks, is in every later
-leader's log, and never changes. Nodes at the same index have the same state. `clients` checks the
-answers to clients.
+leader's log, and never changes. Nodes at the same index have the same state. A node's own
+checkpoint is never ahead of its journal. `clients` checks the answers to clients.
 """
 
 from collections.abc import Iterable
@@ -75,6 +75,10 @@ class Checks:
         if known != digest:
             raise ViolationError(f"{node.name} has another state at {applied.index}")
 
+    def checkpointed(self, node: SimNode, index: int, term: int) -> None:
+        if not self.disks.has(node.key, index, term):
+            raise ViolationError(f"the checkpoint of {node.name} is ahead of its journal: {index}")
+
     def _leader(self, node: SimNode) -> None:
         assert node.replica is not None
         member = node.replica.member
@@ -86,7 +90,8 @@ class Checks:
         if known is not None:
             raise ViolationError(f"{known} and {node.name} both lead in term {member.term}")
         self.leaders[member.term] = node.name
-        if not self.disks.elects(node.name, member.term, voters_of(node)):
+        # The only voter leads before its vote is on disk, but commits nothing until then.
+        if member.others and not self.disks.elects(node.name, member.term, voters_of(node)):
             raise ViolationError(f"{node.name} leads in term {member.term} without being elected")
         # The leader must have all entries that were committed in earlier terms.
         # It may lack entries of later terms, if it learns late that it won an old election.
@@ -112,11 +117,13 @@ class Checks:
                 self._entry(node, index)
             seen.last = last
         if member.committed_index > seen.committed_index:
+            # A leader that has just stepped down can be the first to commit an entry too.
+            is_first = member.committed_index > self.committed_index
             first = max(seen.committed_index, log.base_index) + 1
             for index in range(first, member.committed_index + 1):
                 self._commit(node, index)
             seen.committed_index = member.committed_index
-            if member.is_leader:
+            if member.is_leader or is_first:
                 self._majority(node, member.committed_index)
 
     def _majority(self, node: SimNode, index: int) -> None:

@@ -175,6 +175,9 @@ WITH_CONVERSATIONS = (4, 10, 12)
 WITH_BACKLOG = 58
 # With this remainder of 64, clients mostly read.
 WITH_READER = 41
+# With this remainder of 32, disks are slow or hang for long. Six such seeds in a row have one,
+# three and five voters, with and without a history.
+WITH_SLOW_DISKS = 18
 
 
 def plan_of(seed: int) -> Plan:
@@ -183,6 +186,8 @@ def plan_of(seed: int) -> Plan:
         return plan_with_backlog(_workload_of(seed))
     if seed % 64 == WITH_READER:
         return _plan_with_reader(seed)
+    if seed % 32 == WITH_SLOW_DISKS:
+        return _plan_with_slow_disks(seed)
     plan = _plan_of(seed)
     if seed % 16 in WITH_MOVES:
         plan = replace(plan, faults=(*plan.faults, "one_sided", "one_sided", "move", "move_leader"))
@@ -230,6 +235,31 @@ def _plan_with_reader(seed: int) -> Plan:
         workers=0,
         has_reader=True,
         has_standby=seed // 64 % 2 == 0,
+    )
+
+
+def _plan_with_slow_disks(seed: int) -> Plan:
+    plan = _plan_of(seed)
+    node_count = (3, 5, 1)[seed // 32 % 3]
+    has_history = seed // 32 % 2 == 1
+    faults = ("slow", "slow", "slow_leader", "slow_leader", "stall", "stall_leader")
+    faults += ("blackout", "blackout_leader", "power", "isolate", "transfer")
+    faults += ("add", "add", "remove")
+    if node_count > 1:
+        faults += ("empty",)  # the only voter would lose the cluster's data
+    return replace(
+        plan,
+        node_count=node_count,
+        fault_s=12,
+        fault_every_s=0.8,
+        faults=faults,
+        settings=replace(
+            plan.settings, checkpoint=replace(plan.settings.checkpoint, interval_ms=300)
+        ),
+        is_listed=True,
+        programs=int(has_history),
+        has_history=has_history,
+        has_standby=True,
     )
 
 
@@ -366,6 +396,9 @@ class Cluster:
 
     def on_written(self, node: SimNode, records: Sequence[Record]) -> None:
         self.checks.disks.wrote(node.key, records)
+
+    def on_checkpoint(self, node: SimNode, index: int, term: int) -> None:
+        self.checks.checkpointed(node, index, term)
 
     def on_applied(self, node: SimNode, applied: Applied) -> None:
         self.checks.applied(node, applied)
@@ -559,6 +592,14 @@ class Cluster:
                 self.disturbed_until_s[node.name] = max(before_s, until_s)
             case "hang" | "hang_leader":
                 node.hang(random.uniform(0.1, 6))
+            case "slow" | "slow_leader":
+                node.slow_down(random.choice((0.05, 0.5, 2)), random.uniform(2, 15))
+            case "stall" | "stall_leader":
+                node.hang(random.uniform(3, 15))
+            case "blackout" | "blackout_leader":
+                # All nodes lose power while one disk lacks the latest entries.
+                node.slow_down(random.uniform(0.5, 3), 3)
+                self.world.at(random.uniform(0.2, 2.5), self.black_out)
             case "transfer":
                 self.transfer()
             case "clock":
@@ -590,6 +631,11 @@ class Cluster:
         self.count(node)
         how(node)
         self.world.at(self.world.random.uniform(0.05, 3), self.revive, node)
+
+    def black_out(self) -> None:
+        """Cut the power of all nodes, unless the time of faults is over."""
+        if self.is_faulty:
+            self.inject("power_all")
 
     def move(self, node: SimNode) -> None:
         """Restart a node at an address that no other node knows."""

@@ -86,11 +86,13 @@ class Disks:
         votes = self._votes.get(term, {})
         return _is_majority([votes.get(key) == name for key in voters])
 
+    def has(self, key: Key, index: int, term: int) -> bool:
+        """Whether the journal on this disk has an entry, or has replaced it by a checkpoint."""
+        return key in self._logs and self._logs[key].has(index, term)
+
     def holds(self, index: int, term: int, voters: Collection[Key]) -> bool:
         """Whether a majority has this entry on disk, or a checkpoint that includes it."""
-        return _is_majority(
-            [key in self._logs and self._logs[key].has(index, term) for key in voters]
-        )
+        return _is_majority([self.has(key, index, term) for key in voters])
 
 
 def _is_majority(those: list[bool]) -> bool:

@@ -3,6 +3,7 @@
 from collections.abc import Sequence
 from dataclasses import replace
 from functools import partial
+from math import inf
 from random import Random
 from typing import Protocol
 
@@ -17,7 +18,7 @@ from ritornello_cluster.recovery import align
 from ritornello_cluster.replica import Replica, ReplicaSettings
 from ritornello_cluster.storage.errors import StorageError
 from ritornello_cluster.storage.journal import JournalFiles, JournalSettings
-from ritornello_cluster.storage.records import Identity, Incarnation, Record
+from ritornello_cluster.storage.records import Entry, Identity, Incarnation, Record
 from ritornello_state import Applied, StateMachine
 from ritornello_state.levels import DECLARATIONS_LEVEL, LEVEL, READ_INDEX_LEVEL
 from tests.simulation.disk import VirtualDirectory
@@ -41,6 +42,7 @@ class Watcher(Protocol):
     """Gets the events of all nodes."""
 
     def on_written(self, node: "SimNode", records: Sequence[Record]) -> None: ...
+    def on_checkpoint(self, node: "SimNode", index: int, term: int) -> None: ...
     def on_applied(self, node: "SimNode", applied: Applied) -> None: ...
     def on_leader(self, node: "SimNode") -> None: ...
     def on_started(self, node: "SimNode") -> None: ...
@@ -109,6 +111,9 @@ class SimNode:
         self._waiting: list[tuple[list[Record], object]] = []
         self._is_writing = False
         self._hangs_until_s = 0.0
+        self._slow_until_s = 0.0
+        self._slow_sync_s = 0.0
+        self.bytes_per_s = inf  # how fast the journal's disk writes entries
 
     # Start and stop
 
@@ -191,6 +196,7 @@ class SimNode:
             self._die()
         self.directory = VirtualDirectory()
         self.checkpoint_disk = CheckpointDisk()
+        self.checkpoint_disk.on_commit = partial(self.watcher.on_checkpoint, self)
         self.history_disk = HistoryDisk(self.world)
         self.disk, self.is_new = self.world.random.getrandbits(32), True
 
@@ -206,6 +212,14 @@ class SimNode:
     def hang(self, hang_s: float) -> None:
         """Let the disk hang for a while, even if the process is restarted."""
         self._hangs_until_s = self.world.now_s + hang_s
+
+    def slow_down(self, sync_s: float, for_s: float) -> None:
+        """Let each fsync of the journal take `sync_s` for a while, even after a restart.
+
+        Checkpoints stay fast, so that they would overtake the journal if they did not wait for it.
+        """
+        self._slow_sync_s = sync_s
+        self._slow_until_s = self.world.now_s + for_s
 
     def _die(self) -> None:
         assert self.host is not None
@@ -229,12 +243,16 @@ class SimNode:
         waiting, self._waiting = self._waiting, []
         erased_index = self.replica.machine.erased_index  # as `Scrubber` does
         self._journal.unwanted_index = self.replica.checkpoints.unwanted_index = erased_index
+        joined = [record for records, _ in waiting for record in records]
         try:
-            self._journal.append([record for records, _ in waiting for record in records])
+            self._journal.append(joined)
         except StorageError as error:
             self.host.call_soon(self._answer, waiting, error)
             return
         takes_s = self.speed.draw(self.world.random)
+        takes_s += sum(len(one.command) for one in joined if type(one) is Entry) / self.bytes_per_s
+        if self.world.now_s < self._slow_until_s:
+            takes_s = max(takes_s, self._slow_sync_s)
         takes_s = max(takes_s, self._hangs_until_s - self.world.now_s)
         self.host.call_later(takes_s, self._sync, waiting)
 

@@ -20,6 +20,8 @@ class CheckpointDisk:
 
     def __init__(self) -> None:
         self.contents: Contents | None = None
+        # Gets the index and term of each checkpoint that the node has written itself.
+        self.on_commit: Callable[[int, int], object] = lambda _index, _term: None
 
     def load(self) -> tuple[StateMachine, int, int] | None:
         if self.contents is None:
@@ -119,6 +121,8 @@ class VirtualStore:
             if self.checkpoint_disk.contents is not None:
                 disk.write(self.checkpoint_disk.contents[0])
             disk.write(items)
+            if index > self.index:
+                self.checkpoint_disk.on_commit(index, term)
             self.checkpoint_disk.contents = (disk, index, term)
             self.later(then, None)
 

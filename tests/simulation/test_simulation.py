@@ -15,7 +15,7 @@ from ritornello_cluster.membership import Change
 from ritornello_state.apply import lifecycle
 from tests.simulation.__main__ import guards_without
 from tests.simulation.checks import ViolationError
-from tests.simulation.cluster import Cluster, Plan, simulate
+from tests.simulation.cluster import WITH_SLOW_DISKS, Cluster, Plan, plan_of, simulate
 
 SEEDS = 8  # the check of a release has hundreds
 
@@ -32,6 +32,8 @@ QUICK = {
     "reads_wait_for_barrier": 0,
     "disks_are_known": 98,
     "leases_get_grace": 6,
+    "only_voters_count": 18,
+    "checkpoints_wait_for_journal": 18,
 }
 QUICK_MORE = 200
 SLOW = {
@@ -41,6 +43,8 @@ SLOW = {
     "one_vote_a_member": 333,
 }
 SLOW_MORE = 2000
+# Seeds with slow disks: three, five and one voters at first, each with a standby and learners.
+SLOW_DISKS = range(WITH_SLOW_DISKS, WITH_SLOW_DISKS + 6 * 32, 32)
 SCRIPTED = "one_change_at_a_time"  # random seeds show its effect too rarely
 
 
@@ -67,6 +71,31 @@ def test_a_message_that_a_run_never_gets_is_detected(monkeypatch: pytest.MonkeyP
     with pytest.raises(ViolationError, match=r"message|was sent"):
         for seed in (17, 20, 24, 30):
             simulate(seed)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("seed", SLOW_DISKS)
+def test_every_promise_holds_with_slow_disks(seed: int) -> None:
+    simulate(seed)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("voters", [1, 3, 5])
+@pytest.mark.parametrize(
+    ("guard", "violation"),
+    [
+        ("own_copy_waits_for_disk", "no majority has on disk"),
+        ("only_voters_count", "no majority has on disk"),
+        ("checkpoints_wait_for_journal", "ahead of its journal"),
+    ],
+)
+def test_the_seeds_with_slow_disks_detect_a_loss_of_durability(
+    guard: str, violation: str, voters: int
+) -> None:
+    with pytest.raises(ViolationError, match=violation):
+        for seed in SLOW_DISKS:
+            if plan_of(seed).node_count == voters:
+                simulate(seed, guards=guards_without(guard))
 
 
 def test_every_guard_has_its_test() -> None:

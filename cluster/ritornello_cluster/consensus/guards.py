@@ -15,6 +15,8 @@ class Guards:
     acks_name_their_term: bool = True  # acks of other terms are not counted
     promises_wait_for_disk: bool = True  # acks and votes are sent after the fsync
     own_copy_waits_for_disk: bool = True  # the leader counts its own copy after the fsync
+    only_voters_count: bool = True  # the copy of a standby or a learner commits nothing
+    checkpoints_wait_for_journal: bool = True  # a checkpoint has only entries that are on this disk
     one_vote_a_member: bool = True  # a member's vote counts once
     commit_stays_within_verified: bool = True  # only entries that match the leader's are committed
     pre_vote: bool = True  # a node that would lose does not start an election

@@ -478,7 +478,12 @@ class Member:
             self._report_leader()
 
         index = self.log.commit_index
-        if self._guards.own_copy_waits_for_disk:
+        guards = self._guards
+        if (
+            guards.own_copy_waits_for_disk
+            if self.is_leader
+            else guards.checkpoints_wait_for_journal
+        ):
             index = min(index, self.log.durable_index)
         self.committed_index = max(self.committed_index, index)
 
@@ -751,10 +756,12 @@ class Member:
 
     def _credit(self, follower: str) -> None:
         """Tell the engine the last index that is on this node's disk and on the follower's."""
-        if not self.has_vote(follower):
-            return
-
         match_index = self.replication.progress[follower].match_index
+        if not self.has_vote(follower):
+            if self._guards.only_voters_count or not self.others:
+                return
+            follower = self.others[0]  # the engine knows only voters
+
         if self._guards.own_copy_waits_for_disk:
             match_index = min(match_index, self.log.durable_index)
         self._credited[follower] = match_index
