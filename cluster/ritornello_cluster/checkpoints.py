@@ -8,7 +8,8 @@ snapshot. After an erasure, they are kept in memory but not on disk. So no follo
 erasure, and a slow follower can still catch up.
 
 Entries before a checkpoint are never applied again. So a checkpoint is committed only when the
-history has synced the runs that these entries have ended.
+history has synced the runs that these entries have ended. A node may apply entries that its own
+journal lacks, so a checkpoint also waits for the journal, and is never ahead of it.
 
 After a checkpoint, the machine packs the sessions in it, also in pieces.
 
@@ -22,6 +23,7 @@ from functools import partial
 from random import Random
 from typing import Protocol, Self
 
+from ritornello_cluster.consensus.guards import ALL_GUARDS, Guards
 from ritornello_cluster.consensus.host import Host
 from ritornello_cluster.consensus.member import Member
 from ritornello_cluster.storage.errors import DiskFullError, StorageError
@@ -33,6 +35,7 @@ _log = logging.getLogger(__name__)
 Done = Callable[[StorageError | None], None]
 
 _FULL_RETRY_S = 5.0  # the pause after a checkpoint failed because the disk was full
+_JOURNAL_POLL_S = 0.005  # how often a waiting checkpoint checks whether the journal has caught up
 
 
 class Copy(Protocol):
@@ -165,6 +168,7 @@ class Checkpoints:
         random: Random,
         settings: CheckpointSettings,
         snapshot_index: Callable[[str], int | None],
+        guards: Guards = ALL_GUARDS,
     ) -> None:
         """`snapshot_index` returns the index of the snapshot that is being sent to a follower."""
         self._owner = owner
@@ -175,12 +179,13 @@ class Checkpoints:
         self._spread = random.uniform(0.75, 1.25)
         self._settings = settings
         self._snapshot_index = snapshot_index
+        self._guards = guards
 
         # The checkpoint that is being written
         self._capture: Capture | None = None
         self._index = 0
         self._term = 0
-        self.is_writing = False  # while the store has an open transaction
+        self.is_writing = False  # from `begin` until the store's transaction has ended
         self._is_packing = False
         self._is_paused = False
 
@@ -237,8 +242,22 @@ class Checkpoints:
         self._index = index
         self._term = term
         self._capture = machine.capture_changes()
-        attempt = self._attempt
-        self._store.begin(lambda error: self._write_next_piece(attempt, error))
+        self._begin_after_journal(self._attempt)
+
+    def _begin_after_journal(self, attempt: int) -> None:
+        """Open the transaction once the journal has all entries of the checkpoint.
+
+        Do not wait inside the transaction: it blocks copies, and takes space on the disk, for which
+        the journal may be waiting.
+        """
+        if attempt != self._attempt:
+            return
+
+        is_ahead = self._index > self._owner.member.log.durable_index
+        if is_ahead and self._guards.checkpoints_wait_for_journal:
+            self._host.call_later(_JOURNAL_POLL_S, self._begin_after_journal, attempt)
+        else:
+            self._store.begin(lambda error: self._write_next_piece(attempt, error))
 
     def pause(self) -> None:
         """Abandon the current checkpoint, and begin no other until `resume` is called."""

@@ -244,7 +244,7 @@ class Replica:
             self.member, self.membership, self.snapshots, self.queue, host, timeout_s=timeout_s
         )
         self.checkpoints = Checkpoints(
-            self, store, host, random, settings.checkpoint, self.snapshots.index_for
+            self, store, host, random, settings.checkpoint, self.snapshots.index_for, guards
         )
 
         self._history = history

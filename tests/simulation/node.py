@@ -1,8 +1,10 @@
 """A real replica with its real journal, on a virtual clock, disk and network."""
 
+from bisect import bisect_right
 from collections.abc import Sequence
 from dataclasses import replace
 from functools import partial
+from itertools import accumulate
 from math import inf
 from random import Random
 from typing import Protocol
@@ -36,6 +38,10 @@ JOURNAL = JournalSettings(segment_bytes=16 * 1024)
 def old_disk(name: str) -> int:
     """The id of a node's disk, if it was created before clusters had a list of members."""
     return crc32c(name.encode())
+
+
+def _entry_bytes(records: Sequence[Record]) -> int:
+    return sum(len(record.command) for record in records if type(record) is Entry)
 
 
 class Watcher(Protocol):
@@ -114,6 +120,7 @@ class SimNode:
         self._slow_until_s = 0.0
         self._slow_sync_s = 0.0
         self.bytes_per_s = inf  # how fast the journal's disk writes entries
+        self.frame_bytes = inf  # waiting writes share an fsync up to this size
 
     # Start and stop
 
@@ -240,17 +247,18 @@ class SimNode:
     def _begin_write(self) -> None:
         assert self.host is not None
         assert self._journal is not None
-        waiting, self._waiting = self._waiting, []
+        sizes = list(accumulate(_entry_bytes(records) for records, _ in self._waiting))
+        count = max(bisect_right(sizes, self.frame_bytes), 1)
+        waiting, self._waiting = self._waiting[:count], self._waiting[count:]
         erased_index = self.replica.machine.erased_index  # as `Scrubber` does
         self._journal.unwanted_index = self.replica.checkpoints.unwanted_index = erased_index
-        joined = [record for records, _ in waiting for record in records]
         try:
-            self._journal.append(joined)
+            self._journal.append([record for records, _ in waiting for record in records])
         except StorageError as error:
             self.host.call_soon(self._answer, waiting, error)
             return
         takes_s = self.speed.draw(self.world.random)
-        takes_s += sum(len(one.command) for one in joined if type(one) is Entry) / self.bytes_per_s
+        takes_s += sizes[count - 1] / self.bytes_per_s
         if self.world.now_s < self._slow_until_s:
             takes_s = max(takes_s, self._slow_sync_s)
         takes_s = max(takes_s, self._hangs_until_s - self.world.now_s)

@@ -338,7 +338,7 @@ METRICS: tuple[Declared, ...] = (
     _gauge("term", "The Raft term."),
     _counter("leader_changes_total", "Leader changes that this node has seen."),
     _counter("elections_total", "Elections that this node has started."),
-    _gauge("committed_index", "Index of the last committed log entry on this node's disk."),
+    _gauge("committed_index", "Index of the last log entry that this node knows to be committed."),
     _gauge("applied_index", "Index of the last log entry that this node has applied."),
     _gauge(
         "lag_entries",

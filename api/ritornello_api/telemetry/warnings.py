@@ -169,9 +169,12 @@ def of_disk_speed(node: str, write_s: float, stalled_s: float, *, is_leader: boo
             node,
         )
     elif write_s > _WRITE_S:
-        cure = "Find out what else uses it, or replace it."
+        cure = (
+            "Changes wait for it only if the other voters are no majority, or are slow too. "
+            "Find out what else uses it, or replace it."
+        )
         if is_leader:
-            cure = f"All changes wait for it. Let another node lead: `ritornello transfer`. {cure}"
+            cure = f"{cure} Until then, `ritornello transfer` lets another node lead."
         yield ClusterWarning(
             "disk_slow",
             "warn",

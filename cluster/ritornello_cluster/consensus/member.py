@@ -5,6 +5,9 @@ A `Member` has no sockets, files or threads. It acts on three kinds of events: a
 *turn*: it calls `advance`, then proposes new entries, then calls `flush`. Promises (acks, votes,
 results) are sent only when the disk has the records that they depend on.
 
+An entry is committed when any majority of the voters has it on disk, with or without the leader
+(Ongaro's thesis, 10.2.1). Each node applies it then, even if its own disk lags.
+
 `_follow` works around the library's handling of `append_entries`: the library only gets entries
 that the log does not have yet, and no commit index beyond the entries that match the leader's.
 """
@@ -79,8 +82,9 @@ class ConsensusSettings:
         3000,
         100,
         10 * MINUTE_MS,
-        "How long a leader waits for its disk before another node takes over. It should be well "
-        "above the write latency of a busy disk.",
+        "How long a disk may hang before its node refuses requests. A leader then transfers "
+        "leadership, and also if its disk is this far behind the others. It should be well above "
+        "the write latency of a busy disk.",
     )
     message_bytes: int = MIB  # limit for the entries in one message; one entry may be larger
     window_bytes: int = 16 * MIB  # limit for the entries in flight to one follower
@@ -191,14 +195,19 @@ class Member:
             on_behind=observer.on_behind,
         )
 
-        # This index never exceeds `log.durable_index`, so that a checkpoint is never ahead of the
-        # journal.
+        # Entries up to here may be applied. This node's own disk may still lack them.
         self.committed_index = min(log.commit_index, log.durable_index)
+        # A majority of the voters has the log on disk up to here, as counted by this leader or
+        # reported to this follower. It matters only while it is above `log.durable_index`.
+        self._majority_index = 0
         # The leader's commit index, which may be far ahead of this node.
         self.leader_commit_index = 0
 
         self._disk_timeout_s = settings.disk_timeout_ms / 1000
         self._disk_answered_s = 0.0  # when the disk last responded, or was idle and got a write
+        # On a leader: a committed index that its disk has to reach, and since when.
+        self._disk_goal_index = 0
+        self._disk_goal_s = 0.0
         self._stopped = False
 
         self._needs_tick = True  # on a leader: whether the next turn must tick
@@ -306,6 +315,7 @@ class Member:
             self.replication.progress_of(peer)
         self._forget_removed()
         self.engine.set_voters(self.others)
+        self._majority_index = 0  # it was a majority of other voters
         self._needs_tick = True
         self.on_members()
 
@@ -477,14 +487,11 @@ class Member:
         if self.engine.standing != self._reported:
             self._report_leader()
 
+        # The engine of a single voter commits entries that are on no disk yet. That index remains
+        # when the node gets other voters, or steps down.
         index = self.log.commit_index
-        guards = self._guards
-        if (
-            guards.own_copy_waits_for_disk
-            if self.is_leader
-            else guards.checkpoints_wait_for_journal
-        ):
-            index = min(index, self.log.durable_index)
+        if self._guards.own_copy_waits_for_disk:
+            index = min(index, max(self.log.durable_index, self._majority_index))
         self.committed_index = max(self.committed_index, index)
 
     def flush(self) -> None:
@@ -527,6 +534,8 @@ class Member:
         was_leading = role_before == Role.LEADER and term_before == self.log.term
         if self.engine.role is Role.LEADER and not was_leading:
             self._credited.clear()
+            self._majority_index = 0
+            self._disk_goal_index = 0
             self.replication.lead(self.log.term, self.committed_index)
             self._ticked_s = self._host.time()
             if self._heartbeat_timer is None:
@@ -548,11 +557,8 @@ class Member:
         if self._host.time() - self._heartbeat_armed_s <= self._sleep_s:
             self._is_excused = False  # This timer was on time, so forgive the next suspend.
 
-        if self.is_leader and self.others and self.disk_hangs and not self._has_slept:
-            # The leader cannot commit without its disk, but its heartbeats would prevent an
-            # election.
-            _log.warning("%s steps down as leader: its disk does not respond", self.node_id)
-            self.engine.resign()
+        if self.is_leader and self.others and not self._has_slept:
+            self._check_own_disk()
         self._observer.turn()  # the turn's tick also checks the quorum
 
         if not self.is_leader:
@@ -566,6 +572,36 @@ class Member:
 
     # The disk
 
+    def _check_own_disk(self) -> None:
+        """Stop leading if this disk hangs, or is `disk_timeout_ms` behind the commits.
+
+        Such a leader cannot write checkpoints, so its log would fill up. The lag is relative to a
+        majority of other disks. So if all disks are equally slow, the leader stays.
+        """
+        now_s = self._host.time()
+        if self.log.durable_index >= self._disk_goal_index:
+            self._disk_goal_index = self.committed_index
+            self._disk_goal_s = now_s
+
+        if self.disk_hangs:
+            self._step_down("its disk does not respond")
+        elif now_s - self._disk_goal_s >= self._disk_timeout_s:
+            self._step_down("its disk does not keep up with the others")
+
+    def _step_down(self, reason: str) -> None:
+        """Resign, and let the follower with the most entries on disk start an election now."""
+        _log.warning("%s steps down as leader: %s", self.node_id, reason)
+        candidates = [
+            (progress.match_index, progress.next_index, peer)
+            for peer, progress in self.replication.progress.items()
+            if progress.is_connected and self.has_vote(peer)
+        ]
+        if candidates:
+            # The entries in flight arrive before this message. If the follower loses anyway, an
+            # ordinary election follows.
+            self.send(max(candidates)[2], TimeoutNow(self.term))
+        self.engine.resign()
+
     def _on_written(self, error: StorageError | None) -> None:
         if self._stopped:
             return
@@ -576,14 +612,11 @@ class Member:
         self._disk_answered_s = self._host.time()
         self.log.written()
 
-        # A follower's acknowledgement counts only for entries that this node's disk has too. That
-        # disk has more entries now, so count the acknowledgements again.
+        # This disk may complete a majority, so count the acknowledgements again.
         if self.engine.role is Role.LEADER:
             if not self.others:
                 self._needs_tick = True  # the only voter: its own copy is the majority
-            for peer in self.others:
-                if self.replication.progress[peer].match_index > self._credited.get(peer, 0):
-                    self._credit(peer)
+            self._credit_again()
 
         if self._needs_tick or not self._is_idle_leader:
             self._observer.turn()
@@ -596,9 +629,10 @@ class Member:
             return
 
         if self._guards.promises_wait_for_disk:
-            if self.log.durable_mark < self.log.term_mark:
-                return  # the current term is not on disk yet
-            index = min(index, self.log.durable_index)
+            # Promise nothing until the term is on disk, but answer: a leader sends no more entries
+            # before its first answer, and this node's clients wait for them.
+            has_term = self.log.durable_mark >= self.log.term_mark
+            index = min(index, self.log.durable_index) if has_term else 0
 
         if index > self._acked_index or is_due:
             self._acked_index = index
@@ -687,6 +721,7 @@ class Member:
                 for index, (term, command) in enumerate(entries[known_count:], first_index)
             ]
             engine.append(leader, message.term, previous, new_entries, commit_index)
+        self._majority_index = max(self._majority_index, commit_index)
 
         # What was verified and acknowledged holds only for one leader and one term.
         if self._verified is None or self._verified[:2] != (leader, message.term):
@@ -753,17 +788,44 @@ class Member:
 
         self.replication.on_acknowledged(follower, message.match_index, self.others)
         self._credit(follower)
+        if message.match_index > self.log.durable_index:
+            self._count_followers()
+
+    def _count_followers(self) -> None:
+        """Commit what the followers have on disk as a majority, without this leader's copy."""
+        indexes = [
+            progress.match_index
+            for peer, progress in self.replication.progress.items()
+            if self.has_vote(peer) or not self._guards.only_voters_count
+        ]
+        majority = len(self.voters) // 2 + 1
+        if len(indexes) < majority:
+            return
+
+        indexes.sort()
+        if indexes[-majority] > max(self._majority_index, self.log.durable_index):
+            self._majority_index = indexes[-majority]
+            self._needs_tick = True
+            self._credit_again()
+
+    def _credit_again(self) -> None:
+        """Credit the followers whose acknowledgements have not counted in full yet."""
+        for peer in self.others:
+            if self.replication.progress[peer].match_index > self._credited.get(peer, 0):
+                self._credit(peer)
 
     def _credit(self, follower: str) -> None:
-        """Tell the engine the last index that is on this node's disk and on the follower's."""
-        match_index = self.replication.progress[follower].match_index
-        if not self.has_vote(follower):
-            if self._guards.only_voters_count or not self.others:
-                return
-            follower = self.others[0]  # the engine knows only voters
+        """Tell the engine that a follower has answered, and how far its copy counts.
 
+        The engine always adds the leader's copy. That is right for the entries on this disk, and
+        changes nothing for those that a majority has without it. So only these entries count.
+        """
+        if not self.has_vote(follower):
+            return
+
+        match_index = self.replication.progress[follower].match_index
         if self._guards.own_copy_waits_for_disk:
-            match_index = min(match_index, self.log.durable_index)
+            match_index = min(match_index, max(self.log.durable_index, self._majority_index))
         self._credited[follower] = match_index
         self.engine.credit(follower, match_index)
         if match_index > self.log.commit_index:

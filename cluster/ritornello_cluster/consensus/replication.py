@@ -172,7 +172,7 @@ class Replication:
         if match_index > progress.match_index:
             # The follower is spare if a majority had these entries before it, and no client or
             # caller waits at the follower.
-            copies = 1  # The leader has a copy too.
+            copies = 1 if self._log.durable_index >= match_index else 0  # the leader's copy
             for voter in voters:
                 if self.progress[voter].match_index >= match_index:
                     copies += 1

@@ -24,6 +24,8 @@ from ritornello_cluster.consensus.messages import (
 )
 from ritornello_cluster.storage.errors import StorageError
 from ritornello_cluster.storage.records import Entry
+from ritornello_state.levels import LEVEL
+from ritornello_state.members import MemberEntry, Members, encode_members
 from tests.cluster.consensus.rig import Rig, batch
 from tests.simulation.world import library_clock
 
@@ -156,7 +158,7 @@ def test_a_conflicting_previous_entry_is_answered_with_the_commit_index() -> Non
 
 def test_entries_are_acknowledged_when_they_are_on_disk(rig: Rig) -> None:
     rig.follow(1, (1, 0), (1, batch(2)))
-    assert rig.take(AppendEntriesAccepted) == []
+    assert rig.acknowledged() == 0, "an answer that promises nothing"
     rig.sync()
     assert rig.acknowledged() == 2
 
@@ -175,7 +177,7 @@ def test_a_heartbeat_is_answered_with_the_last_index_on_disk() -> None:
 def test_nothing_is_acknowledged_in_a_term_that_is_not_on_disk() -> None:
     rig = Rig(recovered(1, 1))
     rig.follow(5, (3, 1))
-    assert rig.take(AppendEntriesAccepted) == []
+    assert rig.acknowledged() == 0, "an answer that promises nothing"
     rig.sync()
     assert rig.acknowledged() == 3
 
@@ -461,11 +463,81 @@ def test_a_follower_commits_only_entries_that_match_the_leaders() -> None:
     assert rig.member.committed_index == 2
 
 
-def test_a_follower_commits_only_entries_on_its_disk(rig: Rig) -> None:
-    rig.follow(1, (1, 0), (1, batch(2)), commit=2)
-    assert rig.member.committed_index == 1
+def test_a_follower_commits_entries_that_its_disk_lacks(rig: Rig) -> None:
+    rig.follow(1, (1, 0), (1, batch(2)), (1, batch(3)), commit=2)
+    assert (rig.member.committed_index, rig.log.durable_index) == (2, 1)
+
+
+def with_unwritten_entry(others: tuple[str, ...]) -> Rig:
+    """A leader that has committed entry 2, and whose disk lacks entry 3."""
+    rig = Rig(others=others)
+    for peer in others:
+        rig.member.on_connected(peer, 1)
+    rig.member.elections.start_election()
     rig.sync()
+    for peer in others:
+        rig.deliver(peer, VoteGranted(1))
+    rig.sync()
+    for peer in others:
+        rig.deliver(peer, AppendEntriesAccepted(1, 2))
+    rig.member.propose(batch(3))
+    rig.run()
+    assert (rig.member.committed_index, rig.log.durable_index) == (2, 2)
+    return rig
+
+
+@pytest.mark.parametrize("has_own_copy", [True, False])
+@pytest.mark.parametrize("voters", [2, 3, 4, 5])
+def test_any_majority_of_disks_commits_an_entry(voters: int, has_own_copy: bool) -> None:
+    others = tuple("bcde"[: voters - 1])
+    rig = with_unwritten_entry(others)
+    if has_own_copy:
+        rig.sync()
+    for copies, peer in enumerate(others, 2 if has_own_copy else 1):
+        rig.deliver(peer, AppendEntriesAccepted(1, 3))
+        assert rig.member.committed_index == (3 if 2 * copies > voters else 2)
+
+
+def test_a_peer_without_a_vote_does_not_replace_the_leaders_copy() -> None:
+    rig = with_unwritten_entry(("b", "c"))
+    rig.member.on_connected("learner", 1)
+    rig.member.on_connected("c", 2, has_new_disk=True)
+    for peer in ("learner", "c", "b"):
+        rig.deliver(peer, AppendEntriesAccepted(1, 3))
     assert rig.member.committed_index == 2
+
+
+def test_followers_alone_commit_no_entry_of_an_earlier_term() -> None:
+    rig = Rig(recovered(1))
+    rig.lead()
+    rig.member.propose(batch(4))
+    rig.run()
+    for peer in ("b", "c"):
+        rig.deliver(peer, AppendEntriesAccepted(2, 2))
+    assert rig.member.committed_index == 1
+
+
+def test_a_single_voter_that_gets_a_second_voter_commits_nothing_before_its_disk() -> None:
+    rig = Rig(others=())
+    rig.sync()
+    rig.member.propose(batch(3))
+    rig.run(0.2)
+    assert (rig.log.commit_index, rig.log.durable_index) == (3, 2), "the engine is ahead"
+
+    rig.member.on_connected("b", 1)
+    voters = tuple(MemberEntry(name, "", 0, is_voter=True) for name in "ab")
+    rig.member.propose(encode_members(Members("cluster", LEVEL, voters)))
+    rig.deliver("b", AppendEntriesAccepted(1, 4))
+    assert rig.member.committed_index == 2
+    rig.sync()
+    assert rig.member.committed_index == 4
+
+
+def test_a_follower_is_not_spare_while_it_replaces_the_leaders_copy() -> None:
+    rig = with_unwritten_entry(("b", "c"))
+    for peer in ("b", "c"):
+        rig.deliver(peer, AppendEntriesAccepted(1, 3))
+    assert not rig.member.replication.progress["c"].is_spare
 
 
 # Elections
