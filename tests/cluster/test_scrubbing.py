@@ -195,6 +195,32 @@ async def test_a_member_that_scrubs_to_stop_does_it_again_for_late_writes(tmp_pa
                 assert not places(settings[0])
 
 
+async def test_a_scrub_waits_for_entries_that_the_journal_still_lacks(tmp_path, monkeypatch):
+    settings = three_nodes(tmp_path)
+    async with running(settings) as (slow, other, _):
+        goes_on = threading.Event()
+        write_frame = slow.journal._write_frame  # noqa: SLF001
+
+        def hang(records):
+            goes_on.wait()
+            return write_frame(records)
+
+        await ask_for_history(other)
+        await slow.transfer(other.settings.node_id)
+        monkeypatch.setattr(slow.journal, "_write_frame", hang)
+        try:
+            await erase(other, (await write_secret(other)).session_id)
+            await until(lambda: slow.machine.erased_index)
+            await until_scrubbed(other)
+            assert slow.metrics().has_erased_data
+            assert slow.status().checkpoint_index < slow.machine.erased_index
+        finally:
+            goes_on.set()  # only now does the secret reach this journal
+
+        await until(lambda: not slow.metrics().has_erased_data)
+        assert not places(settings[0])
+
+
 async def test_a_node_that_has_no_time_to_scrub_warns_and_goes_on_after_its_start(
     tmp_path, monkeypatch, caplog
 ):

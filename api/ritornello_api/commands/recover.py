@@ -371,6 +371,9 @@ def _salvage(report: Report, target: Path, cluster_id: str | None) -> None:
     if not salvaged.lost and not is_standby:
         missing = "no data is known to be lost" if salvaged.problems else "no data is lost"
         click.echo(f"  {missing}")
+    # Any majority commits, so even the intact disk of the last leader may lack data.
+    if not is_standby and members is not None and len(list(members.voters())) > 1:
+        click.echo("  this disk may lack the last operations that the other members acknowledged")
     # A standby can lag behind the cluster, so even its intact disk may lack data.
     if is_standby:
         click.echo(

@@ -88,6 +88,24 @@ async def test_a_salvage_keeps_the_history(tmp_path: Path, killed: Path) -> None
     assert await history_in(new) == (["last", "first"], ())
 
 
+async def test_a_history_that_is_ahead_of_the_journal_is_cut_to_the_state(tmp_path: Path) -> None:
+    """A node applies entries that only other disks have, and can then lose power."""
+    live, disk, new = tmp_path / "live", tmp_path / "disk", tmp_path / "new"
+    async with node_in(live) as node:
+        await node.wait_until_ready()
+        await end(node, "first")
+        shutil.copytree(live / "journal", disk / "journal")
+        await end(node, "ahead")
+    shutil.copy(live / "history.db", disk)
+    assert places_in(files_in(disk), "ahead")
+
+    assert run("recover", "--data-directory", disk, "--salvage", new).exit_code == 0
+    assert await history_in(new) == (["first"], ())
+    file = tmp_path / "backup.db"
+    await back_up(file, "--data-directory", disk, "--uncommitted")
+    assert await history_in(restore(file, tmp_path / "restored")) == (["first"], ())
+
+
 @pytest.mark.parametrize("trouble", ["damaged", "foreign", "no journal"])
 async def test_a_salvage_takes_only_a_readable_history_of_this_disk(tmp_path, trouble) -> None:
     old, other, new = tmp_path / "old", tmp_path / "other", tmp_path / "new"

@@ -406,6 +406,14 @@ def test_all_usable_sessions_are_salvaged(
     assert [one.data for one in machine.sessions()] == [LONG_DATA + b"!"] * count
 
 
+def test_only_the_disk_of_a_single_voter_is_sure_to_be_complete(disk: Path) -> None:
+    doubt = "may lack the last operations"
+    assert doubt not in salvage(disk)[1]
+    member = disk.parent / "cluster" / "disk"
+    write_listed(member)
+    assert doubt in salvage(member)[1]
+
+
 def test_the_intact_disk_of_a_standby_is_not_called_complete(tmp_path: Path) -> None:
     write_listed(tmp_path / "disk", is_standby=True)
     _, output, _ = salvage(tmp_path / "disk")
