@@ -1,4 +1,4 @@
-/* Disk calls that fail, lie or kill, for a process that this library is preloaded into.
+/* Disk calls that fail, lie, wait or kill, for a process that this library is preloaded into.
 
    The file named by RITORNELLO_DISK_FAULTS says what to do: "<what> <from> <part of a path>". It is
    read again at each call, so that a test can change it. It applies to syncs of paths that contain
@@ -7,6 +7,8 @@
    fail   return EIO, like a disk that has lost data
    lie    return 0 without a sync
    kill   kill the process before the sync
+   slow   wait for 0.3 s before the sync
+   hang   wait until the file says something else
 */
 #define _GNU_SOURCE
 #include <dlfcn.h>
@@ -19,7 +21,7 @@
 #include <string.h>
 #include <unistd.h>
 
-enum { WORD_BYTES = 16, PART_BYTES = 256, PATH_BYTES = 4096 };
+enum { WORD_BYTES = 16, PART_BYTES = 256, PATH_BYTES = 4096, SLOW_US = 300000, POLL_US = 50000 };
 
 static atomic_int seen;
 
@@ -49,6 +51,14 @@ static int replaces_sync(int descriptor, int *answer)
     path[length] = 0;
     if (strstr(path, part) == NULL || atomic_fetch_add(&seen, 1) + 1 < from)
         return 0;
+    if (strcmp(what, "slow") == 0) {
+        usleep(SLOW_US);
+        return 0;
+    }
+    if (strcmp(what, "hang") == 0) {
+        usleep(POLL_US);
+        return replaces_sync(descriptor, answer);
+    }
     if (strcmp(what, "kill") == 0)
         kill(getpid(), SIGKILL);
     if (strcmp(what, "lie") == 0) {

@@ -105,7 +105,7 @@ class Disk:
 
 
 class Faults:
-    """A library that is preloaded into nodes. It makes syncs fail, do nothing, or kill the node."""
+    """A library that is preloaded into nodes. Its syncs fail, lie, wait, or kill the node."""
 
     def __init__(self, directory: Path) -> None:
         directory.mkdir(parents=True, exist_ok=True)
@@ -121,8 +121,9 @@ class Faults:
         }
 
     def set_fault(self, server: Server, what: str, part: str, first: int = 1) -> None:
-        """Set what happens to syncs of paths that contain `part`: `fail`, `lie` or `kill`.
+        """Set what happens to syncs of paths that contain `part`.
 
+        `what` is `fail`, `lie`, `kill`, `slow` or `hang`.
         The fault begins with the sync number `first` after the node's start.
         """
         control = self._control(server)
