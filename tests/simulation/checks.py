@@ -30,6 +30,14 @@ def voters_of(node: SimNode) -> list[tuple[str, int]]:
     return [(one.node_id, one.disk) for one in members.listed if one.is_voter]
 
 
+def _was_only_voter(node: SimNode, index: int) -> bool:
+    """Whether the list of members that was valid at an entry has no voter except this node."""
+    assert node.replica is not None
+    lists = node.replica.member.log._members  # noqa: SLF001
+    members = [listed for at, listed in lists if at <= index][-1]
+    return members is not None and list(members.voters()) == [node.name]
+
+
 class _Seen:
     """How far a node's log was checked."""
 
@@ -129,7 +137,10 @@ class Checks:
     def _majority(self, node: SimNode, index: int) -> None:
         assert node.replica is not None
         term = node.replica.member.log.term_at(index)
-        if term is not None and not self.disks.holds(index, term, voters_of(node)):
+        # A single voter's entries need only its own disk, even if it has added a voter after them.
+        # That voter cannot be elected without it.
+        voters = [node.key] if _was_only_voter(node, index) else voters_of(node)
+        if term is not None and not self.disks.holds(index, term, voters):
             raise ViolationError(
                 f"{node.name} commits entry {index} of term {term}, which no majority has on disk"
             )

@@ -37,10 +37,10 @@ QUICK = {
 }
 QUICK_MORE = 200
 SLOW = {
-    "commit_stays_within_verified": 1037,
-    "old_terms_are_answered": 338,
-    "acks_name_their_term": 613,
-    "one_vote_a_member": 333,
+    "commit_stays_within_verified": 1693,
+    "old_terms_are_answered": 434,
+    "acks_name_their_term": 645,
+    "one_vote_a_member": 413,
 }
 SLOW_MORE = 2000
 # Seeds with slow disks: three, five and one voters at first, each with a standby and learners.
