@@ -6,6 +6,7 @@ from collections.abc import Callable, Iterator, Sequence
 from contextlib import AbstractContextManager, contextmanager, nullcontext
 from contextvars import ContextVar
 from functools import cache, partial
+from operator import is_not
 from typing import Any
 
 from ritornello.app.handler_attempt import explain_hang
@@ -76,7 +77,8 @@ class _Call:
         self._parts = parts
         self._recorder = recorder
         self._sessions: Sequence[HeldSession] = batch.sessions  # those with a valid payload
-        self._given: list[HeldSession] = []  # the handler's list, which it may change
+        # The handler's lists, each with a copy, because it may change them
+        self._given: list[tuple[list[Any], list[Any]]] = []
         self._returned: dict[HeldSession, Verdict] = {}  # valid once the hooks have ended
 
     def prepare(self) -> tuple[list[Any], ...]:
@@ -96,8 +98,7 @@ class _Call:
             self._explain_hangs()
 
         if definition.payload_type is None:
-            self._given = [*self._sessions]
-            return (self._given,)
+            return self._give(self._sessions)
 
         payloads = []
         valid = []
@@ -109,8 +110,16 @@ class _Call:
             else:
                 valid.append(session)
         self._sessions = valid
-        self._given = [*valid]
-        return (self._given, payloads) if valid else ()
+        return self._give(valid, payloads) if valid else ()
+
+    def _give(self, *arguments: Sequence[Any]) -> tuple[list[Any], ...]:
+        self._given = [([*argument], [*argument]) for argument in arguments]
+        return tuple(given for given, _ in self._given)
+
+    def _has_reordered(self) -> bool:
+        return any(
+            len(given) != len(copy) or any(map(is_not, given, copy)) for given, copy in self._given
+        )
 
     def _explain_hangs(self) -> None:
         task = asyncio.current_task() if self.definition.is_async else None
@@ -124,10 +133,11 @@ class _Call:
         sessions = self._sessions
         if not isinstance(returned, list | tuple):
             returned = [returned] * len(sessions)
-        elif self._given != sessions:
+        elif self._has_reordered():
             raise ValueError(
-                "the handler has changed its list of sessions, so the order of its verdicts is "
-                "unclear: sort or filter a copy, and return the verdicts in the original order"
+                "the handler has changed its list of sessions or payloads, so the order of its "
+                "verdicts is unclear: sort or filter a copy, and return the verdicts in the "
+                "original order"
             )
         elif len(returned) != len(sessions):
             raise ValueError(

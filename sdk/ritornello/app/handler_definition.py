@@ -126,6 +126,12 @@ def batching_of(
             "least 3 attempts"
         )
 
+    if 0 < int(defaults.get("max_active", 0)) < batch:
+        raise ValueError(
+            f"max_active counts sessions, so no batch could reach {batch}: set max_active={batch} "
+            "for one full batch at a time, or run a single worker with --concurrency 1"
+        )
+
     linger_s = 0 if linger is None else duration_of(linger, "linger")
     if linger_s > _DAY_MS / 1000:
         raise ValueError(f"linger is {linger!r}; it must be at most a day")

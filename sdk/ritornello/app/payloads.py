@@ -4,12 +4,13 @@ import inspect
 import logging
 import sys
 from collections.abc import Callable, Collection, Iterable, Sequence
+from contextlib import suppress
 from functools import partial, wraps
 from types import SimpleNamespace
 from typing import Any, get_args, get_origin, get_type_hints
 
 from ritornello.sessions.session_base import HeldSession
-from ritornello.values.data import InvalidPayload, PayloadType
+from ritornello.values.data import InvalidPayload, PayloadType, is_structured_class
 from ritornello.values.encoding import name_of
 from ritornello.verdicts import Park
 
@@ -34,6 +35,9 @@ def payload_type_of(
     name = name_of(call)
     signature = _signature(call, follow_wrapped=False)
 
+    if is_batch:
+        _check_sessions(call, signature)
+
     # A default value or a wrapper may supply a second argument. Such a handler has no payload.
     if given is None and _accepts(signature, 1):
         return None
@@ -46,15 +50,39 @@ def payload_type_of(
         )
     if given is not None:
         return PayloadType(given, name)
-    annotation = _annotation_of(call, signature)
+    annotation = _annotation_of(call, signature, 1)
+    if not is_batch and _is_list(annotation) and _list_in_first_place(call, signature):
+        raise TypeError(f"{name} takes a list of sessions, so it needs batch=N")
     return PayloadType(_element_of(annotation, name) if is_batch else annotation, name)
+
+
+def _is_list(annotation: object) -> bool:
+    return (get_origin(annotation) or annotation) in (list, Sequence, Collection, Iterable)
+
+
+def _list_in_first_place(call: Callable[..., Any], signature: inspect.Signature) -> object:
+    """The first parameter's annotation if it is a list, and can be evaluated."""
+    with suppress(Exception):
+        if _is_list(annotation := _annotation_of(call, signature, 0)):
+            return annotation
+    return None
+
+
+def _check_sessions(call: Callable[..., Any], signature: inspect.Signature) -> None:
+    """Refuse a batch handler that expects its payloads in the place of its sessions."""
+    for kind in get_args(_list_in_first_place(call, signature)):
+        if isinstance(kind, type) and is_structured_class(kind):
+            raise TypeError(
+                f"the first parameter of {name_of(call)} gets the sessions: write (sessions, "
+                f"payloads: list[{kind.__name__}])"
+            )
 
 
 def _element_of(annotation: object, name: str) -> object:
     """The type of one payload, from the annotation of a batch's payloads."""
     if annotation is Any:
         return Any
-    if (get_origin(annotation) or annotation) not in (list, Sequence, Collection, Iterable):
+    if not _is_list(annotation):
         single = getattr(annotation, "__name__", "...")
         raise TypeError(
             f"with batch=, {name} gets a list of payloads: annotate it as list[{single}]"
@@ -70,12 +98,12 @@ def _accepts(signature: inspect.Signature, count: int) -> bool:
     return True
 
 
-def _annotation_of(call: Callable[..., Any], signature: inspect.Signature) -> object:
-    """Evaluate only the payload's annotation, because the others may be for type checkers."""
-    _, payload, *_ = signature.parameters.values()
+def _annotation_of(call: Callable[..., Any], signature: inspect.Signature, position: int) -> object:
+    """Evaluate only one annotation, because the others may be for type checkers."""
+    payload = [*signature.parameters.values()][position]
     wrapped = _signature(call)
     if payload.annotation is payload.empty and len(wrapped.parameters) == len(signature.parameters):
-        _, payload, *_ = wrapped.parameters.values()  # a wrapper may have renamed the parameter
+        payload = [*wrapped.parameters.values()][position]  # a wrapper may have renamed it
     if payload.annotation is payload.empty:
         return Any
 

@@ -32,8 +32,12 @@ Structured = Mapping[str, Any] | list[Any] | msgspec.Struct | _Dataclass | _Attr
 
 def is_structured(value: object) -> bool:
     """Whether a value is stored as JSON: a dict, a list, a dataclass or a model."""
-    return isinstance(value, dict | list | msgspec.Struct) or any(
-        hasattr(type(value), mark) for mark in _MARKS
+    return is_structured_class(type(value))
+
+
+def is_structured_class(kind: type) -> bool:
+    return issubclass(kind, dict | list | msgspec.Struct) or any(
+        hasattr(kind, mark) for mark in _MARKS
     )
 
 

@@ -11,6 +11,7 @@ import pytest
 import ritornello.sync
 from ritornello import Finish, Later, Park, Remove, Store
 from ritornello.workers.batches import collector
+from tests.sdk.app.kinds import lose_worker
 from tests.sdk.apps import connections_of
 from tests.sdk.cli.commands import Shell
 from tests.waiting import until, until_sync
@@ -130,7 +131,8 @@ def test_a_bad_session_parks_only_itself(app, define, ritornello_server, error, 
     assert [(view.key, view.phase) for view in app.client().list("events")] == [("17", "parked")]
 
 
-def test_sessions_stay_in_batches_after_an_outage(app, define):
+@pytest.mark.parametrize(("batch", "expected"), [(500, [50] * 10), (9, [3] * 3)])
+def test_sessions_stay_in_batches_after_an_outage(app, define, batch, expected):
     retried = []
 
     def handle(sessions, numbers):
@@ -139,11 +141,11 @@ def test_sessions_stay_in_batches_after_an_outage(app, define):
         retried.append(len(numbers))
         return Remove()
 
-    define(handle, batch=500, linger="1h", repeat_ms=0)
-    fill(app, 500)
+    define(handle, batch=batch, linger="1h", repeat_ms=0)
+    fill(app, batch)
     with app.working():
-        until_sync(lambda: sum(retried) == 500)
-    assert retried == [50] * 10
+        until_sync(lambda: sum(retried) == batch)
+    assert retried == expected
 
 
 @pytest.mark.parametrize(
@@ -163,6 +165,42 @@ def test_unclear_verdicts_fail_the_call(app, define, ritornello_server, returned
         running.advance(0)
     assert keys_in(app, "stored") == [0, 1]
     assert last_reason(app, 0).startswith(reason)
+
+
+def test_verdicts_for_sorted_payloads_fail_the_call(app, ritornello_server):
+    @app.handler("events", batch=2)
+    def insert(_sessions, events: list[Event]):
+        events.sort(key=lambda event: -event.number)
+        return [Park() if event.number else Remove() for event in events]
+
+    fill(app, 2)
+    with ritornello_server.run(app) as running:
+        running.advance(0)
+    assert keys_in(app, "stored") == [0, 1]
+
+
+def test_one_crash_isolates_no_session_of_a_small_batch(app, define):
+    release = threading.Event()
+    began = []
+    define(lambda sessions, _: began.extend(sessions) or release, batch=3)
+    fill(app, 3)
+    lose_worker(app.client(), 3, "events")
+    with app.working():
+        until_sync(lambda: len(began) == 3)
+        release.set()
+
+
+def test_no_batch_waits_for_a_call_if_that_counts_against_progress(app, define):
+    release = threading.Event()
+    began = []
+    define(lambda *_: began.append(1) or release, batch=3, linger="1m", progress_ms="1h")
+    fill(app, 9)
+    with app.working(1):
+        until_sync(lambda: began)
+        app.client().new("other", after=0)  # a commit that follows any credit
+        assert keys_in(app, "active") == [0, 1, 2]
+        release.set()
+        until_sync(lambda: len(began) == 3)
 
 
 def test_a_handler_can_end_some_sessions_itself(app, ritornello_server):
@@ -288,10 +326,19 @@ class ForOne(ritornello.Hooks):
 def single(sessions, event: Event): ...
 
 
+def several(sessions: list[ritornello.sync.Session], events: list[Event]): ...
+
+
+def without_sessions(events: list[Event]): ...
+
+
 @pytest.mark.parametrize(
     ("mistake", "message"),
     [
         (lambda app: app.handler("a", batch=5, max_attempts=1), "would park its whole batch"),
+        (lambda app: app.handler("a", batch=5, max_active=1), "max_active counts sessions"),
+        (lambda app: app.handler("a")(several), "list of sessions, so it needs batch"),
+        (lambda app: app.handler("a", batch=5)(without_sessions), "gets the sessions"),
         (lambda app: app.handler("a", batch=0), "batch is 0"),
         (lambda app: app.handler("a", batch=True), "batch is True"),
         (lambda app: app.handler("a", linger="1s"), "needs batch=N"),

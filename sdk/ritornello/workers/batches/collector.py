@@ -7,6 +7,7 @@ ten, and its last attempt runs alone. After an outage, sessions still run in bat
 import asyncio
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager, suppress
+from math import isqrt
 from typing import NamedTuple
 
 from ritornello.common.clock import now_s
@@ -20,6 +21,7 @@ from ritornello.workers import poison_isolation
 
 BATCH_BYTES = 16 << 20  # a larger session runs alone
 _SHRINK = 10
+_WAIT_SHORT_S = 0.25
 _RETURN_RATE_MAX = 10  # see `KeptOut.return_rate`
 _SETTLE_MAX_S = 5.0
 _POLL_S = 0.002
@@ -73,7 +75,6 @@ class Collector:
         """Collect batches until the task is cancelled."""
         self._consumer.kept_out.return_rate = min(self._batching.size, _RETURN_RATE_MAX)
         self._slots.on_waiting = self._on_arrival
-        self._slots.wait_max_s = self._batching.linger_s + WAIT_MAX_S
         while True:
             self._changed.clear()
             if self._failed:
@@ -142,7 +143,7 @@ class Collector:
             view = arrival.view
             if held not in self._slots.waiting or not has_lost_worker(view):
                 continue
-            is_suspect = self._size_for(view) == 1
+            is_suspect = self._is_suspect(view)
             if not poison_isolation.enter(held, view, is_suspect=is_suspect, has_handler=True):
                 self._slots.take((held,))
                 verdict = poison_isolation.hand_back(held, view)
@@ -150,14 +151,28 @@ class Collector:
                     held, "shutdown", verdict.reason, verdict.after
                 )
 
+    def _is_suspect(self, view: SessionView) -> bool:
+        """Whether a session may share its process with no other one of a dead worker."""
+        attempt, is_after_death = _failures_of(view)
+        has_failed_often = attempt >= poison_isolation.SUSPECT_ATTEMPT or self._is_last(attempt)
+        return is_after_death and has_failed_often and self._size_for(view) == 1
+
+    def _is_last(self, attempt: int) -> bool:
+        if self._consumer.credit.no_prefetch == "max_attempts":
+            return True
+        return attempt > 1 and 0 < self._max_attempts <= attempt
+
     def _size_for(self, view: SessionView) -> int:
         """The largest batch in which a session may run."""
         attempt = _failures_of(view).attempt
-        is_last = attempt > 1 and 0 < self._max_attempts <= attempt
-        if is_last or self._consumer.credit.no_prefetch == "max_attempts":
-            return 1
         size = self._batching.size
-        for _ in range(min(attempt - 1, size)):
+        if self._is_last(attempt):
+            return 1
+        if attempt == 1:
+            return size
+
+        size = max(size // _SHRINK, isqrt(size))  # a small batch must survive one outage too
+        for _ in range(min(attempt - 2, size)):
             size //= _SHRINK
         return max(size, 1)
 
@@ -179,6 +194,11 @@ class Collector:
             else:
                 due_s = lingers_until_s
 
+        # Waiting sessions count against `progress_ms` and `max_active`, so fetch none ahead then.
+        may_wait = not self._consumer.credit.no_prefetch
+        slots.wait_max_s = self._batching.linger_s + (WAIT_MAX_S if may_wait else _WAIT_SHORT_S)
+        if not may_wait and self._count_free_calls() <= 0:
+            slots.spare = 0
         self._consumer.credit.give()
         return due_s
 
@@ -199,7 +219,7 @@ class Collector:
         # If the next sessions are like these, fetch no more of them than can start soon.
         fitting = BATCH_BYTES * len(batch) // max(size_bytes, 1)
         self._fetch_size = max(min(self._batching.size, fitting, size * _SHRINK), 1)
-        if size == 1 and failures.has_lost_worker:  # further suspects would only go back
+        if self._is_suspect(first.view):  # further suspects would only go back
             self._fetch_size = 1
         return batch
 
