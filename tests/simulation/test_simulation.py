@@ -23,7 +23,7 @@ SEEDS = 8  # the check of a release has hundreds
 # A change of the code can change the effect of a seed, so the tests also try some later seeds.
 QUICK = {
     "matching_entries_stay": 0,
-    "own_copy_waits_for_disk": 3,
+    "own_copy_waits_for_disk": 18,
     "pre_vote": 7,
     "check_quorum": 11,
     "promises_wait_for_disk": 0,
@@ -37,7 +37,7 @@ QUICK = {
 }
 QUICK_MORE = 200
 SLOW = {
-    "commit_stays_within_verified": 1693,
+    "commit_stays_within_verified": 3661,
     "old_terms_are_answered": 434,
     "acks_name_their_term": 645,
     "one_vote_a_member": 413,
