@@ -23,6 +23,7 @@ from ritornello_api.dev import HOST
 
 _THEME = "jobs"
 _DAY_S = 86_400
+_TXN_OPERATIONS = 128
 _HAS_PREFETCH = "prefetch" in signature(ritornello.Worker).parameters
 _HAS_BATCH = "batch" in signature(ritornello.App.handler).parameters
 _BATCHES_HELD = 2  # one is in the handler while the next is fetched
@@ -52,7 +53,17 @@ class Client:
         await self._client.new(_THEME, payload, after=0)
 
     async def fill(self, payloads: list[bytes]) -> None:
-        await asyncio.gather(*map(self.create, payloads))
+        """Use transactions, as Redis uses a pipeline.
+
+        Single requests would each leave an idempotency key, which expires during the timed part.
+        """
+        starts = range(0, len(payloads), _TXN_OPERATIONS)
+        await asyncio.gather(*(self._create_all(payloads[n : n + _TXN_OPERATIONS]) for n in starts))
+
+    async def _create_all(self, payloads: list[bytes]) -> None:
+        async with self._client.txn() as txn:
+            for payload in payloads:
+                txn.new(_THEME, payload, after=0)
 
     async def post(self, payload: bytes) -> None:
         path = f"/v1/themes/{_THEME}/sessions?repeat_after=0"

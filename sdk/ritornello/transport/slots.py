@@ -85,7 +85,7 @@ class Slots:
     def can_gather(self) -> bool:
         """Whether a verdict may wait for others. Its credit must come before the work runs out."""
         unsent = len(self._finished) - len(self._lent)
-        return bool(self.waiting) and 2 * unsent <= self.spare
+        return bool(self.waiting) and 4 * unsent <= self.spare
 
     @property
     def overdue_s(self) -> float:

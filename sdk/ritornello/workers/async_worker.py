@@ -135,7 +135,7 @@ class Worker(WorkerBase[Handle, Middleware]):
     async def _work(self, loop: asyncio.AbstractEventLoop) -> None:
         """Connect, and accept sessions until `stop`. Then wait for the handlers, and disconnect."""
         # Eager tasks run inside the mailbox, and each can add the next one.
-        mailbox = Mailbox(loop, max(self._options.concurrency, _TURN_STARTS))
+        mailbox = Mailbox(loop, _TURN_STARTS if self._options.prefetch else sys.maxsize)
         self._bridge = self._client.bridge
         core = self._bridge.core
 
@@ -210,7 +210,7 @@ class Worker(WorkerBase[Handle, Middleware]):
         session = Session(self._bridge, held, view)
         is_admitted = self._admit_at_once(session)
         work = self._handle(session, handle, is_admitted=is_admitted)
-        name = f"ritornello-session-{session.id}"
+        name = f"ritornello-session-{held.id}"
         loop = self._loop
         context = self.new_context()
 

@@ -167,6 +167,7 @@ class WorkerBase(Generic[Handle, Around]):
         self.intake: Intake | None = None  # the connection, once the worker runs. Not for users
         self.batch_workers: list[BatchWorker] = []  # Not for users
         self._context = Context()  # the program's context when it called `run`
+        self._has_decimal = False  # whether that has a context of `decimal`
         self.hung = HungThreads(options.concurrency, self._adjust_slots)  # Not for users
 
     def middleware(self, call: Around) -> Around:
@@ -318,6 +319,9 @@ class WorkerBase(Generic[Handle, Around]):
 
         self._has_started = True
         self._context = copy_context()
+        # Without one, `decimal` gives each session its own context at the first use.
+        decimal_context = getattr(sys.modules.get("decimal"), "Context", ())
+        self._has_decimal = any(isinstance(one, decimal_context) for one in self._context.values())
         if self.is_of_app:
             self._context.run(hung_threads.set, self.hung)
 
@@ -337,7 +341,7 @@ class WorkerBase(Generic[Handle, Around]):
     def new_context(self) -> Context:
         """A copy of the program's context, for one session. Not for users."""
         context = self._context.copy()
-        if "decimal" in sys.modules:
+        if self._has_decimal:
             context.run(_copy_decimal_context)
         return context
 
@@ -585,10 +589,7 @@ def _applied(
 def _copy_decimal_context() -> None:
     """Give a session its own context of `decimal`, because programs change it in place."""
     decimal = sys.modules["decimal"]
-    try:  # noqa: SIM105 - faster, and this runs for every session
-        decimal.setcontext(decimal.getcontext().copy())
-    except AttributeError:  # another thread is still importing the module
-        pass
+    decimal.setcontext(decimal.getcontext().copy())
 
 
 def _add_or_replace(calls: list[tuple[Origin, Call]], call: Call) -> None:
