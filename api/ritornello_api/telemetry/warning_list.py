@@ -42,6 +42,7 @@ _POLL_S = 2.0
 _THEMES_SHARE = 0.02  # reading all themes takes at most this share of the time
 _MINUTE = round(60 / _POLL_S)  # number of samples in a minute
 _WRITES_MIN = 10  # minimum number of writes in a minute for a useful average
+_WRITING_MIN_S = 10.0  # or their total time: a disk that never catches up does few, huge writes
 _LASTING_MS = 10_000  # warnings are logged if they last this long; a restart takes less
 _GAP_MS = 5_000  # a warning that returns after a longer gap counts as new
 _QUIET_MS = 5 * MINUTE_MS  # a warning that is absent for this time has ended
@@ -172,7 +173,9 @@ class WarningList:
         last = samples[-1]
         minute_ago = samples[max(len(samples) - 1 - _MINUTE, 0)]
         writes = last.writes - minute_ago.writes
-        write_s = (last.writes_s - minute_ago.writes_s) / writes if writes >= _WRITES_MIN else 0.0
+        total_s = last.writes_s - minute_ago.writes_s
+        is_useful = writes >= _WRITES_MIN or total_s >= _WRITING_MIN_S
+        write_s = total_s / writes if is_useful else 0.0
         yield from warnings.of_disk_speed(
             node, write_s, gateway.journal_waits_s, is_leader=gateway.leader == node
         )

@@ -138,8 +138,9 @@ async def test_a_backup_from_any_node_makes_up_for_a_failed_one(
 
 
 @pytest.mark.live
+@pytest.mark.parametrize("has_few_writes", [False, True])
 async def test_a_slow_disk_is_listed_and_counted(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, has_few_writes: bool
 ) -> None:
     sync = OsFile.sync
 
@@ -150,6 +151,9 @@ async def test_a_slow_disk_is_listed_and_counted(
     async with server(tmp_path) as node, client(node) as caller:
         monkeypatch.setattr(warning_list, "_POLL_S", 0.5)
         monkeypatch.setattr(OsFile, "sync", sync_slowly)
+        if has_few_writes:
+            monkeypatch.setattr(warning_list, "_WRITES_MIN", 1000)
+            monkeypatch.setattr(warning_list, "_WRITING_MIN_S", 1.0)
         for _ in range(15):
             await caller.stored()
         await eventually(lambda: listed(caller, "disk_slow"), [("disk_slow", "node-1")])
