@@ -41,7 +41,7 @@ THEMES_MAX = 100  # maximum number of themes with warnings in one list
 _POLL_S = 2.0
 _THEMES_SHARE = 0.02  # reading all themes takes at most this share of the time
 _MINUTE = round(60 / _POLL_S)  # number of samples in a minute
-_WRITES_MIN = 10  # minimum number of writes in a minute for a useful average
+_WRITES_MIN = 10  # minimum number of writes for a useful average
 _WRITING_MIN_S = 10.0  # or their total time: a disk that never catches up does few, huge writes
 _LASTING_MS = 10_000  # warnings are logged if they last this long; a restart takes less
 _GAP_MS = 5_000  # a warning that returns after a longer gap counts as new
@@ -169,19 +169,11 @@ class WarningList:
             if member.node_id == node:
                 yield from warnings.of_peer_status(member, has_leader=gateway.leader is not None)
 
-        # Average the last minute's writes, but only if there are enough for a useful figure.
-        last = samples[-1]
-        minute_ago = samples[max(len(samples) - 1 - _MINUTE, 0)]
-        writes = last.writes - minute_ago.writes
-        total_s = last.writes_s - minute_ago.writes_s
-        is_useful = writes >= _WRITES_MIN or total_s >= _WRITING_MIN_S
-        write_s = total_s / writes if is_useful else 0.0
-        yield from warnings.of_disk_speed(
-            node, write_s, gateway.journal_waits_s, is_leader=gateway.leader == node
-        )
+        write_s = self._average_write_s()
+        yield from warnings.of_disk_speed(node, write_s, gateway.journal_waits_s)
 
         yield from warnings.of_history(node, gateway.history.status(), gateway.time_ms)
-        yield from warnings.of_leases(node, last.leases_lost - samples[0].leases_lost)
+        yield from warnings.of_leases(node, samples[-1].leases_lost - samples[0].leases_lost)
         peer_tls = gateway.peer_tls
         yield from warnings.of_certificates(
             node,
@@ -198,6 +190,18 @@ class WarningList:
         # A later successful backup from any node ends the warning.
         if self._failed_backup_ms > max(self._backup_ms, backup_ms):
             yield from warnings.of_backup(node, self._failed_backup_ms, self._backup_error)
+
+    def _average_write_s(self) -> float:
+        """Average the last 15 seconds, or else the last minute. 0 if both have too few writes."""
+        samples = self._samples
+        last = samples[-1]
+        for span in (_MINUTE // 4, _MINUTE):
+            first = samples[max(len(samples) - 1 - span, 0)]
+            writes = last.writes - first.writes
+            total_s = last.writes_s - first.writes_s
+            if writes >= _WRITES_MIN or total_s >= _WRITING_MIN_S:
+                return total_s / writes
+        return 0.0
 
     def _of_commits(self, members: list[MemberStatus]) -> Iterator[ClusterWarning]:
         voters = [member for member in members if member.is_voter]

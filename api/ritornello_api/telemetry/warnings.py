@@ -158,7 +158,7 @@ def of_peer_status(member: MemberStatus, *, has_leader: bool) -> Found:
         )
 
 
-def of_disk_speed(node: str, write_s: float, stalled_s: float, *, is_leader: bool) -> Found:
+def of_disk_speed(node: str, write_s: float, stalled_s: float) -> Found:
     """Check the average duration of recent writes, and how long the current one takes."""
     if stalled_s > _STALLED_S:
         yield ClusterWarning(
@@ -169,17 +169,12 @@ def of_disk_speed(node: str, write_s: float, stalled_s: float, *, is_leader: boo
             node,
         )
     elif write_s > _WRITE_S:
-        cure = (
-            "Changes wait for it only if the other voters are no majority, or are slow too. "
-            "Find out what else uses it, or replace it."
-        )
-        if is_leader:
-            cure = f"{cure} Until then, `ritornello transfer` lets another node lead."
         yield ClusterWarning(
             "disk_slow",
             "warn",
             f"The disk of {node} is slow: a write takes {duration(write_s * SECOND_MS)}",
-            cure,
+            "Changes wait for it only if the other voters are no majority, or are slow too. "
+            "Find out what else uses it, or replace it.",
             node,
         )
 

@@ -309,12 +309,11 @@ def test_a_theme_may_wait_because_of_its_policy() -> None:
         assert codes_of(found) == expected, theme
 
 
-def test_a_slow_leader_should_hand_over() -> None:
-    (found,) = warnings.of_disk_speed("a", 0.3, 0, is_leader=True)
-    assert ("a write takes 300 ms" in found.text, "ritornello transfer" in found.help) == (1, 1)
-    (found,) = warnings.of_disk_speed("a", 0.3, 0, is_leader=False)
-    assert "transfer" not in found.help
-    assert codes_of(warnings.of_disk_speed("a", 0.0, 9, is_leader=True)) == [("disk_slow", "bad")]
+def test_a_slow_disk_is_described() -> None:
+    (found,) = warnings.of_disk_speed("a", 0.3, 0)
+    assert "a write takes 300 ms" in found.text
+    assert "transfer" not in found.help  # another leader would need the same majority
+    assert codes_of(warnings.of_disk_speed("a", 0.0, 9)) == [("disk_slow", "bad")]
 
 
 def test_the_documentation_lists_all_codes() -> None:
