@@ -44,7 +44,7 @@ class Result(Struct, kw_only=True):
     error: dict[str, Any] | None = None
 
 
-class Message(Result, kw_only=True):
+class Message(Result, kw_only=True, gc=False):
     """A message of the server. Answers have a `seq`, and pushes a name in `push`."""
 
     seq: int = -1
