@@ -48,7 +48,7 @@ async def test_search_finds_words_and_flags(page, url: str) -> None:
     field = page.get_by_role("textbox", name="Search")
     await field.click()
     await page.get_by_text("Type to start searching").wait_for()
-    for words, section in {"debounce": "debounce", "--isolate": "stop-runs-that-block"}.items():
+    for words, section in {"debounce": "debounce", "--isolate": "isolated-runs"}.items():
         await field.clear()
         await field.press_sequentially(words)
         link = page.locator(f".md-search-result a[href$='#{section}']")

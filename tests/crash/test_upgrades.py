@@ -203,6 +203,8 @@ def test_a_client_works_with_an_older_server(older: str) -> None:
         assert client.unpark_all(8) == 1
         with client.take(other.id) as other:
             other.park("again")
+        assert client.count_sessions(8, phase="parked") == {"again": 1}
+        assert client.change_sessions("remove", 8, phase="parked", dry_run=True).found == 1
         assert client.remove_parked(8) == 1
         client.append(session.id, b"d", idempotency_key="once")
         assert client.get(session.id, stale=True).data == b"cd"

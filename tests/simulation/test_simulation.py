@@ -69,7 +69,7 @@ def test_every_promise_holds(seed: int) -> None:
 def test_a_message_that_a_run_never_gets_is_detected(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(lifecycle.Lifecycle, "has_unseen", lambda *_: False)
     with pytest.raises(ViolationError, match=r"message|was sent"):
-        for seed in (17, 20, 24, 30):
+        for seed in (46, 49, 56, 68):
             simulate(seed)
 
 

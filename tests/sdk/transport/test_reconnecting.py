@@ -13,12 +13,19 @@ pytestmark = pytest.mark.live
 
 async def test_only_a_client_that_holds_sessions_cuts_its_backoff_short(node, monkeypatch):
     pauses = []
-    monkeypatch.setattr(limits, "pause_s", lambda *_: pauses.append(3600) or 3600)
+    own_options = limits.Options()
+
+    def pause_s(options, *_):
+        if options is own_options:  # an earlier test may have left a client that still reconnects
+            pauses.append(3600)
+        return 3600
+
+    monkeypatch.setattr(limits, "pause_s", pause_s)
     monkeypatch.setattr(limits, "STEADY_S", 3600)  # so that a pause follows each connection
     async with (
         proxy(int(node.url.rpartition(":")[2])) as between,
-        Client(f"127.0.0.1:{between.port}") as holder,
-        Client(f"127.0.0.1:{between.port}") as idle,
+        Client(f"127.0.0.1:{between.port}", options=own_options) as holder,
+        Client(f"127.0.0.1:{between.port}", options=own_options) as idle,
     ):
         await idle.new("ship", after=60)
         session = await holder.new("ship")
