@@ -65,7 +65,7 @@ class SessionMessage(Struct, frozen=True, kw_only=True):
         return read(self.data, kind, "invalid message")
 
 
-class SessionView(Struct, frozen=True, kw_only=True, gc=False):
+class SessionView(Struct, frozen=True, kw_only=True):
     """A snapshot of a session. Sessions in lists have no chunks."""
 
     id: str
