@@ -1,6 +1,6 @@
 """Dramatiq's Redis broker, with its default middleware, which stores no results.
 
-A worker acknowledges each message after its actor. That waits for the primary's fsync, but for no
+A worker acknowledges each message after its actor, and waits for the primary's fsync, but for no
 replica. It reads two messages ahead for each thread, and pauses for some milliseconds when it holds
 that many. Its async actors also occupy a thread each, so plain ones run in all loads.
 """

@@ -2,7 +2,7 @@
 """taskiq with `RedisStreamBroker`, its only Redis broker that acknowledges, and no result backend.
 
 This is the receiver of `taskiq worker --workers 1 --max-async-tasks N --max-threadpool-threads N`.
-It acknowledges each message after its task. That waits for the primary's fsync, but for no replica.
+It acknowledges each message after its task, and waits for the primary's fsync, but for no replica.
 It reads 100 messages at once. Acknowledged messages stay in the stream.
 """
 

@@ -11,7 +11,7 @@ Members send each other their wall clocks when they connect, and every `COMPARE_
 all clocks, so that a new leader knows them at once.
 
 A reading may queue for any time, behind entries or a snapshot, and then shows a clock as too slow.
-That only delays the replicated time, but must not be reported as skew. So members also tell each
+The delay only holds back the replicated time, and is no clock skew. So members also tell each
 other what they have read. A peer's reading of this node errs in the other direction: the true
 difference is between the two, and they are a round trip apart.
 """

@@ -124,16 +124,16 @@ class SlowCommits:
             return
 
         majority = voter_count // 2 + 1
-        cause, cure = self._explain(voters, leader, majority, delay_s)
+        cause, fix = self._explain(voters, leader, majority, delay_s)
         if not cause:
             return
         if successor := self._successor(voters, leader, majority, delay_s):
-            cure = f"Let another node lead: `ritornello transfer {successor}`. {cure}"
+            fix = f"Let another node lead: `ritornello transfer {successor}`. {fix}"
         elif node != leader:
-            cure = f"Connect the clients of {node} to another node, such as {leader}. {cure}"
+            fix = f"Connect the clients of {node} to another node, such as {leader}. {fix}"
         writes = "Writes" if node == leader else f"Writes through {node}"
         text = f"{writes} take about {_duration(delay_s)}, {cause}"
-        yield ClusterWarning("commits_slow", "warn", text, cure, node)
+        yield ClusterWarning("commits_slow", "warn", text, fix, node)
 
     def _last(self, count: int) -> list[_Sample]:
         return list(self._samples)[-count:]
@@ -146,7 +146,7 @@ class SlowCommits:
     def _explain(
         self, voters: Mapping[str, Vitals], leader: str, majority: int, delay_s: float
     ) -> tuple[str, str]:
-        """The cause and its cure. They are empty if load or another warning explains the delay."""
+        """The cause and its fix. Both are empty if load or another warning explains the delay."""
         node = self._node
         slow_disks = [voter for voter, vitals in voters.items() if vitals.fsync_s > _FSYNC_S]
         spare_count = len(voters) - majority  # how many slow voters a commit need not wait for
@@ -210,7 +210,7 @@ class SlowCommits:
     def _successor(
         self, voters: Mapping[str, Vitals], leader: str, majority: int, delay_s: float
     ) -> str:
-        """The best leader among those that would remove a known cause, or an empty text."""
+        """The best voter whose leadership would remove a known cause. Empty if there is none."""
         healthy = [
             voter
             for voter, vitals in voters.items()

@@ -50,7 +50,7 @@ class ThemeMeters:
     def begin_step(self, events: Counter[tuple[EventKind, int]]) -> None:
         """Add up the step that has ended. The caller counts the next one in `events`."""
         # Failures are counted before the first scrape, so deliveries must be too. But a flood of
-        # themes must not displace those that are scraped.
+        # new themes must not displace the scraped themes.
         for _, theme in self.events:
             if len(self._earlier) >= _THEMES_MAX:
                 break

@@ -24,14 +24,14 @@ def no_prefetch(gateway: Gateway, themes: tuple[int, ...]) -> str | UnsetType:
     """The setting of these themes, if any, because of which no session should wait in a worker.
 
     A waiting session counts as delivered: a crash would use up its only attempt, and meanwhile it
-    makes no progress, and takes a place of `max_active`.
+    makes no progress, and counts against `max_active`.
     """
     state = gateway.state
     setting: str | UnsetType = UNSET
     for theme_id in themes:
         theme = state.theme(theme_id)
         if theme is None:
-            continue  # It has the default policy, which has none of these settings.
+            continue  # The default policy allows prefetch.
 
         policy = theme.policy
         if policy.max_attempts == 1:

@@ -5,7 +5,7 @@ follows in the same frame, so that one commit serves both. That session starts o
 freed, after the verdict's response and the hooks. So a crash repeats no additional work.
 
 A worker can also want *spare* sessions, which wait for a slot: see `prefetch`. A batch handler has
-no slots, and takes its sessions from those that wait.
+no slots, and forms its batches from the waiting sessions.
 """
 
 import threading
@@ -84,6 +84,7 @@ class Slots:
     @property
     def can_gather(self) -> bool:
         """Whether a verdict may wait for others. Its credit must come before the work runs out."""
+        # Unsent verdicts may hold back the credit for a quarter of the spare sessions.
         unsent = len(self._finished) - len(self._lent)
         return bool(self.waiting) and 4 * unsent <= self.spare
 
@@ -113,7 +114,7 @@ class Slots:
                 return False
             if self.spare and self.waiting_bytes > WAITING_BYTES_MAX:
                 self.spare = min(self.spare, len(self.waiting))
-                self.end_loans()  # or their credit would bring this session back at once
+                self.end_loans()  # Their credit would fetch this session again at once.
                 return False
 
             self.waiting[arrival.held] = arrival

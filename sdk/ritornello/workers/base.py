@@ -178,7 +178,7 @@ class WorkerBase(Generic[Handle, Around]):
         self.intake: Intake | None = None  # the connection, once the worker runs. Not for users
         self.batch_workers: list[BatchWorker] = []  # Not for users
         self._context = Context()  # the program's context when it called `run`
-        self._has_decimal = False  # whether that has a context of `decimal`
+        self._has_decimal = False  # whether `_context` has a context of `decimal`
         self.hung = HungThreads(options.concurrency, self._adjust_slots)  # Not for users
 
     def middleware(self, call: Around) -> Around:

@@ -203,7 +203,7 @@ class Collector:
         return due_s
 
     def _take_batch(self, first: Arrival, size: int) -> list[Arrival]:
-        """Take the first waiting session, with the next ones that have failed as often."""
+        """Take the first waiting session, and later sessions with the same failure count."""
         failures = _failures_of(first.view)
         batch: list[Arrival] = []
         size_bytes = 0
