@@ -205,6 +205,7 @@ class Member:
 
         self._disk_timeout_s = settings.disk_timeout_ms / 1000
         self._disk_answered_s = 0.0  # when the disk last responded, or was idle and got a write
+        self._last_write_s = 0.0  # the latency of the disk's last response
         # On a leader: a committed index that its disk has to reach, and since when.
         self._disk_goal_index = 0
         self._disk_goal_s = 0.0
@@ -609,7 +610,9 @@ class Member:
             self._fail(error)
             return
 
-        self._disk_answered_s = self._host.time()
+        now_s = self._host.time()
+        self._last_write_s = now_s - self._disk_answered_s
+        self._disk_answered_s = now_s
         self.log.written()
 
         # This disk may complete a majority, so count the acknowledgements again.
@@ -786,7 +789,9 @@ class Member:
         if message.match_index > self.log.last_index:
             return  # No follower can have entries that its leader lacks.
 
-        self.replication.on_acknowledged(follower, message.match_index, self.others)
+        # The write in progress may already take longer than the last one.
+        own_write_s = max(self._last_write_s, self._host.time() - self._disk_answered_s)
+        self.replication.on_acknowledged(follower, message.match_index, self.others, own_write_s)
         self._credit(follower)
         if message.match_index > self.log.durable_index:
             self._count_followers()

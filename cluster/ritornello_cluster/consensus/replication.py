@@ -30,6 +30,9 @@ from ritornello_cluster.consensus.messages import AppendEntries, encode
 # that sends one write after the other needs less time than this between two writes.
 COMMIT_DELAY_S: Final = 0.002
 SPARE_PERIOD_S: Final = 0.02
+# A leader whose disk is faster than this keeps its spare followers. A busy leader often loses the
+# race with both followers by a moment, which would be no reason to give them more work.
+SLOW_WRITE_S: Final = 0.005
 # After this many periods, spare followers get one entry without delay, and so race the other
 # followers. Otherwise a fast follower that was late once could never overtake a slow follower.
 RACE_PERIODS: Final = 10
@@ -163,16 +166,19 @@ class Replication:
             progress.may_wait = False
             progress.is_spare = False
 
-    def on_acknowledged(self, peer: str, match_index: int, voters: Collection[str]) -> None:
+    def on_acknowledged(
+        self, peer: str, match_index: int, voters: Collection[str], own_write_s: float
+    ) -> None:
         """Record that a follower's disk has our log up to `match_index`.
 
-        `voters` are the voters other than the leader.
+        `voters` are the voters other than the leader. `own_write_s` is its disk's current latency.
         """
         progress = self.progress[peer]
         if match_index > progress.match_index:
             # The follower is spare if a majority had these entries before it, and no client or
             # caller waits at the follower.
-            copies = 1 if self._log.durable_index >= match_index else 0  # the leader's copy
+            has_own_copy = self._log.durable_index >= match_index or own_write_s < SLOW_WRITE_S
+            copies = int(has_own_copy)
             for voter in voters:
                 if self.progress[voter].match_index >= match_index:
                     copies += 1

@@ -533,11 +533,14 @@ def test_a_single_voter_that_gets_a_second_voter_commits_nothing_before_its_disk
     assert rig.member.committed_index == 4
 
 
-def test_a_follower_is_not_spare_while_it_replaces_the_leaders_copy() -> None:
+@pytest.mark.parametrize(("write_s", "is_spare"), [(0.001, True), (0.01, False)])
+def test_a_follower_is_not_spare_while_it_replaces_a_slow_disk(write_s, is_spare) -> None:
     rig = with_unwritten_entry(("b", "c"))
+    rig.run(write_s)
     for peer in ("b", "c"):
         rig.deliver(peer, AppendEntriesAccepted(1, 3))
-    assert not rig.member.replication.progress["c"].is_spare
+    assert rig.member.committed_index == 3
+    assert rig.member.replication.progress["c"].is_spare == is_spare
 
 
 # Elections
