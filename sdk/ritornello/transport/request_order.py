@@ -112,7 +112,7 @@ class RequestOrder:
                 return
 
         for session in request.held:
-            session.waiting.popleft()
+            session.waiting.pop(0)
             session.current = request
         self._host.queue(request)
         if held.waiting:
@@ -123,7 +123,7 @@ class RequestOrder:
         if not held.is_resumed or held.is_doubtful or not _goes_ahead(held.current):
             return
         while held.waiting and len(held.ahead) < limits.AHEAD and _goes_ahead(held.waiting[0]):
-            request = held.waiting.popleft()
+            request = held.waiting.pop(0)
             held.ahead.append(request)
             # The session's revision after all earlier changes, if these succeed.
             request.expected = held.revision + len(held.ahead)
@@ -141,7 +141,7 @@ class RequestOrder:
             request = held.ahead.pop()
             request.unanswered_copies += is_doubtful and request.is_sent
             self._host.recall(request)
-            held.waiting.appendleft(request)
+            held.waiting.insert(0, request)
 
     def _recall_from(self, request: Request) -> None:
         """If this request was sent ahead, put it and the later ones back into the queue."""
@@ -406,7 +406,7 @@ class RequestOrder:
         for request in requests:
             for held in request.held:
                 if held.current is request:
-                    held.current = held.ahead.popleft() if held.ahead else None
+                    held.current = held.ahead.pop(0) if held.ahead else None
                 elif request in held.waiting:
                     held.waiting.remove(request)
                 if request.is_verdict and held.stage is Stage.ENDING:

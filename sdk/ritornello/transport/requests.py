@@ -2,7 +2,6 @@
 
 import itertools
 import secrets
-from collections import deque
 from collections.abc import Callable
 from concurrent.futures import Future
 from dataclasses import KW_ONLY, dataclass, field
@@ -174,9 +173,9 @@ class Held:
     is_expired: bool = False
 
     current: Request | None = None  # the oldest unanswered request
-    # Requests sent before `current` was answered
-    ahead: deque[Request] = field(default_factory=deque)
-    waiting: deque[Request] = field(default_factory=deque)  # not sent yet
+    # These are lists, because they are mostly empty, and an empty deque takes 760 bytes.
+    ahead: list[Request] = field(default_factory=list)  # sent before `current` was answered
+    waiting: list[Request] = field(default_factory=list)  # not sent yet
     failures: int = 0  # permanently failed requests: see `Request.seen_failures`
     # Number of requests that were sent over lost connections, and may still resume the session.
     # If the server does one of them, it reports the session as lost, as if another client had
