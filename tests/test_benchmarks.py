@@ -17,6 +17,7 @@ from benchmarks.function_peers.serve_ritornello import ritornello
 from benchmarks.markdown import read_tables
 from benchmarks.memory import fill
 from benchmarks.memory_kinds import KINDS
+from benchmarks.peers import builds
 from benchmarks.peers.__main__ import LOADS, compile_load, main, measure
 from benchmarks.peers.redis import Redis
 from benchmarks.peers.ritornello import Ritornello
@@ -141,6 +142,16 @@ def test_ritornello_completes_all_loads_of_functions(tmp_path: Path) -> None:
     figures = re.findall(r"\| [\d,.]+ (?:m?s )?(?=\|)", done.stdout)
     tables = {"plain": 2, "stepped": 3}
     assert len(figures) == sum(tables.get(one.command, 1) for one in loads.LOADS), done.stdout
+
+
+def test_two_builds_are_compared_under_each_load(tmp_path: Path, monkeypatch, capsys) -> None:
+    monkeypatch.setattr(builds, "CALLERS", (2,))
+    tiny = ["--pairs=1", "--seconds=0.05", f"--directory={tmp_path}"]
+    monkeypatch.setattr(sys, "argv", ["builds", sys.executable, *tiny])
+    builds.main()
+    (table,) = read_tables(capsys.readouterr().out)
+    assert [row["Load"] for row in table] == list(LOADS)
+    assert all(float(row["Speedup"]) > 0 for row in table)
 
 
 def test_ritornello_completes_all_loads_of_brokers(tmp_path: Path) -> None:
