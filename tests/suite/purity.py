@@ -70,9 +70,9 @@ def _noting(found: set[str]) -> Iterator[None]:
         yield
 
 
-def effects_of_shared_fixtures(item: pytest.Function) -> set[str]:
+def shared_fixtures_with_effects(item: pytest.Function) -> list[pytest.FixtureDef]:
     by_name = item._fixtureinfo.name2fixturedefs  # noqa: SLF001 - there is no public way
-    return {what for fixtures in by_name.values() for what in _of_fixtures[fixtures[-1]]}
+    return [fixtures[-1] for fixtures in by_name.values() if _of_fixtures[fixtures[-1]]]
 
 
 @pytest.hookimpl(wrapper=True)
@@ -91,7 +91,8 @@ def pytest_runtest_call(item: pytest.Function) -> Generator[None]:
     found: set[str] = set()
     with _noting(found):
         yield
-    found |= effects_of_shared_fixtures(item)
+    for fixture in shared_fixtures_with_effects(item):
+        found |= _of_fixtures[fixture]
     if found:
         what = " and ".join(sorted(found))
         pytest.fail(f"this test {what}, so it needs `@pytest.mark.live`", pytrace=False)

@@ -11,7 +11,8 @@ from tests.suite.needs import ROOT
 pytestmark = pytest.mark.live
 
 CONFTEST = """
-    pytest_plugins = [f"tests.suite.{one}" for one in "needs purity results stalls tiers".split()]
+    names = "needs purity leftovers results stalls tiers".split()
+    pytest_plugins = [f"tests.suite.{one}" for one in names]
 
     def pytest_configure(config):
         for mark in "live long needs quick slow timeout".split():
@@ -70,6 +71,33 @@ def test_a_pure_test_cannot_sleep_open_a_socket_or_start_a_process(suite):
         "thread": "sleeps",
         "caught": "starts a process",
     }
+
+
+def test_a_client_ends_with_its_test_or_with_its_shared_fixture(suite):
+    status, output = suite("""
+        from ritornello.transport.thread import CoreThread
+
+        pytestmark = pytest.mark.live
+
+        def count(): return [one.name for one in threading.enumerate()].count("ritornello")
+
+        @pytest.fixture(scope="session")
+        def database(): time.sleep(0.001)
+
+        @pytest.fixture(scope="class")
+        def worker(database):
+            time.sleep(0.001)
+            CoreThread("ritornello").start()
+
+        class TestShared:
+            def test_first(self, worker): ...
+            def test_second(self, worker): assert count() == 1
+
+        def test_after_the_fixture(): assert count() == 0
+        def test_with_a_database(database): CoreThread("ritornello").start()
+        def test_after_the_test(): assert count() == 0
+    """)
+    assert status == 0, output
 
 
 @pytest.mark.parametrize(

@@ -16,7 +16,7 @@ async def test_only_a_client_that_holds_sessions_cuts_its_backoff_short(node, mo
     own_options = limits.Options()
 
     def pause_s(options, *_):
-        if options is own_options:  # an earlier test may have left a client that still reconnects
+        if options is own_options:  # the patch also reaches the clients of shared fixtures
             pauses.append(3600)
         return 3600
 
