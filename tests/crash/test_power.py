@@ -11,7 +11,7 @@ import pytest
 from tests.crash.clients import Load
 from tests.crash.disks import Disk, Faults
 from tests.crash.history import ViolationError
-from tests.crash.processes import NAMES, Cluster
+from tests.crash.processes import NAMES, PATIENT, Cluster
 from tests.crash.server import Status
 from tests.profiles import IS_LONG, SEED
 
@@ -92,9 +92,9 @@ async def test_a_node_whose_disk_is_gone_exits(directory: Path) -> None:
     """The other nodes continue meanwhile."""
     with mounted(directory) as disks:
         paths = {name: disk.mount / "data" for name, disk in disks.items()}
-        async with Cluster(directory / "logs", directories=paths) as cluster:
+        async with Cluster(directory / "logs", directories=paths, **PATIENT) as cluster:
             await cluster.start()
-            async with Load(cluster, 1):
+            async with Load(cluster, 1, backs_off=True):
                 for who in ("leader", "follower"):
                     await cluster.progress(100)
                     victim = cluster.leader if who == "leader" else cluster.followers[0]

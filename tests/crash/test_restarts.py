@@ -5,7 +5,7 @@ from pathlib import Path
 import pytest
 
 from tests.crash.clients import Load
-from tests.crash.processes import Cluster
+from tests.crash.processes import PATIENT, Cluster
 from tests.crash.server import Status
 from tests.profiles import SEED
 
@@ -13,9 +13,9 @@ pytestmark = pytest.mark.live
 
 
 async def test_no_operation_ends_as_unknown_during_a_rolling_restart(directory: Path) -> None:
-    async with Cluster(directory) as cluster:
+    async with Cluster(directory, **PATIENT) as cluster:
         await cluster.start()
-        async with Load(cluster, SEED) as load:
+        async with Load(cluster, SEED, backs_off=True) as load:
             await cluster.progress()
             load.longest_gap_s = 0.0
             for server in list(cluster):
@@ -25,6 +25,7 @@ async def test_no_operation_ends_as_unknown_during_a_rolling_restart(directory: 
                 assert not was_leader or cluster.leader is not server
                 await server.start()
                 await server.wait_started()
+                await cluster.wait_caught_up(server)  # or commits wait for it after the next stop
                 await cluster.progress()
         assert cluster.leader_changes, "leadership did not move"
         assert not load.unknown
@@ -46,9 +47,9 @@ async def test_a_cluster_that_is_stopped_as_a_whole_loses_nothing(directory: Pat
 
 
 async def test_an_emptied_node_catches_up_by_snapshot(directory: Path) -> None:
-    async with Cluster(directory) as cluster:
+    async with Cluster(directory, **PATIENT) as cluster:
         await cluster.start()
-        async with Load(cluster, SEED) as load:
+        async with Load(cluster, SEED, backs_off=True) as load:
             await cluster.progress(1_000)
             victim = cluster.followers[0]
             victim.kill()
