@@ -210,6 +210,14 @@ async def test_an_erasure_is_refused_before_any_effect(
         ]
 
 
+async def drop_all_rows(nodes: list[Running]) -> None:
+    """Give each history a gap, as if it had no room. A follower may not have the rows yet."""
+    index = max(one.front.gateway.applied_index for one in nodes)
+    await until(lambda: all(one.front.gateway.applied_index >= index for one in nodes))
+    for one in nodes * 3:
+        await one.front.gateway.history.read(lambda file: file.tidy(0, END_MAX, 0))
+
+
 async def test_a_node_whose_history_lacks_the_runs_asks_the_others(
     nodes: list[Running], callers: list[Client]
 ) -> None:
@@ -224,8 +232,7 @@ async def test_a_node_whose_history_lacks_the_runs_asks_the_others(
     answer = (await small.post(f"/v1/runs/{by_id}/erase")).json
     assert (answer["count"], answer["gaps"], await erase(small, "key=b")) == (1, [], 1)
     assert await left(other) == {kept}
-    for one in nodes * 3:
-        await one.front.gateway.history.read(lambda file: file.tidy(0, END_MAX, 0))
+    await drop_all_rows(nodes)
     assert (await small.post(f"/v1/runs/{kept}/erase")).json["gaps"]
 
 
@@ -237,8 +244,7 @@ async def test_an_erasure_with_gaps_does_not_wait_for_a_standby(tmp_path: Path) 
         await until(lambda: all(one.front.gateway.knows_declarations for one in nodes))
         await declare(http, "w", declaration())
         run = await made(http, ENDS[2])
-        for one in nodes * 3:
-            await one.front.gateway.history.read(lambda file: file.tidy(0, END_MAX, 0))
+        await drop_all_rows(nodes)
         nodes[2].front.gateway.relay_watchers.clear()  # as if its link were slow
         assert (await http.post(f"/v1/runs/{run}/erase")).json["gaps"]
 
