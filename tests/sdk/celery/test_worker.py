@@ -188,6 +188,8 @@ def test_a_stop_returns_prefetched_tasks_as_unstarted(client, url, app, shop):
         app.send_task("late", [name, "gate"], task_id=name)
     worker = shop.start(url, "prefork")
     shop.wait_for("running", "prefetched received")
+    # Celery cancels only the tasks whose start its main process has seen, and waits for the others.
+    until_sync(lambda: any((app.control.inspect(limit=1).active() or {}).values()))
     worker.send_signal(signal.SIGQUIT)
     worker.wait(PATIENCE_S)
     is_unstarted = {
