@@ -24,6 +24,7 @@ import ritornello
 import ritornello.sync
 from ritornello import current_run, logs, otel, sentry
 from ritornello.errors import RunParked, SessionNotFound, StepFailed
+from ritornello.functions.backend.cluster import ClusterBackend
 from tests.suite.tiers import slow_except
 
 pytestmark = pytest.mark.live
@@ -345,12 +346,20 @@ def test_sentry_gets_no_event_for_an_error_that_the_function_catches(run_job, ev
     assert events == []
 
 
-async def test_sentry_gets_an_event_for_a_timeout(run_to_end, events):
+async def test_sentry_gets_an_event_for_a_timeout(run_to_end, events, monkeypatch):
     app = ritornello.App(hooks=[sentry.Reporting()])
+    limit, limits = ClusterBackend.limit, []
+
+    async def hang():
+        limit(*limits[0])
+        await asyncio.sleep(60)
+
+    # Only the step starts the limit. Or the attempt that parks the run could exceed it too.
+    monkeypatch.setattr(ClusterBackend, "limit", lambda *arguments: limits.append(arguments))
 
     @app.function(timeout=0.05, attempts=1)
     async def job() -> None:
-        await app.step(asyncio.sleep, 60)
+        await app.step(hang)
 
     with pytest.raises(RunParked):
         await run_to_end(app, job)
