@@ -16,6 +16,7 @@ import ritornello
 from ritornello import SessionView
 from ritornello.testing import LocalServer
 from tests import waiting
+from tests.sdk.functions.timers import run_timers_only_if
 from tests.sdk.functions.working import parked, stored, stored_run, until, working
 
 pytestmark = pytest.mark.live
@@ -145,19 +146,19 @@ async def test_the_faster_of_two_steps_is_first_in_a_replay_too(
     app: ritornello.App, replayed: Replayed
 ) -> None:
     done: list[str] = []
+    has_quote = asyncio.Event()
 
-    async def ask(carrier: str, seconds: float) -> str:
-        await asyncio.sleep(seconds)
+    async def ask(carrier: str) -> str:
+        if carrier == "slow":
+            await has_quote.wait()
         done.append(carrier)
         return carrier
 
     @app.function
     async def ship() -> str:
-        asking = [
-            asyncio.create_task(app.step(ask, "slow", 0.05)),
-            asyncio.create_task(app.step(ask, "quick", 0)),
-        ]
+        asking = [asyncio.create_task(app.step(ask, one)) for one in ("slow", "quick")]
         first, rest = await asyncio.wait(asking, return_when=asyncio.FIRST_COMPLETED)
+        has_quote.set()
         (quote,) = [one.result() for one in first]
         if quote == "quick":
             await asyncio.gather(*rest)
@@ -169,10 +170,11 @@ async def test_the_faster_of_two_steps_is_first_in_a_replay_too(
 
 
 async def test_a_cancelled_step_is_cancelled_in_a_replay_too(
-    app: ritornello.App, replayed: Replayed
+    app: ritornello.App, replayed: Replayed, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Functions can use `asyncio.timeout`, and cancel the loser of a race."""
     begun: list[str] = []
+    run_timers_only_if(monkeypatch, lambda: begun)
 
     async def ask(carrier: str) -> str:
         begun.append(carrier)
@@ -182,7 +184,6 @@ async def test_a_cancelled_step_is_cancelled_in_a_replay_too(
     @app.function(attempts=1)
     async def ship() -> list[str]:
         found = []
-        await app.now()  # at the first step, the guard needs time to read this file
         try:
             async with asyncio.timeout(0.05):
                 found.append(await app.step(ask, "hangs"))
@@ -272,7 +273,7 @@ async def test_tasks_may_also_wait_outside_of_steps(
     async def quick() -> None:
         await app.step(done.append, "quick 1")
         await asyncio.sleep(0.3)
-        await app.sleep(2)
+        await app.sleep("1h")
         await app.step(done.append, "quick 2")
 
     @app.function(attempts=1)
@@ -280,7 +281,7 @@ async def test_tasks_may_also_wait_outside_of_steps(
         await asyncio.gather(slow(), quick())
 
     async with stored_run(app, ship) as run:
-        ritornello_server.clock.advance(2)
+        ritornello_server.clock.advance("1h")
         await run.result(timeout=60)
     assert sorted(done) == ["quick 1", "quick 2", "slow 1", "slow 2"]
 
@@ -396,7 +397,7 @@ async def test_a_named_step_of_code_that_does_not_fit_does_no_harm(
     async def ship() -> str:
         await asyncio.create_task(app.step(str, "begun"))
         with suppress(TimeoutError):
-            async with asyncio.timeout(0 if is_new else 10):
+            async with asyncio.timeout(0 if is_new else waiting.PATIENCE_S):
                 await app.step(str, "packed")
         if is_new:
             await app.step.options(name="check")(str, "checked")
@@ -445,7 +446,7 @@ async def test_the_key_of_a_cancelled_step_is_not_used_again(
 ) -> None:
     """The step's result may have been recorded, but too late for the function."""
     keys: list[str] = []
-    timeouts = [0, 0, 10]
+    timeouts = [0, 0, waiting.PATIENCE_S]
 
     def charge() -> None:
         keys.append(ritornello.step_key())
@@ -559,7 +560,9 @@ async def test_a_run_starts_other_runs_and_sends_messages_once(
     assert themes == {"ship": 1, "label": 2, "inbox": 1}
 
 
-async def test_runs_that_wait_for_runs_of_the_same_function_make_room(app: ritornello.App) -> None:
+async def test_runs_that_wait_for_runs_of_the_same_function_make_room(
+    app: ritornello.App, ritornello_server: LocalServer
+) -> None:
     @app.function
     async def count(depth: int) -> int:
         if not depth:
@@ -569,9 +572,10 @@ async def test_runs_that_wait_for_runs_of_the_same_function_make_room(app: ritor
 
     client = await app.opened()
     await client.set_policy("count", max_active=2)
+    ritornello_server.clock.freeze()  # so that a delay until a place is free would never end
     async with working(app):
         run = await count.start(3)
-        assert await run.result(timeout=9) == 7  # without waiting for a free place
+        assert await run.result(timeout=60) == 7
 
 
 async def test_a_step_key_is_the_same_when_the_step_is_repeated(

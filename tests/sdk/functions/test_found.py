@@ -1,7 +1,6 @@
 """Errors that random functions have found."""
 
 import asyncio
-import time
 from contextlib import suppress
 
 import pytest
@@ -9,6 +8,7 @@ import pytest
 import ritornello
 from ritornello import Cancelled
 from ritornello.testing import LocalServer
+from tests.sdk.functions.timers import run_timers_only_if
 from tests.sdk.functions.working import RunToEnd
 
 pytestmark = [pytest.mark.live, pytest.mark.usefixtures("shown")]
@@ -44,22 +44,26 @@ async def test_a_helper_undoes_steps_after_it_has_caught_an_error(
         assert await run.result() == ["CAR"]
 
 
-async def test_a_caught_timeout_does_not_begin_anew_when_a_step_fails(run_to_end: RunToEnd) -> None:
+async def test_a_caught_timeout_does_not_begin_anew_when_a_step_fails(
+    run_to_end: RunToEnd, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The clock stands still in the replay, so a timeout that began anew would never end."""
     app = ritornello.App()
-    tries, timeouts_s = iter((0, 1)), []
+    tries, done = iter((0, 1)), []
+    run_timers_only_if(monkeypatch, lambda: done == ["step"])
 
     @app.function
     async def remind() -> float:
-        begun_s = time.monotonic()
         with suppress(TimeoutError):
             async with asyncio.timeout(0.5):
                 await app.step(str)
+                done.append("step")
                 await asyncio.Event().wait()
-        timeouts_s.append(time.monotonic() - begun_s)
+        done.append("timeout")
         return await app.step(lambda: 1 / next(tries))
 
     assert await run_to_end(app, remind) == 1
-    assert timeouts_s[1] < 0.4
+    assert done == ["step", "timeout"] * 2
 
 
 @pytest.mark.parametrize("kills", [False, True])

@@ -9,6 +9,7 @@ import pytest
 
 from ritornello.errors import RunParked
 from ritornello.functions.backend.testing import VirtualTimeBackend
+from tests.sdk.functions.timers import run_timers_only_if
 
 pytestmark = pytest.mark.live
 
@@ -137,9 +138,10 @@ async def test_a_step_shares_the_context_of_its_task(app, run_to_end, before):
 
 
 @pytest.mark.parametrize("way", ["wait_for", "timeout", "cancel"])
-async def test_a_step_that_catches_its_cancellation_has_a_result(app, run_to_end, way):
-    timeout_s = 1  # the step must begin before this, even on a busy machine
+async def test_a_step_that_catches_its_cancellation_has_a_result(app, run_to_end, monkeypatch, way):
+    timeout_s = 0.01
     begun = []
+    run_timers_only_if(monkeypatch, lambda: begun)
 
     async def collect() -> list[str]:
         begun.append(True)
