@@ -76,12 +76,15 @@ async def _run(arguments: argparse.Namespace, events: list[Event], folder: Path)
             directory, nodes=arguments.nodes, http_port=arguments.http_port, on_line=_of_node
         )
     stopping = asyncio.Event()
+    early_stops: list[asyncio.Future[None]] = []
 
     def asked() -> None:
         if not stopping.is_set():
             stopping.set()
         elif cluster is not None:
             _say("stopping at once")
+            # The workers may still be stopping. A cluster that runs would restart its nodes.
+            early_stops.append(asyncio.ensure_future(cluster.stop()))
             cluster.hurry()
 
     for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
@@ -97,6 +100,7 @@ async def _run(arguments: argparse.Namespace, events: list[Event], folder: Path)
     acting.cancel()
     with contextlib.suppress(asyncio.CancelledError):
         await acting
+    await asyncio.gather(*early_stops)
     _say("stopped")
     return 0
 

@@ -200,6 +200,23 @@ async def test_a_second_ctrl_c_hurries(repository: Path, tmp_path: Path) -> None
         assert "Traceback" not in output
 
 
+async def test_a_second_signal_restarts_no_node(repository: Path, tmp_path: Path) -> None:
+    """SIGTERM for a process group arrives twice, because `make` passes it on."""
+    pace = ("--per-second", "1", "--repository", str(repository), "--nodes", "1")
+    async with example(tmp_path, *pace) as process:
+        await read_until(process, "stored +[1-9]")
+        (node,) = [pid for pid in children(process.pid) if " serve " in command(pid)]
+        worker = next(pid for pid in children(process.pid) if "webhooks.worker" in command(pid))
+        os.kill(worker, signal.SIGSTOP)  # so the node ends while the example waits for a worker
+        process.terminate()
+        await read_until(process, "again to stop at once")
+        process.terminate()
+        await until(lambda: not is_alive(node))
+        status, output = await wait_for_end(process)
+        assert status == 0, output
+        assert "restarted" not in output
+
+
 async def test_no_process_outlives_the_example(repository: Path, tmp_path: Path) -> None:
     pace = ("--per-second", "1", "--repository", str(repository), "--nodes", "1")
     async with example(tmp_path, *pace) as process:
