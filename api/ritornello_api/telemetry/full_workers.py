@@ -36,9 +36,12 @@ async def full_workers(gateway: Gateway, late: set[int]) -> tuple[set[int], Clus
     blocked = late & served
     functions = set(filter(gateway.is_declared, served))
     warning = warnings.of_full_workers(names, are_runs=blocked <= functions)
+    theme_names = {name: _names_of(gateway, full[name]) for name in names}
+
     busiest = max(gateway.themes(served), key=lambda view: view.active, default=None)
     if busiest is not None and busiest.theme not in functions:
-        return blocked, warnings.of_busy_handler(warning, busiest.name or str(busiest.theme))
+        label = str(gateway.theme_label(busiest.theme))
+        return blocked, warnings.of_busy_handler(warning, label, theme_names)
 
     pacer = Pacer()
     steps: dict[tuple[str, str], list[int]] = defaultdict(list)
@@ -47,4 +50,10 @@ async def full_workers(gateway: Gateway, late: set[int]) -> tuple[set[int], Clus
         if timeline and timeline.slow and timeline.worker in names:
             since_ms, step = min(timeline.slow.values())
             steps[gateway.state.theme_name(theme), step].append(since_ms)
-    return blocked, warnings.of_slow_steps(warning, steps, gateway.time_ms) if steps else warning
+    if steps:
+        warning = warnings.of_slow_steps(warning, steps, gateway.time_ms, theme_names)
+    return blocked, warning
+
+
+def _names_of(gateway: Gateway, themes: set[int]) -> set[str]:
+    return {str(gateway.theme_label(theme)) for theme in themes}

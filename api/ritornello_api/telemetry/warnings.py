@@ -5,7 +5,7 @@ The console, the command line, alerts and logs show the same list: see `warning_
 """
 
 import re
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from math import inf
 from typing import Literal, get_args
 
@@ -534,18 +534,31 @@ def of_full_workers(names: Sequence[str] = (), *, are_runs: bool) -> ClusterWarn
     """Report full workers, without what fills them. `are_runs`: only runs wait for them."""
     workers = "full workers"
     if names:
-        first_names = one_line(", ".join(sorted(names)[:3])) + ", ..." * bool(names[3:])
-        workers = f"{many(len(names), 'full worker')} ({first_names})"
+        workers = f"{many(len(names), 'full worker')} ({_first_names(names)})"
     text = f"{'Runs' if are_runs else 'Sessions'} wait for {workers}"
     return ClusterWarning("workers_full", "warn", text, "Add workers.")
 
 
-def of_busy_handler(full: ClusterWarning, name: str) -> ClusterWarning:
+def _first_names(names: Sequence[str]) -> str:
+    return one_line(", ".join(sorted(names)[:3])) + ", ..." * bool(names[3:])
+
+
+def _busy_with(name: str, workers: Mapping[str, Collection[str]]) -> str:
+    """Say which workers are busy with a theme. `workers` has the theme names of each worker."""
+    busy = [worker for worker, themes in workers.items() if name in themes]
+    if len(busy) in {0, len(workers)}:
+        return "busy with"
+    return f"of which {_first_names(busy)} {'is' if len(busy) == 1 else 'are'} busy with"
+
+
+def of_busy_handler(
+    full: ClusterWarning, name: str, workers: Mapping[str, Collection[str]]
+) -> ClusterWarning:
     """Add the theme whose handler fills the workers to the warning `full`."""
     return ClusterWarning(
         "workers_full",
         "warn",
-        f"{full.text}, busy with sessions of {name}",
+        f"{full.text}, {_busy_with(name, workers)} sessions of {name}",
         f"`ritornello sessions list {name} --phase active` shows them. If the handler hangs, give "
         f"it a `timeout`. Otherwise add workers, or limit {name} with `max_active`.",
         theme=name,
@@ -553,15 +566,18 @@ def of_busy_handler(full: ClusterWarning, name: str) -> ClusterWarning:
 
 
 def of_slow_steps(
-    full: ClusterWarning, steps: Mapping[tuple[str, str], list[int]], now_ms: int
+    full: ClusterWarning,
+    steps: Mapping[tuple[str, str], list[int]],
+    now_ms: int,
+    workers: Mapping[str, Collection[str]] | None = None,
 ) -> ClusterWarning:
     """Add the busiest step to the warning `full`. `steps` says since when runs are in each step."""
     (name, step), begun_ms = max(steps.items(), key=lambda step_and_times: len(step_and_times[1]))
     return ClusterWarning(
         "workers_full",
         "warn",
-        f"{full.text}, busy with {many(len(begun_ms), 'run')} of {name} in the step "
-        f"{one_line(step)} for up to {duration(now_ms - min(begun_ms))}",
+        f"{full.text}, {_busy_with(name, workers or {})} {many(len(begun_ms), 'run')} of {name} "
+        f"in the step {one_line(step)} for up to {duration(now_ms - min(begun_ms))}",
         f"`ritornello runs list {name} --phase running` shows them. If the step hangs, give it a "
         f"`timeout`. To leave room for other functions, limit {name} with `max_active`.",
         theme=name,

@@ -280,6 +280,41 @@ async def test_full_workers_are_named_with_their_handler(memory: Node, http: Cli
     )
 
 
+async def test_only_its_own_workers_are_busy_with_a_theme(memory: Node, http: Client) -> None:
+    for name, slots, theme in (("web-1", 2, "import"), ("web-2", 1, "mail")):
+        fields = {"name": name, "slots": slots, "active": slots, "themes": [theme]}
+        await http.put(f"/v1/workers/{name}", json=fields)
+    async with ritornello.Client(memory.url) as worker:
+        held = [await worker.new(theme) for theme in ("import", "import", "mail")]
+        for theme in ("import", "mail"):
+            await worker.new(theme, after=0)
+        await memory.advance(65)
+        await eventually(lambda: warnings_of(http), [("workers_full", "import")])
+        (warning,) = (await http.get("/v1/cluster")).json["warnings"]
+        for session in held:
+            await session.remove()
+    assert warning["text"] == (
+        "Sessions wait for 2 full workers (web-1, web-2), "
+        "of which web-1 is busy with sessions of import"
+    )
+
+
+async def test_only_its_own_workers_are_busy_with_a_step(memory: Node, http: Client) -> None:
+    await declare(http, "charge", active=2)
+    await declare(http, "mail", worker="web-2", active=2)
+    async with ritornello.Client(memory.url) as worker:
+        runs = [await start(http, name) for name in ("charge", "charge", "mail", "mail") * 2]
+        held = [await worker.take(run.rpartition("/")[2]) for run in runs[:4]]
+        note: dict[str, Any] = {"n": 0, "begun": "pay", "at": memory.now_ms, "worker": "web-1"}
+        await held[0].append(msgspec.json.encode(note))
+        await memory.advance(65)
+        await eventually(lambda: warnings_of(http), [("workers_full", "charge")])
+        (warning,) = (await http.get("/v1/cluster")).json["warnings"]
+        for session in held:
+            await session.remove()
+    assert "(web-1, web-2), of which web-1 is busy with 1 run of charge in" in warning["text"]
+
+
 async def test_runs_that_wait_for_a_secret_are_a_warning(memory: Node, http: Client) -> None:
     async def hand_back(name: str, reason: str) -> None:
         (run,) = (await http.post(f"/v1/acquire?themes={name}")).json["sessions"]
