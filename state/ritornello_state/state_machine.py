@@ -648,6 +648,11 @@ class StateMachine:
         return self._tables.used_bytes
 
     @property
+    def receipts_bytes(self) -> int:
+        """The part of `size_bytes` that idempotency keys and their results use."""
+        return self._tables.receipts_bytes
+
+    @property
     def evictable_bytes(self) -> int:
         """The size of the results that can be evicted. It is not a part of `size_bytes`."""
         return self._tables.superseded.evictable_bytes

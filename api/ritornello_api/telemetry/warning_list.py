@@ -148,7 +148,10 @@ class WarningList:
             *warnings.of_standbys(self._standby_lags_s),
             *warnings.of_last_backup(backup.time_ms, backup.age_max_ms, wall_ms()),
             *warnings.of_state(
-                state.size_bytes, state.limits.state_bytes, state.starts_bound_bytes
+                state.size_bytes,
+                state.limits.state_bytes,
+                state.starts_bound_bytes,
+                state.receipts_bytes,
             ),
             *self._of_themes(may_theme),
         ]

@@ -375,18 +375,31 @@ def of_last_backup(time_ms: int, age_max_ms: int, now_ms: int) -> Found:
         )
 
 
-def of_state(used_bytes: int, limit_bytes: int, starts_bytes: float = inf) -> Found:
-    """Compare the size of the state with its limit, and with the limit for new runs."""
+def of_state(
+    used_bytes: int, limit_bytes: int, starts_bytes: float = inf, keys_bytes: int = 0
+) -> Found:
+    """Compare the size of the state with its limit, and with the limit for new runs.
+
+    `keys_bytes` is the size of the idempotency keys.
+    """
     if used_bytes > STATE_HIGH * limit_bytes:
         full_bytes = min(_STATE_FULL * limit_bytes, STARTS_FULL * starts_bytes)
         how_full = "full" if used_bytes >= limit_bytes else "nearly full"
+        advice = (
+            "Remove sessions that you no longer need, or raise the limit `state_bytes`. "
+            "`ritornello themes list` shows the size of each theme."
+        )
+        if keys_bytes > used_bytes / 2:
+            advice = (
+                f"Idempotency keys use {_size(keys_bytes)}, and stay until they expire, by default "
+                "after 24 hours. Raise the limit `state_bytes`, or send fewer keys."
+            )
         yield ClusterWarning(
             "state_full",
             "bad" if used_bytes > full_bytes else "warn",
             f"The cluster is {how_full}: it uses {_size(used_bytes)} of {_size(limit_bytes)}",
             f"It refuses new sessions and runs at {_size(int(min(starts_bytes, limit_bytes)))}. "
-            "Remove sessions that you no longer need, or raise the limit `state_bytes`. "
-            "`ritornello themes list` shows the size of each theme. "
+            f"{advice} "
             "A handler can still create sessions and send messages in its verdict's transaction.",
         )
 

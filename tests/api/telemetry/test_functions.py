@@ -315,6 +315,29 @@ async def test_only_its_own_workers_are_busy_with_a_step(memory: Node, http: Cli
     assert "(web-1, web-2), of which web-1 is busy with 1 run of charge in" in warning["text"]
 
 
+@pytest.mark.parametrize("has_keys", [True, False])
+async def test_a_full_cluster_names_idempotency_keys_that_fill_it(
+    memory: Node, http: Client, has_keys: bool
+) -> None:
+    await http.patch("/v1/cluster/limits", json={"state_bytes": 1 << 20})
+    async with ritornello.Client(memory.url) as producer:
+
+        async def leave_a_key(number: int) -> None:
+            created = await producer.new("mail", after=60, idempotency_key=f"{number:0200}")
+            await producer.remove(created.id)
+
+        await producer.new("mail", bytes(100_000 if has_keys else 900_000), after=60)
+        for first in range(0, 2000, 20):
+            if await warnings_of(http):
+                break
+            await asyncio.gather(*map(leave_a_key, range(first, first + 20)))
+
+    (warning,) = (await http.get("/v1/cluster")).json["warnings"]
+    assert warning["code"] == "state_full"
+    assert ("Idempotency keys use" in warning["help"]) is has_keys
+    assert ("Remove sessions" in warning["help"]) is not has_keys
+
+
 async def test_runs_that_wait_for_a_secret_are_a_warning(memory: Node, http: Client) -> None:
     async def hand_back(name: str, reason: str) -> None:
         (run,) = (await http.post(f"/v1/acquire?themes={name}")).json["sessions"]
