@@ -10,6 +10,7 @@ match, the page ends after `PAGE_IDS` ids, perhaps empty, and the next page cont
 """
 
 import asyncio
+import re
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from heapq import heapify, heappop, heapreplace
@@ -34,6 +35,9 @@ PAGE_BYTES = 1 << 20  # approximate maximum size of a page
 
 _VIEW_BYTES = 300  # rough encoded size of a session
 _ENTRY_BYTES = 100  # rough encoded size of each history entry
+
+_HANDLER_ERROR = re.compile(r"[\w.<>]+ at [^:]+:\d+")  # such as `KeyError at notify.py:41`
+_LINE_AT_END = re.compile(r":\d+$")
 
 
 class ListPosition(NamedTuple):
@@ -89,7 +93,17 @@ class Query:
             return False
         if self.consumer and not _is_held_by(session, self.consumer):
             return False
-        return not self.reason or self.reason in session.last_reason.casefold()
+        return not self.reason or _has_reason(session.last_reason.casefold(), self.reason)
+
+
+def _has_reason(reason: str, sought: str) -> bool:
+    """Whether a reason contains a text. `notify.py:4` must not select the bug at `notify.py:41`."""
+    if sought not in reason:
+        return False
+    # Other reasons are free text, in which programs rely on plain substrings.
+    if _LINE_AT_END.search(sought) and _HANDLER_ERROR.fullmatch(reason):
+        return reason.endswith(sought)
+    return True
 
 
 def _is_held_by(session: Session, consumer_id: bytes) -> bool:

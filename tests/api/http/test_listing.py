@@ -139,6 +139,22 @@ async def test_sessions_are_found_by_reason_and_age(client: ClientSession, calle
     assert never in await ids(client, phase="stored", older_than="0.0s")
 
 
+async def test_the_line_of_a_handlers_error_matches_as_a_whole(
+    client: ClientSession, caller: Client
+) -> None:
+    reasons = ("KeyError at notify.py:4", "KeyError at notify.py:41", "see notify.py:42")
+    for number, reason in enumerate(reasons):
+        await new(client, key=f"{number}")
+        path = f"/v1/themes/7/keys/{number}"
+        epoch = (await caller.post(f"{path}/acquire")).json["epoch"]
+        await caller.post(f"{path}/store?reason={quote(reason)}", epoch=epoch)
+    line_4, line_41, free_text = await ids(client)
+
+    assert await ids(client, reason="Notify.py:4") == [line_4, free_text]
+    assert await ids(client, reason="notify.py:41") == [line_41]
+    assert await ids(client, reason="KeyError at notify.py:") == [line_4, line_41]
+
+
 async def test_sessions_are_found_in_all_themes(
     client: ClientSession, monkeypatch: pytest.MonkeyPatch
 ) -> None:

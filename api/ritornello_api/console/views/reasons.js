@@ -63,11 +63,13 @@ export function commonReasons(sessions) {
   return [...groups.values()].sort((a, b) => b.times - a.times);
 }
 
-// The common beginning of two reasons: a filter that finds both.
+// The common beginning of two reasons: a filter that finds both. It never ends inside a line
+// number, which must match as a whole.
 function shared(a, b) {
   let size = 0;
   while (size < a.length && a[size] === b[size]) size++;
-  return a.slice(0, size);
+  const common = a.slice(0, size);
+  return a === b ? common : common.replace(/:\d+$/, ":");
 }
 
 // Each error links to its sessions. `without` has themes to leave out.
