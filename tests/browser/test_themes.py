@@ -21,6 +21,29 @@ CUT_OFF = """() => [...document.querySelectorAll(".scroll, .warnings li")]
     .filter((one) => one.scrollWidth > one.clientWidth).length"""
 
 
+async def test_a_rate_limit_does_not_hide_a_missing_worker(
+    page: "Page", running: Running, caller: Client
+) -> None:
+    async def ninety_seconds_later(route: "Route") -> None:
+        answer = await route.fetch()
+        times = re.compile(r'("(?:oldest_due|paced_until)_ms":)(\d+)')
+        text = times.sub(lambda found: f"{found[1]}{int(found[2]) - 90_000}", await answer.text())
+        await route.fulfill(response=answer, body=text)
+
+    for theme in ("ship", "pay"):
+        await caller.patch(f"/v1/themes/{theme}/policy", json={"max_starts_per_minute": 1})
+        await caller.stored(theme, key="order-1")
+        await caller.stored(theme, key="order-2")
+    # A worker has used up the rate limit of `pay` for a minute.
+    (session,) = (await caller.post("/v1/acquire?themes=pay")).json["sessions"]
+    await caller.delete(f"/v1/sessions/{session['id']}", epoch=session["epoch"])
+
+    await page.route("**/v1/themes?*", ninety_seconds_later)
+    await page.goto(f"{running.url}/#/themes")
+    await expect(page.get_by_role("row", name="ship")).to_contain_text("no worker")
+    await expect(page.get_by_text("no worker")).to_have_count(1)
+
+
 async def test_themes_show_a_missing_worker_and_the_limit_of_failures(
     page: "Page", running: Running, caller: Client
 ) -> None:

@@ -19,16 +19,15 @@ const IDLE_MS = 60_000; // if sessions are due for a shorter time, workers may j
 // Shows that a theme is paused, overflows, has stalled or lacks workers. `ThemeView.lacks_worker`
 // of the Python client has the same rule. `stall` is the theme's warning, if it has one.
 export function State({ theme, stall }) {
-  const { paused, active, oldest_due_ms, policy } = theme;
+  const { paused, active, oldest_due_ms, paced_until_ms = 0 } = theme;
   if (paused) return html`<${Phase} name="paused" />`;
   if (theme.overflows) {
     return html`<span class="phase failed"
       title="Its results overfill the cluster, so it gets no deliveries">overflows</span>`;
   }
   if (stall) return html`<span class="phase failed" title=${stall.text}>stalled</span>`;
-  // A limit of starts may delay sessions for longer.
-  const mayWait = active || policy.max_starts_per_minute;
-  if (!oldest_due_ms || mayWait || now() - oldest_due_ms <= IDLE_MS) return null;
+  // The time for which the rate limit delays sessions does not count.
+  if (!oldest_due_ms || active || now() - Math.max(oldest_due_ms, paced_until_ms) <= IDLE_MS) return null;
   return html`<span class="phase idle"
     title="Sessions have been due for a minute, and no worker has acquired them">no worker</span>`;
 }

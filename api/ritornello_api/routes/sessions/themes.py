@@ -57,6 +57,9 @@ class ThemeAnswer(Struct, kw_only=True):
     `oldest_due_ms` is the earliest due time of the theme's ready sessions. `ended_last_minute` and
     `failed_last_minute` are counted by this node, and are null if it did not count this theme.
 
+    A theme with `max_starts_per_minute` has `paced_until_ms`: the time until which its earlier
+    starts have used up that limit.
+
     `defaults` are the settings that workers have declared, and `manual` the settings that an
     administrator has set. `policy` has the effective values.
     """
@@ -72,6 +75,7 @@ class ThemeAnswer(Struct, kw_only=True):
     done: int
     size_bytes: int
     oldest_due_ms: int | None
+    paced_until_ms: int | UnsetType = UNSET
     ended_last_minute: int | None  # sessions that were finished, or removed unfinished
     failed_last_minute: int | None  # failed attempts
     is_function: bool  # a worker has declared it
@@ -103,6 +107,7 @@ def _answer(call: Call, view: ThemeView) -> ThemeAnswer:
         done=view.done,
         size_bytes=view.size_bytes,
         oldest_due_ms=view.oldest_due_ms,
+        paced_until_ms=view.paced_until_ms if view.policy.max_starts_per_minute else UNSET,
         ended_last_minute=ended,
         failed_last_minute=failed,
         policy=PolicyView(**policy),
