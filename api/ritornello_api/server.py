@@ -152,7 +152,7 @@ class Server:
             time=time.monotonic,
             is_node_ready=lambda: self.gateway.is_ready,
             on_spent=lambda: self._begin_to_leave(
-                ExitStatus.BUDGET_SPENT, "its error budget is spent"
+                ExitStatus.BUDGET_SPENT, "its error budget is exhausted"
             ),
         )
         self._front = FrontEnd(

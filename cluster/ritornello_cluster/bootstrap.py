@@ -97,7 +97,7 @@ class Bootstrap:
         with_data = [name for name in others if not node_infos[name].is_waiting]
         if with_data:
             return f"the node is empty and waits to join the cluster of {', '.join(with_data)}"
-        return self._standby_problem or "a new cluster is about to begin"
+        return self._standby_problem or "a new cluster is about to bootstrap"
 
     @property
     def _standby_problem(self) -> str:
@@ -143,7 +143,7 @@ class Bootstrap:
         members = self._first_list()
         if self._standby_problem or next(members.voters()) != member.node_id:
             return
-        _log.info("%s begins a new cluster of %s", member.node_id, ", ".join(self.named))
+        _log.info("%s bootstraps a new cluster of %s", member.node_id, ", ".join(self.named))
         member.bootstrap(encode_members(members))
 
     def _is_agreed(self, *, leads: bool) -> bool:

@@ -331,7 +331,7 @@ class Checkpoints:
             return
         if self.full_error is not None:
             self.full_error = None
-            _log.warning("a checkpoint was written again: the disk has enough space")
+            _log.warning("checkpoints resumed: disk space is available")
 
         self._capture.commit()
         self._capture = None

@@ -30,7 +30,7 @@ class Overloaded(Failure):
     retry_after_ms: int
 
     def __str__(self) -> str:
-        return f"too many operations wait; try again in {self.retry_after_ms} ms"
+        return f"too many operations are pending; try again in {self.retry_after_ms} ms"
 
 
 @dataclass(frozen=True, slots=True)
@@ -68,7 +68,7 @@ class TimedOut(Undecided):
     waited_ms: int
 
     def __str__(self) -> str:
-        return f"no answer within {self.waited_ms} ms; the operation's outcome is {self.outcome}"
+        return f"no response within {self.waited_ms} ms; the operation's outcome is {self.outcome}"
 
 
 @dataclass(frozen=True, slots=True)

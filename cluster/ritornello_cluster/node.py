@@ -176,7 +176,7 @@ class Node(Greeter):
     def _check_given_up(self) -> None:
         """Raise `ClusterError` to stop loading if the start was cancelled or has failed."""
         if self._is_given_up:
-            raise ClusterError("the start was given up")
+            raise ClusterError("the start was aborted")
 
     async def _start(self, on_started: Callable[[], object] | None) -> None:
         settings = self.settings

@@ -78,7 +78,7 @@ class Scrubber:
                     if sum(await asyncio.to_thread(self._sizes)) <= timeout_s * _BYTES_PER_S:
                         await self.hurry()
         if self.is_due:
-            _log.warning("this node's files keep erased runs until it has started again")
+            _log.warning("this node's files keep erased runs until it restarts")
 
     async def _scrub(self, index: int, *, is_final: bool = True) -> float:
         """Scrub for the erasures up to an index. Returns how long to rest."""

@@ -402,7 +402,7 @@ class Snapshots:
 
         machine, index, term = loaded
         if (index, term) != (offer.snapshot_index, offer.snapshot_term):
-            self._refuse(receiving, f"{receiving.leader} sent another snapshot than it offered")
+            self._refuse(receiving, f"{receiving.leader} sent a different snapshot than it offered")
             return
         if index <= member.committed_index:
             # This node has caught up without the snapshot, so there is no problem to report.

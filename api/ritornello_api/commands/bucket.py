@@ -82,7 +82,7 @@ class Bucket:
         later = [stored for stored in before if stored.folder == folder and stored.entry > entry]
         if later:  # otherwise, an empty cluster would displace the backups of a lost one
             raise CommandError(
-                f"{self.url(later[-1].key)} has later data than this backup, which ends at entry "
+                f"{self.url(later[-1].key)} has newer data than this backup, which ends at entry "
                 f"{entry}. If this is an old disk, or a new cluster with the same id, choose "
                 "another prefix"
             )

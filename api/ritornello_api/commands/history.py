@@ -50,7 +50,9 @@ class History:
     def leave_out(self, error: StorageError) -> None:
         """Let a restore keep the state without the history. Raises the error if it is required."""
         if self.is_required:
-            click.echo("cannot restore the history; omit --history to go on without it", err=True)
+            click.echo(
+                "cannot restore the history; omit --history to continue without it", err=True
+            )
             raise error
         self.error = error
 

@@ -287,7 +287,7 @@ class Http:
                         Actor.of(request.principal, request.remote), problem
                     )
             case TimeoutError():
-                detail = "no response in time; the request may have been done, or may still be done"
+                detail = "no response in time; the request may have been applied, or may be later"
                 problem = refusal("timed_out", detail, outcome="unknown").problem
             case ConnectionError():
                 raise error  # the client has left

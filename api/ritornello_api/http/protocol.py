@@ -166,7 +166,7 @@ class Protocol(InspectableProtocol):
         if self._has_eof:
             if not request.content.is_eof():
                 self.force_close()
-                raise ConnectionResetError("the client has left")
+                raise ConnectionResetError("the client disconnected")
             if not self.has_queued_requests:
                 self.close()  # closes after the current response
 

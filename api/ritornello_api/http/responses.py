@@ -100,7 +100,7 @@ class Answer(web.Response):
 
         transport = request.transport
         if transport is None or transport.is_closing():
-            raise ConnectionResetError("the client has left")
+            raise ConnectionResetError("the client disconnected")
 
         head = [_STATUS_LINES[self.status]]
         headers = self.headers

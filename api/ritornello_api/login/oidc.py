@@ -143,7 +143,7 @@ class OidcLogin:
         rights = [rights_by_group[group] for group in groups if group in rights_by_group]
         if not rights:
             raise Forbidden(
-                f"no group of {name} has access; the [[groups]] in the file of tokens must name "
+                f"no group of {name} has access; the [[groups]] in the tokens file must name "
                 f"one from the claim {self.settings.groups_claim!r}, which {_content(groups)}"
             )
 

@@ -289,7 +289,9 @@ class LiveOutput:
 def place_in(text: str, name: str) -> OutputPosition:
     """Parse the place in a field of a request. Raises `Refusal`."""
     if not re.fullmatch(PLACE_PATTERN, text):
-        raise bad_request(f"{name} is {text[:40]!a}; send a place that you got, such as 3.17")
+        raise bad_request(
+            f"{name} is {text[:40]!a}; send a position that you received, such as 3.17"
+        )
     return OutputPosition(*map(int, text.split(".")))
 
 

@@ -798,7 +798,7 @@ def _chunk(data: bytes, text: str | None) -> bytes:
     if text is None:
         return data
     if data:
-        raise bad_request("give the data as `data` or as `text`, not as both")
+        raise bad_request("send the data as `data` or as `text`, not as both")
     try:
         return text.encode()
     except UnicodeEncodeError as error:

@@ -128,7 +128,7 @@ class SlowCommits:
         if not cause:
             return
         if successor := self._successor(voters, leader, majority, delay_s):
-            fix = f"Let another node lead: `ritornello transfer {successor}`. {fix}"
+            fix = f"Transfer leadership: `ritornello transfer {successor}`. {fix}"
         elif node != leader:
             fix = f"Connect the clients of {node} to another node, such as {leader}. {fix}"
         writes = "Writes" if node == leader else f"Writes through {node}"

@@ -79,7 +79,7 @@ def _explain(gateway: Gateway, view: ThemeView, stall: Stall, *, is_full: bool) 
         if is_full:
             return f"{due}, and all its workers are full", "Add workers, or see what fills them."
         advice = "Start a worker for it. If one runs, it may be busy with another theme, or hang."
-        return f"{due}, and no worker works on any", advice
+        return f"{due}, and no worker is processing any", advice
 
     session_id = session_text(session.session_id)
     subject = f"{noun} {session_id}"

@@ -130,7 +130,7 @@ def of_peer_status(member: MemberStatus, *, has_leader: bool) -> Found:
             "node_unavailable",
             "warn" if has_leader else "bad",
             f"{node} refuses requests: {peer_status.problem}",
-            "Its log has more. If there is no leader, start the nodes that are missing.",
+            "Its log has details. If there is no leader, start the nodes that are missing.",
             node,
         )
 
@@ -153,7 +153,7 @@ def of_peer_status(member: MemberStatus, *, has_leader: bool) -> Found:
             "clock_wrong",
             "warn",
             f"The clock of {node} is {duration(abs(off_ms))} {'fast' if off_ms > 0 else 'slow'}",
-            "Sessions may come back too early or too late. Check the machine's time service (NTP).",
+            "Sessions may be delivered early or late. Check the machine's time service (NTP).",
             node,
         )
 
@@ -173,7 +173,7 @@ def of_disk_speed(node: str, write_s: float, stalled_s: float) -> Found:
             "disk_slow",
             "warn",
             f"The disk of {node} is slow: a write takes {duration(write_s * SECOND_MS)}",
-            "Changes wait for it only if the other voters are no majority, or are slow too. "
+            "Changes wait for it only if the other voters lack a majority, or are slow too. "
             "Find out what else uses it, or replace it.",
             node,
         )
@@ -187,8 +187,8 @@ def of_history(node: str, history: HistoryStatus, now_ms: int) -> Found:
             "history_not_written",
             "warn",
             f"{node} cannot write its history: {history.problem}",
-            "Runs go on. Check the disk. To begin a new history, stop the node, and delete "
-            "history.db. It then copies what its peers have.",
+            "Runs continue. Check the disk. To start a new history, stop the node, and delete "
+            "history.db. It then backfills from its peers.",
             node,
         )
     elif age_ms < DAY_MS:
@@ -196,7 +196,7 @@ def of_history(node: str, history: HistoryStatus, now_ms: int) -> Found:
             "history_incomplete",
             "info",
             f"The history of {node} may lack runs that ended {duration(age_ms)} ago or earlier",
-            "The node copies them if a peer has them. Until then, its answers name these times.",
+            "The node copies them if a peer has them. Until then, its responses report the gaps.",
             node,
         )
 
@@ -204,7 +204,7 @@ def of_history(node: str, history: HistoryStatus, now_ms: int) -> Found:
         yield ClusterWarning(
             "history_short",
             "info",
-            f"The history of {node} has room for only {duration(history.short_ms)}",
+            f"The history of {node} has capacity for only {duration(history.short_ms)}",
             "To keep more, enlarge the disk, or raise `history.size_bytes`.",
             node,
         )
@@ -232,7 +232,7 @@ def of_certificates(
             "certificate_expires",
             level,
             f"The certificate of {node} for clients {_expiry(clients, now_ms)}",
-            "Renew the file of `http.tls_certificate_file`. The node loads it by itself.",
+            "Renew the file of `http.tls_certificate_file`. The node reloads it automatically.",
             node,
         )
     if level := _expiry_level(peers, now_ms):
@@ -241,8 +241,8 @@ def of_certificates(
             level,
             f"The certificate of {node} for other nodes, or its CA, {_expiry(peers, now_ms)}",
             "Without it, the node cannot connect to the others. Renew the files of "
-            "`node.tls_certificate_file` and `node.tls_authority_file`. The node loads them by "
-            "itself.",
+            "`node.tls_certificate_file` and `node.tls_authority_file`. The node reloads them "
+            "automatically.",
             node,
         )
 
@@ -280,7 +280,7 @@ def of_login(node: str, problem: str) -> Found:
             "login_failing",
             "warn",
             f"{node} cannot fetch the keys of the login provider: {one_line(problem[:300])}",
-            "Check the provider and `login.issuer`. Keys that the node has work for a day.",
+            "Check the provider and `login.issuer`. Cached keys stay valid for a day.",
             node,
         )
 
@@ -592,7 +592,7 @@ def of_slow_steps(
         f"{full.text}, {_busy_with(name, workers or {})} {many(len(begun_ms), 'run')} of {name} "
         f"in the step {one_line(step)} for up to {duration(now_ms - min(begun_ms))}",
         f"`ritornello runs list {name} --phase running` shows them. If the step hangs, give it a "
-        f"`timeout`. To leave room for other functions, limit {name} with `max_active`.",
+        f"`timeout`. To keep slots for other functions, limit {name} with `max_active`.",
         theme=name,
     )
 
@@ -604,8 +604,9 @@ def of_schedule(name: str, error: str) -> Found:
             "schedule_failing",
             "warn",
             f"The schedule of {name} is failing: {error}",
-            f"`ritornello runs show {name}/schedule` has more. The warning ends when a scheduled "
-            "run returns. Retries delay the next runs, unless the function has give_way=True.",
+            f"`ritornello runs show {name}/schedule` has details. The warning ends when a "
+            "scheduled run returns. Retries delay the next runs, unless the function has "
+            "give_way=True.",
             theme=name,
         )
 

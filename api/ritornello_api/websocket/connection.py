@@ -333,7 +333,7 @@ class Connection:
         """
         is_alone = not self._front.gateway.other_members()
         cause = None if is_alone else Cause.SHUTDOWN
-        self._end(WSCloseCode.GOING_AWAY, "the node stops: use another one", cause)
+        self._end(WSCloseCode.GOING_AWAY, "the node is stopping: use another one", cause)
 
     # Called by the consumer
 
@@ -362,7 +362,7 @@ class Connection:
             self._service.use_principal(principal)
 
     def on_silence(self) -> None:
-        self._end(TIMED_OUT, "no answer to pings", None)
+        self._end(TIMED_OUT, "no response to pings", None)
 
     def on_lost(self, session_id: int, epoch: int, cause: str) -> None:
         self._service.on_lost(session_id, epoch, cause)

@@ -476,7 +476,7 @@ class Service:
 
         self._waiting.discard(waiter)
         if waiter.is_late:
-            detail = "no answer in time; sessions that still arrive are stored again"
+            detail = "no response in time; sessions that arrive later are requeued"
             self._refuse(request.seq, refusal("timed_out", detail).problem)
         else:
             self._on_taken(request, result)

@@ -717,7 +717,9 @@ class Member:
         else:
             first_index = previous_index + 1 + known_count
             if first_index <= self._floor and self._guards.matching_entries_stay:
-                raise DivergedError(f"{leader} has another entry {first_index}, which is committed")
+                raise DivergedError(
+                    f"{leader} has a different entry {first_index}, which is committed"
+                )
             previous = (first_index - 1, log.term_at(first_index - 1) or 0)
             new_entries = [
                 (command, index, term)

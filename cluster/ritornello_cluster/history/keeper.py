@@ -189,7 +189,7 @@ class Keeper:
     def _drop_queue(self) -> None:
         if not self._is_dropping:
             self._is_dropping = True
-            _log.warning("the history is not written fast enough, so it gets a gap")
+            _log.warning("history writes are too slow, so the history will have a gap")
 
         if self._deletions:
             self._unapplied = self._machine.deletions()
@@ -296,7 +296,7 @@ class Keeper:
         problem = outcome.problem
         if problem is None:
             if self._problem:
-                _log.info("the history is written again")
+                _log.info("history writes resumed")
             self._is_dropping = False
         else:
             if not self._problem:
@@ -317,7 +317,7 @@ class Keeper:
             # should be gone.
             is_read = job.deadline_s is not None
             if is_read and (not is_complete or isinstance(outcome.error, StorageError)):
-                job.then(HistoryUnavailableError("this node cannot use the file of its history"))
+                job.then(HistoryUnavailableError("this node cannot use its history file"))
             else:
                 job.then(outcome.error or outcome.value)
         self._begin_if_due()
@@ -370,7 +370,7 @@ class Keeper:
             self._is_tidying = False
             self._tidied_s = self._host.time()
             if outcome is not None and not isinstance(outcome, StorageError):
-                _log.error("cannot tidy the history", exc_info=outcome)
+                _log.error("cannot clean up the history", exc_info=outcome)
 
         free_goals = self.free_goals()
         return _Job(step, on_done)

@@ -101,7 +101,7 @@ class Writer:
             self.close()
             return call(self._open())
         except DamagedError as error:
-            _log.error("%s; the node begins a new one, and copies what its peers have", error)
+            _log.error("%s; the node creates a new one, and backfills it from its peers", error)
             self._discard()
             return call(self._open())
 

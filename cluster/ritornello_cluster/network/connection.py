@@ -201,7 +201,7 @@ class Connection(asyncio.BufferedProtocol):
             self.has_closed_socket.set_result(None)
         detail = "closed by the peer" if exc is None else reason_of(exc)
         if self.role is Role.DIALER and self._handshake.peer is None and not self._is_tls:
-            detail = "it closed the connection without an answer: it may expect TLS"
+            detail = "it closed the connection without a response: it may expect TLS"
         self.drop(CloseReason.LOST, detail)
 
     def pause_writing(self) -> None:

@@ -166,7 +166,7 @@ class CheckpointThread:
             self._loop.call_soon_threadsafe(then, answer)
         except RuntimeError:  # the loop is closed
             _log.warning(
-                "the event loop closed before the checkpoint at %s could answer: %r",
+                "the event loop closed before the checkpoint at %s could respond: %r",
                 self.path,
                 answer,
             )

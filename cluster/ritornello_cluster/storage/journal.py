@@ -263,7 +263,7 @@ class Journal:
             files.append(records)
             if self.full_error is not None:
                 self.full_error = None
-                _log.warning("the disk has space again, so the journal continues")
+                _log.warning("the journal resumed: the disk has space again")
 
             begin_s = time.perf_counter()
             files.sync()

@@ -133,13 +133,13 @@ SETTINGS: dict[str, dict[str, object]] = {
 async def no_worker(shop: Shop) -> str:
     await shop.run(16)
     assert await shop.warning("no_workers")
-    return "6 sessions due, and no worker works on any"
+    return "6 sessions due, and no worker is processing any"
 
 
 async def worker_gone(shop: Shop) -> str:
     await shop.work("store", cause="shutdown", reason=TOLD_TO_STOP)
     await shop.run(17)
-    return "no worker works on any"
+    return "no worker is processing any"
 
 
 async def full_worker(shop: Shop) -> str:

@@ -25,7 +25,7 @@ PAGE_TYPE = "application/octet-stream"
 CHECKPOINT_TIMEOUT_MS = MINUTE_MS
 DOWNLOAD_MAX_S = 6 * HOUR_MS / 1000  # the copy takes disk space until the download ends
 _RETRY_AFTER_MS = 10_000
-_DISK_FULL = "the node's disk has no room for a copy; free some space, or use another node"
+_DISK_FULL = "the node's disk is too full for a copy; free some space, or use another node"
 
 
 async def download(call: Call) -> web.StreamResponse:

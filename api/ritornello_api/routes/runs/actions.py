@@ -144,7 +144,7 @@ def _check_request(fields: ActionFields, options: dict[str, str], *, is_ended: b
     if fields.action != "erase" and flag_in(options, "ended") not in {None, is_ended}:
         raise bad_request(f"{fields.action} is for {'ended' if is_ended else 'open'} runs")
     if fields.id is None and ("cursor" in options or not fields.dry_run):
-        raise bad_request("begin with a `dry_run`, and send the `id` of its answer from then on")
+        raise bad_request("begin with a `dry_run`, and send its response's `id` from then on")
 
 
 async def _erase(

@@ -59,7 +59,7 @@ async def cancel(call: Call) -> web.Response:
     target = target_of(call)
     fields = await fields_of(call, CancelFields)
     if fields.undo and fields.force:
-        raise bad_request("say `undo` or `force`, not both")
+        raise bad_request("send `undo` or `force`, not both")
 
     # A cancellation with undo has a different idempotency key than one without. So the stored key
     # tells a repeated request which answer the first request got.
@@ -144,7 +144,9 @@ async def rewind(call: Call) -> web.Response:
     fields = await fields_of(call, RewindFields)
     to = fields.step if fields.to is None else fields.to
     if to is None or (fields.to is not None and fields.step is not None):
-        raise bad_request("say either `to`, the number of entries to keep, or the name of a `step`")
+        raise bad_request(
+            "send either `to`, the number of entries to keep, or the name of a `step`"
+        )
     return await _repair(
         call, "rewind", target_of(call), fields, lambda run: repairs.rewind(run, to)
     )
@@ -157,7 +159,7 @@ async def forget(call: Call) -> web.Response:
     """
     fields = await fields_of(call, ForgetFields)
     if (number := fields.message) is None:
-        raise bad_request("say the number of the `message`")
+        raise bad_request("send the number of the `message`")
 
     def plan(run: OpenRun) -> list[Operation]:
         return repairs.forget(run, number, unparks=fields.unpark)

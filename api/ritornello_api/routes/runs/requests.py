@@ -89,7 +89,7 @@ class ActionFields(CancelFields, kw_only=True, omit_defaults=True):
     def __post_init__(self) -> None:
         if self.id is not None and not re.fullmatch("([0-9]{1,15}-){1,2}[0-9a-f]{8}", self.id):
             raise ValueError(
-                "`id` names the action, not a run: take it from the answer of a dry run, and "
+                "`id` names the action, not a run: take it from a dry run's response, and "
                 "select runs with a filter such as `key`"
             )
         if (self.keep_ms is not None) != (self.action == "shorten_keep"):

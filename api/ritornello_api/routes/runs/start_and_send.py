@@ -133,7 +133,7 @@ async def _is_taken(call: Call, target: Target) -> bool:
 def _check(call: Call, function: str, theme: int, fields: StartFields) -> None:
     """Refuse a start that the Python client would refuse. Raises `Refusal`."""
     if fields.group is None and call.front.gateway.theme(theme).policy.in_order:
-        raise bad_request(f"the runs of {function} are done in order, so each needs a `group`")
+        raise bad_request(f"the runs of {function} are processed in order, so each needs a `group`")
 
     state_function = call.front.gateway.function(theme)
     if state_function is None:
@@ -202,7 +202,7 @@ async def send(call: Call) -> web.Response:
         )
     except Refusal as error:
         if error.problem.code in {"session_not_found", "wrong_phase"}:
-            raise has_ended("it cannot get messages") from error
+            raise has_ended("it cannot receive messages") from error
         raise
     return call.answer(RunSentAnswer(id=session_text(sent.session_id), number=sent.number))
 
