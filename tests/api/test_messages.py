@@ -5,7 +5,10 @@ from dataclasses import replace
 
 import pytest
 
+import ritornello
+from ritornello.errors import LimitExceeded, SessionNotFound
 from tests.api.http.client import client
+from tests.api.in_memory import in_memory
 from tests.api.servers import REPLICA, server
 from tests.api.websocket.clients import connect
 from tests.waiting import until
@@ -38,6 +41,26 @@ async def test_handled_gives_a_late_message_its_turn(http):
     (session,) = (await http.post("/v1/acquire?themes=chat")).json["sessions"]
     assert numbers_in(session) == [1]
     assert (await http.delete(f"{ANN}?handled=2", epoch=2)).json == {"revision": 4}
+
+
+async def test_a_message_without_a_session_gets_the_advice_to_pass_start(http):
+    send = {"op": "send", "theme": "chat", "key": "ann", "name": "said"}
+    for refused in (
+        await http.post(f"{ANN}/send?name=said", b"first"),
+        await http.post("/v1/txn", json={"operations": [send]}),
+    ):
+        assert refused.status == 404
+        assert "pass `start`" in refused.json["detail"]
+    assert (await http.delete(ANN)).json["detail"] == "no such session"
+
+
+async def test_python_gets_advice_in_its_own_terms():
+    async with in_memory() as node, ritornello.Client(node.url) as producer:
+        with pytest.raises(SessionNotFound, match=r"no such session.*pass `start`"):
+            await producer.send(("chat", "ann"), "said", "first")
+        with pytest.raises(LimitExceeded, match="`idempotency_key` has 300 bytes") as refused:
+            await producer.new("chat", after=0, idempotency_key="é" * 150)
+        assert refused.value.fields["limit"] == "receipt_bytes"
 
 
 async def test_start_keeps_its_promise_without_handled(http):

@@ -30,8 +30,10 @@ from ritornello_api.schemas.requests import (
     Request,
     Send,
     Targeted,
+    Txn,
     epoch_of,
     key_of,
+    with_advice,
 )
 from ritornello_api.schemas.responses import (
     CreatedAnswer,
@@ -435,7 +437,13 @@ class Call:
             self.request.need_client()
         result = await self.wait_for(begin, abandoned)
         self.front.budget.record(result)
-        return checked(result)
+        if isinstance(result, Failure):
+            if asked is not None:
+                result = with_advice(
+                    result, asked.operations if isinstance(asked, Txn) else [asked]
+                )
+            raise Refusal(of_failure(result))
+        return result
 
     async def catch_up(self) -> None:
         """Wait until this node has applied all acknowledged operations. Raises `Refusal`."""

@@ -151,6 +151,16 @@ class ResultNotKept(SessionNotFound):
         )
 
 
+class NoRecipient(SessionNotFound):
+    """The response to a `send` that has found no session."""
+
+    def __str__(self) -> str:
+        return (
+            "no such session. To create it with the message, name it by theme and key, and pass "
+            "`start`"
+        )
+
+
 def of_failure(failure: Failure) -> Problem:
     """The error that a client gets for a failed operation."""
     if isinstance(failure, WrongPhase | KeyConflict) and failure.phase == "waiting":
@@ -195,6 +205,10 @@ def _detail_of(failure: Failure) -> str:
             return "the session is parked: unpark it first"
         case LimitExceeded(limit="state_bytes"):
             return f"{failure}. The cluster is full: `ritornello status` says what to do"
+        case LimitExceeded(limit="receipt_bytes", value=value, bound=bound):
+            return f"`idempotency_key` has {value} bytes; it must have 1 to {bound}"
+        case LimitExceeded(limit="receipt_expires_after_ms", value=value, bound=bound):
+            return f"`remember_for` is {value} ms; it must be 1 to {bound} ms"
         case LimitExceeded(limit="session_chunks", bound=bound):
             return (
                 f"{failure}. A session can have {bound} messages, and as many chunks. Send a "

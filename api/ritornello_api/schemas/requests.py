@@ -8,7 +8,7 @@ texts such as `5m`. A session is named by its `id`, or by `theme` and `key`.
 Requests do not contain the name of the consumer; the caller of `encoded` adds it.
 """
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Annotated, Any, ClassVar, Literal, NamedTuple, get_args
 
@@ -21,11 +21,12 @@ from ritornello_api.schemas.identifiers import (
     THEME_PATTERN,
     session_number,
 )
-from ritornello_api.schemas.problems import bad_request
+from ritornello_api.schemas.problems import NoRecipient, bad_request
 from ritornello_api.schemas.reserved import check_message
 from ritornello_api.schemas.times import DURATION_PATTERN, TIME_PATTERN, is_date, until_ms
 from ritornello_state import Cause, OnConflict, Operation, encode_fields
 from ritornello_state import operations as op
+from ritornello_state.errors import Failure, SessionNotFound, TxnAborted
 from ritornello_state.limits import (
     DAY_MS,
     LINK_TARGETS_MAX,
@@ -762,6 +763,16 @@ def key_of(text: str) -> bytes:
         return text.encode()
     except ValueError as error:
         raise bad_request("a key has half of a surrogate pair") from error
+
+
+def with_advice(failure: Failure, operations: Sequence[Request]) -> Failure:
+    """Advise `start` if a `send` among a request's operations has found no session."""
+    if isinstance(failure, TxnAborted):
+        failed = operations[failure.position : failure.position + 1]
+        return TxnAborted(failure.position, with_advice(failure.cause, failed))
+    if isinstance(failure, SessionNotFound) and operations and isinstance(operations[0], Send):
+        return NoRecipient()
+    return failure
 
 
 def seconds_to_ms(time: float | str) -> int:

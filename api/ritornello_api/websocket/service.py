@@ -685,7 +685,7 @@ class Service:
     ) -> None:
         """Answer the request, and add the sessions that the consumer now holds."""
         if isinstance(result, Failure):
-            self._record_and_answer(seq, result)
+            self._record_and_answer(seq, requests.with_advice(result, operations))
             return
 
         self._budget.record(result)
