@@ -18,6 +18,13 @@ from ritornello import sync as sync  # every app has the view `app.sync`
 from ritornello.app.async_app import App, FunctionWorker
 from ritornello.app.typed_handler import TypedBatchHandler, TypedHandler
 from ritornello.common.names import theme_number
+from ritornello.common.warning_classes import (
+    DeterminismWarning,
+    NeverAwaitedWarning,
+    RealClusterWarning,
+    SlowTestWarning,
+    UsageWarning,
+)
 from ritornello.errors import Outcome, RitornelloError
 from ritornello.fields import Data, OnConflict, Seconds, StoreCause, Target, Theme, Value
 from ritornello.functions import (
@@ -85,6 +92,7 @@ __all__ = [
     "Created",
     "CurrentRun",
     "Data",
+    "DeterminismWarning",
     "Ended",
     "Event",
     "Finish",
@@ -103,6 +111,7 @@ __all__ = [
     "Message",
     "Middleware",
     "Missed",
+    "NeverAwaitedWarning",
     "NoVerdictWarning",
     "OnConflict",
     "Opening",
@@ -114,6 +123,7 @@ __all__ = [
     "PolicyChanges",
     "Preference",
     "Question",
+    "RealClusterWarning",
     "Remove",
     "RitornelloError",
     "Run",
@@ -129,6 +139,7 @@ __all__ = [
     "SessionChanges",
     "SessionMessage",
     "SessionView",
+    "SlowTestWarning",
     "Starter",
     "Step",
     "StepView",
@@ -145,6 +156,7 @@ __all__ = [
     "Txn",
     "TypedBatchHandler",
     "TypedHandler",
+    "UsageWarning",
     "Value",
     "Verdict",
     "Worker",

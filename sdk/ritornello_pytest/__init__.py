@@ -148,7 +148,7 @@ def _add_warnings(item: pytest.Item, report: "pytest.TestReport") -> None:
     """Show the warnings about replays in pytest's summary, or fail the test with them."""
     shown = getattr(sys.modules.get("ritornello.functions.log"), "shown", [])
     pending = [shown.pop(0) for _ in range(len(shown))]  # a worker's thread may add more
-    is_wrong = any(warning.category is RuntimeWarning for warning in pending)
+    is_wrong = any(issubclass(warning.category, RuntimeWarning) for warning in pending)
     if is_wrong and report.passed and item.config.getoption("--ritornello-strict"):
         report.outcome = "failed"
         report.longrepr = "\n".join(

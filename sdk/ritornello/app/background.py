@@ -29,7 +29,11 @@ def watched(backend: AppBackend, noun: str) -> Iterator[None]:
     try:
         yield
     except (Exception, SystemExit):
-        log.exception("the worker of this program has failed, and takes no more %ss", noun)
+        log.exception(
+            "the worker of this program has failed, and takes no more %ss",
+            noun,
+            extra={"code": "worker_failed"},
+        )
         raise
     finally:
         # After SIGTERM, the watchdog must return the sessions that the program itself holds.

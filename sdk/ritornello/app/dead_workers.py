@@ -5,11 +5,11 @@ that a process is dead, so only the parent or the watchdog of the process can st
 """
 
 import asyncio
-import logging
 from contextlib import suppress
 
 import msgspec
 
+from ritornello.common.log import Log
 from ritornello.errors import RitornelloError
 from ritornello.fields import StoreCause
 from ritornello.functions.backend.access import AppBackend
@@ -25,7 +25,7 @@ from ritornello.sessions.session_base import TOLD_TO_STOP
 from ritornello.transport.core import WORKER_RECORD
 from ritornello.transport.requests import Request
 
-_log = logging.getLogger("ritornello")
+_log = Log("ritornello")
 
 # No session has this epoch. So a `resume` with this epoch succeeds only if one of the connections
 # in its field `was` holds the session.
@@ -60,7 +60,11 @@ def take_over(backend: AppBackend, loss: Loss, timeout_s: float = TIMEOUT_S) -> 
     try:
         count = asyncio.run(store())
     except RitornelloError as error:
-        _log.warning("the sessions of a dead worker wait until their leases expire: %s", error)
+        _log.warning(
+            "the sessions of a dead worker wait until their leases expire: %s",
+            error,
+            extra={"code": "leases_not_released"},
+        )
         return
     if count:
         _log.info("stored the sessions of a dead worker, so that they continue now: %d", count)

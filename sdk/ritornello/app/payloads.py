@@ -1,7 +1,6 @@
 """Finds the type of a handler's payload, and passes the payload to the handler."""
 
 import inspect
-import logging
 import sys
 from collections.abc import Callable, Collection, Iterable, Sequence
 from contextlib import suppress
@@ -9,12 +8,13 @@ from functools import partial, wraps
 from types import SimpleNamespace
 from typing import Any, get_args, get_origin, get_type_hints
 
+from ritornello.common.log import Log
 from ritornello.sessions.session_base import HeldSession
 from ritornello.values.data import InvalidPayload, PayloadType, is_structured_class
 from ritornello.values.encoding import name_of
 from ritornello.verdicts import Park
 
-_log = logging.getLogger("ritornello.worker")
+_log = Log("ritornello.worker")
 
 if sys.version_info >= (3, 14):
     from annotationlib import Format
@@ -137,5 +137,5 @@ def read_payload(session: HeldSession, payload_type: PayloadType) -> object:
         return payload_type.read(chunks[0] if chunks else b"")
     except InvalidPayload as fault:
         reason = f"invalid payload: {fault}"
-        _log.error("parking %s: %s", session.log_label, reason)
+        _log.error("parking %s: %s", session.log_label, reason, extra={"code": "payload_invalid"})
         raise Park(reason) from None

@@ -102,7 +102,7 @@ class WorkerShell(Generic[A]):
         if any(definition.is_async for definition in definitions):
             await check_python()
         if sealed := self._parts.without_secret:
-            log.error(_CANNOT_OPEN, ", ".join(sealed))
+            log.error(_CANNOT_OPEN, ", ".join(sealed), extra={"code": "secret_missing"})
         log_unserved_runs(client, self._parts)
         await send_limits(client, self._parts.served, lambda: self._is_stopped)
         if has_folder:

@@ -5,7 +5,6 @@ is committed, the task comes back. So the process that will run the task removes
 The epoch lets only one process succeed.
 """
 
-import logging
 import threading
 from functools import partial
 from weakref import WeakValueDictionary
@@ -17,12 +16,13 @@ from ritornello.celery.broker import Broker
 from ritornello.celery.internals import Check
 from ritornello.celery.receiving import Delivery
 from ritornello.common.clock import now_s
+from ritornello.common.log import Log
 from ritornello.errors import LeaseLost, Outcome, RitornelloError, SessionNotFound
 from ritornello.limits import REMEMBER_SLACK_S
 from ritornello.sessions.bridge import run
 from ritornello.sessions.calls import Calls
 
-_log = logging.getLogger("ritornello.celery")
+_log = Log("ritornello.celery")
 
 # The wait for a removal counts in the task's time limit, so it must be short.
 _WAIT_S = 5.0
@@ -79,7 +79,11 @@ def _remove(broker: Broker, id: str, epoch: int, wait_s: float) -> None:
 def _give_back(
     broker: Broker, delivery: Delivery, headers: queues.Headers, since_s: float, why: Outcome
 ) -> None:
-    _log.warning("%s does not begin now: the cluster has not confirmed it", delivery.name)
+    _log.warning(
+        "%s does not begin now: the cluster has not confirmed it",
+        delivery.name,
+        extra={"code": "celery_task_unconfirmed"},
+    )
     if why is Outcome.UNKNOWN:
         send_again = partial(_send_again, broker, delivery, headers, since_s)
         threading.Thread(target=send_again, daemon=False).start()
@@ -102,4 +106,9 @@ def _send_again(
         # the cluster has forgotten who removed the session.
         if isinstance(error, SessionNotFound) and now_s() - since_s < _DOUBT_S:
             return  # another worker has done the task
-        _log.error("%s has not begun, and may be lost: %s", delivery.name, error)
+        _log.error(
+            "%s has not begun, and may be lost: %s",
+            delivery.name,
+            error,
+            extra={"code": "celery_task_lost"},
+        )

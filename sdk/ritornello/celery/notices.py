@@ -9,7 +9,6 @@ numbers, and the result says how many there are. A listener of format 1 logs tha
 
 import asyncio
 import atexit
-import logging
 import threading
 from collections import deque
 from collections.abc import Callable
@@ -27,6 +26,7 @@ from ritornello.celery.broker import Broker
 from ritornello.celery.errors import ConnectionLost
 from ritornello.celery.inbox import Inbox
 from ritornello.celery.queues import Envelope
+from ritornello.common.log import Log
 from ritornello.errors import ClientClosed, DeadlineExceeded, RitornelloError, SessionNotFound
 from ritornello.models import Event, ThemeView
 from ritornello.sessions import rest_calls
@@ -36,7 +36,7 @@ from ritornello.transport.core import Core
 from ritornello.transport.rest import EventStream
 from ritornello.verdicts import Finish
 
-_log = logging.getLogger("ritornello.celery")
+_log = Log("ritornello.celery")
 
 _KEEP_S = 60.0
 # This policy removes a notice whose sender died before finishing it.
@@ -104,9 +104,18 @@ class _Collector:
                 try:
                     await self._send(page)
                 except (RitornelloError, OperationalError) as error:
-                    _log.warning("%d events for monitors are lost: %s", len(page), error)
+                    _log.warning(
+                        "%d events for monitors are lost: %s",
+                        len(page),
+                        error,
+                        extra={"code": "celery_events_dropped"},
+                    )
             if self._dropped:
-                _log.warning("%d events for monitors are lost: too many waited", self._dropped)
+                _log.warning(
+                    "%d events for monitors are lost: too many waited",
+                    self._dropped,
+                    extra={"code": "celery_events_dropped"},
+                )
                 self._dropped = 0
 
     async def finish(self) -> None:
@@ -187,7 +196,11 @@ class Listener:
 
     async def _read(self, event: Event) -> list[Envelope]:
         if event.id is None:
-            _log.warning("messages of %s may have been missed during an outage", self._exchange)
+            _log.warning(
+                "messages of %s may have been missed during an outage",
+                self._exchange,
+                extra={"code": "celery_broadcast_missed"},
+            )
             return []
         try:
             return [
@@ -198,5 +211,10 @@ class Listener:
                 )
             ]
         except (SessionNotFound, DeadlineExceeded, ValueError, LookupError, TypeError) as error:
-            _log.warning("a message of %s was missed: %r", self._exchange, error)
+            _log.warning(
+                "a message of %s was missed: %r",
+                self._exchange,
+                error,
+                extra={"code": "celery_broadcast_missed"},
+            )
             return []

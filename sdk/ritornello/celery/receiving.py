@@ -1,6 +1,5 @@
 """Queues, as a worker sees them: prefetch is credit, and an acknowledgement is a verdict."""
 
-import logging
 from collections.abc import Callable
 from dataclasses import dataclass
 from functools import partial
@@ -12,6 +11,7 @@ from ritornello import fields as build
 from ritornello.celery.broker import Broker
 from ritornello.celery.errors import ConnectionLost
 from ritornello.celery.inbox import Inbox
+from ritornello.common.log import Log
 from ritornello.errors import ClientClosed, LeaseLost, RitornelloError
 from ritornello.models import SessionView, ThemeView
 from ritornello.runs.lines import one_line
@@ -24,7 +24,7 @@ from ritornello.transport.kept_out import has_lost_worker
 from ritornello.transport.requests import FOREVER, Held, Request
 from ritornello.workers import poison_isolation
 
-_log = logging.getLogger("ritornello.celery")
+_log = Log("ritornello.celery")
 
 _DEFAULTS = {
     "max_attempts": 10,
@@ -72,11 +72,11 @@ class Delivery:
         self._end(build.store({"op": "store"}, after, "failed", "the worker has requeued it"))
 
     def park(self, reason: str) -> None:
-        _log.warning("%s is parked: %s", self.name, reason)
+        _log.warning("%s is parked: %s", self.name, reason, extra={"code": "celery_task_parked"})
         self._end({"op": "park", "reason": reason})
 
     def drop(self, reason: str) -> None:
-        _log.warning("%s is dropped: %s", self.name, reason)
+        _log.warning("%s is dropped: %s", self.name, reason, extra={"code": "celery_task_dropped"})
         self._end({"op": "remove"})
 
     def give_back(self, after: build.Seconds | None = 0, reason: str = "") -> None:
@@ -97,9 +97,18 @@ class Delivery:
     def _on_answer(self, answer: Message | RitornelloError) -> None:
         self.held.consumer.free_slot(self.held)
         if isinstance(answer, RitornelloError):
-            _log.warning("%s may be delivered again: %s", self.name, answer)
+            _log.warning(
+                "%s may be delivered again: %s",
+                self.name,
+                answer,
+                extra={"code": "celery_ack_failed"},
+            )
         elif answer.parked:
-            _log.error("%s is parked: it has reached its queue's max_attempts", self.name)
+            _log.error(
+                "%s is parked: it has reached its queue's max_attempts",
+                self.name,
+                extra={"code": "celery_task_parked"},
+            )
 
 
 def take(broker: Broker, queue: str) -> Delivery | None:

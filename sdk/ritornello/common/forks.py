@@ -4,13 +4,14 @@ Python's own hooks are not enough, because uWSGI forks without them by default. 
 before you use such state.
 """
 
-import logging
 import os
 import sys
 import threading
 from collections.abc import Callable
 from contextlib import suppress
 from functools import cache
+
+from ritornello.common.log import Log
 
 resets: list[Callable[[], object]] = []  # called once in each child
 
@@ -42,9 +43,10 @@ def warn_in_master() -> None:
     is_master = master_pid == os.getpid()
     will_fork = is_master if master_pid else uwsgi.numproc > 1
     if will_fork and "py-call-uwsgi-fork-hooks" not in uwsgi.opt:
-        logging.getLogger("ritornello").warning(
+        Log("ritornello").warning(
             "ritornello starts a thread before uWSGI forks, so uWSGI's workers can hang: set "
-            "lazy-apps, or do not use the client or the outbox at import"
+            "lazy-apps, or do not use the client or the outbox at import",
+            extra={"code": "thread_before_fork"},
         )
 
 

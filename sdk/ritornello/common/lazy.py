@@ -2,6 +2,8 @@
 
 import warnings
 
+from ritornello.common.warning_classes import NeverAwaitedWarning
+
 
 class LazyBase:
     """Warns if the object was never awaited or entered, as a coroutine does."""
@@ -12,4 +14,4 @@ class LazyBase:
     def __del__(self) -> None:
         if not self._is_used:
             detail = f"'{self._name}' was never awaited or entered, so it did nothing"
-            warnings.warn(detail, RuntimeWarning, stacklevel=2, source=self)
+            warnings.warn(detail, NeverAwaitedWarning, stacklevel=2, source=self)

@@ -1,6 +1,5 @@
 """Times as people write them: seconds, `"1h30m"`, `"2 days"`, a timedelta, or a date."""
 
-import logging
 import re
 import time
 from contextlib import suppress
@@ -9,7 +8,9 @@ from email.utils import parsedate_to_datetime
 from functools import lru_cache
 from math import inf, isfinite
 
-_log = logging.getLogger("ritornello")
+from ritornello.common.log import Log
+
+_log = Log("ritornello")
 
 _UNITS_S = {"ms": 0.001, "s": 1, "m": 60, "h": 3_600, "d": 86_400, "w": 604_800}
 _UNIT = r"(ms|s(?:ec(?:ond)?s?)?|m(?:in(?:ute)?s?)?|h(?:ours?)?|d(?:ays?)?|w(?:eeks?)?)"
@@ -132,4 +133,5 @@ def _warn_of_months(text: str, name: str) -> None:
         "as 180d",
         name,
         text,
+        extra={"code": "duration_ambiguous"},
     )

@@ -93,7 +93,7 @@ class Connections(Hooks):
             if alias:
                 reason = _LEFT_OPEN_BY_HANDLER.format(alias=alias)
                 label = sessions[0].log_label if len(sessions) == 1 else logs.label()
-                log.error("%s: %s", label, reason)
+                log.error("%s: %s", label, reason, extra={"code": "transaction_left_open"})
                 raise NotDone(reason)
 
     @contextmanager

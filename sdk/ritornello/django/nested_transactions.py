@@ -5,18 +5,18 @@ before a commit. So the row is written at once, and a wrapper of `commit` delete
 All state is in Django's lists of `on_commit` callbacks, which a rollback clears.
 """
 
-import logging
 from collections.abc import Callable
 from dataclasses import dataclass
 from functools import cache, partial
 from typing import Any, TypeVar
 
+from ritornello.common.log import Log
 from ritornello.outbox.rows import TABLE
 
 T = TypeVar("T")
 Connection = Any  # Django has no types
 
-_log = logging.getLogger("ritornello")
+_log = Log("ritornello")
 
 
 @dataclass(eq=False)
@@ -93,4 +93,5 @@ def _warn_once(outbox: str, other: str) -> None:
         "start_on_commit follows the transaction of the database %r, and its run starts even if "
         "the outer one of %r rolls back. If that is intended, write Outbox(%r).start_on_commit",
         *(outbox, other, outbox),
+        extra={"code": "outbox_other_database"},
     )

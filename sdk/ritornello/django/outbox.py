@@ -1,6 +1,5 @@
 """The outbox in a Django project: runs that start if and only if a transaction commits."""
 
-import logging
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import closing, contextmanager, suppress
 from functools import cache, partial
@@ -10,6 +9,7 @@ from django.apps import apps
 from django.core.exceptions import ImproperlyConfigured
 from django.db import DEFAULT_DB_ALIAS, IntegrityError, connections, transaction
 
+from ritornello.common.log import Log
 from ritornello.django.conf import project_app, setting
 from ritornello.django.connections import has_default_database
 from ritornello.django.internals import count_program_blocks, hide_shared_pools, is_testing
@@ -22,7 +22,7 @@ from ritornello.outbox.rows import NAME, TABLE, Row, ascii_json, check_place, ro
 
 P = ParamSpec("P")
 
-_log = logging.getLogger("ritornello")
+_log = Log("ritornello")
 
 _ON_THE_PRIMARY = f"WITH on_the_primary AS (DELETE FROM {TABLE} WHERE false RETURNING id)"  # noqa: S608
 _NOT_BALANCED = "/*NO LOAD BALANCE*/"  # only for Pgpool-II, but it needs no right to write
@@ -183,6 +183,7 @@ def _warn_once(task: str, outbox: str, other: str) -> None:
         "the task %s follows the transaction of the database %r, and runs even if that of %r rolls "
         "back. To wait for that one, enqueue it in transaction.on_commit(..., using=%r)",
         *(task, outbox, other, other),
+        extra={"code": "outbox_other_database"},
     )
 
 

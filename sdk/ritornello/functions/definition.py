@@ -324,7 +324,14 @@ class Definition:
             if loss := loss_in(value, decoded):
                 text = f"{what}: {loss}"
                 is_test = self.access.backend.test_environment is not None
-                warn_once(text, text, self.origin.file, self.origin.line, is_test=is_test)
+                warn_once(
+                    text,
+                    text,
+                    self.origin.file,
+                    self.origin.line,
+                    is_test=is_test,
+                    code="value_changed",
+                )
 
     def call_with(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Call:
         """Encode the arguments of a call. Raises TypeError for wrong arguments."""

@@ -214,7 +214,11 @@ class Around:
                     raise
                 # Other errors are only logged, because a step that was done must be recorded.
                 if own is not error:
-                    log.exception("a hook of %s has failed at its end", type(hooks).__name__)
+                    log.exception(
+                        "a hook of %s has failed at its end",
+                        type(hooks).__name__,
+                        extra={"code": "hook_failed"},
+                    )
             if error is not None:
                 error.__traceback__ = trace
 

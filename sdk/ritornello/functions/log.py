@@ -1,6 +1,5 @@
 """The log of durable functions, and warnings about their code."""
 
-import logging
 import os
 import sys
 import warnings
@@ -9,7 +8,10 @@ from contextlib import contextmanager
 from contextvars import ContextVar
 from typing import NamedTuple
 
-log = logging.getLogger("ritornello.functions")
+from ritornello.common.log import Log
+from ritornello.common.warning_classes import DeterminismWarning
+
+log = Log("ritornello.functions")
 
 
 class HandledBatch(NamedTuple):
@@ -51,13 +53,14 @@ def warn_once(
     file: str,
     line: int,
     *,
+    code: str,
     is_test: bool,
-    kind: type[Warning] = RuntimeWarning,
+    kind: type[Warning] = DeterminismWarning,
 ) -> None:
     """Warn of a likely mistake in a line of code: once in each process, or in each test.
 
     A test must still pass. So it gets no line in its log, and nothing for `-W error` or `recwarn`.
-    Only a `RuntimeWarning` fails it under `--ritornello-strict`.
+    Only a `DeterminismWarning` fails it under `--ritornello-strict`. `code` is for the log.
     """
     test = os.environ.get("PYTEST_CURRENT_TEST") if "ritornello_pytest" in sys.modules else None
     if (subject, test) in _warned:
@@ -68,4 +71,4 @@ def warn_once(
     elif is_test:
         warnings.showwarning(kind(text), kind, file, line)
     else:
-        log.warning("%s (%s, line %d)", text, file, line)
+        log.warning("%s (%s, line %d)", text, file, line, extra={"code": code})

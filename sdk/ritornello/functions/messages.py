@@ -113,10 +113,18 @@ async def _receive(
     word = bare_word_in(json)
     if word is not None and kinds[message.name] is Any and not read_message(word):
         text = _IS_TRUE.format(message.name, data)
-        warn_always(activation, "text/plain", text, operations.calling_line())
+        warn_always(
+            activation, "text/plain", text, operations.calling_line(), code="message_not_json"
+        )
     elif (json.strip(), kinds[message.name]) in _SEEM_FALSE:
         text = _NO_JSON.format(message.name, json.strip().decode() or "nothing")
-        warn_always(activation, f"message {message.name}", text, operations.calling_line())
+        warn_always(
+            activation,
+            f"message {message.name}",
+            text,
+            operations.calling_line(),
+            code="message_not_json",
+        )
     return data if has_one else Message(message.name, data)
 
 

@@ -74,7 +74,7 @@ class Need(Hooks):
                 await client.bridge.wait(client.core.run(lambda: asyncio.sleep(_POLL_S)))
                 if not self.trouble or is_stopped():
                     return
-            log.warning(text, noun, self.trouble)
+            log.warning(text, noun, self.trouble, extra={"code": "dependency_unavailable"})
 
     def _try(self, is_stopped: Callable[[], bool]) -> None:
         warned_s = time.monotonic()
@@ -90,7 +90,11 @@ class Need(Hooks):
 
             if time.monotonic() > warned_s + _WARN_EVERY_S:
                 warned_s = time.monotonic()
-                log.warning("this worker is not ready: %s", self.trouble)
+                log.warning(
+                    "this worker is not ready: %s",
+                    self.trouble,
+                    extra={"code": "dependency_unavailable"},
+                )
             time.sleep(_AGAIN_S)
 
 
@@ -106,7 +110,11 @@ def hand_back_for(error: BaseException | None) -> Unreachable | None:
     causes: list[BaseException] = [error]
     for cause in causes:  # the list grows
         if need.is_outage(cause):
-            log.warning("the work is handed back, because it cannot connect: %s", need.trouble)
+            log.warning(
+                "the work is handed back, because it cannot connect: %s",
+                need.trouble,
+                extra={"code": "dependency_unavailable"},
+            )
             return Unreachable()
         inner = cause.exceptions if isinstance(cause, ExceptionGroup) else [cause.__cause__]
         causes.extend(other for other in inner if other is not None and other not in causes)

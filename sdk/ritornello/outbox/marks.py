@@ -13,13 +13,13 @@ that sees such a renewal adds itself to the mark as its *heir*. Then the mark is
 A relay without the right UPDATE writes no marks, but respects those of others.
 """
 
-import logging
 import re
 from collections import defaultdict
 from functools import cache
 from typing import NamedTuple
 
 from ritornello.common.clock import now_s
+from ritornello.common.log import Log
 from ritornello.errors import RitornelloError
 from ritornello.outbox.databases import DENIED, has_code
 from ritornello.outbox.rows import TABLE, Row, Table, wall_ms
@@ -42,7 +42,7 @@ _NOT_MARKED = (
     "the primary"
 )
 
-_log = logging.getLogger("ritornello.outbox")
+_log = Log("ritornello.outbox")
 
 
 class Mark(NamedTuple):
@@ -167,4 +167,5 @@ def _warn_once(place: str) -> None:
         "grant it, two clusters that share the table could both start a row",
         TABLE,
         place,
+        extra={"code": "outbox_privilege_missing"},
     )

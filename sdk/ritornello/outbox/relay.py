@@ -19,7 +19,6 @@ relay's host name and the table's address. Steps 2 and 4 concern only the rows o
 place. One table can have many places, so step 3 deletes each row that it finds in the receipt.
 """
 
-import logging
 from hashlib import sha256
 from socket import gethostname
 
@@ -28,6 +27,7 @@ import msgspec
 from ritornello import fields as build
 from ritornello.app.base import AppBase
 from ritornello.common.clock import now_s
+from ritornello.common.log import Log
 from ritornello.common.names import OUTBOX_THEME
 from ritornello.errors import (
     BadRequest,
@@ -70,7 +70,7 @@ _SECURED = (
     "AND row_security_active(oid)"
 )
 
-_log = logging.getLogger("ritornello.outbox")
+_log = Log("ritornello.outbox")
 
 
 class Relay:
@@ -134,6 +134,7 @@ class Relay:
                 "function, or delete its rows",
                 function,
                 TABLE,
+                extra={"code": "outbox_rows_stranded"},
             )
 
     def look_for_row_security(self) -> None:
@@ -146,13 +147,14 @@ class Relay:
                 "start. Run ALTER TABLE %s DISABLE ROW LEVEL SECURITY",
                 table,
                 table,
+                extra={"code": "outbox_row_security"},
             )
 
-    def complain(self, subject: str, text: str) -> None:
+    def complain(self, subject: str, text: str, *, code: str) -> None:
         """Log an error, at most once a minute for each subject."""
         if now_s() - self._logged.get(subject, -float("inf")) >= _REPEAT_S:
             self._logged[subject] = now_s()
-            _log.error("%s", text)
+            _log.error("%s", text, extra={"code": code})
 
     def _end_pauses(self) -> None:
         """End the pauses whose time is up.
@@ -202,6 +204,7 @@ class Relay:
                     f"the cluster {other} starts runs of {row.function} from {TABLE}, but "
                     f"this program uses the cluster {cluster}. If both are alive, each gets a part "
                     "of the runs: stop the programs of one, or give each its own database",
+                    code="outbox_other_cluster",
                 )
             elif row.function not in self._paused:
                 free.append(row)
@@ -219,6 +222,7 @@ class Relay:
                     "the cluster %s takes over a run of %s with the key %r. The cluster %s has "
                     "left it in %s, and may have started it too",
                     *(cluster, row.function, start_in(row.start).key, expired.cluster, TABLE),
+                    extra={"code": "outbox_taken_over"},
                 )
         return [(row, operation) for row, (_, operation) in zip(marked, page, strict=True)]
 
@@ -304,7 +308,11 @@ class Relay:
         else:
             for (row, _), result in zip(page, request.results[1:], strict=True):
                 if result.cancelled:
-                    _log.warning("%s", ignored_start(row.function, result.id))
+                    _log.warning(
+                        "%s",
+                        ignored_start(row.function, result.id),
+                        extra={"code": "start_ignored"},
+                    )
             self._table.delete(sorted(uids))  # all relays lock rows in the same order
             self._just_deleted = {*uids}
             self._end_pauses()
@@ -333,6 +341,7 @@ class Relay:
             row.function,
             f"a run of {row.function} cannot start: {why}. It stays in {TABLE} with the uid "
             f"{row.uid}, and is tried again",
+            code="outbox_row_rejected",
         )
 
 

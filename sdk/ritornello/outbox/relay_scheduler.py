@@ -195,7 +195,7 @@ def _complain(relay: Relay, error: Exception) -> None:
             "INSERT, UPDATE and DELETE for it?"
         )
     text = f"cannot start the runs in {TABLE} for now: {text_of(error)}{cure}"
-    relay.complain(repr(type(error)), text)
+    relay.complain(repr(type(error)), text, code="outbox_failing")
 
 
 def _after_fork() -> None:

@@ -1,11 +1,11 @@
 """Warns if `search_path` or `USE` puts a row into a table which no relay reads."""
 
-import logging
 import threading
 from collections.abc import Callable
 from contextlib import suppress
 from contextvars import Context
 
+from ritornello.common.log import Log
 from ritornello.outbox.rows import TABLE, Table
 
 _ASK_S = 2.0  # a proxy may have no second connection until the caller's transaction ends
@@ -22,7 +22,7 @@ _QUERIES = {
     "mariadb": "SELECT DATABASE()",
 }
 
-_log = logging.getLogger("ritornello.outbox")
+_log = Log("ritornello.outbox")
 
 
 class Schemas:
@@ -57,6 +57,7 @@ class Schemas:
                 schema,
                 TABLE,
                 cure,
+                extra={"code": "outbox_other_schema"},
             )
         self._checked.add(schema)
 

@@ -1,8 +1,8 @@
 """The messages of a held session: which of them a verdict covers, and what it has dropped."""
 
-import logging
 from itertools import takewhile
 
+from ritornello.common.log import Log
 from ritornello.common.names import theme_name
 from ritornello.errors import TxnAborted, UnseenMessages
 from ritornello.fields import Fields
@@ -13,7 +13,7 @@ from ritornello.transport.levels import INBOXES_LEVEL
 from ritornello.transport.requests import own_error
 from ritornello.verdicts import Store
 
-_log = logging.getLogger("ritornello")
+_log = Log("ritornello")
 
 # The verdict after `Inbox.is_overtaken`. This cause counts no attempt, and keeps the messages.
 OVERTAKEN = Store(0, "a new message has aborted its transaction", "shutdown")
@@ -121,7 +121,7 @@ class Inbox:
     def report_postponed(self, fields: Fields) -> None:
         """Warn if a `finish` loses its result, because a later message keeps the session open."""
         if self.is_received and fields.get("data"):
-            self.warn_once(_NOT_FINISHED)
+            self.warn_once(_NOT_FINISHED, code="result_dropped")
 
     def report_end(self, fields: Fields, answer: Result) -> None:
         """Warn of the messages or the result that a successful request has dropped."""
@@ -132,21 +132,22 @@ class Inbox:
             self._warn(
                 f"has ended, and dropped {answer.dropped_messages} message(s) that came while it "
                 "was held. To keep such messages, send them with `start`, or call "
-                "`session.receive()` in the handler"
+                "`session.receive()` in the handler",
+                code="messages_dropped",
             )
         if self._view.messages and not self._is_read and "seen" not in fields:
-            self.warn_once(_RESENT if answer.resent_messages else _UNREAD)
+            self.warn_once(_RESENT if answer.resent_messages else _UNREAD, code="messages_unread")
         if fields.get("data") and not fields["keep"]:
-            self.warn_once(_NOT_KEPT)
+            self.warn_once(_NOT_KEPT, code="result_not_kept")
 
-    def warn_once(self, text: str) -> None:
+    def warn_once(self, text: str, *, code: str) -> None:
         """Log a warning about this session, once for each theme."""
         warning = self._view.theme, text
         if warning not in self._warned:
             self._warned.add(warning)
-            self._warn(f"{text}. This is logged once for each theme")
+            self._warn(f"{text}. This is logged once for each theme", code=code)
 
-    def _warn(self, text: str) -> None:
+    def _warn(self, text: str, *, code: str) -> None:
         view = self._view
         theme = view.theme_name or theme_name(view.theme) or view.theme
-        _log.warning("session %s of theme %s %s", view.id, theme, text)
+        _log.warning("session %s of theme %s %s", view.id, theme, text, extra={"code": code})

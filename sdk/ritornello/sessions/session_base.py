@@ -1,7 +1,6 @@
 """The base of both `Session` classes, with and without asyncio."""
 
 import contextlib
-import logging
 import warnings
 from asyncio import AbstractEventLoop
 from collections.abc import Callable, Collection, Hashable, Iterable, Sequence
@@ -13,6 +12,7 @@ from typing import Any, ClassVar, TypeVar, overload
 from ritornello import fields as build
 from ritornello import limits
 from ritornello.common.clock import awake_s
+from ritornello.common.log import Log
 from ritornello.common.names import theme_name
 from ritornello.errors import ClientClosed, LeaseLost, RitornelloError, UnseenMessages
 from ritornello.fields import Fields, Seconds, Value
@@ -32,8 +32,8 @@ T = TypeVar("T")
 # Called when a detached verdict is over, usually in the core's thread. Gets its error, if any.
 OnEnd = Callable[[Exception | None], None]
 
-_log = logging.getLogger("ritornello")
-_workers_log = logging.getLogger("ritornello.worker")
+_log = Log("ritornello")
+_workers_log = Log("ritornello.worker")
 
 
 # Reasons in the history
@@ -555,6 +555,7 @@ class HeldSession:
                 self.id,
                 self.theme_name or self.theme,
                 "" if self.key is None else f", key {self.key!r}",
+                extra={"code": "session_parked"},
             )
         return answer
 

@@ -6,6 +6,7 @@ from collections.abc import Iterable
 from typing import Any
 
 from ritornello.app.base import AppBase
+from ritornello.common.warning_classes import SlowTestWarning
 from ritornello.functions.calling.function import FunctionBase
 from ritornello.runs.records import SCHEDULE
 from ritornello.sessions.session_base import HeldSession
@@ -73,5 +74,5 @@ class Rounds:
         if counts.total() >= _ROUNDS_MAX and not self._has_warned:
             self._has_warned = True
             name, count = counts.most_common(1)[0]
-            warning = RuntimeWarning(_MANY.format(name=name, count=count))
-            warnings.showwarning(warning, RuntimeWarning, __file__, 0)
+            warning = SlowTestWarning(_MANY.format(name=name, count=count))
+            warnings.showwarning(warning, SlowTestWarning, __file__, 0)

@@ -4,13 +4,12 @@ No cluster is better than another: the copy in a drill descends from the real cl
 recovered one does. So a client stays with the first one, for as long as that one serves it.
 """
 
-import logging
-
 from ritornello import limits
 from ritornello.common import clock
+from ritornello.common.log import Log
 from ritornello.runs.lines import one_line
 
-_log = logging.getLogger("ritornello")
+_log = Log("ritornello")
 
 
 class PinnedCluster:
@@ -40,6 +39,7 @@ class PinnedCluster:
                 "the addresses have answered for different clusters: %s; work can be done twice, "
                 "so list the nodes of only one",
                 one_line(places),
+                extra={"code": "clusters_mixed"},
             )
 
     def admit(self, url: str, cluster: str) -> bool:

@@ -6,7 +6,6 @@ then closes the old connection.
 
 import asyncio
 import contextlib
-import logging
 from collections.abc import Coroutine
 
 import aiohttp
@@ -14,6 +13,7 @@ from aiohttp import ClientWebSocketResponse, WSCloseCode, WSMsgType
 
 from ritornello import limits
 from ritornello.common import clock
+from ritornello.common.log import Log
 from ritornello.errors import (
     NotConnected,
     Overloaded,
@@ -30,7 +30,7 @@ from ritornello.transport.nodes import Nodes, http_url
 from ritornello.transport.outage import cause_of
 from ritornello.transport.rest import CLUSTER_HEADER, Rest
 
-_log = logging.getLogger("ritornello")
+_log = Log("ritornello")
 
 _TICK_S = 0.5  # maximum time between two checks of deadlines and leases
 _PING_S = 1.0  # a client that follows the leader pings its node after this time without a frame
@@ -198,7 +198,9 @@ class Connection:
         try:
             next_s = min(self.consumer.tick(), next_s)
         except Exception:  # noqa: BLE001 - a bug must not stop the timer
-            _log.exception("internal error in a timer of the client")
+            _log.exception(
+                "internal error in a timer of the client", extra={"code": "internal_error"}
+            )
 
         if self._timer is None or next_s < self._timer_s:
             if self._timer is not None:
@@ -241,7 +243,10 @@ class Connection:
                 try:
                     socket = await self._serve(socket)
                 except Exception:  # noqa: BLE001 - a bug ends this connection, not the client
-                    _log.exception("internal error in a connection of the client; reconnecting")
+                    _log.exception(
+                        "internal error in a connection of the client; reconnecting",
+                        extra={"code": "internal_error"},
+                    )
                     socket = None
 
                 # After a move to another node, the next connection is already open.
@@ -479,6 +484,7 @@ class Connection:
                 socket.url,
                 one_line(self.cluster),
                 self.url,
+                extra={"code": "cluster_changed"},
             )
             self.consumer.forget_cluster()
         self.cluster = socket.cluster or self.cluster
@@ -515,7 +521,7 @@ class Connection:
                     try:
                         consumer.received(frames.decode(message.data))
                     except ProtocolError as error:
-                        _log.error("%s: %s", socket.url, error)
+                        _log.error("%s: %s", socket.url, error, extra={"code": "protocol_error"})
                         return error.detail
                 case WSMsgType.PING:
                     await ws.pong(message.data)
@@ -594,4 +600,6 @@ async def _end(task: asyncio.Task[None]) -> None:
         await asyncio.wait([task], timeout=_CANCEL_S)
         if task.done():
             return
-    _log.error("cannot end a connection: its task ignores cancellation")
+    _log.error(
+        "cannot end a connection: its task ignores cancellation", extra={"code": "internal_error"}
+    )

@@ -11,7 +11,6 @@ Any other request has an idempotency key, or is not repeated.
 
 import heapq
 import itertools
-import logging
 from collections import deque
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import KW_ONLY, dataclass, field
@@ -21,6 +20,7 @@ from typing import Any
 
 from ritornello import limits
 from ritornello.common.clock import SUSPEND_S
+from ritornello.common.log import Log
 from ritornello.errors import (
     ClientClosed,
     DeadlineExceeded,
@@ -48,7 +48,7 @@ from ritornello.transport.request_order import RequestOrder, count_failure, is_a
 from ritornello.transport.requests import FOREVER, Held, Request, Stage, Stay, ignore, own_error
 from ritornello.transport.slots import Arrival, Slots, size_of
 
-_log = logging.getLogger("ritornello")
+_log = Log("ritornello")
 
 _HEAD_BYTES = 5  # maximum size of the header of a request list
 _LEASE_S = 30.0  # default: older servers do not send the length of leases
@@ -831,7 +831,12 @@ class Consumer:
         is_due = now_s >= self._log_refusals_s.get(error.code, 0)
         if request.failures >= _LOGGED_FAILURES and is_due:
             self._log_refusals_s[error.code] = now_s + _LOG_AGAIN_S
-            _log.warning("refused, trying again: %s: %s", error.code, one_line(error.detail))
+            _log.warning(
+                "refused, trying again: %s: %s",
+                error.code,
+                one_line(error.detail),
+                extra={"code": "request_retried"},
+            )
 
     def _retry(self, request: Request, connection: int) -> None:
         """Queue a request after its pause. The client's own requests end with their connection."""

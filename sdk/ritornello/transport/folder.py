@@ -22,11 +22,12 @@ from pathlib import Path
 from tempfile import TemporaryDirectory, gettempdir
 
 from ritornello.common.interpreter import python
+from ritornello.common.log import Log
 from ritornello.errors import FolderError
 from ritornello.runs.lines import one_line
 from ritornello.transport.aiohttp_internals import SocketConnector
 
-_log = logging.getLogger("ritornello.folder")
+_log = Log("ritornello.folder")
 
 _WRITTEN = (
     "server.lock",
@@ -187,7 +188,13 @@ def _address(path: Path) -> Iterator[bytes]:
 def _log_console(url: str, token_file: Path) -> None:
     # If the program has not configured logging, Python only shows warnings.
     level = logging.INFO if _log.hasHandlers() else logging.WARNING
-    _log.log(level, "the console is at %s, and its token in %s", url, one_line(str(token_file)))
+    _log.log(
+        level,
+        "the console is at %s, and its token in %s",
+        url,
+        one_line(str(token_file)),
+        extra={"code": "console_address"},
+    )
 
 
 async def _start(folder: Path) -> None:

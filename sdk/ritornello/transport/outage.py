@@ -5,9 +5,10 @@ import logging
 
 import aiohttp
 
+from ritornello.common.log import Log
 from ritornello.runs.lines import one_line
 
-_log = logging.getLogger("ritornello")
+_log = Log("ritornello")
 
 _DELAY_S = 2.0  # shorter outages are not logged
 
@@ -60,7 +61,9 @@ class Outage:
 
     def _warn(self) -> None:
         self._logged.add(self._lasts)
-        _log.warning("not connected, trying again: %s", one_line(self._why))
+        _log.warning(
+            "not connected, trying again: %s", one_line(self._why), extra={"code": "not_connected"}
+        )
 
     def over(self, connection: object, url: str = "") -> None:
         """Record that a connection to `url` is open. Without `url`, it is no longer needed."""
@@ -78,7 +81,12 @@ class Outage:
         if url and (self._logged or self._is_news):
             self._is_news = False
             # If the outage was logged as a warning, log its end as a warning too.
-            _log.log(logging.WARNING if self._logged else logging.INFO, "connected to %s", url)
+            _log.log(
+                logging.WARNING if self._logged else logging.INFO,
+                "connected to %s",
+                url,
+                extra={"code": "connected"},
+            )
         self._timer.cancel()
         self._timer = None
         self._logged.clear()

@@ -4,15 +4,15 @@ A handler that returns passes its slot on at once, and its verdict follows in th
 worker holds as many spare sessions as it has just ended, so slow handlers get almost none.
 """
 
-import logging
 from collections import deque
 
+from ritornello.common.log import Log
 from ritornello.transport.credit import Credit
 from ritornello.transport.levels import HAND_BACKS_LEVEL
 from ritornello.transport.requests import FOREVER, Held
 from ritornello.transport.slots import Slots
 
-_log = logging.getLogger("ritornello.worker")
+_log = Log("ritornello.worker")
 
 WAIT_MAX_S = 0.25  # a spare session that has waited this long is better off with another worker
 _WINDOW_S = 0.05
@@ -75,5 +75,5 @@ class Prefetch:
 
         if why not in self._logged:
             self._logged.add(why)
-            _log.warning(_OFF, why)
+            _log.warning(_OFF, why, extra={"code": "prefetch_off"})
         return True

@@ -12,11 +12,11 @@
 - A transaction is sent when it is the next request of all its sessions.
 """
 
-import logging
 from collections.abc import Iterable
 from typing import TYPE_CHECKING
 
 from ritornello import limits
+from ritornello.common.log import Log
 from ritornello.errors import (
     LeaseLost,
     Outcome,
@@ -272,8 +272,10 @@ class RequestOrder:
                 held.lasts_until(request.sent_s + held.lease_s)
             if request.is_verdict:
                 if message.parked and held.loss is not None:  # no caller gets this answer
-                    logging.getLogger("ritornello.worker").error(
-                        "session %s is parked: it has reached its theme's max_attempts", held.id
+                    Log("ritornello.worker").error(
+                        "session %s is parked: it has reached its theme's max_attempts",
+                        held.id,
+                        extra={"code": "session_parked"},
                     )
                 self._end(held)
         self._host.answer(request, message)

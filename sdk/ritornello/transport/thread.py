@@ -2,7 +2,6 @@
 
 import asyncio
 import contextlib
-import logging
 import signal
 import sys
 import threading
@@ -14,12 +13,13 @@ from typing import Any, TypeVar
 from weakref import WeakKeyDictionary
 
 from ritornello.common import forks
+from ritornello.common.log import Log
 from ritornello.errors import ClientClosed
 from ritornello.transport.mailbox import Mailbox
 
 T = TypeVar("T")
 
-_log = logging.getLogger("ritornello")
+_log = Log("ritornello")
 
 _STOP_S = 10.0
 _LAST_TURNS_S = 0.02
@@ -140,13 +140,18 @@ class CoreThread:
         try:
             self.loop.run_forever()
         except BaseException:  # noqa: BLE001 - a bug or an interrupt
-            _log.exception("the client's thread ended unexpectedly; the client is closed")
+            _log.exception(
+                "the client's thread ended unexpectedly; the client is closed",
+                extra={"code": "internal_error"},
+            )
 
         self._is_stopped = True
         try:
             self._end_tasks()
         except BaseException:  # noqa: BLE001 - callers still need an answer
-            _log.exception("the client's thread failed to end its tasks")
+            _log.exception(
+                "the client's thread failed to end its tasks", extra={"code": "internal_error"}
+            )
         finally:
             self.mailbox.close()
             self.loop.close()

@@ -1,7 +1,6 @@
 """The base of both workers: handlers, middleware, hooks, and the limit for failures in a row."""
 
 import inspect
-import logging
 import os
 import socket
 import sys
@@ -20,6 +19,7 @@ from typing import Any, ClassVar, Generic, TypeVar
 
 from ritornello import fields as build
 from ritornello import limits
+from ritornello.common.log import Log
 from ritornello.common.origins import Origin
 from ritornello.errors import RitornelloError
 from ritornello.fields import Theme
@@ -40,7 +40,7 @@ from ritornello.workers.hung_threads import HungThreads, hung_threads
 from ritornello.workers.postponing import check_group_pause
 from ritornello.workers.tracebacks import drop_frames, hide_ours
 
-_log = logging.getLogger("ritornello.worker")
+_log = Log("ritornello.worker")
 
 _KEPT_APART = (
     "%s has lost its worker, like another session in this process. One of them may kill its "
@@ -339,11 +339,15 @@ class WorkerBase(Generic[Handle, Around]):
     def _prefetch_limit(self) -> int:
         """The option `prefetch`, or 0 if this worker cannot use it."""
         if self._options.prefetch and self._hooks:
-            _log.warning("prefetch is off, because the worker has an on_handled hook")
+            _log.warning(
+                "prefetch is off, because the worker has an on_handled hook",
+                extra={"code": "prefetch_off"},
+            )
         elif self._options.prefetch and self.run_themes:
             _log.warning(
                 "prefetch is off, because this worker also runs durable functions. Give the "
-                "handlers a worker of their own, as with `ritornello run --theme`"
+                "handlers a worker of their own, as with `ritornello run --theme`",
+                extra={"code": "prefetch_off"},
             )
         else:
             return self._options.prefetch
@@ -402,7 +406,7 @@ class WorkerBase(Generic[Handle, Around]):
         """Stop the worker. `run` raises the first error that has stopped it."""
         if self._error is None:
             self._error = error
-            _log.error("the worker stops: %s", one_line(error))
+            _log.error("the worker stops: %s", one_line(error), extra={"code": "worker_failed"})
         self.stop()
 
     def on_refused(self, error: RitornelloError) -> None:
@@ -434,7 +438,12 @@ class WorkerBase(Generic[Handle, Around]):
 
     def _log_exit(self, session: HeldSession, error: BaseException) -> None:
         name = type(error).__name__
-        _log.error("the worker stops: the handler of %s raised %s", self._name_of(session), name)
+        _log.error(
+            "the worker stops: the handler of %s raised %s",
+            self._name_of(session),
+            name,
+            extra={"code": "worker_failed"},
+        )
 
     def _admit_at_once(self, session: HeldSession) -> bool:
         """Begin an attempt. Returns False if `_admit_after_death` must decide."""
@@ -457,7 +466,7 @@ class WorkerBase(Generic[Handle, Around]):
             return True
 
         if not poison_isolation.hand_backs_of(session.view):
-            _log.warning(_KEPT_APART, self._name_of(session))
+            _log.warning(_KEPT_APART, self._name_of(session), extra={"code": "poison_suspected"})
         await session.give(poison_isolation.hand_back(session.core_held, session.view))
         return False
 
@@ -501,6 +510,7 @@ class WorkerBase(Generic[Handle, Around]):
                     self._name_of(session),
                     session.attempts,
                     exc_info=failure,
+                    extra={"code": "handler_failed"},
                 )
 
         # Lost and stopped sessions neither add to the failures in a row, nor reset their count.
@@ -525,7 +535,7 @@ class WorkerBase(Generic[Handle, Around]):
             try:
                 hook(handled)
             except Exception:  # noqa: BLE001 - the user's code
-                _log.exception("a hook of the worker failed")
+                _log.exception("a hook of the worker failed", extra={"code": "hook_failed"})
 
         # Free the error's frames, unless a hook may have kept the error for later use.
         if error is not None and not was_told_to_stop and not self._hooks:
@@ -548,6 +558,7 @@ class WorkerBase(Generic[Handle, Around]):
                 "attempt, raise an exception or use asyncio.timeout() instead of task.cancel()",
                 self._name_of(session),
                 times,
+                extra={"code": "handler_cancelled"},
             )
 
     def _noun_of(self, session: HeldSession) -> str:
@@ -583,6 +594,7 @@ class WorkerBase(Generic[Handle, Around]):
             self._name_of(session),
             new_state,
             advice,
+            extra={"code": "no_verdict"},
         )
 
 

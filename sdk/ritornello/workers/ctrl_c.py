@@ -5,7 +5,6 @@ ignores the exit status returns half a result. Only that step can see the status
 """
 
 import asyncio
-import logging
 import os
 import signal
 import sys
@@ -13,11 +12,12 @@ from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from typing import Any
 
+from ritornello.common.log import Log
 from ritornello.common.signals import ctrl_c_listeners, may_be_ctrl_c, report_ctrl_c
 from ritornello.transport.core import Core
 from ritornello.workers.base import AnyWorker
 
-_log = logging.getLogger("ritornello.functions")  # an app's worker has always logged there
+_log = Log("ritornello.functions")  # an app's worker has always logged there
 
 if sys.platform != "win32":
     import resource
@@ -50,7 +50,10 @@ class CtrlC:
         ctrl_c_listeners.discard(self._on_ctrl_c)
         self._watching.cancel()
         if self._has_met_runs and _ended_children() != self._earlier_children:
-            _log.warning(_OF_STEPS if self._worker.run_themes else _OF_HANDLERS)
+            _log.warning(
+                _OF_STEPS if self._worker.run_themes else _OF_HANDLERS,
+                extra={"code": "subprocess_interrupted"},
+            )
 
     def _on_ctrl_c(self) -> None:
         self._has_met_runs |= self._worker.load[0] > 0

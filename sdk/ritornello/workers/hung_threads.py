@@ -8,13 +8,14 @@ The limit is low only in a process that restarts when a slot stays blocked. With
 few hung threads would block the worker for good.
 """
 
-import logging
 import threading
 import time
 from collections.abc import Callable, Hashable
 from contextvars import ContextVar
 
-_log = logging.getLogger("ritornello.worker")
+from ritornello.common.log import Log
+
+_log = Log("ritornello.worker")
 
 # If the process never restarts, at least this many threads may hang before they block slots. A
 # limit is needed because each thread keeps its memory and sockets.
@@ -73,6 +74,7 @@ class HungThreads:
                 count,
                 min(blocked, self._slots),
                 self._slots,
+                extra={"code": "threads_hung"},
             )
 
     def discard(self, key: Hashable) -> None:

@@ -14,7 +14,6 @@ So if a session is lost, or given back because the worker stops, the next operat
 raises `LeaseLost`. If a handler goes on after its time limit, another thread takes its place.
 """
 
-import logging
 import queue
 import sys
 import threading
@@ -26,6 +25,7 @@ from itertools import count
 from math import inf
 from typing import Protocol, TypeVar, runtime_checkable
 
+from ritornello.common.log import Log
 from ritornello.common.signals import on_signals
 from ritornello.errors import RitornelloError
 from ritornello.fields import Theme
@@ -39,7 +39,7 @@ from ritornello.verdicts import Park, Verdict
 from ritornello.workers.base import TooManyFailures, WorkerBase, WorkerOptions
 from ritornello.workers.postponing import store_for
 
-_log = logging.getLogger("ritornello.worker")
+_log = Log("ritornello.worker")
 
 Handle = Callable[[Session], Verdict | None]  # A session handler.
 Middleware = Callable[[Session, Handle], Verdict | None]  # Wraps a handler.
@@ -219,6 +219,7 @@ class Worker(WorkerBase[Handle, Middleware]):
                 self._name_of(session),
                 when,
                 "".join(traceback.format_stack(frame, _FRAMES_SHOWN)).rstrip() if frame else "",
+                extra={"code": "handler_hung"},
             )
             if self._hangs(session):
                 self._replace(thread, session.core_held)
@@ -273,6 +274,7 @@ class Worker(WorkerBase[Handle, Middleware]):
                 "%d handlers did not finish within %.1f s: their sessions are returned",
                 unfinished,
                 time.monotonic() - begun_s,
+                extra={"code": "grace_period_expired"},
             )
 
     def _queue_session(self, held: Held, view: SessionView) -> None:

@@ -43,7 +43,7 @@ def test_with_pytest_django(request, tmp_path, kind, ritornello_server):
         check=False,
     )
     assert done.returncode == 0, done.stdout + done.stderr
-    warned = re.findall(r"::(\w+)\n.*UserWarning: this test starts book at", done.stdout)
+    warned = re.findall(r"::(\w+)\n.*UsageWarning: this test starts book at", done.stdout)
     assert warned == [
         "test_a_start_without_the_fixture",
         "test_a_message_with_a_start_without_the_fixture",

@@ -92,7 +92,7 @@ async def test_a_warning_names_the_dropped_last_step_of_a_loop(app, run_to_end, 
     await run_to_end(app, load)
     (warning,) = shown
     assert "load returns after the step int has failed with ValueError" in str(warning.message)
-    assert warning.category is UserWarning
+    assert warning.category is ritornello.UsageWarning
 
 
 @pytest.mark.parametrize("name", [None, "fetch"])

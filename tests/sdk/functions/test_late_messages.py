@@ -17,7 +17,7 @@ pytestmark = pytest.mark.live
 
 def dropped(shown) -> str:
     (warning,) = shown
-    assert warning.category is UserWarning  # which fails no strict test
+    assert warning.category is ritornello.UsageWarning  # which fails no strict test
     return str(warning.message)
 
 

@@ -21,7 +21,7 @@ def release() -> None: ...
 
 
 def texts(shown) -> list[str]:
-    assert all(warning.category is UserWarning for warning in shown)
+    assert all(warning.category is ritornello.UsageWarning for warning in shown)
     assert all(warning.filename == __file__ for warning in shown)
     return [str(warning.message) for warning in shown]
 

@@ -205,5 +205,5 @@ async def test_a_function_that_uses_a_real_cluster_causes_a_warning(ritornello_s
         await charge.start()  # warnings are errors here, so nothing is sent
 
     async with ritornello_server.run(shop):
-        with pytest.raises(RunParked, match="RuntimeWarning: a function in a test uses the real"):
+        with pytest.raises(RunParked, match="RealClusterWarning: a function in a test uses the"):
             await (await order.start()).result()

@@ -40,6 +40,7 @@ def log_long_times(client: Client, definitions: list[Definition]) -> None:
                         name,
                         time_text(time_s),
                         time_text(allowed_s),
+                        extra={"code": "duration_over_limit"},
                     )
 
     request = Ask("GET", "/v1/cluster/limits")

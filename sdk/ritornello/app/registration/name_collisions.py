@@ -45,4 +45,5 @@ async def warn_of_namesakes(client: Client, definitions: list[Definition]) -> No
                     definition.name,
                     one_line(last_file),
                     current_file,
+                    extra={"code": "function_name_reused"},
                 )

@@ -82,9 +82,12 @@ def _log_conflicts(definition: AnyDefinition, response: Future[_Theme]) -> None:
     for setting, default in theme.defaults.items():
         value = getattr(theme.policy, setting, default)
         if value != default:
-            log.warning(_OVERRIDDEN.format(name=name, setting=setting, value=value, code=default))
+            log.warning(
+                _OVERRIDDEN.format(name=name, setting=setting, value=value, code=default),
+                extra={"code": "policy_overridden"},
+            )
     if theme.is_function and not isinstance(definition, Definition):
-        log.warning(_OF_FUNCTION, name)
+        log.warning(_OF_FUNCTION, name, extra={"code": "theme_is_function"})
 
 
 async def _remove_defaults(client: Client, definitions: list[AnyDefinition]) -> None:
@@ -120,6 +123,7 @@ async def _send_defaults(
                         "run" if isinstance(definition, Definition) else "session",
                         definition.name,
                         error,
+                        extra={"code": "policy_not_set"},
                     )
             else:
                 unsent.remove(definition)
@@ -143,7 +147,9 @@ async def watch_limits(client: Client, definitions: list[AnyDefinition]) -> None
                 break
             changes = _describe_changes(definition, theme)
             if changes and changes != logged.get(definition.theme):
-                log.warning(_REPLACED, definition.name, changes)
+                log.warning(
+                    _REPLACED, definition.name, changes, extra={"code": "defaults_replaced"}
+                )
             logged[definition.theme] = changes
             await asyncio.sleep(_WATCH_GAP_S)
 
@@ -166,6 +172,10 @@ def send_limits_again(
         try:
             asyncio.run(send_limits(client, [definition], is_over))  # the client may be blocking
         except Exception:  # noqa: BLE001 - nothing waits for this thread
-            log.exception("cannot send the new limits of %s", definition.name)
+            log.exception(
+                "cannot send the new limits of %s",
+                definition.name,
+                extra={"code": "policy_not_set"},
+            )
 
     threading.Thread(target=work, name="ritornello-plan", daemon=True).start()

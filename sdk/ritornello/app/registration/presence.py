@@ -152,7 +152,10 @@ class Presence:
             except ClientClosed:
                 return
             except Exception:  # noqa: BLE001 - nothing waits for this task
-                log.exception("cannot plan the schedules of this worker")
+                log.exception(
+                    "cannot plan the schedules of this worker",
+                    extra={"code": "schedule_not_planned"},
+                )
                 is_due = False
 
             # If only the declaration gets no answer, the runs must not wait for ever.
@@ -178,7 +181,12 @@ class Presence:
         late = [name for name in names if self._definitions[name].newest.schedule]
         if late and not self._is_late:
             self._is_late = True
-            log.warning("cannot plan the schedule of %s yet: %s", min(late), error)
+            log.warning(
+                "cannot plan the schedule of %s yet: %s",
+                min(late),
+                error,
+                extra={"code": "schedule_not_planned"},
+            )
 
     async def _declare_or_renew(self) -> _Answer | None:
         """Declare or renew. Returns None if there is no answer to plan by."""
@@ -265,9 +273,19 @@ class Presence:
             self._refusal = error.code
             level = logging.DEBUG if error.code in TOO_OLD else logging.WARNING
             if self._definitions:
-                log.log(level, "this worker runs its functions without declaring them: %s", error)
+                log.log(
+                    level,
+                    "this worker runs its functions without declaring them: %s",
+                    error,
+                    extra={"code": "worker_not_registered"},
+                )
             else:
-                log.log(level, "this worker is missing from the list of workers: %s", error)
+                log.log(
+                    level,
+                    "this worker is missing from the list of workers: %s",
+                    error,
+                    extra={"code": "worker_not_registered"},
+                )
 
     async def _plan(self, answer: _Answer | None) -> None:
         """Plan new schedules, and check the others. Raises the first error, after trying all."""

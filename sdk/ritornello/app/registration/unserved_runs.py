@@ -30,7 +30,11 @@ def log_unserved_runs(client: Client, parts: AppParts) -> None:
         due = [f"{view.theme_name} ({view.ready})" for view in others if view.lacks_worker]
         if not parts.definitions:
             if due:
-                log.warning("no worker takes the due sessions of %s: start one", ", ".join(due))
+                log.warning(
+                    "no worker takes the due sessions of %s: start one",
+                    ", ".join(due),
+                    extra={"code": "no_workers"},
+                )
             return
 
         asleep = [
@@ -52,6 +56,7 @@ def log_unserved_runs(client: Client, parts: AppParts) -> None:
                 "A theme without a function needs a handler instead. "
                 "If a function was renamed, keep its old name with function(name=...)",
                 ", ".join(due),
+                extra={"code": "no_workers"},
             )
 
     client.core.rest(rest_calls.THEMES, ThemePage, _TIMEOUT_S).add_done_callback(on_answer)

@@ -5,7 +5,6 @@ is live unless it is stuck, so that only a restart helps. A blocked event loop d
 because it looks the same as a long step.
 """
 
-import logging
 import threading
 import time
 from collections.abc import Callable
@@ -13,10 +12,11 @@ from math import inf
 
 import msgspec
 
+from ritornello.common.log import Log
 from ritornello.runs.lines import one_line
 from ritornello.workers.base import AnyWorker
 
-_log = logging.getLogger("ritornello")
+_log = Log("ritornello")
 
 # A ready worker stays ready for this long without the cluster. That covers a move to another node
 # or an election, and the 10 s after which an idle worker repeats a failed heartbeat.
@@ -63,7 +63,11 @@ class Watch:
                 was_live = not self.health.not_live
                 self.health = self.look(time.monotonic())
                 if was_live and self.health.not_live:
-                    _log.error("this worker is stuck: %s", self.health.not_live)
+                    _log.error(
+                        "this worker is stuck: %s",
+                        self.health.not_live,
+                        extra={"code": "worker_stuck"},
+                    )
                     self.on_stuck()
                 if report is not None:
                     report(self.health)

@@ -1,6 +1,7 @@
 """The log of a worker, unless its program configures logging."""
 
 import logging
+import sys
 from contextlib import suppress
 
 from ritornello import logs
@@ -11,15 +12,26 @@ from ritornello.workers.tracebacks import causes_of
 def show_log(label: str) -> None:
     """Show log messages, unless the program configures logging. Set the client's level to INFO."""
     handler = logging.StreamHandler()
-    handler.setFormatter(_AsText(f"{label}%(levelname)s"))
+    handler.setFormatter(_AsText(f"{label}%(levelname)s", shows_codes=_is_terminal()))
     logging.basicConfig(level=logging.INFO, handlers=[handler])
     logger = logging.getLogger("ritornello")
     if logger.level == logging.NOTSET:
         logger.setLevel(logging.INFO)
 
 
+def _is_terminal() -> bool:
+    try:
+        return sys.stderr.isatty()
+    except (AttributeError, ValueError):  # the program has replaced or closed the stream
+        return False
+
+
 class _AsText(logging.Formatter):
     """Adds the current run to a message. Users' texts cannot fake a record or steer a terminal."""
+
+    def __init__(self, prefix: str, *, shows_codes: bool) -> None:
+        super().__init__(prefix)
+        self._shows_codes = shows_codes  # only on a terminal, because scripts may parse the lines
 
     def formatMessage(self, record: logging.LogRecord) -> str:  # noqa: N802 - overrides `logging`
         run = logs.label()
@@ -31,6 +43,10 @@ class _AsText(logging.Formatter):
 
     def format(self, record: logging.LogRecord) -> str:
         first, *others = super().format(record).split("\n")
+        is_ours = str(record.name).partition(".")[0] == "ritornello"
+        if self._shows_codes and is_ours and (code := getattr(record, "code", None)):
+            first += f" code={code}"
+
         texts = [record.message]
         if record.exc_info and record.exc_info[1] is not None:
             for error in causes_of(record.exc_info[1]):

@@ -9,8 +9,9 @@ from contextlib import suppress
 from typing import Any
 
 from ritornello.cli.processes.wording import wording
+from ritornello.common.log import Log
 
-_log = logging.getLogger("ritornello")
+_log = Log("ritornello")
 
 _STREAMS = ("stdin", "stdout", "stderr")
 
@@ -52,7 +53,9 @@ class ProcessState:
         try:
             os.chdir(self._folder)
         except OSError as error:
-            _log.error("the working directory is gone: %s", error)
+            _log.error(
+                "the working directory is gone: %s", error, extra={"code": "directory_missing"}
+            )
             self._folder = folder
         else:
             _log.warning(
@@ -60,6 +63,7 @@ class ProcessState:
                 wording.run,
                 wording.runs,
                 self._folder,
+                extra={"code": "directory_changed"},
             )
 
 
@@ -110,9 +114,13 @@ def _restore_stream(number: int, copy: int) -> None:
     )
     setattr(sys, name, new)
 
-    for handler in (*logging.getLogger().handlers, *_log.handlers):
+    for handler in (*logging.getLogger().handlers, *_log.logger.handlers):
         if isinstance(handler, logging.StreamHandler) and handler.stream is old:
             handler.stream = new
     _log.warning(
-        "a %s has closed %s, which all %s share: it is open again", wording.run, name, wording.runs
+        "a %s has closed %s, which all %s share: it is open again",
+        wording.run,
+        name,
+        wording.runs,
+        extra={"code": "stream_closed"},
     )

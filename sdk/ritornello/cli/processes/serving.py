@@ -1,7 +1,6 @@
 """The worker of an app. While it stops, it lists the sessions and runs that are not finished."""
 
 import asyncio
-import logging
 import os
 import sys
 import threading
@@ -36,12 +35,13 @@ from ritornello.cli.processes.process_state import ProcessState
 from ritornello.cli.processes.shutdown_deadline import ShutdownDeadline
 from ritornello.cli.processes.stopping import soon, tell
 from ritornello.cli.processes.wording import wording
+from ritornello.common.log import Log
 from ritornello.sessions.session_base import HeldSession
 from ritornello.workers.base import AnyWorker
 from ritornello.workers.batches.worker import Batch, BatchWorker
 from ritornello.workers.mixed_worker import MixedWorker
 
-_log = logging.getLogger("ritornello")
+_log = Log("ritornello")
 
 _NOT_NOW = Store(0, cause="shutdown")  # not `UNSTARTED`, because it can repeat at once
 _NAMED_MAX = 10  # maximum of runs in a list; the others are only counted
@@ -139,6 +139,7 @@ class Runs:
                 wording.runs,
                 len(worker.hung),
                 "" if sys.platform == "win32" else ". The restart kills its subprocesses",
+                extra={"code": "worker_restarting"},
             )
 
     def _has_long_run(self) -> bool:
@@ -389,7 +390,11 @@ def _run_to_end(
             main_thread.do_jobs()
             loop.run_forever()
         except (SystemExit, KeyboardInterrupt) as error:
-            _log.warning("a task or callback has raised %r; the worker goes on", error)
+            _log.warning(
+                "a task or callback has raised %r; the worker goes on",
+                error,
+                extra={"code": "exit_ignored"},
+            )
     task.result()
 
 

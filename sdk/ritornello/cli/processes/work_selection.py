@@ -1,6 +1,5 @@
 """Chooses the work of a worker, by `--theme`, `--function` and `--queue`."""
 
-import logging
 import threading
 from collections.abc import Collection, Mapping, Sequence
 from contextlib import suppress
@@ -8,11 +7,12 @@ from contextlib import suppress
 import click
 
 from ritornello.app.parts import AppParts
+from ritornello.common.log import Log
 from ritornello.errors import RitornelloError
 from ritornello.functions.backend.routes import Routes, parsed
 from ritornello.sessions.blocking_methods import iterated
 
-_log = logging.getLogger("ritornello")
+_log = Log("ritornello")
 
 _OTHERS_S = 5.0  # time for the other workers of a deployment to start
 
@@ -63,7 +63,11 @@ def warn_of_untaken(parts: AppParts) -> None:
             }
             if options:
                 needed = " ".join(sorted(options))
-                _log.warning("some runs have no live worker: start one with %s", needed)
+                _log.warning(
+                    "some runs have no live worker: start one with %s",
+                    needed,
+                    extra={"code": "no_workers"},
+                )
             if parts.handlers:
                 _warn_of_untaken_themes(parts)
 
@@ -82,4 +86,8 @@ def _warn_of_untaken_themes(parts: AppParts) -> None:
         untaken -= {*map(str, worker["themes"])}
     if untaken:
         needed = " ".join(f"--theme {name}" for name in sorted(untaken))
-        _log.warning("some sessions have no live worker: start one with %s", needed)
+        _log.warning(
+            "some sessions have no live worker: start one with %s",
+            needed,
+            extra={"code": "no_workers"},
+        )

@@ -10,6 +10,7 @@ from typing import Any
 
 from msgspec.structs import replace
 
+from ritornello.common.warning_classes import UsageWarning
 from ritornello.errors import (
     BadRequest,
     RitornelloError,
@@ -262,7 +263,7 @@ class Attempt:
         run_backend = self._run_backend
         journal = run_backend.read_journal(definition.access.backend.secrets)
         if definition.is_sealed and run_backend.seal is None and not journal.length:
-            log.warning(_NOT_SEALED, self._run)
+            log.warning(_NOT_SEALED, self._run, extra={"code": "run_not_sealed"})
 
         run_backend.failing = journal.failing
         if journal.failures is not None:
@@ -373,7 +374,12 @@ class Attempt:
             report = replace(report, overdue=facts.why_overdue(activation))
 
         if isinstance(report.verdict, Store) and report.verdict.cause == "failed":
-            log.warning("%s was interrupted, and has failed: %s", self._run, report.verdict.reason)
+            log.warning(
+                "%s was interrupted, and has failed: %s",
+                self._run,
+                report.verdict.reason,
+                extra={"code": "run_interrupted"},
+            )
             self._error = TimeoutError(report.verdict.reason)
         return report
 
@@ -385,14 +391,26 @@ class Attempt:
             error = type(failure.error).__name__
             text = _NOT_RETRIED.format(function=function, step=failure.record, error=error)
             subject = f"failure of {failure.record.step} in {function}"
-            warn(activation, subject, text, leftovers.first_line(activation), UserWarning)
+            warn(
+                activation,
+                subject,
+                text,
+                leftovers.first_line(activation),
+                UsageWarning,
+                code="step_not_retried",
+            )
         elif activation.finally_step and scheduler.has_reached_cancel:
             if not scheduler.has_raised_cancelled and activation.anew is None:
-                log.warning(_RETURNED_DESPITE_CANCEL, self._run, one_line(activation.finally_step))
+                log.warning(
+                    _RETURNED_DESPITE_CANCEL,
+                    self._run,
+                    one_line(activation.finally_step),
+                    extra={"code": "cancel_not_raised"},
+                )
         elif arrival.has_cancel and not scheduler.has_raised_cancelled:
             journal = activation.journal
             if not journal.has_operations and scheduler.length == journal.length:
-                log.warning(_RAN_DESPITE_CANCEL, self._run)
+                log.warning(_RAN_DESPITE_CANCEL, self._run, extra={"code": "cancel_not_raised"})
 
     async def _refuse(self, report: Report) -> AttemptEnding:
         """End an attempt whose function is not called."""
@@ -408,7 +426,13 @@ class Attempt:
             lack = summary_of(report.error)
             if lack not in self._definition.lacks:
                 self._definition.lacks.add(lack)
-                log.warning(_NO_TASK, self._run, time_text(HAND_BACK_S), exc_info=report.error)
+                log.warning(
+                    _NO_TASK,
+                    self._run,
+                    time_text(HAND_BACK_S),
+                    exc_info=report.error,
+                    extra={"code": "code_missing"},
+                )
         if others and report.error and report.misfit in {Misfit.CODE, Misfit.EARLY_ERROR}:
             self._log_misfit_after_death(report.error)
         return ending
@@ -423,7 +447,9 @@ class Attempt:
         if has_died and not self._definition.has_logged_misfit:
             self._definition.has_logged_misfit = True
             hide_ours(error)
-            log.warning(_MISFIT_AFTER_DEATH, self._run, exc_info=error)
+            log.warning(
+                _MISFIT_AFTER_DEATH, self._run, exc_info=error, extra={"code": "code_incompatible"}
+            )
 
     async def _others_for(self, report: Report) -> int | None:
         """Count the live workers that may fit the run. Logs a missing secret once."""
@@ -432,7 +458,12 @@ class Attempt:
         if report.misfit is Misfit.SECRET and isinstance(error, SecretMissing):
             is_news = not ends or ends[-1].reason != NEEDS_SECRET + error.secret_id
             if is_news:
-                log.warning("%s is handed back, because %s", self._run, error.detail)
+                log.warning(
+                    "%s is handed back, because %s",
+                    self._run,
+                    error.detail,
+                    extra={"code": "secret_missing"},
+                )
         return await facts.others_for(report, self._run_backend, self.activation)
 
     async def _decide(self, report: Report, others: int | None = None) -> AttemptEnding:
@@ -513,7 +544,12 @@ class Attempt:
                 await unreceived.end_run(activation, Remove())
                 return None
             case Next.END_SCHEDULE, _:
-                log.warning(_NO_SCHEDULE, self._definition.name, time_text(HAND_BACK_S))
+                log.warning(
+                    _NO_SCHEDULE,
+                    self._definition.name,
+                    time_text(HAND_BACK_S),
+                    extra={"code": "schedule_ended"},
+                )
             case Next.PUT_OFF, _:
                 await self._run_backend.append([Record(0)])
             case _:
@@ -528,7 +564,12 @@ class Attempt:
         if ending.cause is not None and is_final(ending.cause, self._definition.final):
             reason += _USE_FINALLY
         # Shielded steps may have undone the others.
-        log.warning(_NOT_TOLD if activation.has_shielded_steps else _ABANDONED, self._run, reason)
+        log.warning(
+            _NOT_TOLD if activation.has_shielded_steps else _ABANDONED,
+            self._run,
+            reason,
+            extra={"code": "cancel_not_delivered"},
+        )
 
     async def _decide_again(self, verdict: Store | Park) -> Verdict | None:
         """End a run that is still open, after trying to store its result or its new call."""
@@ -539,11 +580,17 @@ class Attempt:
         failure = "" if ending.is_skipped else ending.failure or ending.reason
         if ending.next is Next.GIVE_WAY:
             log.error(
-                "%s gives way to its next scheduled time: %s", self._run, one_line(ending.reason)
+                "%s gives way to its next scheduled time: %s",
+                self._run,
+                one_line(ending.reason),
+                extra={"code": "round_abandoned"},
             )
         elif failure and ending.failure is None:
             log.error(
-                "%s waits for its next scheduled time: %s", self._run, one_line(ending.reason)
+                "%s waits for its next scheduled time: %s",
+                self._run,
+                one_line(ending.reason),
+                extra={"code": "round_abandoned"},
             )
 
         times = await self._rounds.timetable(activation)
@@ -562,13 +609,23 @@ class Attempt:
         await self._record_failure(activation, TimeoutError(ending.reason))
         if not isinstance(verdict, Remove):
             return verdict
-        log.error("%s is removed, so that its group goes on: %s", self._run, ending.reason)
+        log.error(
+            "%s is removed, so that its group goes on: %s",
+            self._run,
+            ending.reason,
+            extra={"code": "run_overdue"},
+        )
         return None if await self._give_up(activation, verdict, ending.reason) else verdict
 
     async def _park(self, verdict: Park, failure: Exception | None) -> Verdict | None:
         activation = self.activation
         if failure is None:  # `_fail` has logged and recorded a failure already
-            log.error("%s is parked: %s", self._run, one_line(verdict.reason))
+            log.error(
+                "%s is parked: %s",
+                self._run,
+                one_line(verdict.reason),
+                extra={"code": "run_parked"},
+            )
             if (
                 self._run_backend.seal
                 and activation is not None
@@ -584,7 +641,12 @@ class Attempt:
         try:
             await self._run_backend.give(verdict)
         except BadRequest as error:
-            log.warning("%s continues later, but its group is not paused: %s", self._run, error)
+            log.warning(
+                "%s continues later, but its group is not paused: %s",
+                self._run,
+                error,
+                extra={"code": "group_not_paused"},
+            )
             return Store(verdict.after, CONTINUES_LATER)
         return None
 
@@ -610,13 +672,19 @@ class Attempt:
             run_backend.failures,
             attempts,
             exc_info=error if is_news else None,
+            extra={"code": "run_failed"},
         )
 
         if self.activation is not None:
             at_ms = self.activation.journal.call.at
             if ending.next is Next.RETRY and self._rounds.blocks_next(at_ms):
                 advice = "fewer attempts" if self._definition.can_undo else "give_way=True"
-                log.warning(_BLOCKS_SCHEDULE, self._definition.name, advice)
+                log.warning(
+                    _BLOCKS_SCHEDULE,
+                    self._definition.name,
+                    advice,
+                    extra={"code": "schedule_blocked"},
+                )
             await self._record_failure(self.activation, error)
         run_backend.note_failure(summary_of(error))
         if (verdict := await self._end(ending)) is not None:
@@ -646,11 +714,17 @@ class Attempt:
             if self.activation is not None:
                 leftovers.warn_after_removal(self.activation)
         elif loss.cause == "overdue":
-            log.warning("%s was interrupted, and has failed: %s", self._run, loss)
+            log.warning(
+                "%s was interrupted, and has failed: %s",
+                self._run,
+                loss,
+                extra={"code": "run_interrupted"},
+            )
             self._error = TimeoutError(str(loss))
         else:
             log.warning(
                 "this worker has lost %s, which will continue on any worker: %s",
                 self._run,
                 str(loss).replace("the session", "it"),
+                extra={"code": "run_lost"},
             )

@@ -61,7 +61,12 @@ async def finish(activation: Activation, seen: int | None) -> Store | Park | Non
         if error.retryable:
             raise
         if needs_newer_server(error):
-            log.warning("%s cannot be stored yet, and the run is retried: %s", subject, error)
+            log.warning(
+                "%s cannot be stored yet, and the run is retried: %s",
+                subject,
+                error,
+                extra={"code": "result_not_stored"},
+            )
             return Store(_UPGRADE_S, "its result could not be stored yet")
         # Another attempt would not help.
         return Park(f"{subject} {_explain_refusal(len(data), definition.keep_s, error)}")

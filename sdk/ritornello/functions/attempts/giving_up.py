@@ -64,6 +64,12 @@ async def give_up(
             chunk = msgspec.json.encode(handler.as_stored(call))
             txn.new(handler.theme, chunk, key=key, on_conflict="return_existing")
     except (BadRequest, Forbidden, LimitExceeded, SecretMissing, TxnAborted, TypeError) as error:
-        log.error("%s is not started for run %s: %s", handler.name, view.id, error)
+        log.error(
+            "%s is not started for run %s: %s",
+            handler.name,
+            view.id,
+            error,
+            extra={"code": "failure_callback_not_started"},
+        )
         return False
     return True

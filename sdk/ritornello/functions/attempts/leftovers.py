@@ -3,6 +3,7 @@
 from inspect import unwrap
 from pathlib import PurePath
 
+from ritornello.common.warning_classes import UsageWarning
 from ritornello.functions.backend.other_runs import children_left
 from ritornello.functions.core.event_scheduler import FREE_NOTES_MAX, ROOM
 from ritornello.functions.core.reports import Report
@@ -57,13 +58,20 @@ def warn_after_removal(activation: Activation) -> None:
         if activation.refused_clean_up is not None:
             _, line = activation.refused_clean_up
             for subject, text in texts_of({SKIPPED: {_skipped_step(activation): 1}}).items():
-                warn(activation, subject, text, line, UserWarning)
+                warn(activation, subject, text, line, UsageWarning, code="cancel_leftovers")
 
         of_group = ("in_order", "max_active_per_group") if activation.run_backend.view.group else ()
         limits = [name for name in (*of_group, "max_active") if name in definition.defaults]
         if activation.outliving_step and limits:
             text = _OVERLAP.format(one_line(activation.outliving_step), definition.name, limits[0])
-            warn(activation, text, text, first_line(activation), UserWarning)
+            warn(
+                activation,
+                text,
+                text,
+                first_line(activation),
+                UsageWarning,
+                code="step_outlives_run",
+            )
 
 
 async def _warn_of_children(activation: Activation) -> None:
@@ -82,7 +90,14 @@ async def _warn_of_children(activation: Activation) -> None:
         effects = await children_left(definition.access.client, parent, ids)
         for text in texts_of(effects, parent).values():
             subject = f"children of {definition.name}"
-            warn(activation, subject, text, first_line(activation), UserWarning)
+            warn(
+                activation,
+                subject,
+                text,
+                first_line(activation),
+                UsageWarning,
+                code="cancel_leftovers",
+            )
 
 
 def _skipped_step(activation: Activation) -> str:

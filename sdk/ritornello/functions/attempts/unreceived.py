@@ -6,6 +6,7 @@ earlier ones the function has received.
 
 from collections.abc import Iterable, Sequence
 
+from ritornello.common.warning_classes import UsageWarning
 from ritornello.errors import UnseenMessages
 from ritornello.functions.attempts.leftovers import first_line
 from ritornello.functions.execution.activation import Activation
@@ -101,7 +102,13 @@ def _report(activation: Activation, gone: Sequence[SessionMessage]) -> None:
     # Whoever sends after a cancellation means the next run, so that is logged each time.
     cancel = next((message for message in gone if message.name == CANCEL), dropped[-1])
     if after_cancel := [message for message in dropped if message.number > cancel.number]:
-        log.warning(_AFTER_CANCEL, run, _names_of(after_cancel), advice)
+        log.warning(
+            _AFTER_CANCEL,
+            run,
+            _names_of(after_cancel),
+            advice,
+            extra={"code": "message_after_cancel"},
+        )
     if len(after_cancel) < len(dropped):
         text = _DROPPED.format(run, len(dropped), _names_of(dropped))
         log.info("%s", text)
@@ -109,7 +116,12 @@ def _report(activation: Activation, gone: Sequence[SessionMessage]) -> None:
         with never_failing():
             line = first_line(activation)
             warn_once(
-                ("dropped", function), text, *line, is_test=run_backend.is_test, kind=UserWarning
+                ("dropped", function),
+                text,
+                *line,
+                is_test=run_backend.is_test,
+                kind=UsageWarning,
+                code="messages_dropped",
             )
 
 

@@ -284,7 +284,11 @@ class ClusterBackend(RunBackend):
         try:
             hang = find_hang(step)
         except Exception:  # noqa: BLE001 - the code goes on meanwhile, and the limit must hold
-            log.exception("cannot find out where %s hangs", self.session.log_label)
+            log.exception(
+                "cannot find out where %s hangs",
+                self.session.log_label,
+                extra={"code": "internal_error"},
+            )
             return reason
         log_hang(self.session.log_label, hang)
         return self.placed(reason, hang)

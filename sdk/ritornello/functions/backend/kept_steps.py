@@ -59,7 +59,13 @@ async def keep_steps(client: Client, name: str, id: str, keep_s: float, now_ms: 
                 await _write(client, theme, key, [_rest(number, len(steps))], keep_s)
                 raise
     except RitornelloError as error:
-        log.warning("cannot store the steps of run %s of %s: %s", id, name, error)
+        log.warning(
+            "cannot store the steps of run %s of %s: %s",
+            id,
+            name,
+            error,
+            extra={"code": "steps_not_kept"},
+        )
 
 
 def _drop_large_values(steps: list[StepView]) -> list[StepView]:
@@ -145,7 +151,12 @@ async def read_steps(client: Client, view: SessionView) -> list[StepView]:
     except ValueError:  # the name is too long
         return []
     except Forbidden:  # the server is older, or the token has only the number of the function
-        log.warning("to read the kept steps of %s, the token needs the theme steps.%s", name, name)
+        log.warning(
+            "to read the kept steps of %s, the token needs the theme steps.%s",
+            name,
+            name,
+            extra={"code": "kept_steps_forbidden"},
+        )
         return []
 
 
@@ -155,7 +166,12 @@ async def forget_steps(client: Client, theme: int, id: str) -> None:
             with suppress(SessionNotFound):
                 await _remove(client, page)
     except Forbidden as error:  # the run is gone already
-        log.warning("cannot delete the kept steps of run %s: %s", id, error)
+        log.warning(
+            "cannot delete the kept steps of run %s: %s",
+            id,
+            error,
+            extra={"code": "kept_steps_forbidden"},
+        )
 
 
 async def _remove(client: Client, page: SessionView) -> None:

@@ -121,7 +121,12 @@ class Emitter:
             self._is_sending = False
             if isinstance(answer, BadRequest) and not self._has_warned:
                 self._has_warned = True
-                log.warning("cannot send the output of run %s: %s", self._session.id, answer)
+                log.warning(
+                    "cannot send the output of run %s: %s",
+                    self._session.id,
+                    answer,
+                    extra={"code": "output_not_sent"},
+                )
             has_failed = isinstance(answer, RitornelloError)
             if self._is_closed and (has_failed or not self._has_more):
                 self._flushed.set_result(None)  # output must not delay the run

@@ -71,10 +71,14 @@ def path_of(id: str) -> str:
     return f"/v1/runs/{segment(id)}"
 
 
+def _log_incomplete(text: str) -> None:
+    log.warning("%s", text, extra={"code": "history_incomplete"})
+
+
 class Routes:
     """Sends requests about runs. `tell` gets the warnings that come with answers."""
 
-    def __init__(self, client: Client, tell: Callable[[str], object] = log.warning) -> None:
+    def __init__(self, client: Client, tell: Callable[[str], object] = _log_incomplete) -> None:
         self.client = client
         self._tell = tell
 

@@ -106,6 +106,7 @@ class Folder:
                 "%s has vanished with its large values, and is created anew. Copy them back, or "
                 "their runs will fail. The store needs a path that outlasts deployments",
                 self,
+                extra={"code": "store_recreated"},
             )
         path = self._path / name
         path.parent.mkdir(parents=True, exist_ok=True)
@@ -214,6 +215,7 @@ class Bucket:
                     "and s3:ListBucket to tell missing files from forbidden ones",
                     self,
                     name,
+                    extra={"code": "store_forbidden"},
                 )
             return None
         return data

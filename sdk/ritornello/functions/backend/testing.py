@@ -7,6 +7,7 @@ from contextvars import ContextVar
 from typing import Any, Protocol
 
 from ritornello.common.clock import now_s
+from ritornello.common.warning_classes import RealClusterWarning
 from ritornello.functions.backend.cluster import ClusterBackend
 from ritornello.functions.backend.interface import Interrupted, Refusal, RunBackend
 from ritornello.functions.core.waits import Pace
@@ -109,6 +110,6 @@ def warn_unless_local(addresses: str) -> None:
         warnings.warn(
             f"a function in a test uses the real cluster at {addresses}: run that app in the test "
             "too, with ritornello_server.run(app)",
-            RuntimeWarning,
+            RealClusterWarning,
             stacklevel=1,
         )

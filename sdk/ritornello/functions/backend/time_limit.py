@@ -47,10 +47,13 @@ class TimeLimit:
         if self._on_loss in self._held.watchers:
             session = self._session
             log.warning(
-                _UNSTOPPED, session.log_label, "handlers" if session.has_handler else "runs"
+                _UNSTOPPED,
+                session.log_label,
+                "handlers" if session.has_handler else "runs",
+                extra={"code": "timeout_not_enforced"},
             )
 
 
 def log_hang(label: str, hang: Hang) -> None:
     if hang.stack:
-        log.warning(_HANGS, label, hang.stack)
+        log.warning(_HANGS, label, hang.stack, extra={"code": "timeout_stack"})

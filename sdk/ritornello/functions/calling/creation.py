@@ -201,7 +201,9 @@ class Start:
 
     def _warn_of_cancelled(self) -> None:
         for id in sorted(self._cancelled):
-            log.warning("%s", ignored_start(self._definition.name, id))
+            log.warning(
+                "%s", ignored_start(self._definition.name, id), extra={"code": "start_ignored"}
+            )
 
     async def _compare(self, id: str, first: First) -> bool:
         if id in self._cancelled:  # that has its own warning

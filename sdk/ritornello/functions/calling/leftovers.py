@@ -2,6 +2,7 @@
 
 from collections.abc import Iterable, Mapping
 
+from ritornello.common.warning_classes import UsageWarning
 from ritornello.functions.backend.access import AppBackend
 from ritornello.functions.backend.other_runs import children_left
 from ritornello.functions.execution.frames import Line
@@ -42,4 +43,11 @@ def warn_canceller(backend: AppBackend, texts: Mapping[str, str], line: Line) ->
     is_test = backend.test_environment is not None
     with never_failing():
         for subject, text in texts.items():
-            warn_once((subject, line), text, *line, is_test=is_test, kind=UserWarning)
+            warn_once(
+                (subject, line),
+                text,
+                *line,
+                is_test=is_test,
+                kind=UsageWarning,
+                code="cancel_leftovers",
+            )

@@ -42,16 +42,24 @@ async def has_other_arguments(access: Access, definition: Definition, id: str, c
 
 
 def warn_of_other_arguments(access: Access, function: str) -> None:
-    warn_of_start(access, f"{function}.start", _OTHER.format(function))
+    warn_of_start(
+        access, f"{function}.start", _OTHER.format(function), code="start_arguments_ignored"
+    )
 
 
-def warn_of_start(access: Access, subject: str, text: str) -> None:
+def warn_of_start(access: Access, subject: str, text: str, *, code: str) -> None:
     """Warn of the calling line, in a run or outside of one."""
     line = calling_line()
     if (task := current.get()) is not None:
-        warn(task.activation, subject, text, line)
+        warn(task.activation, subject, text, line, code=code)
     else:
-        warn_once((subject, line), text, *line, is_test=access.backend.test_environment is not None)
+        warn_once(
+            (subject, line),
+            text,
+            *line,
+            is_test=access.backend.test_environment is not None,
+            code=code,
+        )
 
 
 async def _first_call(access: Access, function: str, id: str) -> Call | None:

@@ -288,11 +288,25 @@ class RunBase(CallerBase):
             if view.phase == "ready" and not self._definition.has_warned:
                 self._definition.has_warned = True
                 if await self._waits_for_group(view):
-                    log.warning(_WAITS_FOR_GROUP_TEXT, self, one_line(view.group))
+                    log.warning(
+                        _WAITS_FOR_GROUP_TEXT,
+                        self,
+                        one_line(view.group),
+                        extra={"code": "run_waiting"},
+                    )
                 elif view.held_back:
-                    log.warning("%s waits: %s", self, why_held_back(view.held_back, "function"))
+                    log.warning(
+                        "%s waits: %s",
+                        self,
+                        why_held_back(view.held_back, "function"),
+                        extra={"code": "run_waiting"},
+                    )
                 else:
-                    log.warning("%s still waits for a worker: is `ritornello run` running?", self)
+                    log.warning(
+                        "%s still waits for a worker: is `ritornello run` running?",
+                        self,
+                        extra={"code": "no_workers"},
+                    )
 
     async def _waits_for_group(self, view: SessionView) -> bool:
         """Whether a run waits for its group. Servers up to 0.9.0 say so only in its summary."""

@@ -219,7 +219,12 @@ def _warn_of_defaults(definition: Definition, options: Mapping[str, object], giv
                 f"{definition.name} keeps its default. {_advice_for_clash(definition.name, name)}"
             )
             with never_failing():
-                warn_of_start(definition.access, f"{definition.name}.start {name}", text)
+                warn_of_start(
+                    definition.access,
+                    f"{definition.name}.start {name}",
+                    text,
+                    code="start_option_clash",
+                )
 
 
 def _advice_for_clash(function: str, name: str) -> str:

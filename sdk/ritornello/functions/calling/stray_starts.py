@@ -1,5 +1,6 @@
 """Warns if a test starts a run or writes in a cluster that is not its own."""
 
+from ritornello.common.warning_classes import UsageWarning
 from ritornello.functions.backend.access import AppBackend
 from ritornello.functions.execution.operations import calling_line
 from ritornello.functions.log import test_urls, warn_once
@@ -25,4 +26,5 @@ def _is_stray(backend: AppBackend) -> bool:
 
 def _warn(mistake: str) -> None:
     text = f"this test {mistake} inside of `with ritornello_server.run(app):`, or `async with`"
-    warn_once(text, text, *calling_line(), is_test=True, kind=UserWarning)
+    # A warning in a test is never logged, so it needs no code.
+    warn_once(text, text, *calling_line(), is_test=True, kind=UsageWarning, code="")

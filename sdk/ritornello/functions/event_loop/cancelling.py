@@ -113,12 +113,22 @@ class Cancellation:
         if self._activation.scheduler.end is not None or main.undoes:
             return raised
         if isinstance(raised, BaseExceptionGroup) and found_in(raised, Cancelled):
-            log.warning(_UNSEEN, id, "it is in an exception group, so write `except*`")
+            log.warning(
+                _UNSEEN,
+                id,
+                "it is in an exception group, so write `except*`",
+                extra={"code": "cancel_not_caught"},
+            )
 
         # If only other tasks have got `Cancelled`, the run must still end as cancelled.
         has_read = any(self._ended[child] is main and not error for child, error in errors.items())
         unread = next(filter(None, errors.values()), None)
         if raised is None and unread is not None and not has_read and task not in self.told:
-            log.warning(_UNSEEN, id, "only other tasks have got it, so await them")
+            log.warning(
+                _UNSEEN,
+                id,
+                "only other tasks have got it, so await them",
+                extra={"code": "cancel_not_caught"},
+            )
             return unread
         return raised

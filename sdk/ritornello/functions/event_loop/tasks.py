@@ -264,7 +264,9 @@ class TaskActivation(Activation):
             await asyncio.wait(steps)
         if not main.done():
             _abandoned.append(main)
-            log.warning(_ABANDONED, self.run_backend.view.id)
+            log.warning(
+                _ABANDONED, self.run_backend.view.id, extra={"code": "cancelled_error_caught"}
+            )
 
     def _missing_await(self) -> Park | None:
         """The verdict if the function has not awaited one of its calls."""
@@ -678,7 +680,12 @@ class TaskActivation(Activation):
     def _log_thread(self, step: Wait) -> None:
         loss = self.run_backend.loss
         if loss is not None and loss.cause == "removed":
-            log.warning(_GOES_ON, step.record, self.run_backend.view.id)
+            log.warning(
+                _GOES_ON,
+                step.record,
+                self.run_backend.view.id,
+                extra={"code": "step_not_interrupted"},
+            )
         elif loss is not None or self.run_backend.is_stopping:
             log.warning(
                 "%s of run %s is in a thread, and cannot be interrupted: another worker may do it "
@@ -686,6 +693,7 @@ class TaskActivation(Activation):
                 "may be unable to exit. Give the blocking call a timeout of its own",
                 step.record,
                 self.run_backend.view.id,
+                extra={"code": "step_not_interrupted"},
             )
 
     def _step_ended(self, step: Wait, task: asyncio.Task[None]) -> None:
@@ -718,6 +726,7 @@ class TaskActivation(Activation):
                 "with App(thread_steps=True) or app.step.options(thread=True)",
                 step,
                 seconds,
+                extra={"code": "event_loop_blocked"},
             )
 
 

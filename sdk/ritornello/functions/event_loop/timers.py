@@ -241,7 +241,13 @@ class Timers:
         if not is_of_program(frame, own_package):
             return False
         if (package := package_of(frame)) != own_package:
-            warn(self._activation, package, _BY_PATH.format(package, own_package), line_of(frame))
+            warn(
+                self._activation,
+                package,
+                _BY_PATH.format(package, own_package),
+                line_of(frame),
+                code="timer_not_durable",
+            )
         return True
 
 

@@ -23,6 +23,7 @@ from msgspec.structs import replace
 
 from ritornello.common.clock import SUSPEND_S, WAS_SUSPENDED, awake_s, awake_timeout
 from ritornello.common.signals import may_be_ctrl_c
+from ritornello.common.warning_classes import UsageWarning
 from ritornello.errors import NotConnected, RitornelloError
 from ritornello.functions.backend.interface import CANCEL_S, Hang, Interrupted, RunBackend
 from ritornello.functions.core.divergence import HAND_BACK
@@ -407,12 +408,18 @@ class Activation(ABC):
         summary = summary_of(error) if self.run_backend.seal is None else type(error).__name__
         line = self.program_line()
         text = _REFUSED.format(self.definition.name, one_line(summary))
-        warn_always(self, f"refusal {line.number}", text, line, UserWarning)
+        warn_always(self, f"refusal {line.number}", text, line, UsageWarning, code="call_rejected")
 
     def refuse_thread(self, line: Line) -> NoReturn:
         """Refuse an operation in another thread. Warn too, because the error may stay unread."""
         name = self.definition.name
-        warn(self, f"thread of {name}", f"a call in a thread of {name} failed: {OWN_THREAD}", line)
+        warn(
+            self,
+            f"thread of {name}",
+            f"a call in a thread of {name} failed: {OWN_THREAD}",
+            line,
+            code="call_in_thread",
+        )
         raise RuntimeError(OWN_THREAD)
 
     def program_line(self) -> Line:
@@ -701,7 +708,13 @@ class Activation(ABC):
         if tries.attempts is not None:
             failures, paused_s = self._earlier_failures(step.record)
             if self._follows_interruption():
-                log.warning(_CUT_OFF, one_line(name), self.run_backend.view.id, tries.attempts)
+                log.warning(
+                    _CUT_OFF,
+                    one_line(name),
+                    self.run_backend.view.id,
+                    tries.attempts,
+                    extra={"code": "step_attempts_exceeded"},
+                )
 
         pause = partial(self._pause_between, step)
         record = partial(self._record_failures, step.record)
@@ -770,7 +783,11 @@ class Activation(ABC):
         finally:
             self.run_backend.limit_step(step, None)
             if awake_s() - begun_s > timeout_s + CANCEL_S:
-                log.warning("%s went on after its timeout; --isolate would stop it", step.record)
+                log.warning(
+                    "%s went on after its timeout; --isolate would stop it",
+                    step.record,
+                    extra={"code": "timeout_not_enforced"},
+                )
 
     def _hooks_of(self, step: Wait) -> Around | nullcontext[None]:
         if self.around_step is None:

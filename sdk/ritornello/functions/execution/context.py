@@ -137,14 +137,24 @@ class Work(msgspec.Struct, eq=False):
             self.compare()
             self._key = self._new_key()
             if self._is_doubtful:
-                log.warning(_SAME_KEY, self.record, self.activation.run_backend.view.id)
+                log.warning(
+                    _SAME_KEY,
+                    self.record,
+                    self.activation.run_backend.view.id,
+                    extra={"code": "step_key_kept"},
+                )
 
             # Warn if the step at the same position had another key when it failed.
             trouble = self.activation.journal.trouble
             new_key = self.used_key
             old_key = trouble.key if trouble and trouble.step == self.record.step else None
             if old_key and new_key and old_key[:2] == new_key[:2] and old_key != new_key:
-                log.warning(_OTHER_KEY, self.record, self.activation.run_backend.view.id)
+                log.warning(
+                    _OTHER_KEY,
+                    self.record,
+                    self.activation.run_backend.view.id,
+                    extra={"code": "step_key_changed"},
+                )
         return self._key
 
     @property

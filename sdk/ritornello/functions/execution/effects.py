@@ -163,7 +163,7 @@ def _on_effect(action: str, find_line: Callable[[Activation], Line] | None = Non
     name = run.definition.name
     finding = Finding(f"effect {line.number} of {name}", _REPEATED.format(name, action), line)
     if is_replayed:
-        warn(run, *finding)
+        warn(run, *finding, code="effect_outside_step")
     else:
         run.early_effect = finding
 

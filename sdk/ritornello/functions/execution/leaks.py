@@ -48,7 +48,7 @@ async def needs_sealed_worker(activation: Activation) -> bool:
     age_ms = activation.run_backend.now_ms - activation.run_backend.view.created_ms
     if await is_seal_taken_back(definition.access.client, definition.name, age_ms):
         return False
-    _warn_once(definition, _HANDED_BACK.format(definition.name))
+    _warn_once(definition, _HANDED_BACK.format(definition.name), code="seal_missing")
     await activation.run_backend.decline()
     return True
 
@@ -73,15 +73,21 @@ def warn_if_plain_receiver(receiver: Definition) -> None:
     giver = caller.activation.definition
     if giver.is_sealed:
         if not receiver.newest.is_plain_on_purpose:
-            _warn_once(giver, _GIVES.format(giver.name, receiver.name))
+            _warn_once(giver, _GIVES.format(giver.name, receiver.name), code="sealed_data_exposed")
     elif caller.activation.run_backend.seal is not None:
-        _warn_once(giver, _GIVES_UNSEALED.format(giver.name, receiver.name))
+        _warn_once(
+            giver, _GIVES_UNSEALED.format(giver.name, receiver.name), code="sealed_data_exposed"
+        )
 
 
 def warn_if_plain_run(activation: Activation, what: str) -> None:
     """Call this when a run gets sealed data. It may have begun before its function was sealed."""
     if activation.run_backend.seal is None and not activation.run_backend.is_check:
-        _warn_once(activation.definition, _GETS.format(activation.definition.name, what))
+        _warn_once(
+            activation.definition,
+            _GETS.format(activation.definition.name, what),
+            code="sealed_data_exposed",
+        )
 
 
 def warn_if_sealed_run(activation: Activation) -> None:
@@ -91,10 +97,10 @@ def warn_if_sealed_run(activation: Activation) -> None:
 
 
 def warn_of_clear_message(receiver: Definition) -> None:
-    _warn_once(receiver, _CLEAR.format(receiver.name))
+    _warn_once(receiver, _CLEAR.format(receiver.name), code="sealed_data_exposed")
 
 
-def _warn_once(definition: Definition, text: str) -> None:
+def _warn_once(definition: Definition, text: str, *, code: str) -> None:
     if text not in definition.leaks:
         definition.leaks.add(text)
-        log.warning("%s", text)
+        log.warning("%s", text, extra={"code": code})

@@ -123,7 +123,9 @@ def _count_shielded(activation: Activation, step: str) -> None:
     if activation.steps_despite_cancel == _SHIELDED_MAX:
         view = activation.run_backend.view
         run = f"{one_line(view.key or view.id)} of {activation.definition.name}"
-        log.warning(_STILL_SHIELDED, run, _SHIELDED_MAX, one_line(step))
+        log.warning(
+            _STILL_SHIELDED, run, _SHIELDED_MAX, one_line(step), extra={"code": "cancel_delayed"}
+        )
 
 
 async def do(step: Wait) -> Any:  # noqa: ANN401 - any result
@@ -169,7 +171,13 @@ def _warn_if_unhandled(activation: Activation, step: Wait, messages: list[Sessio
         names.append(f"{len(messages) - _NAMED_MAX} earlier ones")
     view = activation.run_backend.view
     run = f"{one_line(view.key or view.id)} of {activation.definition.name}"
-    log.warning(_UNHANDLED, run, one_line(", ".join(names)), step.record)
+    log.warning(
+        _UNHANDLED,
+        run,
+        one_line(", ".join(names)),
+        step.record,
+        extra={"code": "message_cancelled"},
+    )
 
 
 def _note_changes(work: Work, event: Record, reachable: dict[str, Contents]) -> None:
@@ -208,15 +216,27 @@ def _warn_if_clean_up(activation: Activation, operation: Record) -> None:
     """
     frame = next(filter(cleans_up, chain(callers(), *activation.frames()[:1])), None)
     if frame is not None:
-        log.warning(_SKIPPED, operation, activation.run_backend.view.id, *line_of(frame))
+        log.warning(
+            _SKIPPED,
+            operation,
+            activation.run_backend.view.id,
+            *line_of(frame),
+            extra={"code": "cleanup_cancelled"},
+        )
     elif (block := created_in.get()) is not None:
-        log.warning(_SKIPPED, operation, activation.run_backend.view.id, *block.line)
+        log.warning(
+            _SKIPPED,
+            operation,
+            activation.run_backend.view.id,
+            *block.line,
+            extra={"code": "cleanup_cancelled"},
+        )
 
 
 def _warn_of_class(activation: Activation, error: Exception, raised: str) -> None:
     if full_name(type(error)) != raised:
         text = f"the function gets {type(error).__name__} instead of {raised}, which {_NOT_REBUILT}"
-        warn(activation, raised, text, calling_line())
+        warn(activation, raised, text, calling_line(), code="error_not_restored")
 
 
 def _warn_of_attributes(
@@ -232,7 +252,13 @@ def _warn_of_attributes(
     for name in lost:
         if name in used or name in vars(error):
             subject = f"{type(error).__name__}.{name}"
-            warn(activation, subject, _LOST.format(subject, step), calling_line())
+            warn(
+                activation,
+                subject,
+                _LOST.format(subject, step),
+                calling_line(),
+                code="error_not_restored",
+            )
 
 
 def calling_line() -> Line:

@@ -110,7 +110,12 @@ class Results:
             left_s -= time.monotonic() - begun_s
             if left_s <= 0:
                 break
-            log.warning("the result of %s is not stored yet: %s", record, one_line(why))
+            log.warning(
+                "the result of %s is not stored yet: %s",
+                record,
+                one_line(why),
+                extra={"code": "result_not_stored"},
+            )
             await owner.pause(min(pause_s, left_s))
             left_s -= pause_s
             pause_s *= 2

@@ -65,7 +65,11 @@ class Tries(NamedTuple):
                     text = f"the step {name} has failed {times} with {summary}"
                     raise StepFailed(text, outcome=Outcome.UNKNOWN) from error
                 log.warning(
-                    "the step %s failed in attempt %d: %s", name, attempt, one_line(summary)
+                    "the step %s failed in attempt %d: %s",
+                    name,
+                    attempt,
+                    one_line(summary),
+                    extra={"code": "step_failed"},
                 )
 
             if attempt == failures:

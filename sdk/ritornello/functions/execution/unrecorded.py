@@ -6,6 +6,7 @@ from contextlib import contextmanager
 from types import FrameType
 from typing import NoReturn
 
+from ritornello.common.warning_classes import UsageWarning
 from ritornello.functions.backend.access import AppBackend
 from ritornello.functions.execution.activation import Activation
 from ritornello.functions.execution.context import Work, current_step
@@ -75,13 +76,21 @@ def _warn_of_caller(call: str, work: Work | None, frame: FrameType) -> None:
     if work is None:
         template = _WITHOUT_RUN if handled_session.get() is None else _IN_HANDLER
         text = template.format(call=call, function=helper)
-        warn_once((line.file, first_line_of(frame)), text, *line, is_test=False)
+        warn_once(
+            (line.file, first_line_of(frame)), text, *line, is_test=False, code="call_not_recorded"
+        )
     else:
         # The name that the program has given the step may contain sealed data.
         step = f"the step {work.record.step}"
         function = work.activation.definition.name
         text = _IN_STEP.format(call=call, step=step, function=function, helper=helper)
-        warn(work.activation, f"{call} in {helper} {first_line_of(frame)}", text, line)
+        warn(
+            work.activation,
+            f"{call} in {helper} {first_line_of(frame)}",
+            text,
+            line,
+            code="call_not_recorded",
+        )
 
 
 def refuse_without_run(action: str) -> NoReturn:
@@ -105,5 +114,10 @@ def warn_of_left_task(run: Activation, frames: Iterable[FrameType]) -> None:
         task = name_of(of_program[0])
         text = _LEFT.format(function=run.definition.name, task=task)
         warn(
-            run, f"task {task} of {run.definition.name}", text, line_of(of_program[0]), UserWarning
+            run,
+            f"task {task} of {run.definition.name}",
+            text,
+            line_of(of_program[0]),
+            UsageWarning,
+            code="task_not_awaited",
         )

@@ -31,7 +31,11 @@ async def restore(
 
     answer = await planner.create(at_ms, max(at_ms - now_ms, 0 if planner.is_new else _TAKE_MS))
     if answer.created:
-        log.warning("restored the schedule of %s, which a worker had removed", planner.name)
+        log.warning(
+            "restored the schedule of %s, which a worker had removed",
+            planner.name,
+            extra={"code": "schedule_restored"},
+        )
         if at_ms <= now_ms and intake is not None:
             await fetch(planner, intake, is_restored=True)
 

@@ -100,6 +100,7 @@ class Planner:
                 one_line(view.history[-1].reason),
                 self.name,
                 SCHEDULE,
+                extra={"code": "schedule_parked"},
             )
         elif call.at is None and self.is_new:
             log.error(
@@ -107,6 +108,7 @@ class Planner:
                 "run, and then restart a worker",
                 self.name,
                 SCHEDULE,
+                extra={"code": "schedule_key_taken"},
             )
 
         if view.phase != "stored" or len(view.chunks) > 1 or call.at is None:

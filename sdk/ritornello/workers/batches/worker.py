@@ -4,7 +4,6 @@ Only the handler runs in the program's loop or thread. All the rest runs in the 
 """
 
 import asyncio
-import logging
 from collections.abc import Callable
 from concurrent.futures import Future
 from contextlib import nullcontext
@@ -14,6 +13,7 @@ from typing import TYPE_CHECKING, Any
 
 from ritornello import limits
 from ritornello.common.clock import awake_s, now_s
+from ritornello.common.log import Log
 from ritornello.runs.lines import one_line
 from ritornello.sessions.bridge import LoopBridge, ThreadBridge
 from ritornello.sessions.session import Session
@@ -32,7 +32,7 @@ from ritornello.workers.tracebacks import drop_frames, hide_ours
 if TYPE_CHECKING:
     from ritornello.workers.base import AnyWorker
 
-_log = logging.getLogger("ritornello.worker")
+_log = Log("ritornello.worker")
 
 _CANCEL_S = 1.0  # a call counts as hung if it still runs this long after its timeout
 
@@ -149,7 +149,11 @@ class BatchWorker:
             batch.is_stopped = True
             self.given_back += sum(session.is_held for session in batch.sessions)
         if unfinished:
-            _log.warning("%d batches did not finish: their sessions are returned", len(unfinished))
+            _log.warning(
+                "%d batches did not finish: their sessions are returned",
+                len(unfinished),
+                extra={"code": "grace_period_expired"},
+            )
 
         if [batch for batch in unfinished if self._runner.cancel(batch.ended)]:
             await asyncio.wait(self._calls, timeout=close_s)
@@ -225,6 +229,7 @@ class BatchWorker:
                 "%s is over its time limit, but blocks and cannot be stopped. It may still have "
                 "its effects, even beside its next attempt",
                 batch.label,
+                extra={"code": "timeout_not_enforced"},
             )
             self._owner.hung.add(batch)
             ended.add_done_callback(lambda _: self._owner.hung.discard(batch))
@@ -257,7 +262,12 @@ class BatchWorker:
         def on_end(session: HeldSession, refusal: Exception | None) -> None:
             nonlocal pending
             if refusal is not None and not session.is_lost:
-                _log.warning("the verdict of %s failed: %s", session.log_label, one_line(refusal))
+                _log.warning(
+                    "the verdict of %s failed: %s",
+                    session.log_label,
+                    one_line(refusal),
+                    extra={"code": "verdict_failed"},
+                )
             pending -= 1
             if not pending:
                 answered.set()
@@ -284,13 +294,23 @@ class BatchWorker:
                 "when the work is done, or a list with a verdict for each session",
                 error.answer if isinstance(error, NotAVerdict) else "None",
                 batch.label,
+                extra={"code": "no_verdict"},
             )
         elif batch.is_overdue:
-            _log.warning("handler timed out: %s, attempt %d", batch.label, first.attempts)
+            _log.warning(
+                "handler timed out: %s, attempt %d",
+                batch.label,
+                first.attempts,
+                extra={"code": "batch_timed_out"},
+            )
         elif error is not None and not any(session.is_reported for session in batch.sessions):
             hide_ours(error)
             _log.warning(
-                "handler failed: %s, attempt %d", batch.label, first.attempts, exc_info=error
+                "handler failed: %s, attempt %d",
+                batch.label,
+                first.attempts,
+                exc_info=error,
+                extra={"code": "handler_failed"},
             )
         self._owner.count_outcome(first, failure)
 

@@ -232,7 +232,7 @@ def test_the_commands_show_it(ritornello_server, caplog, recwarn):
         ship.sync.start(key="a")
         running.advance(0)
     assert not caplog.messages
-    assert RuntimeWarning not in [one.category for one in recwarn]
+    assert not any(issubclass(one.category, RuntimeWarning) for one in recwarn)
     assert "warning: the variable order of ship" in shell("runs", "show", "ship/a").out
     done = shell("check", f"{__name__}:checked")
     assert done.status == 0

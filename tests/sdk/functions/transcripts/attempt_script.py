@@ -89,7 +89,7 @@ class AttemptScript(ritornello.Hooks):
         def note(level, text, args, **_):
             say(f"{logging.getLevelName(level)} {text % args}")
 
-        logged = patch.multiple(log, _log=note, isEnabledFor=bool)
+        logged = patch.multiple(log.logger, _log=note, isEnabledFor=bool)
         with logged, patch.object(Client, "theme", theme):
             try:
                 attempt = Attempt(definition, world, ThreadActivation)

@@ -20,6 +20,7 @@ from typing import NamedTuple, Protocol
 from msgspec import Struct
 from msgspec.structs import replace
 
+from ritornello.common.warning_classes import DeterminismWarning, UsageWarning
 from ritornello.functions.backend.interface import RunBackend
 from ritornello.functions.core.journal import Journal
 from ritornello.functions.core.waits import For, Wait
@@ -115,7 +116,7 @@ def look(run: Watched, wait: Wait) -> Before | None:
         run.has_operations = True
         if run.early_effect is not None:
             with never_failing():
-                warn(run, *run.early_effect)
+                warn(run, *run.early_effect, code="effect_outside_step")
 
     if wait.record.step == "<lambda>" and wait.record.name is None:
         _warn_if_second_lambda(run, wait.work.call)
@@ -154,7 +155,13 @@ def _warn_if_second_lambda(run: Watched, call: object) -> None:
         text = _LAMBDAS.format(run.definition.name)
         line = code.co_firstlineno
         warn_once(
-            text, text, code.co_filename, line, is_test=run.run_backend.is_test, kind=UserWarning
+            text,
+            text,
+            code.co_filename,
+            line,
+            is_test=run.run_backend.is_test,
+            kind=UsageWarning,
+            code="lambda_steps",
         )
 
 
@@ -238,7 +245,13 @@ def _warn_of_branches(run: Watched, site: Site) -> None:
     function = site.code.co_name
     for line, origin, _ in site.conditions:
         text = _CONDITION.format(function=function, source=origin.source, cure=origin.cure)
-        warn(run, f"condition {line} of {function}", text, Line(site.line.file, line))
+        warn(
+            run,
+            f"condition {line} of {function}",
+            text,
+            Line(site.line.file, line),
+            code="condition_nondeterministic",
+        )
 
     definition = run.definition
     if site.cancel_handler is None or definition.can_undo or definition.deadline_s is not None:
@@ -246,7 +259,13 @@ def _warn_of_branches(run: Watched, site: Site) -> None:
     # A helper's handler may be meant for its other callers.
     if site.code is getattr(unwrap(definition.call), "__code__", None):
         text = _NEVER_CANCELLED.format(function)
-        warn(run, f"Cancelled in {function}", text, Line(site.line.file, site.cancel_handler))
+        warn(
+            run,
+            f"Cancelled in {function}",
+            text,
+            Line(site.line.file, site.cancel_handler),
+            code="cancel_needs_undo",
+        )
 
 
 def _add_or_compare(run: Watched, wait: Wait, variables: list[Variable], now: bytearray) -> None:
@@ -305,19 +324,37 @@ def _warn_of(run: Watched, variable: Variable, text: str, line: int, **words: ob
     name = variable.name
     function = variable.site.code.co_name
     text = (text + _HARMLESS).format(name=name, function=function, **words)
-    warn(run, f"{function}.{name}", text, Line(variable.site.line.file, line))
+    warn(
+        run,
+        f"{function}.{name}",
+        text,
+        Line(variable.site.line.file, line),
+        code="variable_nondeterministic",
+    )
 
 
 def warn(
-    run: Watched, subject: str, text: str, line: Line, kind: type[Warning] = RuntimeWarning
+    run: Watched,
+    subject: str,
+    text: str,
+    line: Line,
+    kind: type[Warning] = DeterminismWarning,
+    *,
+    code: str,
 ) -> None:
     """Like `warn_always`, unless the app has turned the guard off."""
     if run.definition.access.backend.has_guard:
-        warn_always(run, subject, text, line, kind)
+        warn_always(run, subject, text, line, kind, code=code)
 
 
 def warn_always(
-    run: Watched, subject: str, text: str, line: Line, kind: type[Warning] = RuntimeWarning
+    run: Watched,
+    subject: str,
+    text: str,
+    line: Line,
+    kind: type[Warning] = DeterminismWarning,
+    *,
+    code: str,
 ) -> None:
     """Tell the developer once about a subject, and add the warning to the run."""
     if subject in run.warnings:
@@ -329,4 +366,6 @@ def warn_always(
     if subject not in recorded and len(recorded | run.warnings.keys()) <= _RECORDED_MAX:
         run.run_backend.warnings = run.run_backend.warnings | {subject: run.warnings[subject]}
     if not run.run_backend.is_check:
-        warn_once((subject, line.file), text, *line, is_test=run.run_backend.is_test, kind=kind)
+        warn_once(
+            (subject, line.file), text, *line, is_test=run.run_backend.is_test, kind=kind, code=code
+        )
