@@ -61,7 +61,7 @@ def take_over(backend: AppBackend, loss: Loss, timeout_s: float = TIMEOUT_S) -> 
         count = asyncio.run(store())
     except RitornelloError as error:
         _log.warning(
-            "the sessions of a dead worker wait until their leases expire: %s",
+            "cannot release a dead worker's sessions, so they wait until their leases expire: %s",
             error,
             extra={"code": "leases_not_released"},
         )

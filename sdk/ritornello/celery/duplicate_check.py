@@ -80,7 +80,7 @@ def _give_back(
     broker: Broker, delivery: Delivery, headers: queues.Headers, since_s: float, why: Outcome
 ) -> None:
     _log.warning(
-        "%s does not begin now: the cluster has not confirmed it",
+        "%s is not started now: the cluster did not confirm its delivery",
         delivery.name,
         extra={"code": "celery_task_unconfirmed"},
     )

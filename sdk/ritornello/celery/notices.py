@@ -105,14 +105,14 @@ class _Collector:
                     await self._send(page)
                 except (RitornelloError, OperationalError) as error:
                     _log.warning(
-                        "%d events for monitors are lost: %s",
+                        "dropped %d monitoring events: %s",
                         len(page),
                         error,
                         extra={"code": "celery_events_dropped"},
                     )
             if self._dropped:
                 _log.warning(
-                    "%d events for monitors are lost: too many waited",
+                    "dropped %d monitoring events: the buffer was full",
                     self._dropped,
                     extra={"code": "celery_events_dropped"},
                 )

@@ -215,7 +215,7 @@ class Around:
                 # Other errors are only logged, because a step that was done must be recorded.
                 if own is not error:
                     log.exception(
-                        "a hook of %s has failed at its end",
+                        "a hook of %s failed on exit",
                         type(hooks).__name__,
                         extra={"code": "hook_failed"},
                     )

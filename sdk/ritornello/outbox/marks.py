@@ -163,8 +163,8 @@ class Marker:
 @cache
 def _warn_once(place: str) -> None:
     _log.warning(
-        "this database user lacks the right UPDATE for %s in %s. Runs still start. But until you "
-        "grant it, two clusters that share the table could both start a row",
+        "missing UPDATE privilege on %s in %s. Runs still start, but grant it, or two clusters "
+        "that share the table can start the same row",
         TABLE,
         place,
         extra={"code": "outbox_privilege_missing"},

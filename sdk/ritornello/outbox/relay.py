@@ -201,9 +201,9 @@ class Relay:
                 other = mark.heir if mark.is_of(cluster) else mark.cluster
                 self.complain(
                     f"cluster {other}",
-                    f"the cluster {other} starts runs of {row.function} from {TABLE}, but "
-                    f"this program uses the cluster {cluster}. If both are alive, each gets a part "
-                    "of the runs: stop the programs of one, or give each its own database",
+                    f"the cluster {other} starts runs of {row.function} from {TABLE}, but this "
+                    f"program uses the cluster {cluster}. If both are running, the runs are split "
+                    "between them: stop the programs of one, or give each its own database",
                     code="outbox_other_cluster",
                 )
             elif row.function not in self._paused:

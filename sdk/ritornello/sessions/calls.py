@@ -179,7 +179,7 @@ def resumed(request: Request) -> Held:
 def session_of(message: Message) -> SessionView:
     """The session that was read. Raises `ProtocolError`."""
     if message.session is None:
-        raise ProtocolError("the answer to `get` has no session")
+        raise ProtocolError("the response to `get` has no session")
     return message.session
 
 
@@ -271,8 +271,8 @@ class Operations(LazyBase):
         identity = await self._identify(session.bridge, session.id)
         if identity is not None and identity != await self._identify(bridge, session.id):
             raise ValueError(
-                "the sessions are in another cluster than this client's: begin the transaction "
-                "with the client that holds them"
+                "the sessions are in a different cluster from this client's: begin the "
+                "transaction with the client that holds them"
             )
 
     async def _identify(self, bridge: Bridge, id: str) -> tuple[int, int, str | None] | None:

@@ -24,8 +24,8 @@ _KEEPS_ABORTING = (
     "`start`, or use `txn.store` instead of `txn.remove`"
 )
 _RESENT = (
-    "has ended with messages that its handler did not read from the session. Those that came while "
-    "it was held begin a new session, even if you have read them with `get`. To handle each "
+    "has ended with messages that its handler did not read from the session. Those that arrived "
+    "while it was held begin a new session, even if you have read them with `get`. To handle each "
     "message once, use only those of `session.receive()`"
 )
 _UNREAD = (
@@ -37,8 +37,8 @@ _NOT_KEPT = (
     'Finish(result, keep="1h")'
 )
 _NOT_FINISHED = (
-    "has got another message, so it stays open, and the result of its `Finish` is dropped. Its "
-    "next turn must return the result"
+    "received another message, so it stays open, and the result of its `Finish` is dropped. "
+    "Return the result again in the next delivery"
 )
 
 
@@ -130,8 +130,8 @@ class Inbox:
 
         if answer.dropped_messages:
             self._warn(
-                f"has ended, and dropped {answer.dropped_messages} message(s) that came while it "
-                "was held. To keep such messages, send them with `start`, or call "
+                f"has ended, and dropped {answer.dropped_messages} message(s) that arrived while "
+                "it was held. To keep such messages, send them with `start`, or call "
                 "`session.receive()` in the handler",
                 code="messages_dropped",
             )

@@ -270,8 +270,8 @@ class HeldSession:
                 self.payload_type.read(chunk)
         except InvalidPayload as fault:
             raise TypeError(
-                f"replace overwrites the payload, and the new data does not fit its type: {fault}. "
-                "Save progress with append"
+                "replace overwrites the payload, and the new data does not match its type: "
+                f"{fault}. Save progress with append"
             ) from None
         return chunk
 

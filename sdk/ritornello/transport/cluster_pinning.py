@@ -36,8 +36,8 @@ class PinnedCluster:
             self._warned_of |= clusters
             places = ", ".join(map(" for ".join, self._recent_answers.items()))
             _log.warning(
-                "the addresses have answered for different clusters: %s; work can be done twice, "
-                "so list the nodes of only one",
+                "the addresses belong to different clusters: %s; work can run twice, so list the "
+                "nodes of only one",
                 one_line(places),
                 extra={"code": "clusters_mixed"},
             )

@@ -479,7 +479,7 @@ class Connection:
         if self.cluster and socket.cluster and socket.cluster != self.cluster:
             _log.warning(
                 "connected to another cluster: %s at %s, after %s at %s; unless it was restored "
-                "or made anew, correct the list of addresses",
+                "or recreated, correct the list of addresses",
                 one_line(socket.cluster),
                 socket.url,
                 one_line(self.cluster),
@@ -601,5 +601,5 @@ async def _end(task: asyncio.Task[None]) -> None:
         if task.done():
             return
     _log.error(
-        "cannot end a connection: its task ignores cancellation", extra={"code": "internal_error"}
+        "cannot close a connection: its task ignores cancellation", extra={"code": "internal_error"}
     )

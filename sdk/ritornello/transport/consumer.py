@@ -953,7 +953,7 @@ class Consumer:
                 return old
             if old.epoch > held.epoch:  # answers can arrive out of order
                 self._request_order.lose(
-                    held, held.lost("stale", "the session was lost before this answer came")
+                    held, held.lost("stale", "the session was lost before this response arrived")
                 )
                 return held
             self._request_order.lose(
@@ -1229,7 +1229,7 @@ def _claims_in(request: Request) -> list[dict[str, Any]]:
 
 
 def _not_answered(why: str) -> NotConnected:
-    detail = f"the connection was lost before the answer came: {why}"
+    detail = f"the connection was lost before the response arrived: {why}"
     return NotConnected(detail, outcome=Outcome.UNKNOWN)
 
 

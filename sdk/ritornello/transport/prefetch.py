@@ -24,8 +24,8 @@ _OLD_LEVEL = (
     "upgraded, unless node.hold_level is set"
 )
 _POLICY = (
-    "one of this worker's themes has {}, against which waiting sessions would count. Give that "
-    "theme a worker of its own"
+    "one of this worker's themes has {}, against which waiting sessions would count. Run that "
+    "theme in a separate worker"
 )
 
 

@@ -259,7 +259,7 @@ class RequestOrder:
             done = Message(id=view.id, revision=view.revision, due_ms=due_ms, parked=parked)
             self._done(request, held, done)
         else:
-            detail = "the session is over, perhaps because of this verdict"
+            detail = "the session has ended, perhaps because of this verdict"
             self.lose(held, held.lost("unknown", detail, Outcome.UNKNOWN))
 
     # Outcomes

@@ -430,7 +430,7 @@ async def check(response: aiohttp.ClientResponse) -> None:
     except (msgspec.DecodeError, UnicodeDecodeError):
         fields = {}
     if "code" not in fields:
-        detail = f"{response.url} answered with status {response.status}, without a reason"
+        detail = f"{response.url} responded with status {response.status}, without a reason"
         # The response may be from a load balancer whose nodes are being replaced.
         is_temporary = response.status == _TOO_MANY or response.status >= _BROKEN
         fields = {

@@ -55,7 +55,7 @@ def read_chunks(chunks: Iterable[bytes], kind: Any, first: int = 0) -> list[Any]
     """Decode each chunk as a type. `first` is the number of the first one. Raises ValueError."""
     name = getattr(kind, "__name__", kind)
     return [
-        read(chunk, kind, f"chunk {number}, counted from 0, does not fit {name}")
+        read(chunk, kind, f"chunk {number}, counted from 0, does not match {name}")
         for number, chunk in enumerate(chunks, first)
     ]
 

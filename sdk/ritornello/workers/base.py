@@ -43,8 +43,8 @@ from ritornello.workers.tracebacks import drop_frames, hide_ours
 _log = Log("ritornello.worker")
 
 _KEPT_APART = (
-    "%s has lost its worker, like another session in this process. One of them may kill its "
-    "process, so this one waits for the other, or for another worker, for ten minutes at most"
+    "%s and another session in this process both lost their last worker. Either may have crashed "
+    "it, so this one waits until the other ends or another worker is free, for ten minutes at most"
 )
 
 Handle = TypeVar("Handle", bound=Callable[[Any], Any])
@@ -345,8 +345,8 @@ class WorkerBase(Generic[Handle, Around]):
             )
         elif self._options.prefetch and self.run_themes:
             _log.warning(
-                "prefetch is off, because this worker also runs durable functions. Give the "
-                "handlers a worker of their own, as with `ritornello run --theme`",
+                "prefetch is off, because this worker also runs durable functions. Run the "
+                "handlers in a separate worker, as with `ritornello run --theme`",
                 extra={"code": "prefetch_off"},
             )
         else:
@@ -535,7 +535,7 @@ class WorkerBase(Generic[Handle, Around]):
             try:
                 hook(handled)
             except Exception:  # noqa: BLE001 - the user's code
-                _log.exception("a hook of the worker failed", extra={"code": "hook_failed"})
+                _log.exception("a worker hook failed", extra={"code": "hook_failed"})
 
         # Free the error's frames, unless a hook may have kept the error for later use.
         if error is not None and not was_told_to_stop and not self._hooks:

@@ -69,8 +69,8 @@ class HungThreads:
 
         if blocked:
             _log.warning(
-                "%d threads hang, and block %d of this worker's %d places until they return. "
-                "Give the calls that hang a timeout of their own",
+                "%d threads hang, and block %d of this worker's %d slots until they return. Set a "
+                "timeout on the calls that hang",
                 count,
                 min(blocked, self._slots),
                 self._slots,

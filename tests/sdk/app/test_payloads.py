@@ -272,7 +272,7 @@ def test_a_retry_finds_the_saved_values(app, ritornello_server):
 
         saved = session.saved(Label)
         session.append("paid")
-        with pytest.raises(ValueError, match="chunk 2, counted from 0, does not fit Label"):
+        with pytest.raises(ValueError, match="chunk 2, counted from 0, does not match Label"):
             session.saved(Label)
         return Finish({"order": order, "saved": saved}, keep="1h")
 

@@ -88,7 +88,7 @@ def test_an_event_that_is_too_large_takes_no_other_with_it(app, caplog):
             sender.send("note-kept", text=TEXT)
             listening.drain_events(timeout=PATIENCE_S)
     assert [(one["type"], one["text"]) for one in events] == [("note-kept", TEXT)]
-    assert "1 events for monitors are lost" in caplog.text
+    assert "dropped 1 monitoring events" in caplog.text
 
 
 def test_a_worker_with_many_revocations_starts_and_runs_a_large_chord(url, make_app, shop):

@@ -58,4 +58,4 @@ def test_an_ending_process_sends_its_events_and_counts_the_dropped(app, monkeypa
 
     signals.worker_process_shutdown.send(None)
     assert len(list(broker.client.list(broker.notices_theme("celeryev"), phase="done"))) == 1
-    assert "2 events for monitors are lost: too many waited" in caplog.text
+    assert "dropped 2 monitoring events: the buffer was full" in caplog.text

@@ -196,7 +196,7 @@ def insert(sessions):
 """
     fill(client, 2)
     with run(text, "--concurrency", 1) as process:
-        wait_for_line(process, "a session has changed the working directory")
+        wait_for_line(process, "a session changed the working directory")
 
 
 @pytest.mark.parametrize("others", ["", SINGLE], ids=["alone", "beside a handler"])

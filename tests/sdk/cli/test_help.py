@@ -78,3 +78,9 @@ def test_shells_complete_commands(shell: Shell, name: str) -> None:
     )
     assert "list" in done.stdout
     assert "park" not in done.stdout
+
+
+@pytest.mark.parametrize("words", ALL, ids=" ".join)
+def test_no_summary_of_a_command_is_truncated(shell: Shell, words: tuple[str, ...]) -> None:
+    commands = shell(*words, "--help", url="").out.partition("Commands:")[2]
+    assert "...\n" not in commands

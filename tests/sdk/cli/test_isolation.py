@@ -353,7 +353,7 @@ def test_a_limit_that_cannot_stop_its_run_says_so(shop: Shop) -> None:
 def test_a_timeout_that_could_not_stop_its_step_says_so(shop: Shop) -> None:
     shop.start("step_limited", "sleep", 2)
     with shop.run() as process:
-        wait_for_line(process, "WARNING .*ask.* went on after its timeout; --isolate")
+        wait_for_line(process, "WARNING .*ask.* kept running after its timeout. Use --isolate")
 
 
 # Runs that kill their process

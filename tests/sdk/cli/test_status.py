@@ -66,6 +66,8 @@ def test_the_worker_of_a_handler_is_named(shell: Shell, client: Client, theme: i
     assert shown.errors == f"held by the worker {name}\n"
     assert [name, str(theme)] in [line.split()[:2] for line in drawn.out.splitlines()]
     assert name not in shown.out + piped.out  # scripts read these
+    assert drawn.out.startswith("Connected to ")
+    assert " answers; " in piped.out.splitlines()[0]
 
 
 def test_an_empty_node_shows_no_voters(shell: Shell, tmp_path: Path) -> None:

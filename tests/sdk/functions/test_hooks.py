@@ -134,7 +134,7 @@ def test_an_error_at_the_end_of_a_hook_loses_and_repeats_no_step(run_steps, capl
     done = []
     assert run_steps([Broken()], lambda: done.append(1), None, first) == [None, None, 1]
     assert done == [1]
-    assert caplog.text.count("a hook of Broken has failed at its end") == 5
+    assert caplog.text.count("a hook of Broken failed on exit") == 5
 
 
 def test_a_step_whose_work_was_rolled_back_is_not_recorded(run_steps):

@@ -214,7 +214,7 @@ async def test_the_next_worker_continues_the_count(
         with pytest.raises(RunParked, match="StepFailed"):
             await run.result()
     assert attempts == expected
-    assert "may be done once more" not in caplog.text
+    assert "may run once more" not in caplog.text
 
 
 @pytest.mark.parametrize("sealed", [False, True])
@@ -276,7 +276,7 @@ async def test_a_warning_precedes_a_step_that_a_kill_may_have_cut_off(
     app, ritornello_server, caplog
 ):
     def warnings() -> int:
-        return caplog.text.count(f"the step warnings of run {run.id} may be done once more")
+        return caplog.text.count(f"the step warnings of run {run.id} may run once more")
 
     @app.function
     async def pay() -> list[int]:

@@ -156,7 +156,7 @@ def test_runs_start_without_the_right_to_update(restricted, caplog):
     drain(shop)
 
     assert (shop.runs(), shop.rows("uid")) == (["a", "b"], ["held"])
-    assert caplog.text.count("lacks the right UPDATE") == 1
+    assert caplog.text.count("missing UPDATE privilege") == 1
 
 
 def test_runs_start_without_the_right_to_call_set_config(restricted, monkeypatch):

@@ -40,7 +40,7 @@ async def warn_of_namesakes(client: Client, definitions: list[Definition]) -> No
             if current_file and last_file and current_file != last_file:
                 log.warning(
                     "in this folder, the function %s was last defined in %s, and now in %s. Both "
-                    "take the same runs: if they are two functions, rename one, or use another "
+                    "process the same runs: if they are two functions, rename one, or use another "
                     "folder",
                     definition.name,
                     one_line(last_file),

@@ -38,7 +38,7 @@ _REPLACED = (
     "use set_policy"
 )
 _OF_FUNCTION = (
-    "the cluster knows %s as a durable function, so its handler would get that function's runs: "
+    "%s is registered as a durable function, so this handler would get that function's runs: "
     "choose another theme"
 )
 

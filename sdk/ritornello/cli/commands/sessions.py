@@ -156,7 +156,7 @@ def list_sessions(
     limit: int | None,
     is_json: bool,
 ) -> None:
-    """List the sessions of one theme or of all themes, without their data.
+    """List the sessions of one or all themes, without their data.
 
     \b
     Examples:
@@ -185,7 +185,7 @@ def count(
     reason: str | None,
     is_json: bool,
 ) -> None:
-    """Count the sessions of a theme by their last reason, largest count first.
+    """Count a theme's sessions by last reason, largest count first.
 
     \b
     Example:
@@ -234,7 +234,7 @@ def find(client: Client, *, key: str, is_part: bool, is_json: bool) -> None:
 @click.option("--data", "only_data", is_flag=True, help="Print only the session's data, unchanged.")
 @with_client
 def show(client: Client, *, session: str, only_data: bool, is_json: bool) -> None:
-    """Show a session with its data, history, messages and last traceback.
+    """Show a session's data, history, messages and last traceback.
 
     If it no longer exists, the exit status is 3. If its theme keeps a history, standard error shows
     how it has ended.
@@ -358,7 +358,7 @@ def send(
     idempotency_key: str | None,
     is_json: bool,
 ) -> None:
-    """Send the message NAME to a session, and print the message's number.
+    """Send the message NAME to a session, and print its number.
 
     This also works while a worker holds the session. For a run, use `ritornello runs send`.
 
@@ -556,7 +556,7 @@ def remove(
     is_forced: bool,
     is_json: bool,
 ) -> None:
-    """Remove a session with its data, or all matching sessions of a theme.
+    """Remove a session and its data, or a theme's matching sessions.
 
     Without --force, this fails while a worker holds the session. On a terminal, the command asks
     for confirmation. --all skips active sessions, and keeps results unless --phase is done.

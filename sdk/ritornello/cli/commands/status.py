@@ -115,11 +115,22 @@ def _members(client: Client) -> dict[str, MemberView]:
         return {}
 
 
-def _say_status(cluster: ClusterView, members: dict[str, MemberView]) -> None:
-    output.say(
+def _summary(cluster: ClusterView) -> str:
+    if output.is_terminal():
+        return (
+            f"Connected to {cluster.node}. Leader: {cluster.leader or 'none'} "
+            f"(term {cluster.term}). Sessions: {cluster.sessions}. "
+            f"Pending operations: {cluster.waiting_operations}"
+        )
+    # Scripts may parse this line, so never change it.
+    return (
         f"{cluster.node} answers; {cluster.leader or 'no node'} leads in term {cluster.term}; "
         f"{cluster.sessions} sessions, {cluster.waiting_operations} operations wait"
     )
+
+
+def _say_status(cluster: ClusterView, members: dict[str, MemberView]) -> None:
+    output.say(_summary(cluster))
 
     # Scripts take each further line for a member. They find the id in the JSON.
     if cluster.id and output.is_terminal():

@@ -101,9 +101,10 @@ def show(client: Client, *, theme: int, is_json: bool) -> None:
 @click.argument("settings", nargs=-1, metavar="[NAME=VALUE]...")
 @with_client
 def policy(client: Client, *, theme: int, settings: tuple[str, ...], is_json: bool) -> None:
-    """Show a theme's policy, or change settings such as max_attempts=5 or repeat_ms=1m.
+    """Show or change a theme's policy.
 
-    These settings override those in the workers' code. The value `default` removes an override.
+    Settings such as max_attempts=5 or repeat_ms=1m override those in the workers' code. The value
+    `default` removes an override.
 
     \b
     Examples:

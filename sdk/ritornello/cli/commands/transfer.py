@@ -11,7 +11,7 @@ from ritornello.sync import Client
 @click.argument("to", default="")
 @with_client
 def transfer(client: Client, *, to: str, is_json: bool) -> None:
-    """Transfer leadership to the member TO, or to the most suitable member.
+    """Transfer leadership to the member TO, or the best candidate.
 
     \b
     Examples:

@@ -54,12 +54,14 @@ class ProcessState:
             os.chdir(self._folder)
         except OSError as error:
             _log.error(
-                "the working directory is gone: %s", error, extra={"code": "directory_missing"}
+                "cannot restore the working directory: %s",
+                error,
+                extra={"code": "directory_missing"},
             )
             self._folder = folder
         else:
             _log.warning(
-                "a %s has changed the working directory, which all %s share: it is %s again",
+                "a %s changed the working directory, which all %s share; the worker restored %s",
                 wording.run,
                 wording.runs,
                 self._folder,
@@ -118,7 +120,7 @@ def _restore_stream(number: int, copy: int) -> None:
         if isinstance(handler, logging.StreamHandler) and handler.stream is old:
             handler.stream = new
     _log.warning(
-        "a %s has closed %s, which all %s share: it is open again",
+        "a %s closed %s, which all %s share; the worker reopened it. Do not close it",
         wording.run,
         name,
         wording.runs,

@@ -391,7 +391,7 @@ def _run_to_end(
             loop.run_forever()
         except (SystemExit, KeyboardInterrupt) as error:
             _log.warning(
-                "a task or callback has raised %r; the worker goes on",
+                "a task or callback raised %r; the worker continues",
                 error,
                 extra={"code": "exit_ignored"},
             )

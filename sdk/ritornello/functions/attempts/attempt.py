@@ -68,8 +68,10 @@ from ritornello.workers.tracebacks import exit_error, hide_ours
 _TRACE_CHARS = 8_000
 
 _NOT_SEALED = "%s is not sealed, because it was started by code without sealed=True"
-_ABANDONED = "%s was cancelled without undoing its steps, because it stops before its next one: %s"
-_NOT_TOLD = "%s was cancelled, and is removed, but it stops before it gets Cancelled: %s"
+_ABANDONED = (
+    "%s was cancelled without undoing its steps, because it stopped before its next step: %s"
+)
+_NOT_TOLD = "%s was cancelled, and is removed, but it stopped before Cancelled was raised: %s"
 _USE_FINALLY = (
     ". After StepFailed or a final error, `except Cancelled` is skipped, so cleanup belongs in "
     "`finally`"
@@ -82,8 +84,9 @@ _NEEDS_REWIND = (
 _NO_SCHEDULE = "ended the schedule of %s, because no worker has had it for %s"
 _NO_TASK = "no live worker has code that fits %s. Such tasks wait %s for one, and then fail"
 _MISFIT_AFTER_DEATH = (
-    "%s has lost its worker, and does not fit this worker's code. This attempt fails unless "
-    "another worker fits. The run can wait 90 seconds, as a killed worker still counts as live"
+    "%s is incompatible with this worker's code, and its previous worker died. Start a compatible "
+    "worker, or this attempt fails. That can take 90 seconds, because a killed worker still "
+    "counts as live"
 )
 _NOT_RETRIED = (
     "{function} returns after {step} has failed with {error}, so that step is not retried. To "
@@ -91,7 +94,7 @@ _NOT_RETRIED = (
     "no retry, write @app.function(final={error}), which applies to all its steps"
 )
 _RAN_DESPITE_CANCEL = (
-    "%s was cancelled before this attempt, but all its code has run, because it has no step, sleep "
+    "%s was cancelled before this attempt, but ran to completion, because it has no step, sleep "
     "or wait that could raise Cancelled. Put its work into a step, or cancel with force=True"
 )
 _RETURNED_DESPITE_CANCEL = (
@@ -580,7 +583,7 @@ class Attempt:
         failure = "" if ending.is_skipped else ending.failure or ending.reason
         if ending.next is Next.GIVE_WAY:
             log.error(
-                "%s gives way to its next scheduled time: %s",
+                "%s is abandoned for its next scheduled time: %s",
                 self._run,
                 one_line(ending.reason),
                 extra={"code": "round_abandoned"},

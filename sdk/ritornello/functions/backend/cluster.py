@@ -285,7 +285,7 @@ class ClusterBackend(RunBackend):
             hang = find_hang(step)
         except Exception:  # noqa: BLE001 - the code goes on meanwhile, and the limit must hold
             log.exception(
-                "cannot find out where %s hangs",
+                "cannot determine where %s hangs",
                 self.session.log_label,
                 extra={"code": "internal_error"},
             )

@@ -103,8 +103,8 @@ class Folder:
     def put(self, name: str, data: bytes) -> None:
         if self._has_existed and not self._path.exists():
             log.warning(
-                "%s has vanished with its large values, and is created anew. Copy them back, or "
-                "their runs will fail. The store needs a path that outlasts deployments",
+                "%s has vanished with its large values, and was recreated. Restore them, or their "
+                "runs will fail. The store needs a path that persists across deployments",
                 self,
                 extra={"code": "store_recreated"},
             )
@@ -211,8 +211,8 @@ class Bucket:
             if exists is None and not self._has_warned:
                 self._has_warned = True
                 log.warning(
-                    "%s refuses to read %s, so it counts as missing there. Allow s3:GetObject, "
-                    "and s3:ListBucket to tell missing files from forbidden ones",
+                    "%s denied access to %s, so it is treated as missing. Allow s3:GetObject, and "
+                    "s3:ListBucket to tell missing files from forbidden ones",
                     self,
                     name,
                     extra={"code": "store_forbidden"},

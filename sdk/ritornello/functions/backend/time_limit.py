@@ -10,8 +10,8 @@ from ritornello.sessions.session_base import HeldSession
 
 _HANGS = "the stack of %s at its timeout (most recent call last):\n%s"
 _UNSTOPPED = (
-    "%s is over its time limit, but blocks and cannot be stopped. It may still have its "
-    "effects, even beside its next attempt. To stop such %s, use `ritornello run --isolate`"
+    "%s is over its time limit, but blocks and cannot be stopped. Its side effects may still "
+    "occur, even during its next attempt. To stop such %s, use `ritornello run --isolate`"
 )
 
 

@@ -127,7 +127,7 @@ class Cancellation:
             log.warning(
                 _UNSEEN,
                 id,
-                "only other tasks have got it, so await them",
+                "it was raised only in other tasks, so await them",
                 extra={"code": "cancel_not_caught"},
             )
             return unread

@@ -57,11 +57,14 @@ _NO_AWAIT = (
     "cancelled before it awaits a call, make the call inside the wrapper"
 )
 _GOES_ON = (
-    "%s of run %s is in a thread, and cannot be interrupted: it goes on, although the run was "
-    "cancelled. To stop it early, let it check current_run().is_cancelled"
+    "%s of run %s is in a thread, and cannot be interrupted: it keeps running, although the run "
+    "was cancelled. To stop it early, let it check current_run().is_cancelled"
 )
 _UNREAD = "this error has ended a task, and the function has not read it"
-_ABANDONED = "run %s leaves its worker, but its function goes on: it must not catch CancelledError"
+_ABANDONED = (
+    "run %s is being unloaded from its worker, but its function keeps running: it must not catch "
+    "CancelledError"
+)
 
 # Tasks that catch every exception. They are kept, because collecting one would resume its loop.
 _abandoned: list[object] = []
@@ -688,9 +691,9 @@ class TaskActivation(Activation):
             )
         elif loss is not None or self.run_backend.is_stopping:
             log.warning(
-                "%s of run %s is in a thread, and cannot be interrupted: another worker may do it "
-                "again before it has ended. Until then, this worker does not continue the run, and "
-                "may be unable to exit. Give the blocking call a timeout of its own",
+                "%s of run %s is in a thread, and cannot be interrupted: another worker may "
+                "repeat it before it ends. Until then, this worker does not continue the run, and "
+                "may be unable to exit. Set a timeout on the blocking call",
                 step.record,
                 self.run_backend.view.id,
                 extra={"code": "step_not_interrupted"},

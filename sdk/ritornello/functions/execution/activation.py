@@ -92,9 +92,9 @@ _OTHERS_MS = 120_000  # how long a run is left to workers that may know more of 
 _REPORTED_MAX = 5  # slow steps that a run shows at a time
 _POLL_S = 0.25  # how often a pausing step checks whether it may still go on
 _CUT_OFF = (
-    "the step %s of run %s may be done once more than attempts=%s allows: the run's last attempt "
-    "was cut off, and an unfinished call does not count. Let the provider recognise repeats by "
-    "step_key()"
+    "the step %s of run %s may run once more than attempts=%s allows: the run's last attempt was "
+    "interrupted, and an unfinished call does not count. Pass step_key() to the provider as an "
+    "idempotency key"
 )
 _REFUSED = "a call in {} was refused with {}, so it was not done, even if that error is caught"
 _SLEEP_MAX_MS = 365 * 86_400_000  # longer sleeps continue in another activation
@@ -784,7 +784,7 @@ class Activation(ABC):
             self.run_backend.limit_step(step, None)
             if awake_s() - begun_s > timeout_s + CANCEL_S:
                 log.warning(
-                    "%s went on after its timeout; --isolate would stop it",
+                    "%s kept running after its timeout. Use --isolate to kill it",
                     step.record,
                     extra={"code": "timeout_not_enforced"},
                 )

@@ -32,7 +32,7 @@ if TYPE_CHECKING:
     from ritornello.functions.execution.activation import Activation
 
 _OTHER_KEY = (
-    "%s of run %s has other arguments than in its failed attempt, so it gets another key. To keep "
+    "%s of run %s has other arguments than in its failed attempt, so it gets a new key. To keep "
     "the key, give the step a name, with app.step.options(name=...)"
 )
 _SAME_KEY = (

@@ -58,9 +58,9 @@ from ritornello.verdicts import Park
 
 OF_RUNS = (RunParked, SessionNotFound, DeadlineExceeded)  # errors of a wait for other runs
 _SKIPPED = (
-    "%s of run %s raises Cancelled in a clean-up (%s, line %d). For steps that must be done in any "
-    "case, write app.step.options(always=True). Make calls on runs inside a step, and give a "
-    "start key=ritornello.step_key()"
+    "%s of run %s raises Cancelled in a clean-up (%s, line %d), so it is skipped. For a step, "
+    "write app.step.options(always=True). Wrap calls on other runs in a step, and pass "
+    "key=ritornello.step_key() to start()"
 )
 _UNHANDLED = (
     "run %s has received %s, but %s after that raises Cancelled. So that work is not done, unless "
@@ -68,7 +68,7 @@ _UNHANDLED = (
 )
 _STILL_SHIELDED = (
     "run %s is cancelled, but has since begun %d steps in a `finally` block, the last being %s. A "
-    "cancellation does not interrupt these. If the block loops for ever, cancel with force=True, "
+    "cancellation does not interrupt these. If the block loops forever, cancel with force=True, "
     "and add app.sleep(0) to the loop"
 )
 _NAMED_MAX = 5

@@ -226,8 +226,8 @@ class BatchWorker:
 
         if not ended.done():
             _log.warning(
-                "%s is over its time limit, but blocks and cannot be stopped. It may still have "
-                "its effects, even beside its next attempt",
+                "%s is over its time limit, but blocks and cannot be stopped. Its side effects "
+                "may still occur, even during its next attempt",
                 batch.label,
                 extra={"code": "timeout_not_enforced"},
             )

@@ -26,7 +26,7 @@ _NO_GROUP = (
 @of_many
 @with_routes
 def erase(routes: Routes, *, name: str | None, is_json: bool, **options: Any) -> None:  # noqa: ANN401
-    """Erase runs and their descendants, even from the nodes' files.
+    """Erase runs and their descendants, even from disk.
 
     FUNCTION/KEY means all runs that have had the key. Open runs end immediately, without undo
     steps. The command first shows the effects. On a terminal, it asks for confirmation.

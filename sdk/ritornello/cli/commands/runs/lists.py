@@ -146,7 +146,7 @@ def list_runs(
 @_with_read_filters
 @with_routes
 def count(routes: Routes, *, by: str, ended: bool, is_json: bool, **filters: str | None) -> None:
-    """Count runs by their last failure's cause, largest count first.
+    """Count runs by last failure cause, largest count first.
 
     \b
     Example:

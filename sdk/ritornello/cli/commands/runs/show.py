@@ -147,7 +147,9 @@ def _unwrap_task(values: dict[str, Raw]) -> dict[str, Raw]:
 @click.argument("name", metavar="RUN", callback=utf8)
 @with_routes
 def follow(routes: Routes, *, name: str, is_json: bool) -> None:
-    """Stream a run's live output until it returns, or is parked or removed.
+    """Stream a run's live output.
+
+    The command ends when the run returns, or is parked or removed.
 
     Text is printed unchanged, and other values as JSON lines. A note goes to standard error if
     chunks are missing, or if the run has ended without a result. With --json, each line is
