@@ -2,13 +2,15 @@
 
 import re
 import sys
+import time
+from contextlib import contextmanager
 
 import pytest
 from opentelemetry import trace
 
 import ritornello.sync
 from ritornello import logs, otel, sentry
-from tests.sdk.app.kinds import THEME, start
+from tests.sdk.app.kinds import KINDS, THEME, start
 from tests.sdk.apps import connections_of
 from tests.sdk.functions.test_observed import events, exporter  # noqa: F401 - fixtures
 from tests.waiting import until_sync
@@ -111,3 +113,21 @@ def test_a_program_with_a_folder_is_its_own_worker(kind, tmp_path):
         job = start(app.client(), "a")
         assert app.client().get(job, wait=50).phase == "done"
     assert [fields[f"{kind.noun}_{name}"] for name in ("id", "key", "attempt")] == [job, "a", 1]
+
+
+@pytest.mark.parametrize("kind", KINDS[2:], ids=str)
+def test_a_slow_hook_cannot_keep_a_run_from_being_parked(kind, ritornello_server):
+    class Slow(ritornello.Hooks):
+        @contextmanager
+        def attempt(self, _):
+            time.sleep(0.5)
+            yield
+
+    app = ritornello.sync.App(ritornello_server.url, hooks=[Slow()])
+    kind.define(app, lambda _: 1, attempts=1, timeout=0.01)
+    client = app.client()
+    with app.working():
+        run = start(client, "slow")
+        until_sync(lambda: client.get(run).phase == "parked")
+    assert "not done within 0.01 s" in client.get(run).history[-1].reason
+    connections_of(app).close()

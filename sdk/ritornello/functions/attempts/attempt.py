@@ -231,8 +231,6 @@ class Attempt:
         activation = self._activate(run_backend, definition, journal)
         self.activation = activation
         times = None
-        if hand_back is None and definition.timeout_s is not None:
-            run_backend.limit(definition.timeout_s)
         if hand_back is None and journal.call.at is not None:
             times = await self._rounds.timetable(activation)
 
@@ -248,6 +246,12 @@ class Attempt:
             is_task=definition.for_run is not None,
         )
 
+        # A run without attempts left is only given up. A timeout would retry it without end.
+        refusal = refusal_of(arrival)
+        is_spent = refusal is not None and refusal.spent
+        if hand_back is None and definition.timeout_s is not None and not is_spent:
+            run_backend.limit(definition.timeout_s)
+
         # A run that is turned away has no attempt, so the hooks begin only after this check.
         if (ending := turned_away(arrival, journal)) is not None:
             if ending.next is not Next.CATCH_UP:
@@ -257,7 +261,7 @@ class Attempt:
 
         if definition.hooks:
             self._enter_hooks(activation)
-        if (refusal := refusal_of(arrival)) is not None:
+        if refusal is not None:
             return await self._refuse(refusal)
         return await self._execute(activation, arrival)
 
