@@ -21,7 +21,7 @@ from ritornello import fields as build
 from ritornello import limits
 from ritornello.common.log import Log
 from ritornello.common.origins import Origin
-from ritornello.errors import RitornelloError
+from ritornello.errors import ClientClosed, LeaseLost, RitornelloError
 from ritornello.fields import Theme
 from ritornello.runs.lines import one_line
 from ritornello.sessions.session_base import (
@@ -172,6 +172,7 @@ class WorkerBase(Generic[Handle, Around]):
         self._slots = 0  # current maximum of sessions at a time
         self._has_started = False
         self.is_stopping = False  # Not for users
+        self._is_disconnecting = False  # the last sessions are given back, even if still in use
         self._count_lock = threading.Lock()  # guards the counts of failures and slots
 
         self._error: RitornelloError | None = None
@@ -267,6 +268,7 @@ class WorkerBase(Generic[Handle, Around]):
 
     def _disconnect(self, intake: Intake, close_s: float) -> list[Future[None]]:
         """Close all connections, after their pending requests."""
+        self._is_disconnecting = True
         return [intake.close(close_s), *(worker.close() for worker in self.batch_workers)]
 
     def _adjust_slots(self, count: int) -> None:
@@ -496,10 +498,10 @@ class WorkerBase(Generic[Handle, Around]):
 
         check_group_pause(verdict, session)
 
-        # A lost session is no failure, because another worker may already have it. But a session
-        # that has exceeded its time limit has failed.
         is_lost = session.is_lost and not session.is_overdue
-        failure = None if is_lost or was_told_to_stop else error
+        failure = None
+        if error is not None:
+            failure = self._failure_of(session, error, was_told_to_stop=was_told_to_stop)
         if isinstance(error, NotAVerdict) or (lacks_verdict and error is None):
             self._log_no_verdict(session, error)
         elif failure is not None:
@@ -540,6 +542,19 @@ class WorkerBase(Generic[Handle, Around]):
         # Free the error's frames, unless a hook may have kept the error for later use.
         if error is not None and not was_told_to_stop and not self._hooks:
             drop_frames(error)
+
+    def _failure_of(
+        self, session: HeldSession, error: BaseException, *, was_told_to_stop: bool
+    ) -> BaseException | None:
+        """The handler's error, if it counts as a failure."""
+        if was_told_to_stop:
+            return None
+        if session.is_overdue:
+            return error
+        # A lost session is no failure, because another worker may already have it. The same goes
+        # for a session that this worker gave back when it disconnected.
+        was_given_back = self._is_disconnecting and isinstance(error, LeaseLost | ClientClosed)
+        return None if session.is_lost or was_given_back else error
 
     def _log_repeated_cancel(self, session: HeldSession) -> None:
         """Warn if the program keeps cancelling a handler, which causes retries without backoff.
