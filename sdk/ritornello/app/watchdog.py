@@ -98,7 +98,7 @@ def tell_cluster(backend: "AppBackend", tell: "Callable[[_Fields], None]") -> "C
         threading.Thread(target=renew, args=(token,), daemon=True).start()
     else:
         tell({"token": token})
-    process.on_connected = on_connected
+    process.watch_connections(on_connected)
     return stopped.set
 
 

@@ -60,6 +60,7 @@ class Process:
         # connection, or "" when it is closed. Not called after a fork, because that is another
         # process.
         self.on_connected: Callable[[int, str, str], object] | None = None
+        self._connections: dict[int, tuple[str, str]] = {}  # addresses and name, by open link
         self.links = itertools.count()  # numbers for new links
         self.after_end: list[Callable[[], object]] = []  # called after all requests have ended
         self._has_finalizer = False
@@ -77,12 +78,27 @@ class Process:
         self._locks = {}  # a thread of the parent process may hold the old lock
         self.cores = set()
         self.on_connected = None
+        self._connections = {}
         self._has_finalizer = False
 
     def connected(self, link: int, addresses: str, name: str) -> None:
         """Report the name of a link's new connection, or "" when the link is closed."""
+        if name:
+            self._connections[link] = (addresses, name)
+        else:
+            self._connections.pop(link, None)
         if self.on_connected is not None:
             self.on_connected(link, addresses, name)
+
+    def watch_connections(self, on_connected: Callable[[int, str, str], object]) -> None:
+        """Set `on_connected`, and call it for the connections that are already open."""
+        self.on_connected = on_connected
+        for link in self._connections.copy():
+            # A core's thread may report a newer name meanwhile. Repeat until ours is the newest.
+            reported = None
+            while (newest := self._connections.get(link, ("", ""))) != reported:
+                on_connected(link, *newest)
+                reported = newest
 
     def add(self, core: "Core") -> None:
         """Close a core at the end of the process, if it is still open."""

@@ -112,6 +112,22 @@ print("too far")
     assert ritornello_sync_client.get(("own", "held")).phase != "active"
 
 
+def test_a_kill_returns_the_sessions_of_a_client_that_connected_before_the_block(
+    start, ritornello_sync_client
+):
+    client = ritornello_sync_client
+    client.set_policy("own", lease_ms=600_000)
+    client.new("mail", after=0)
+    script = start("""
+held = ritornello.sync.Client(sys.argv[1]).new("own", key="held")
+with app.working():
+    time.sleep(600)
+""")
+    wait_for_line(script, "begun")
+    script.kill()
+    until_sync(lambda: client.get(("own", "held")).phase != "active")
+
+
 def test_a_replaced_watchdog_causes_no_resource_warning(start):
     script = start("""
 import warnings
