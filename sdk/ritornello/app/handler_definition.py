@@ -70,6 +70,7 @@ class HandlerDefinition:
             self.call = with_payload(call, payload_type)
         self.payload_type = payload_type
         self.batching = batching
+        self.logged_conflict = ""  # between `batching` and the theme's policy
         self.theme = theme_of(theme)
         self.name = theme if isinstance(theme, str) else str(int(theme))
         self.timeout_s = timeout_s

@@ -352,3 +352,23 @@ def without_sessions(events: list[Event]): ...
 def test_mistakes_fail_at_import(mistake, message):
     with pytest.raises((TypeError, ValueError), match=message):
         mistake(ritornello.sync.App("http://127.0.0.1:1"))
+
+
+@pytest.mark.parametrize("setting", ["progress_ms", "max_active"])
+@pytest.mark.parametrize("is_running", [False, True])
+def test_a_policy_that_does_not_fit_the_batch_is_logged(
+    app, setting, is_running, monkeypatch, caplog
+):
+    if is_running:
+        monkeypatch.setattr("ritornello.app.registration.policies._WATCH_S", 0.01)
+        monkeypatch.setattr("ritornello.app.registration.policies._WATCH_GAP_S", 0.01)
+    app.handler("events", batch=5_000, linger="1m", max_attempts=7)(lambda _: Remove())
+    client = app.client()
+    if not is_running:
+        client.set_policy("events", **{setting: 2_000})
+
+    with app.working():
+        until_sync(lambda: any(theme.policy.max_attempts == 7 for theme in client.themes()))
+        client.set_policy("events", **{setting: 2_000})
+        until_sync(lambda: f"Raise {setting}" in caplog.text)
+    assert caplog.text.count("does not fit its batch handler") == 1

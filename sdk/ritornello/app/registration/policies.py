@@ -37,6 +37,7 @@ _REPLACED = (
     "that worker stops. To restore this code's values, restart this worker. To protect a setting, "
     "use set_policy"
 )
+_BATCH_CONFLICT = "the policy of %s does not fit its batch handler: %s"
 _OF_FUNCTION = (
     "%s is registered as a durable function, so this handler would get that function's runs: "
     "choose another theme"
@@ -88,6 +89,23 @@ def _log_conflicts(definition: AnyDefinition, response: Future[_Theme]) -> None:
             )
     if theme.is_function and not isinstance(definition, Definition):
         log.warning(_OF_FUNCTION, name, extra={"code": "theme_is_function"})
+    _log_batch_conflict(definition, theme)
+
+
+def _log_batch_conflict(definition: AnyDefinition, theme: ThemeView) -> None:
+    """Warn of values that the decorator would reject, once for each change."""
+    if isinstance(definition, Definition) or definition.batching is None:
+        return
+    size, linger_s = definition.batching
+    conflict = ""
+    if 0 < theme.policy.progress_ms <= linger_s * 1000:
+        conflict = "partial batches expire while they wait. Raise progress_ms, or lower linger"
+    elif 0 < theme.policy.max_active < size:
+        conflict = f"no batch can reach {size} sessions. Raise max_active, or lower batch"
+
+    if conflict and conflict != definition.logged_conflict:
+        log.warning(_BATCH_CONFLICT, definition.name, conflict, extra={"code": "batch_conflict"})
+    definition.logged_conflict = conflict
 
 
 async def _remove_defaults(client: Client, definitions: list[AnyDefinition]) -> None:
@@ -151,6 +169,7 @@ async def watch_limits(client: Client, definitions: list[AnyDefinition]) -> None
                     _REPLACED, definition.name, changes, extra={"code": "defaults_replaced"}
                 )
             logged[definition.theme] = changes
+            _log_batch_conflict(definition, theme)
             await asyncio.sleep(_WATCH_GAP_S)
 
 
