@@ -169,3 +169,26 @@ def test_a_worker_takes_only_its_theme_and_reloads(run, client, tmp_path):
         file.write_text(file.read_text().replace("begun", "changed code"))
         wait_for_line(process, "long of job.*changed code")
         assert client.get(other).attempts == 0
+
+
+# A worker of `replaced` appears after the first check.
+REPLACED_MEANWHILE = """
+from ritornello.cli.processes import work_selection
+kind.define(app, work, name="replaced")
+kind.define(app, work, name="untaken")
+work_selection._OTHERS_S = 0
+checks = []
+
+async def listed(self, path, *_):
+    checks.append(path)
+    if path == "/v1/workers" and checks.count(path) > 1:
+        yield b'{"themes": ["replaced"]}'
+
+work_selection.Routes = type("Routes", (work_selection.Routes,), {"listed": listed})
+"""
+
+
+@pytest.mark.parametrize("kind", KINDS[:1], ids=str)
+def test_a_worker_that_is_being_replaced_is_not_reported_as_missing(run):
+    with run("--theme", THEME, more=REPLACED_MEANWHILE) as process:
+        assert wait_for_line(process, "no live worker: start one with (.*)")[1] == "--theme untaken"

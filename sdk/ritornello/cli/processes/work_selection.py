@@ -1,6 +1,7 @@
 """Chooses the work of a worker, by `--theme`, `--function` and `--queue`."""
 
 import threading
+import time
 from collections.abc import Collection, Mapping, Sequence
 from contextlib import suppress
 
@@ -46,48 +47,54 @@ def warn_of_untaken(parts: AppParts) -> None:
     """After a short delay, warn of the app's functions and handlers that no live worker takes."""
 
     def look() -> None:
-        with suppress(RitornelloError):  # the cluster also warns of runs without a worker
-            answers = Routes(parts.sync.client).listed("/v1/functions", "functions", {})
-            declared = [parsed(answer, dict) for answer in iterated(answers)]
-            taken = parts.chosen | {
-                function["name"] for function in declared if function["worker_count"]
-            }
-
-            queues = {name: queue for queue, names in parts.queues.items() for name in names}
-            options = {
-                f"--queue {queues[definition.name]}"
-                if definition.name in queues
-                else f"--function {definition.name}"
-                for definition in parts.definitions
-                if definition.name not in taken
-            }
-            if options:
-                needed = " ".join(sorted(options))
-                _log.warning(
-                    "some runs have no live worker: start one with %s",
-                    needed,
-                    extra={"code": "no_workers"},
-                )
-            if parts.handlers:
-                _warn_of_untaken_themes(parts)
+        time.sleep(_OTHERS_S)
+        with suppress(RitornelloError):  # the cluster also warns of work without a worker
+            functions = _untaken_functions(parts)
+            themes = _untaken_themes(parts)
+            if functions or themes:
+                # Check again, because `--isolate` may be replacing another worker's only process.
+                time.sleep(_OTHERS_S)
+                _warn("runs", functions & _untaken_functions(parts))
+                _warn("sessions", themes & _untaken_themes(parts))
 
     if parts.chosen:
-        timer = threading.Timer(_OTHERS_S, look)
-        timer.daemon = True
-        timer.start()
+        threading.Thread(target=look, daemon=True).start()
 
 
-def _warn_of_untaken_themes(parts: AppParts) -> None:
+def _warn(noun: str, options: set[str]) -> None:
+    if options:
+        _log.warning(
+            "some %s have no live worker: start one with %s",
+            noun,
+            " ".join(sorted(options)),
+            extra={"code": "no_workers"},
+        )
+
+
+def _untaken_functions(parts: AppParts) -> set[str]:
+    """The options that select the functions without a live worker."""
+    answers = Routes(parts.sync.client).listed("/v1/functions", "functions", {})
+    declared = [parsed(answer, dict) for answer in iterated(answers)]
+    taken = parts.chosen | {function["name"] for function in declared if function["worker_count"]}
+
+    queues = {name: queue for queue, names in parts.queues.items() for name in names}
+    return {
+        f"--queue {queues[definition.name]}"
+        if definition.name in queues
+        else f"--function {definition.name}"
+        for definition in parts.definitions
+        if definition.name not in taken
+    }
+
+
+def _untaken_themes(parts: AppParts) -> set[str]:
+    """The options that select the handlers without a live worker."""
+    if not parts.handlers:
+        return set()
     untaken = {handler.name for handler in parts.handlers.values()} - parts.chosen
     for answer in iterated(Routes(parts.sync.client).listed("/v1/workers", "workers", {})):
         worker = parsed(answer, dict)
         if "themes" not in worker:  # an older server
-            return
+            return set()
         untaken -= {*map(str, worker["themes"])}
-    if untaken:
-        needed = " ".join(f"--theme {name}" for name in sorted(untaken))
-        _log.warning(
-            "some sessions have no live worker: start one with %s",
-            needed,
-            extra={"code": "no_workers"},
-        )
+    return {f"--theme {name}" for name in untaken}
