@@ -18,7 +18,10 @@ def main() -> None:
 
     # Modules stay until the end of the process, so do not look for garbage among them.
     gc.disable()
-    from ritornello.cli import entry  # noqa: PLC0415 - only after the handler is set
+    try:
+        from ritornello.cli import entry  # noqa: PLC0415 - only after the handler is set
+    except KeyboardInterrupt:
+        raise SystemExit(128 + signal.SIGINT) from None
 
     gc.freeze()
     gc.enable()
