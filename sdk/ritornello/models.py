@@ -223,15 +223,18 @@ class ThemeView(Struct, frozen=True, kw_only=True):
     policy: Policy
     defaults: dict[str, int | str] = {}
     manual: tuple[str, ...] = ()
+    paced_until_ms: int | None = None  # `max_starts_per_minute` is used up until this time
 
     @property
     def lacks_worker(self) -> bool:
         """Whether sessions have been due for a minute, and none is active."""
         if self.oldest_due_ms is None or self.active or self.paused or self.overflows:
             return False
-        if self.policy.max_starts_per_minute:  # this limit may delay sessions for over a minute
+        # An older server does not say whether the rate limit explains the delay.
+        if self.policy.max_starts_per_minute and self.paced_until_ms is None:
             return False
-        return time.time() - self.oldest_due_ms / 1000 > _UNTAKEN_S
+        available_ms = max(self.oldest_due_ms, self.paced_until_ms or 0)
+        return time.time() - available_ms / 1000 > _UNTAKEN_S
 
 
 class Member(Struct, frozen=True, kw_only=True):

@@ -3,7 +3,7 @@
 import sys
 import time
 from collections.abc import Callable
-from concurrent.futures import ThreadPoolExecutor
+from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import suppress
 from dataclasses import dataclass, fields
 from difflib import get_close_matches
@@ -17,7 +17,7 @@ from ritornello.cli import output
 from ritornello.cli.global_options import THEME, confirm, together, utf8
 from ritornello.common.names import theme_name
 from ritornello.common.times import duration_of
-from ritornello.errors import RitornelloError
+from ritornello.errors import Outcome, RitornelloError
 from ritornello.models import Phase, SessionAction, SessionView, ThemePage
 from ritornello.sessions import bulk, rest_calls
 from ritornello.sessions.blocking_methods import iterated
@@ -201,6 +201,7 @@ class Selection:
         """Call `change` with a progress callback. On Ctrl-C, changes in flight still finish."""
         count = 0
         is_over = False
+        changing: Future[T] | None = None
         bar = click.progressbar(
             length=len(self._sessions), hidden=not sys.stderr.isatty(), file=sys.stderr
         )
@@ -227,6 +228,18 @@ class Selection:
                 output.say_json({**found, "done": done, "count": count})
             else:
                 output.say(f"{count} of {self._description} {done}")
+            if changing is not None and _may_have_uncounted(changing):
+                output.note(f"more may have been {done}: list them again to see what is left")
+
+
+def _may_have_uncounted(changing: Future[Any]) -> bool:
+    """Whether changes may have been in flight at the end, as after a second Ctrl-C or an outage."""
+    if not changing.done():
+        return True
+    error = changing.exception()
+    return isinstance(error, RitornelloError) and (
+        error.retryable or error.outcome is Outcome.UNKNOWN
+    )
 
 
 class Parked(Selection):

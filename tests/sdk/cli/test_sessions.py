@@ -13,8 +13,9 @@ from typing import Any
 from urllib.request import Request, urlopen
 
 import pytest
+from msgspec.structs import replace
 
-from ritornello.errors import LeaseLost
+from ritornello.errors import DeadlineExceeded, LeaseLost, Outcome
 from ritornello.sync import Client
 from ritornello_api.process import release
 from ritornello_api.routes.sessions import listing
@@ -318,6 +319,23 @@ def test_ctrl_c_finishes_only_the_current_changes(
     left = len(list(client.list(theme, phase="parked")))
     assert 0 < left < 40
     assert (result.status, result.out.split()[:3]) == (130, [f"{40 - left}", "of", "40"])
+    assert "more may have been" not in result.errors
+
+
+def test_a_count_that_may_be_too_low_is_noted(shell, client, theme, monkeypatch):
+    with client.new(theme) as session:
+        session.park()
+    change = Client.ask_all
+
+    async def without_responses(self: Client, changes: Any) -> Any:
+        responses = await change(self, changes)
+        return [DeadlineExceeded("no answer in time", outcome=Outcome.UNKNOWN) for _ in responses]
+
+    monkeypatch.setattr(Client, "ask_all", without_responses)
+    result = shell("sessions", "unpark", "--parked", theme)
+    assert client.theme(theme).parked == 0
+    assert result.out == f"0 of 1 parked session of theme {theme} unparked\n"
+    assert "more may have been unparked" in result.errors
 
 
 def test_a_node_that_hangs_is_reported(shell: Shell) -> None:
@@ -351,6 +369,19 @@ def test_themes(shell: Shell, theme: int) -> None:
     listed = [one["theme"] for one in shell.good("--json", "themes").jsons]
     assert theme in listed
     assert len(shell.good("themes", "list").rows) == len(listed)
+
+
+def test_a_rate_limit_hides_a_missing_worker_only_while_it_is_used_up(
+    shell, client, theme, monkeypatch
+):
+    monkeypatch.setattr("ritornello.models._UNTAKEN_S", -5)
+    client.set_policy(theme, max_starts_per_minute=1)
+    client.new(theme, after=0)
+    view = client.theme(theme)
+    assert view.lacks_worker
+    assert shell.good("themes", "show", theme).rows[0][-2] == "no worker"
+    assert not replace(view, paced_until_ms=view.oldest_due_ms + 3_600_000).lacks_worker
+    assert not replace(view, paced_until_ms=None).lacks_worker  # an older server
 
 
 def test_due_sessions_without_a_worker_are_reported(
