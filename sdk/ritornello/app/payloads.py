@@ -37,6 +37,8 @@ def payload_type_of(
 
     if is_batch:
         _check_sessions(call, signature)
+    elif given is not None or not _accepts(signature, 1):
+        _check_session(call, signature)
 
     # A default value or a wrapper may supply a second argument. Such a handler has no payload.
     if given is None and _accepts(signature, 1):
@@ -66,6 +68,18 @@ def _list_in_first_place(call: Callable[..., Any], signature: inspect.Signature)
         if _is_list(annotation := _annotation_of(call, signature, 0)):
             return annotation
     return None
+
+
+def _check_session(call: Callable[..., Any], signature: inspect.Signature) -> None:
+    """Refuse a handler that expects its payload before its session."""
+    kind = None
+    with suppress(Exception):
+        kind = _annotation_of(call, signature, 0)
+    if isinstance(kind, type) and is_structured_class(kind):
+        raise TypeError(
+            f"the first parameter of {name_of(call)} gets the session: write (session, "
+            f"payload: {kind.__name__})"
+        )
 
 
 def _check_sessions(call: Callable[..., Any], signature: inspect.Signature) -> None:

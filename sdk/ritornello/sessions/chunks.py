@@ -4,7 +4,7 @@ from typing import Any, SupportsIndex
 from weakref import WeakKeyDictionary
 
 from ritornello.fields import data_of
-from ritornello.values.data import is_structured
+from ritornello.values.data import is_structured, is_structured_class
 from ritornello.values.lookalikes import UsedClasses
 from ritornello.values.readers import reader_of
 
@@ -50,6 +50,8 @@ class Chunks(tuple[bytes, ...]):  # noqa: SLOT001 - a tuple can have no slot for
     def _comparable(self, chunk: object) -> object:
         if isinstance(chunk, str):
             return chunk.encode(errors="surrogatepass")
+        if isinstance(chunk, type) and is_structured_class(chunk):
+            raise TypeError(f"search for a value, or call session.saved({chunk.__name__})")
         if isinstance(chunk, bytes) or not is_structured(chunk):
             return chunk
         if self.owner is not None:
@@ -68,13 +70,12 @@ class ChunksWithPayload(Chunks):
 
 
 class _Sought:  # noqa: PLW1641 - it is only compared
-    """Equals each chunk that holds a value, in any order of its keys and sets."""
+    """Equals each chunk that has a value's JSON, or that `saved` would read as that value."""
 
     def __init__(self, value: Any, payload: bytes | None) -> None:  # noqa: ANN401 - any value
         self._payload = payload
         self._value = value
-        self._written = data_of(value)
-        self._plain = reader_of(Any).decode(self._written)
+        self._plain = reader_of(Any).decode(data_of(value))
 
     def __eq__(self, chunk: object) -> bool:
         if not isinstance(chunk, bytes):
@@ -84,10 +85,8 @@ class _Sought:  # noqa: PLW1641 - it is only compared
         try:
             if reader_of(Any).decode(chunk) == self._plain:
                 return True
-            # Each process writes a set in another order. Reading by type ignores unknown fields,
-            # so first check that only the order differs.
-            if len(chunk) != len(self._written) or sorted(chunk) != sorted(self._written):
-                return False
+            # The chunk may be from a version of the class with fewer or more fields. And each
+            # process writes a set in another order.
             return bool(reader_of(type(self._value)).decode(chunk) == self._value)
         except Exception:  # noqa: BLE001 - the chunk is text, or a user's class refuses it
             return False

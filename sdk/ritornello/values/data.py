@@ -7,7 +7,7 @@ import msgspec
 
 from ritornello.values.encoding import NotKept, check_kind, encode
 from ritornello.values.faults import fault_in, outer_names_in
-from ritornello.values.readers import reader_of, write
+from ritornello.values.readers import reader_of, write, write_set_fields
 
 # Other errors come from a bug in the user's class, and say nothing about the data.
 _UNREADABLE = (msgspec.DecodeError, UnicodeDecodeError, RecursionError)
@@ -60,6 +60,22 @@ def read_chunks(chunks: Iterable[bytes], kind: Any, first: int = 0) -> list[Any]
     ]
 
 
+def _without_unset_nulls(full: object, set_fields: object) -> object:
+    """Omit the Pydantic fields that were left at None, or a partial update would erase data.
+
+    Other defaults are written, because they may be different in the worker's process.
+    """
+    if isinstance(full, dict) and isinstance(set_fields, dict):
+        return {
+            name: _without_unset_nulls(value, set_fields.get(name))
+            for name, value in full.items()
+            if value is not None or name in set_fields
+        }
+    if isinstance(full, list) and isinstance(set_fields, list) and len(full) == len(set_fields):
+        return list(map(_without_unset_nulls, full, set_fields))
+    return full
+
+
 class InvalidPayload(ValueError):
     """A session's first chunk does not fit its handler. The text quotes no data."""
 
@@ -79,6 +95,9 @@ class PayloadType:
         chunk = bytes(encode(payload, self.kind, self._what))
         if isinstance(payload, dict) and (names := outer_names_in(self.kind)):
             self._refuse_unknown(payload.keys() - names, chunk)
+        if b"null" in chunk and (set_fields := write_set_fields(payload)) != chunk:
+            plain = reader_of(Any).decode
+            return write(_without_unset_nulls(plain(chunk), plain(set_fields)))
         return chunk
 
     def _refuse_unknown(self, undeclared: set[object], chunk: bytes) -> None:

@@ -290,11 +290,41 @@ def test_chunks_match_values_in_any_order(ritornello_server):
     with ritornello.sync.Client(ritornello_server.url) as client, client.new("a", "x") as session:
         session.append({"a": 1, "b": [2]})
         session.append('{"to":[2,1]}')
-        session.append({"number": 7, "other": 1})
+        session.append({"number": 8, "other": 1})
         assert session.chunks.index({"b": [2], "a": 1}) == 1
         assert session.chunks.count(Sent({1, 2})) == 1
         assert Label(7) not in session.chunks
         session.remove()
+
+
+class Contact(pydantic.BaseModel):
+    email: str | None = None
+    phone: str | None = None
+
+
+class Patch(pydantic.BaseModel):
+    name: str | None = None
+    region: str = "eu"
+    contacts: list[Contact] | None = None
+
+
+@pytest.mark.live
+def test_a_partial_update_keeps_its_unset_fields(app, ritornello_server):
+    @app.handler("a")
+    def update(_session, patch: Patch):
+        return Finish(patch.model_dump(exclude_unset=True), keep="1h")
+
+    with ritornello_server.run(app):
+        view = ended(app, update.new(Patch(contacts=[Contact(phone=None)])))
+    assert view.json() == [{"region": "eu", "contacts": [{"phone": None}]}]
+
+
+@pytest.mark.live
+def test_swapped_parameters_are_refused(app):
+    def swapped(order: Order, session): ...
+
+    with pytest.raises(TypeError, match=r"write \(session, payload: Order\)"):
+        app.handler("a")(swapped)
 
 
 @pytest.mark.live

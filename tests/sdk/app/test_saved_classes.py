@@ -104,7 +104,7 @@ def test_a_retry_on_a_new_worker_is_refused_too(ritornello_server):
 def test_the_error_of_saved_shows_what_to_write(session):
     for value in (HalfTagged(7), Tagged(7), Printed(1)):
         session.append(value)
-    with pytest.raises(ValueError, match="does not fit Tagged") as raised:
+    with pytest.raises(ValueError, match="does not match Tagged") as raised:
         session.saved(Tagged)
     advice = "session.saved(HalfTagged | Tagged | Printed) if isinstance(step, Tagged)]"
     assert advice in str(raised.value)
@@ -114,3 +114,22 @@ def test_the_error_of_saved_shows_what_to_write(session):
 def test_a_class_that_is_defined_again_is_the_same(session):
     for _ in range(2):
         session.append(make_dataclass("Local", [("id", int)])(7))
+
+
+@pytest.mark.parametrize(
+    "added",
+    [("currency", str, "EUR"), ("kind", Literal["paid"], "paid")],
+    ids=["default", "tag"],
+)
+@pytest.mark.parametrize("is_rollback", [False, True])
+def test_progress_is_found_after_its_class_has_changed(session, added, is_rollback):
+    versions = [make_dataclass("Paid", [("id", int), *more]) for more in ([], [added])]
+    writer, reader = reversed(versions) if is_rollback else versions
+    session.append(writer(7))
+    assert reader(7) in session.chunks
+    assert reader(8) not in session.chunks
+
+
+def test_a_search_for_a_class_is_refused(session):
+    with pytest.raises(TypeError, match=r"saved\(Charged\)"):
+        _ = Charged in session.chunks
