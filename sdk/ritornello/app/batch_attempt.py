@@ -14,7 +14,7 @@ from ritornello.app.handler_definition import HandlerDefinition
 from ritornello.app.handler_errors import ErrorRecorder
 from ritornello.app.parts import AppParts
 from ritornello.app.payloads import read_payload
-from ritornello.common.interruptions import found_in
+from ritornello.common.interruptions import LaterBase, found_in, only_in
 from ritornello.functions.backend.testing import KILLED, Killed, in_test
 from ritornello.functions.hooks import AroundHandler
 from ritornello.functions.log import HandledBatch, handled_session
@@ -145,7 +145,8 @@ class _Call:
                 "return one verdict for all, or a list with one for each"
             )
 
-        for session, verdict in zip(sessions, returned, strict=True):
+        for session, answer in zip(sessions, returned, strict=True):
+            verdict = store_for(answer, session) if isinstance(answer, LaterBase) else answer
             if verdict is not None and not isinstance(verdict, Verdict):
                 raise NotAVerdict(verdict)
             if not session.is_held:  # it was lost, or the handler has ended it
@@ -205,9 +206,9 @@ class _Call:
 
     def _verdict_for(self, error: BaseException, session: HeldSession) -> Verdict | None:
         """The verdict for an error that is no failure."""
-        if isinstance(error, Park):
+        if parked := only_in(error, Park):
             # It cannot tell which session is bad. So the batch fails, until that session is alone.
-            return Park(error.reason) if len(self._sessions) == 1 else None
+            return Park(parked.reason) if len(self._sessions) == 1 else None
         if found_in(error, Killed):
             return Store(0, KILLED, "shutdown")
         if unreachable := hand_back_for(error):

@@ -9,7 +9,7 @@ from typing import Any, Self
 from ritornello.app.handler_definition import HandlerDefinition
 from ritornello.app.handler_errors import ErrorRecorder
 from ritornello.common.clock import awake_s
-from ritornello.common.interruptions import found_in, is_only
+from ritornello.common.interruptions import found_in, is_only, only_in
 from ritornello.functions.backend.access import AppBackend
 from ritornello.functions.backend.testing import Killed, in_test
 from ritornello.functions.backend.time_limit import TimeLimit, log_hang
@@ -47,7 +47,7 @@ def handle_for(
         return definition
 
     def record(error: Exception, session: HeldSession, definition: HandlerDefinition) -> None:
-        is_verdict = isinstance(error, Park) or is_only(error, Later)
+        is_verdict = is_only(error, Park) or is_only(error, Later)
         if session.is_held and not is_verdict and not session.inbox.is_overtaken(error):
             recorder.record(error, session, definition)
 
@@ -140,8 +140,8 @@ class _Handling:
         return verdict
 
     def __exit__(self, _: object, error: BaseException | None, __: object) -> None:
-        if isinstance(error, Park):
-            self.note(error)
+        if parked := only_in(error, Park):
+            self.note(parked)
         elif self._session.inbox.is_overtaken(error):
             self.note(OVERTAKEN)  # hooks still get the error, because the work will be repeated
         elif not isinstance(error, Unreachable) and (store := store_for(error, self._session)):

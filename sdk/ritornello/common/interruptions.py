@@ -35,3 +35,8 @@ def is_only(error: BaseException | None, kind: type[BaseException]) -> bool:
     if isinstance(error, BaseExceptionGroup):
         return all(is_only(inner, kind) for inner in error.exceptions)
     return isinstance(error, kind)
+
+
+def only_in(error: BaseException | None, kind: type[E]) -> E | None:
+    """Like `found_in`, but None if the group has an error of another kind too."""
+    return found_in(error, kind) if is_only(error, kind) else None

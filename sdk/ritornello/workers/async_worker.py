@@ -25,6 +25,7 @@ from typing import Protocol, TypeVar, runtime_checkable
 from weakref import ref
 
 from ritornello.common.clock import now_s
+from ritornello.common.interruptions import only_in
 from ritornello.common.signals import on_signals
 from ritornello.errors import LeaseLost, RitornelloError
 from ritornello.fields import Theme
@@ -277,10 +278,8 @@ class Worker(WorkerBase[Handle, Middleware]):
                     return
                 try:
                     verdict = await self._wrap_in_middleware(handle)(session)
-                except Park as parked:
-                    verdict = parked
                 except Exception as raised:
-                    verdict = store_for(raised, session)
+                    verdict = only_in(raised, Park) or store_for(raised, session)
                     if verdict is None:
                         raise
                 if not self._pass_slot_on(session, verdict, begun_s):

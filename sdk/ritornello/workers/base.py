@@ -601,6 +601,8 @@ class WorkerBase(Generic[Handle, Around]):
         returned = "None" if error is None else error.answer
         has_own_middleware = self._middleware and not self.is_of_app
         advice = "; a middleware must return the handler's verdict" if has_own_middleware else ""
+        if returned == "Later":
+            advice = "; to back off, raise Later instead of returning it"
         _log.error(
             "handler %s returned %s instead of a verdict for %s, which is %s: "
             "return ritornello.Remove() when the work is done, or else Store() or Park()%s",

@@ -4,7 +4,7 @@ Its cause is `shutdown`, as for a hand-back. A plain `Store` means that the deli
 it would delete the received messages, and reset the failure count.
 """
 
-from ritornello.common.interruptions import LaterBase, delay_of, found_in, is_only
+from ritornello.common.interruptions import LaterBase, delay_of, only_in
 from ritornello.runs.records import CONTINUES_LATER
 from ritornello.sessions.session_base import HeldSession
 from ritornello.verdicts import Store, Verdict
@@ -24,7 +24,7 @@ _NO_GROUP = (
 
 def store_for(error: BaseException | None, session: HeldSession) -> Store | None:
     """The verdict if the handler has raised nothing but `Later`, and still has its session."""
-    later = found_in(error, LaterBase) if is_only(error, LaterBase) else None
+    later = only_in(error, LaterBase)
     if later is None or not session.has_handler or not session.is_held:
         return None
 

@@ -25,6 +25,7 @@ from itertools import count
 from math import inf
 from typing import Protocol, TypeVar, runtime_checkable
 
+from ritornello.common.interruptions import only_in
 from ritornello.common.log import Log
 from ritornello.common.signals import on_signals
 from ritornello.errors import RitornelloError
@@ -322,10 +323,8 @@ class Worker(WorkerBase[Handle, Middleware]):
                     return
                 try:
                     verdict = self._wrap_in_middleware(handle)(session)
-                except Park as parked:
-                    verdict = parked
                 except Exception as raised:
-                    verdict = store_for(raised, session)
+                    verdict = only_in(raised, Park) or store_for(raised, session)
                     if verdict is None:
                         raise
                 except (KeyboardInterrupt, SystemExit):

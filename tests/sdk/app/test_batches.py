@@ -95,12 +95,12 @@ def test_a_partial_batch_lingers_and_goes_back_at_a_stop(app, define):
 
 
 def test_each_session_can_have_its_own_verdict(app, define, ritornello_server):
-    verdicts = [Remove(), Finish(Event(7), keep="1h"), Store("1h"), Park("no")]
+    verdicts = [Remove(), Finish(Event(7), keep="1h"), Store("1h"), Park("no"), Later(60)]
     define(lambda _, numbers: [verdicts[number] for number in numbers])
-    fill(app, 4)
+    fill(app, 5)
     with ritornello_server.run(app) as running:
         running.advance(0)
-    assert [keys_in(app, phase) for phase in ("done", "stored", "parked")] == [[1], [2], [3]]
+    assert [keys_in(app, phase) for phase in ("done", "stored", "parked")] == [[1], [2, 4], [3]]
 
 
 def test_an_invalid_payload_parks_only_itself(app, define, ritornello_server):

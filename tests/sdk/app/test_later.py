@@ -11,7 +11,7 @@ import ritornello.sync
 from ritornello import Hooks, Later, Remove, Store, otel, sentry
 from tests.sdk.functions.test_observed import events, exporter  # noqa: F401 - fixtures
 from tests.sdk.functions.working import in_a_task
-from tests.waiting import until
+from tests.waiting import until, until_sync
 
 pytestmark = pytest.mark.live
 
@@ -61,6 +61,25 @@ def test_it_neither_counts_nor_resets_failures(app, define, ritornello_server):
         ("shutdown", "it continues later: a 429", 1),
         ("failed", "KeyError", 1),
     ]
+
+
+@pytest.mark.parametrize(("others", "phase"), [([], "parked"), ([KeyError()], "stored")])
+def test_park_works_in_a_task_group_too(app, define, ritornello_server, others, phase):
+    define(raising(ExceptionGroup("tasks", [ritornello.Park("no address"), *others])))
+    with ritornello_server.run(app) as running:
+        job = app.client().new("mail", after=0)
+        running.advance(0)
+        view = app.client().get(job.id)
+    assert view.phase == phase
+    assert (view.history[-1].reason == "no address") == (phase == "parked")
+
+
+def test_a_backoff_above_its_cap_is_logged(app, ritornello_server, caplog):
+    app.handler("daily", repeat_ms="1d")(lambda _: None)
+    app.handler("weekly", repeat_ms="1d", repeat_cap_ms="7d")(lambda _: None)
+    with ritornello_server.run(app):
+        until_sync(lambda: "Raise repeat_cap_ms" in caplog.text)
+    assert "retries of weekly" not in caplog.text
 
 
 def test_later_hides_no_other_error_of_its_group(app, define, ritornello_server):

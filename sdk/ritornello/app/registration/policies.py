@@ -37,6 +37,10 @@ _REPLACED = (
     "that worker stops. To restore this code's values, restart this worker. To protect a setting, "
     "use set_policy"
 )
+_CAPPED = (
+    "retries of %s wait only %d ms, not its repeat_ms of %d, because repeat_cap_ms limits the "
+    "first delay too. Raise repeat_cap_ms"
+)
 _BATCH_CONFLICT = "the policy of %s does not fit its batch handler: %s"
 _OF_FUNCTION = (
     "%s is registered as a durable function, so this handler would get that function's runs: "
@@ -89,6 +93,11 @@ def _log_conflicts(definition: AnyDefinition, response: Future[_Theme]) -> None:
             )
     if theme.is_function and not isinstance(definition, Definition):
         log.warning(_OF_FUNCTION, name, extra={"code": "theme_is_function"})
+
+    cap_ms = theme.policy.repeat_cap_ms
+    repeat_ms = theme.policy.repeat_ms
+    if theme.policy.backoff == "exponential" and repeat_ms > cap_ms:
+        log.warning(_CAPPED, name, cap_ms, repeat_ms, extra={"code": "backoff_capped"})
     _log_batch_conflict(definition, theme)
 
 
