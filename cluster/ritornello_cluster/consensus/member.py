@@ -205,7 +205,8 @@ class Member:
 
         self._disk_timeout_s = settings.disk_timeout_ms / 1000
         self._disk_answered_s = 0.0  # when the disk last responded, or was idle and got a write
-        self._last_write_s = 0.0  # the latency of the disk's last response
+        self._writes_begun_s: deque[float] = deque()  # of the unanswered writes, oldest first
+        self._last_write_s = 0.0  # the latency of the last answered write
         # On a leader: a committed index that its disk has to reach, and since when.
         self._disk_goal_index = 0
         self._disk_goal_s = 0.0
@@ -506,8 +507,10 @@ class Member:
             self.replication.pump(self.committed_index)
 
         if self.log.records:
+            now_s = self._host.time()
             if not self.log.writes:
-                self._disk_answered_s = self._host.time()
+                self._disk_answered_s = now_s
+            self._writes_begun_s.append(now_s)
             self._write(self.log.take_records(), self._on_written)
 
         # Send the votes and vote requests whose records are on disk, unless their term is over.
@@ -611,7 +614,7 @@ class Member:
             return
 
         now_s = self._host.time()
-        self._last_write_s = now_s - self._disk_answered_s
+        self._last_write_s = now_s - self._writes_begun_s.popleft()
         self._disk_answered_s = now_s
         self.log.written()
 
@@ -791,8 +794,9 @@ class Member:
         if message.match_index > self.log.last_index:
             return  # No follower can have entries that its leader lacks.
 
-        # The write in progress may already take longer than the last one.
-        own_write_s = max(self._last_write_s, self._host.time() - self._disk_answered_s)
+        own_write_s = self._last_write_s
+        if self._writes_begun_s:  # this write may already take longer than the last one
+            own_write_s = max(own_write_s, self._host.time() - self._writes_begun_s[0])
         self.replication.on_acknowledged(follower, message.match_index, self.others, own_write_s)
         self._credit(follower)
         if message.match_index > self.log.durable_index:

@@ -32,18 +32,17 @@ _typed_dict: Any = TypedDict  # typed as `Any`, because mypy forbids creating ty
 _PLAIN: set[Any] = {bool, int, float, str, list, dict, Any, object}
 
 
-def _to_json(value: Any, **options: bool) -> Any:  # noqa: ANN401 - a hook of msgspec
+def _to_json(value: Any) -> Any:  # noqa: ANN401 - a hook of msgspec
     is_mock = hasattr(type(value), "assert_called")  # it has every method, and records each call
     if not is_mock and hasattr(value, "model_dump"):  # Pydantic
         # `round_trip` leaves out computed fields.
-        dumped = value.model_dump(mode="json", round_trip=True, **options)
+        dumped = value.model_dump(mode="json", round_trip=True)
         if not hasattr(dumped, "model_dump"):  # such an object could lead to new ones for ever
             return dumped
     raise TypeError(no_data(type(value)))
 
 
 write = msgspec.json.Encoder(enc_hook=_to_json).encode
-write_set_fields = msgspec.json.Encoder(enc_hook=partial(_to_json, exclude_unset=True)).encode
 
 
 def remembered(call: Callable[[Any], T]) -> Callable[[Any], T]:

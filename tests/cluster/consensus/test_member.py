@@ -543,6 +543,18 @@ def test_a_follower_is_not_spare_while_it_replaces_a_slow_disk(write_s, is_spare
     assert rig.member.replication.progress["c"].is_spare == is_spare
 
 
+def test_a_disk_is_slow_although_one_fsync_answers_two_writes_at_once() -> None:
+    rig = with_unwritten_entry(("b", "c"))
+    rig.member.propose(batch(4))
+    rig.run(0.05)
+    rig.sync()
+    rig.member.propose(batch(5))
+    rig.run(0.001)
+    for peer in ("b", "c"):
+        rig.deliver(peer, AppendEntriesAccepted(1, 5))
+    assert not rig.member.replication.progress["c"].is_spare
+
+
 # Elections
 
 
