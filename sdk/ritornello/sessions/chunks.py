@@ -83,8 +83,11 @@ class _Sought:  # noqa: PLW1641 - it is only compared
         if chunk is self._payload:
             return False
         try:
-            if reader_of(Any).decode(chunk) == self._plain:
+            plain = reader_of(Any).decode(chunk)
+            if plain == self._plain:
                 return True
+            if isinstance(plain, dict) and plain and plain.keys().isdisjoint(self._plain):
+                return False  # a class whose fields all have defaults would accept any object
             # The chunk may be from a version of the class with fewer or more fields. And each
             # process writes a set in another order.
             return bool(reader_of(type(self._value)).decode(chunk) == self._value)

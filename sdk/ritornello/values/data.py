@@ -1,13 +1,14 @@
 """Writes and reads the values in a session's chunks and messages."""
 
 from collections.abc import Iterable, Mapping
+from contextlib import suppress
 from typing import Any, ClassVar, Protocol
 
 import msgspec
 
 from ritornello.values.encoding import NotKept, check_kind, encode
 from ritornello.values.faults import fault_in, outer_names_in
-from ritornello.values.readers import reader_of, write, write_set_fields
+from ritornello.values.readers import reader_of, write
 
 # Other errors come from a bug in the user's class, and say nothing about the data.
 _UNREADABLE = (msgspec.DecodeError, UnicodeDecodeError, RecursionError)
@@ -60,20 +61,23 @@ def read_chunks(chunks: Iterable[bytes], kind: Any, first: int = 0) -> list[Any]
     ]
 
 
-def _without_unset_nulls(full: object, set_fields: object) -> object:
-    """Omit the Pydantic fields that were left at None, or a partial update would erase data.
+def _drop_unset_nulls(value: Any, plain: object) -> None:  # noqa: ANN401 - any value
+    """Delete the Pydantic fields that were left at None from a value's decoded JSON.
 
-    Other defaults are written, because they may be different in the worker's process.
+    Other defaults stay, because they may be different in the worker's process.
     """
-    if isinstance(full, dict) and isinstance(set_fields, dict):
-        return {
-            name: _without_unset_nulls(value, set_fields.get(name))
-            for name, value in full.items()
-            if value is not None or name in set_fields
-        }
-    if isinstance(full, list) and isinstance(set_fields, list) and len(full) == len(set_fields):
-        return list(map(_without_unset_nulls, full, set_fields))
-    return full
+    if isinstance(plain, list) and isinstance(value, list | tuple):
+        for element, plain_element in zip(value, plain, strict=False):
+            _drop_unset_nulls(element, plain_element)
+    elif isinstance(plain, dict):
+        fields = getattr(type(value), "model_fields", {})
+        for name in [*plain]:
+            is_optional = name in fields and fields[name].default is None
+            if is_optional and name not in value.model_fields_set:
+                del plain[name]
+            else:
+                part = value.get(name) if isinstance(value, dict) else getattr(value, name, None)
+                _drop_unset_nulls(part, plain[name])
 
 
 class InvalidPayload(ValueError):
@@ -95,9 +99,17 @@ class PayloadType:
         chunk = bytes(encode(payload, self.kind, self._what))
         if isinstance(payload, dict) and (names := outer_names_in(self.kind)):
             self._refuse_unknown(payload.keys() - names, chunk)
-        if b"null" in chunk and (set_fields := write_set_fields(payload)) != chunk:
-            plain = reader_of(Any).decode
-            return write(_without_unset_nulls(plain(chunk), plain(set_fields)))
+        return self._without_unset_nulls(payload, chunk) if b"null" in chunk else chunk
+
+    def _without_unset_nulls(self, payload: object, chunk: bytes) -> bytes:
+        """Let unset fields arrive as unset, or a partial update would erase data."""
+        with suppress(Exception):  # a user's class may raise anything
+            plain = reader_of(Any).decode(chunk)
+            _drop_unset_nulls(payload, plain)
+            shorter = write(plain)
+            # With fewer fields, the payload could read as another member of a union.
+            if len(shorter) < len(chunk) and self._decode(shorter) == self._decode(chunk):
+                return shorter
         return chunk
 
     def _refuse_unknown(self, undeclared: set[object], chunk: bytes) -> None:

@@ -319,6 +319,29 @@ def test_a_partial_update_keeps_its_unset_fields(app, ritornello_server):
     assert view.json() == [{"region": "eu", "contacts": [{"phone": None}]}]
 
 
+class Bare(pydantic.BaseModel):
+    id: int
+
+
+class Noted(pydantic.BaseModel):
+    id: int
+    note: str | None = None
+    tenant: str | None = pydantic.Field(default_factory=lambda: None)
+
+
+@pytest.mark.live
+def test_a_null_stays_if_the_worker_could_read_another_value(app):
+    def handle(_session, _payload): ...
+
+    class OnlyNote(Bare):
+        note: str | None = None
+
+    with_factory = app.handler("a", payload=Noted)(handle).new(Noted(id=1))
+    assert app.client().get(with_factory.id).json() == [{"id": 1, "tenant": None}]
+    in_union = app.handler("b", payload=Bare | OnlyNote)(handle).new(OnlyNote(id=1))
+    assert app.client().get(in_union.id).json() == [{"id": 1, "note": None}]
+
+
 @pytest.mark.live
 def test_swapped_parameters_are_refused(app):
     def swapped(order: Order, session): ...

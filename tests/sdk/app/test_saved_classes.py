@@ -133,3 +133,9 @@ def test_progress_is_found_after_its_class_has_changed(session, added, is_rollba
 def test_a_search_for_a_class_is_refused(session):
     with pytest.raises(TypeError, match=r"saved\(Charged\)"):
         _ = Charged in session.chunks
+
+
+def test_a_class_with_only_defaults_matches_no_other_object(session):
+    done = make_dataclass("Done", [("ok", bool, True)])
+    session.append({"charged": 1})
+    assert done() not in session.chunks
