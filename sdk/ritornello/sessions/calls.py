@@ -271,7 +271,7 @@ class Operations(LazyBase):
         identity = await self._identify(session.bridge, session.id)
         if identity is not None and identity != await self._identify(bridge, session.id):
             raise ValueError(
-                "the sessions are in a different cluster from this client's: begin the "
+                "the sessions are in another cluster, not in this client's: begin the "
                 "transaction with the client that holds them"
             )
 

@@ -100,7 +100,7 @@ def test_hung_threads_are_bounded_and_the_worker_recovers(
     last = app.function(name="last")(lambda: None)
     with app.working(concurrency=2):
         try:
-            until_sync(lambda: "block 2 of this worker's 2 places" in caplog.text)
+            until_sync(lambda: "block 2 of this worker's 2 slots" in caplog.text)
             until_sync(lambda: len(provider.calls) >= 4)
             time.sleep(0.5)
             assert len(provider.calls) == 4

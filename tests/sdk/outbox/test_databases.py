@@ -255,7 +255,7 @@ def test_endless_refusals_do_not_prolong_the_pause_of_a_function(opened, monkeyp
     monkeypatch.setattr(relay, "_FUNCTION_PAUSE_S", 0)
     refusals = []
 
-    def on_refusal(_, function, __):
+    def on_refusal(_, function, __, **_options):
         refusals.append(function)
         shop.client.set_policy("pay", max_sessions=2)
         if len(shop.runs()) < 2 and len(refusals) < 10:

@@ -43,7 +43,7 @@ _CAPPED = (
 )
 _BATCH_CONFLICT = "the policy of %s does not fit its batch handler: %s"
 _OF_FUNCTION = (
-    "%s is registered as a durable function, so this handler would get that function's runs: "
+    "the cluster knows %s as a durable function, so its handler would get that function's runs: "
     "choose another theme"
 )
 
