@@ -14,8 +14,8 @@ from ritornello_api.output.live_output import LiveOutput
 from ritornello_api.runs.children import KeptChildren
 from ritornello_api.runs.history_search import HistorySearch
 from ritornello_api.runs.questions import Questions
+from ritornello_api.schemas.conversions import seconds_to_ms
 from ritornello_api.schemas.problems import Refusal, of_failure
-from ritornello_api.schemas.requests import seconds_to_ms
 from ritornello_api.security import Authenticator, Principal
 from ritornello_api.sessions.recent_events import RecentEvents
 from ritornello_api.sessions.theme_names import Names

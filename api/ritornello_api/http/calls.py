@@ -20,6 +20,7 @@ from ritornello_api.http.responses import Answer, HttpRequest
 from ritornello_api.node.gateway import NAMED
 from ritornello_api.operators.consumer_operator import Held, handed_out
 from ritornello_api.schemas import tracecontext
+from ritornello_api.schemas.conversions import key_of
 from ritornello_api.schemas.identifiers import A_THEME, session_number, theme_number, whole_number
 from ritornello_api.schemas.problems import Refusal, bad_request, of_failure, refusal
 from ritornello_api.schemas.requests import (
@@ -32,7 +33,6 @@ from ritornello_api.schemas.requests import (
     Targeted,
     Txn,
     epoch_of,
-    key_of,
     with_advice,
 )
 from ritornello_api.schemas.responses import (

@@ -27,7 +27,7 @@ from typing import Final
 from ritornello_api.functions.hand_backs import HandBacks
 from ritornello_api.node.gateway import Gateway
 from ritornello_api.operators.consumer_operator import is_unknown
-from ritornello_api.schemas import requests
+from ritornello_api.schemas import conversions, requests
 from ritornello_api.schemas.responses import SessionView
 from ritornello_cluster.double_queue import Waiting
 from ritornello_cluster.failures import NoLeader, Overloaded
@@ -194,7 +194,7 @@ class Waiters:
             return
         if isinstance(request, requests.New):
             delay = request.repeat_after
-            if delay is not None and not (delay and requests.seconds_to_ms(delay)):
+            if delay is not None and not (delay and conversions.seconds_to_ms(delay)):
                 self._expect(request.theme)
         elif isinstance(request, requests.Send):
             targets = [request.target if target is None else target]

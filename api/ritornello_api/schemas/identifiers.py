@@ -23,26 +23,21 @@ NAMED_THEMES: Final = 2**31  # lowest number for a theme with a name
 
 WORKER_ID: Final = re.compile(r"[A-Za-z0-9._-]{1,64}")
 
-_hexadecimal: Final = "%x".__mod__  # compiled f-strings with a format are slow
+_HEX_DIGITS: Final = "0123456789abcdef"
 _THEME_NAME: Final = re.compile(r"[A-Za-z_][A-Za-z0-9_.-]{0,99}")
 
 
 def session_text(session_id: int) -> str:
     """A session's id as clients see it."""
-    return _hexadecimal(session_id)
+    return hex(session_id)[2:]  # noqa: FURB116 - a format takes twice as long
 
 
 def session_number(text: str) -> int | None:
     """Parse the id of a session; None if it is invalid."""
-    if len(text) > SESSION_TEXT_MAX:
+    # `int` also accepts other spellings, such as `0x2F`. `strip` is faster than a pattern.
+    if not 0 < len(text) <= SESSION_TEXT_MAX or text[0] == "0" or text.strip(_HEX_DIGITS):
         return None
-    try:
-        number = int(text, 16)
-    except ValueError:
-        return None
-    # `int` also accepts other spellings, such as `0x2F`. Comparing the text is faster than a
-    # regular expression.
-    return number if number > 0 and _hexadecimal(number) == text else None
+    return int(text, 16)
 
 
 def whole_number(text: str, most: int) -> int | None:

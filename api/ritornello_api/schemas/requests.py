@@ -15,6 +15,16 @@ from typing import TYPE_CHECKING, Annotated, Any, ClassVar, Literal, NamedTuple,
 from msgspec import Meta, Struct
 
 from ritornello_api.schemas import tracecontext
+from ritornello_api.schemas.conversions import (
+    SECONDS_MAX,
+    chunk_of,
+    key_of,
+    may_be_date,
+    optional_ms,
+    seconds_to_ms,
+    session_of,
+    trace_of,
+)
 from ritornello_api.schemas.identifiers import (
     SESSION_TEXT_MAX,
     SESSION_TEXT_PATTERN,
@@ -23,7 +33,7 @@ from ritornello_api.schemas.identifiers import (
 )
 from ritornello_api.schemas.problems import NoRecipient, bad_request
 from ritornello_api.schemas.reserved import check_message
-from ritornello_api.schemas.times import DURATION_PATTERN, TIME_PATTERN, is_date, until_ms
+from ritornello_api.schemas.times import DURATION_PATTERN, TIME_PATTERN, is_date
 from ritornello_state import Cause, OnConflict, Operation, encode_fields
 from ritornello_state import operations as op
 from ritornello_state.errors import Failure, SessionNotFound, TxnAborted
@@ -40,7 +50,6 @@ from ritornello_state.operations import Target
 Fields = tuple[Any, ...]
 
 IDEMPOTENCY_S = DAY_MS / 1000  # how long an idempotency key is remembered by default
-_SECONDS_MAX = 1e11
 _REMEMBER_MAX_MS = 7 * DAY_MS
 _TIME_CHARS_MAX = 100
 
@@ -69,7 +78,7 @@ TimeText = Annotated[
     str, Meta(max_length=_TIME_CHARS_MAX, extra_json_schema={"pattern": TIME_PATTERN})
 ]
 Seconds = Annotated[
-    Annotated[float, Meta(ge=0, le=_SECONDS_MAX)] | TimeText,
+    Annotated[float, Meta(ge=0, le=SECONDS_MAX)] | TimeText,
     Meta(title="Seconds", description="Seconds, or text such as `5m` or `2030-01-31T09:00Z`."),
 ]
 RememberSeconds = Annotated[float, Meta(gt=0, le=_REMEMBER_MAX_MS / 1000)] | TimeText
@@ -237,7 +246,7 @@ class New(Request, tag="new", kw_only=True):
 
     @property
     def may_have_date(self) -> bool:
-        return _may_be_date(self.repeat_after)
+        return may_be_date(self.repeat_after)
 
     def fields(self, consumer: bytes | None) -> Fields:
         if self.until_used and self.idempotency_key is None:
@@ -246,12 +255,12 @@ class New(Request, tag="new", kw_only=True):
         return (
             self.theme,
             None if self.key is None else key_of(self.key),
-            _chunk(self.data, self.text),
+            chunk_of(self.data, self.text),
             self.priority,
-            _ms(self.repeat_after),
+            optional_ms(self.repeat_after),
             _CONFLICTS[self.on_conflict],
             consumer,
-            _trace(self.traceparent, self.tracestate or ""),
+            trace_of(self.traceparent, self.tracestate or ""),
             *group,
         )
 
@@ -265,7 +274,7 @@ class _Writing(HolderRequest, kw_only=True):
     if_revision: Revision | None = None
 
     def fields_on(self, target: Target, _consumer: bytes | None) -> Fields:
-        chunk = _chunk(self.data, self.text)
+        chunk = chunk_of(self.data, self.text)
         return target, self.epoch, chunk, self.if_revision
 
 
@@ -322,7 +331,7 @@ class Store(HolderRequest, tag="store", kw_only=True):
 
     @property
     def may_have_date(self) -> bool:
-        return _may_be_date(self.repeat_after)
+        return may_be_date(self.repeat_after)
 
     def fields_on(self, target: Target, _consumer: bytes | None) -> Fields:
         if self.handled is None:
@@ -350,11 +359,11 @@ class Store(HolderRequest, tag="store", kw_only=True):
                 raise bad_request(
                     "`seen` cannot be combined with `cause`, `reason` or `if_revision`"
                 )
-            return target, self.epoch, self.seen, _ms(self.repeat_after)
+            return target, self.epoch, self.seen, optional_ms(self.repeat_after)
         return (
             target,
             self.epoch,
-            _ms(self.repeat_after),
+            optional_ms(self.repeat_after),
             Cause.PAUSES_GROUP if self.pause_group else _CAUSES[self.cause],
             self.reason,
             self.if_revision,
@@ -376,7 +385,13 @@ class Finish(HolderRequest, tag="finish", kw_only=True):
         return op.Finish if self.handled is None else op.Handled
 
     def fields_on(self, target: Target, _consumer: bytes | None) -> Fields:
-        fields = target, self.epoch, _chunk(self.data, self.text), _ms(self.keep), self.seen
+        fields = (
+            target,
+            self.epoch,
+            chunk_of(self.data, self.text),
+            optional_ms(self.keep),
+            self.seen,
+        )
         return fields if self.handled is None else _inside_handled(self, op.Finish, fields)
 
 
@@ -403,7 +418,7 @@ class Send(Targeted, tag="send", kw_only=True):
     def fields_on(self, target: Target, _consumer: bytes | None) -> Fields:
         if self.start is not None and isinstance(target, int):
             raise bad_request("`start` needs `theme` and `key`: an `id` cannot name a new session")
-        data = _chunk(self.data, self.text)
+        data = chunk_of(self.data, self.text)
         check_message(self.name, data)
         return target, self.name, data, self.start
 
@@ -456,7 +471,7 @@ class Publish(HolderRequest, tag="publish", kw_only=True):
     text: str | None = None
 
     def fields_on(self, target: Target, _consumer: bytes | None) -> Fields:
-        return target, self.epoch, self.name, _chunk(self.data, self.text)
+        return target, self.epoch, self.name, chunk_of(self.data, self.text)
 
 
 class SetValues(HolderRequest, tag="set_values", kw_only=True):
@@ -747,24 +762,6 @@ def epoch_of(request: Request) -> int | None:
     return epoch
 
 
-def session_of(text: str) -> int:
-    """Parse the id of a session. Raises `Refusal`."""
-    number = session_number(text)
-    if number is None:
-        raise bad_request(f"{text!a} is not the id of a session")
-    return number
-
-
-def key_of(text: str) -> bytes:
-    """A key as the cluster stores it. Raises `Refusal` if the key is invalid."""
-    if not text:
-        raise bad_request("a key needs at least one character")
-    try:
-        return text.encode()
-    except ValueError as error:
-        raise bad_request("a key has half of a surrogate pair") from error
-
-
 def with_advice(failure: Failure, operations: Sequence[Request]) -> Failure:
     """Advise `start` if a `send` among a request's operations has found no session."""
     if isinstance(failure, TxnAborted):
@@ -773,47 +770,6 @@ def with_advice(failure: Failure, operations: Sequence[Request]) -> Failure:
     if isinstance(failure, SessionNotFound) and operations and isinstance(operations[0], Send):
         return NoRecipient()
     return failure
-
-
-def seconds_to_ms(time: float | str) -> int:
-    """Convert a time to whole milliseconds from now. Raises `Refusal` if the time is invalid."""
-    time_ms = until_ms(time) if isinstance(time, str) else time * 1000
-    if time_ms is None or not 0 <= time_ms <= _SECONDS_MAX * 1000:  # refuses `nan`, too
-        raise bad_request(
-            f"{time!a} is not a time: write seconds, such as 2.5, or 5m, 1h30m, 3d, or a date such "
-            "as 2030-01-31T09:00Z"
-        )
-    return round(time_ms)
-
-
-def _may_be_date(delay: float | str | None) -> bool:
-    """Clients convert a date to seconds from now, which then have a fraction."""
-    return is_date(delay) if isinstance(delay, str) else delay is not None and delay % 1 > 0
-
-
-def _ms(seconds: float | str | None) -> int | None:
-    return None if seconds is None else seconds_to_ms(seconds)
-
-
-def _trace(traceparent: str | None, tracestate: str) -> bytes:
-    if traceparent is None and not tracestate:
-        return b""
-    if traceparent is not None and not tracecontext.is_parent(traceparent):
-        raise bad_request("`traceparent` is not valid: see W3C Trace Context")
-    if not tracecontext.is_state(tracestate):
-        raise bad_request("`tracestate` can only have printable ASCII characters")
-    return b"" if traceparent is None else tracecontext.pack(traceparent, tracestate)
-
-
-def _chunk(data: bytes, text: str | None) -> bytes:
-    if text is None:
-        return data
-    if data:
-        raise bad_request("send the data as `data` or as `text`, not as both")
-    try:
-        return text.encode()
-    except UnicodeEncodeError as error:
-        raise bad_request("`text` has half of a surrogate pair") from error
 
 
 _HOLDER_OPS = frozenset(

@@ -22,7 +22,7 @@ from hashlib import sha256
 from typing import Any, NamedTuple, Protocol, TypeVar
 
 from ritornello_api.node.gateway import Gateway, Outline
-from ritornello_api.schemas import requests
+from ritornello_api.schemas import conversions, requests
 from ritornello_api.schemas.identifiers import session_text
 from ritornello_api.schemas.problems import Problem
 from ritornello_api.security import Principal, Rates, address_key
@@ -204,7 +204,7 @@ class Audit:
                 and operation.key
                 and operation.on_conflict == "bring_forward"
             ):
-                keyed = operation.theme, requests.key_of(operation.key)
+                keyed = operation.theme, conversions.key_of(operation.key)
                 changes.append(
                     _Change(asker, asker.consumer, request, keyed, [operation], position)
                 )
@@ -268,7 +268,9 @@ class Audit:
     def _receipt(self, request: requests.Request) -> tuple[str, int] | None:
         """A remembered idempotency key, with its expiry, which tells two uses of a key apart."""
         key = request.idempotency_key
-        expires_ms = 0 if key is None else self._gateway.state.receipt_expiry(requests.key_of(key))
+        expires_ms = (
+            0 if key is None else self._gateway.state.receipt_expiry(conversions.key_of(key))
+        )
         return (key, expires_ms) if key and expires_ms else None
 
     def _is_first(self, before: tuple[str, int] | None, after: tuple[str, int] | None) -> bool:

@@ -37,7 +37,7 @@ from ritornello_api.operators.end_waiters import CONSUMER_ENDINGS_MAX, RETRY_AFT
 from ritornello_api.operators.long_poll import Waiter
 from ritornello_api.output.live_output import Followed, Reader, place_in
 from ritornello_api.output.recent import OutputPosition, Page
-from ritornello_api.schemas import requests
+from ritornello_api.schemas import conversions, requests
 from ritornello_api.schemas.identifiers import session_text
 from ritornello_api.schemas.problems import (
     DRAINING,
@@ -489,7 +489,7 @@ class Service:
         self._push_level()
 
         sessions_to_resume = [
-            Held(requests.session_of(session.id), session.epoch) for session in request.sessions
+            Held(conversions.session_of(session.id), session.epoch) for session in request.sessions
         ]
         results: list[Result | Refusal] = [None] * len(sessions_to_resume)
         unanswered_count = len(sessions_to_resume)
@@ -606,7 +606,7 @@ class Service:
         if session not in self._consumer.held or (ends and is_cancellation(request)):
             encoded = self._front.audit.sign(self, request, encoded)
             on_result = self._front.audit.watch(self, request, on_result)
-        if request.may_have_date:
+        if type(request) is requests.Store and request.may_have_date:
             self._gateway.request_tick()
         self._consumer.submit(
             encoded, on_result, (session,), is_ending=ends, late=late, heard=heard
@@ -1009,7 +1009,7 @@ def _target(operation: requests.TxnRequest) -> op.Target:
     """The session that an operation names; 0 for a new session without a key."""
     if isinstance(operation, requests.Targeted):
         return operation.target
-    return 0 if operation.key is None else (operation.theme, requests.key_of(operation.key))
+    return 0 if operation.key is None else (operation.theme, conversions.key_of(operation.key))
 
 
 def _gives_session(operation: requests.TxnRequest) -> bool:

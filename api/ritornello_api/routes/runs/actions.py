@@ -24,7 +24,7 @@ from ritornello_api.routes.runs.erasing import IS_NEWER, Erasure, partial_match
 from ritornello_api.routes.runs.leftovers import left_by
 from ritornello_api.routes.runs.requests import ActionFields, fields_of
 from ritornello_api.runs.journals import Pacer
-from ritornello_api.schemas import requests
+from ritornello_api.schemas import conversions, requests
 from ritornello_api.schemas.identifiers import key_text
 from ritornello_api.schemas.problems import Refusal, bad_request, refusal
 from ritornello_api.telemetry.audit import DONE
@@ -227,7 +227,7 @@ async def _plan_repair(
 
     async def repair() -> None:
         end_s = time.monotonic() + call.timeout_ms / 1000
-        id = requests.session_of(run.session.id)
+        id = conversions.session_of(run.session.id)
         latest = run
         operations = first_operations
         while not await cancel_and_repair.submit(call, operations, None, is_logged=False):
@@ -324,7 +324,7 @@ async def _plan_new_run(call: Call, filters: lists.Filters, run: Run, began_ms: 
     """
     gateway = call.front.gateway
     idempotency_key = f"runs.again:{run.id}"
-    row = (await history.row_of(call, requests.session_of(run.id), int(run.end or 0))).value
+    row = (await history.row_of(call, conversions.session_of(run.id), int(run.end or 0))).value
     if run.updated_ms > began_ms:
         raise RefusedError("the run has ended after this action began")
 

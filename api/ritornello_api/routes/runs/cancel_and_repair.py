@@ -36,7 +36,7 @@ from ritornello_api.routes.runs.requests import (
     is_repeated,
 )
 from ritornello_api.routes.runs.responses import RunCancelledAnswer
-from ritornello_api.schemas import requests
+from ritornello_api.schemas import conversions, requests
 from ritornello_api.schemas.identifiers import session_text
 from ritornello_api.schemas.problems import Refusal, bad_request, of_failure, refusal
 from ritornello_runs import repairs
@@ -76,7 +76,7 @@ async def cancel(call: Call) -> web.Response:
         _refuse_used_key(call)
         run = await find_open(call, target)
         undoes = undoes_steps(call, run, fields)
-        session_id = requests.session_of(run.session.id)
+        session_id = conversions.session_of(run.session.id)
         before = await _change(
             call, session_id, keys[undoes], partial(_plan_cancellation, undoes=undoes)
         )
@@ -232,7 +232,7 @@ async def _repair(
     if run is None:
         return call.answer((await find(call, target)).view(with_details=True))
     with suppress(Refusal):  # the change is done, also if the run is gone by now
-        changed_run = await find(call, requests.session_of(run.session.id))
+        changed_run = await find(call, conversions.session_of(run.session.id))
         return call.answer(changed_run.view(with_details=True))
     return call.answer(run.view(with_details=True))
 
@@ -261,7 +261,7 @@ async def _change(call: Call, target: Target, key: str | None, plan: Plan) -> Op
             return run
 
         # Retry by id, because another run may get the key meanwhile.
-        target = requests.session_of(run.session.id)
+        target = conversions.session_of(run.session.id)
         check_time(end_s)
 
 

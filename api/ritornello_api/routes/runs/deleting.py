@@ -10,7 +10,7 @@ from ritornello_api.http.calls import Call
 from ritornello_api.routes.runs import history
 from ritornello_api.routes.runs.lookup import find, not_found, target_of
 from ritornello_api.routes.runs.responses import RunDeletedAnswer
-from ritornello_api.schemas import requests
+from ritornello_api.schemas import conversions, requests
 from ritornello_api.schemas.identifiers import session_text, theme_number
 from ritornello_api.schemas.problems import Refusal, refusal
 from ritornello_cluster.history.rows import Query
@@ -36,7 +36,7 @@ async def delete(call: Call) -> web.Response:
 
     id = ended.run.id
     function = ended.run.function
-    run_id = requests.session_of(id)
+    run_id = conversions.session_of(id)
     if not isinstance(target, int) and gateway.knows_declarations:
         await _refuse_shared_key(call, *target, run_id)
     answer = RunDeletedAnswer(id=id)

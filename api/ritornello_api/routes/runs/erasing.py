@@ -11,9 +11,9 @@ from ritornello_api.routes.runs.lookup import not_found
 from ritornello_api.routes.runs.requests import NoFields, fields_of
 from ritornello_api.runs.causes import function_of, is_run
 from ritornello_api.runs.children import Children
+from ritornello_api.schemas.conversions import session_of as id_of
 from ritornello_api.schemas.identifiers import session_number, session_text, theme_number
 from ritornello_api.schemas.problems import refusal
-from ritornello_api.schemas.requests import session_of as id_of
 from ritornello_api.security import Scope
 from ritornello_api.security.errors import Forbidden
 from ritornello_api.telemetry.audit import DONE

@@ -21,10 +21,10 @@ from ritornello_api.routes.runs.show import PAGE, PAGE_MAX
 from ritornello_api.runs.causes import cause_of_session, is_run
 from ritornello_api.runs.ended import returned, summary_of
 from ritornello_api.runs.journals import Pacer, open_run
+from ritornello_api.schemas.conversions import key_of
+from ritornello_api.schemas.conversions import session_of as id_of
 from ritornello_api.schemas.identifiers import key_text, may_be_named, session_number, session_text
 from ritornello_api.schemas.problems import bad_request
-from ritornello_api.schemas.requests import key_of
-from ritornello_api.schemas.requests import session_of as id_of
 from ritornello_api.schemas.responses import SessionView
 from ritornello_api.schemas.times import duration_ms
 from ritornello_api.sessions import listing

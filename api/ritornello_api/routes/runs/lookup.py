@@ -13,10 +13,10 @@ from ritornello_api.http.calls import Call, checked
 from ritornello_api.routes.runs import history
 from ritornello_api.runs.ended import EndedRun, add_result
 from ritornello_api.runs.journals import Pacer, open_run
+from ritornello_api.schemas.conversions import key_of
+from ritornello_api.schemas.conversions import session_of as id_of
 from ritornello_api.schemas.identifiers import A_NAME, session_number, theme_number
 from ritornello_api.schemas.problems import Refusal, ResultNotKept, bad_request, refusal
-from ritornello_api.schemas.requests import key_of
-from ritornello_api.schemas.requests import session_of as id_of
 from ritornello_api.schemas.responses import SessionView
 from ritornello_api.security.errors import Forbidden
 from ritornello_cluster.history import keeper

@@ -30,7 +30,7 @@ from ritornello_api.routes.runs.requests import (
 )
 from ritornello_api.routes.runs.responses import RunSentAnswer, StartedRun
 from ritornello_api.runs.arguments import problem_with
-from ritornello_api.schemas import requests
+from ritornello_api.schemas import conversions, requests
 from ritornello_api.schemas.identifiers import session_text
 from ritornello_api.schemas.problems import Refusal, bad_request, refusal
 from ritornello_api.schemas.times import M_IS_MINUTES, is_date, may_mean_months
@@ -64,7 +64,7 @@ async def start(call: Call) -> web.Response:
     gateway = call.front.gateway
     # A start whose key is taken, or that is repeated, creates no run. So it needs no check.
     is_taken = fields.key is not None and await _is_taken(
-        call, (theme, requests.key_of(fields.key))
+        call, (theme, conversions.key_of(fields.key))
     )
     if not is_taken and not is_repeated(call, new.idempotency_key):
         _check(call, function, theme, fields)

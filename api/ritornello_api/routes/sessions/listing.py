@@ -8,8 +8,8 @@ from msgspec import Struct
 from ritornello_api.http.calls import APPLIED_INDEX, Call, flag_in, number_in
 from ritornello_api.http.cursors import cursor_in, cursor_text
 from ritornello_api.node.views import phases_of
+from ritornello_api.schemas.conversions import key_of
 from ritornello_api.schemas.problems import bad_request
-from ritornello_api.schemas.requests import key_of
 from ritornello_api.schemas.responses import PhaseName, SessionView
 from ritornello_api.schemas.times import duration_ms
 from ritornello_api.sessions import listing
