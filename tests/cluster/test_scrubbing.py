@@ -81,6 +81,9 @@ async def test_each_erasure_replaces_all_files_and_spares_other_sessions(
         finished = await end(node, CARD.encode())
         kept = await end(node)
         await node.submit(New(7, b"other", b"kept"))
+        await until(lambda: places(settings) >= {"state", "history"})
+        # The checkpoint may have deleted the segment that had the secret.
+        await node.submit(Append(held.session_id, held.epoch, CARD.encode()))
         await until(lambda: places(settings) == {"journal", "state", "history"})
         assert not node.metrics().has_erased_data
 
