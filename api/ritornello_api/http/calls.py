@@ -437,13 +437,10 @@ class Call:
             self.request.need_client()
         result = await self.wait_for(begin, abandoned)
         self.front.budget.record(result)
-        if isinstance(result, Failure):
-            if asked is not None:
-                result = with_advice(
-                    result, asked.operations if isinstance(asked, Txn) else [asked]
-                )
-            raise Refusal(of_failure(result))
-        return result
+        if isinstance(result, Failure) and asked is not None:
+            operations = asked.operations if isinstance(asked, Txn) else [asked]
+            result = with_advice(result, operations)
+        return checked(result)
 
     async def catch_up(self) -> None:
         """Wait until this node has applied all acknowledged operations. Raises `Refusal`."""

@@ -43,7 +43,7 @@ def seconds_to_ms(time: Any) -> int:  # noqa: ANN401 - seconds of any size, or a
     return whole_ms
 
 
-def may_be_date(delay: Any) -> bool:  # noqa: ANN401 - as in `seconds_to_ms`, or None
+def may_be_date(delay: Any) -> bool:  # noqa: ANN401 - seconds, a text or None
     """Clients convert a date to seconds from now, which then have a fraction."""
     return is_date(delay) if isinstance(delay, str) else bool(delay and delay % 1 > 0)
 

@@ -29,7 +29,7 @@ _THEME_NAME: Final = re.compile(r"[A-Za-z_][A-Za-z0-9_.-]{0,99}")
 
 def session_text(session_id: int) -> str:
     """A session's id as clients see it."""
-    return hex(session_id)[2:]  # noqa: FURB116 - a format takes twice as long
+    return hex(session_id)[2:]  # noqa: FURB116 - compiled formats are slow
 
 
 def session_number(text: str) -> int | None:

@@ -210,7 +210,7 @@ class SlowCommits:
     def _successor(
         self, voters: Mapping[str, Vitals], leader: str, majority: int, delay_s: float
     ) -> str:
-        """The best voter whose leadership would remove a known cause. Empty if there is none."""
+        """The best voter whose leadership would remove a known cause, or an empty string."""
         healthy = [
             voter
             for voter, vitals in voters.items()

@@ -205,7 +205,7 @@ class Member:
 
         self._disk_timeout_s = settings.disk_timeout_ms / 1000
         self._disk_answered_s = 0.0  # when the disk last responded, or was idle and got a write
-        self._writes_begun_s: deque[float] = deque()  # of the unanswered writes, oldest first
+        self._writes_begun_s: deque[float] = deque()  # when each unanswered write began
         self._last_write_s = 0.0  # the latency of the last answered write
         # On a leader: a committed index that its disk has to reach, and since when.
         self._disk_goal_index = 0

@@ -171,14 +171,14 @@ class Replication:
     ) -> None:
         """Record that a follower's disk has our log up to `match_index`.
 
-        `voters` are the voters other than the leader. `own_write_s` is its disk's current latency.
+        `voters` are the voters other than the leader. `own_write_s` is the leader's disk latency.
         """
         progress = self.progress[peer]
         if match_index > progress.match_index:
             # The follower is spare if a majority had these entries before it, and no client or
             # caller waits at the follower.
-            has_own_copy = self._log.durable_index >= match_index or own_write_s < SLOW_WRITE_S
-            copies = int(has_own_copy)
+            counts_own_copy = self._log.durable_index >= match_index or own_write_s < SLOW_WRITE_S
+            copies = 1 if counts_own_copy else 0
             for voter in voters:
                 if self.progress[voter].match_index >= match_index:
                     copies += 1

@@ -228,8 +228,9 @@ class Selection:
                 output.say_json({**found, "done": done, "count": count})
             else:
                 output.say(f"{count} of {self._description} {done}")
+
             if changing is not None and _may_have_uncounted(changing):
-                output.note(f"more may have been {done}: list them again to see what is left")
+                output.note(f"more may have been {done}: list the remaining sessions")
 
 
 def _may_have_uncounted(changing: Future[Any]) -> bool:

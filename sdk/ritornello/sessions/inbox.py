@@ -24,9 +24,9 @@ _KEEPS_ABORTING = (
     "`start`, or use `txn.store` instead of `txn.remove`"
 )
 _RESENT = (
-    "has ended with messages that its handler did not read from the session. Those that arrived "
-    "while it was held begin a new session, even if you have read them with `get`. To handle each "
-    "message once, use only those of `session.receive()`"
+    "has ended with messages that its handler did not read from the session. Messages that "
+    "arrived while it was held begin a new session, even if you have read them with `get`. To "
+    "handle each message once, use only those of `session.receive()`"
 )
 _UNREAD = (
     "has ended with messages that its handler did not read, so they are deleted. A handler in "

@@ -1,8 +1,8 @@
 """A worker's slots: which pushed sessions are being worked on, and which wait for that.
 
 When the work on a session is over, its verdict *lends* the slot: the credit for the next session
-follows in the same frame, so that one commit serves both. That session starts only when the slot is
-freed, after the verdict's response and the hooks. So a crash repeats no additional work.
+follows in the same frame, so that one commit serves both. The next session starts only when the
+slot is freed, after the verdict's response and the hooks. So a crash repeats no additional work.
 
 A worker can also want *spare* sessions, which wait for a slot: see `prefetch`. A batch handler has
 no slots, and forms its batches from the waiting sessions.

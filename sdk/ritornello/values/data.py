@@ -72,12 +72,13 @@ def _drop_unset_nulls(value: Any, plain: object) -> None:  # noqa: ANN401 - any 
     elif isinstance(plain, dict):
         fields = getattr(type(value), "model_fields", {})
         for name in [*plain]:
+            # A field with a factory has no `default`, so it stays.
             is_optional = name in fields and fields[name].default is None
             if is_optional and name not in value.model_fields_set:
                 del plain[name]
             else:
-                part = value.get(name) if isinstance(value, dict) else getattr(value, name, None)
-                _drop_unset_nulls(part, plain[name])
+                nested = value.get(name) if isinstance(value, dict) else getattr(value, name, None)
+                _drop_unset_nulls(nested, plain[name])
 
 
 class InvalidPayload(ValueError):

@@ -47,7 +47,7 @@ async def test_a_helper_undoes_steps_after_it_has_caught_an_error(
 async def test_a_caught_timeout_does_not_begin_anew_when_a_step_fails(
     run_to_end: RunToEnd, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The clock stands still in the replay, so a timeout that began anew would never end."""
+    """The clock stands still in the replay, so a timeout that restarted would never end."""
     app = ritornello.App()
     tries, done = iter((0, 1)), []
     run_timers_only_if(monkeypatch, lambda: done == ["step"])

@@ -44,7 +44,8 @@ class _AsText(logging.Formatter):
     def format(self, record: logging.LogRecord) -> str:
         first, *others = super().format(record).split("\n")
         is_ours = str(record.name).partition(".")[0] == "ritornello"
-        if self._shows_codes and is_ours and (code := getattr(record, "code", None)):
+        code = getattr(record, "code", None)
+        if self._shows_codes and is_ours and code:
             first += f" code={code}"
 
         texts = [record.message]

@@ -85,8 +85,8 @@ _NO_SCHEDULE = "ended the schedule of %s, because no worker has had it for %s"
 _NO_TASK = "no live worker has code that fits %s. Such tasks wait %s for one, and then fail"
 _MISFIT_AFTER_DEATH = (
     "%s is incompatible with this worker's code, and its previous worker died. Start a compatible "
-    "worker, or this attempt fails. That can take 90 seconds, because a killed worker still "
-    "counts as live"
+    "worker, or this attempt fails. The failure can take 90 seconds, because a killed worker "
+    "still counts as live"
 )
 _NOT_RETRIED = (
     "{function} returns after {step} has failed with {error}, so that step is not retried. To "
