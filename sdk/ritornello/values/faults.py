@@ -41,7 +41,8 @@ def _explain(error: BaseException) -> tuple[list[object], str]:
     if not isinstance(error, msgspec.ValidationError):  # from a check of the user's class
         return [], "is invalid"
 
-    text = str(error)
+    # A wrapper repeats the text of its cause, which may end with a path of its own.
+    text = str(error).removeprefix(str(error.__cause__ or ""))
     path = _PATH.search(text)
     parts: list[object] = _PART.findall(path[1]) if path else []
     if error.__cause__ is not None:

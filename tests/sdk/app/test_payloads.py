@@ -165,7 +165,7 @@ def test_mistakes_fail_before_anything_is_sent(app, mistake, message):
         (Order, b'{"address": "", "tags": {"SECRET": "SECRET"}}', "tags[] must be int, not str"),
         (Order, b'{"address": "", "speed": "SECRET"}', "speed is invalid"),
         (Order, b'{"address": "", "day": "SECRET"}', "day is invalid"),
-        (Line, b'{"count": -1}', "[] is invalid"),
+        (Line, b'{"count": -1}', "it is invalid"),
         (Customer, b"{}", "fullName is missing"),
         (Customer, b'{"fullName": "", "tags": {"SECRET": {}}}', "tags[].count is missing"),
         (Customer, b'{"fullName": "", "SECRET": 1}', "it has an unknown field"),
