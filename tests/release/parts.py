@@ -21,7 +21,10 @@ _AS_IN_CI = (
     "--ignore=tests/sdk/django/test_wagtail.py --ignore=tests/test_install.py "
     "-k 'not (conformance and (typescript or console))'"
 )
-_PROCESSES = "tests/sdk/cli tests/sdk/test_{folder,interrupts,isolation,processes}.py"
+_PROCESSES = (
+    "tests/sdk/cli tests/sdk/sessions/test_interrupts.py tests/sdk/workers/test_isolation.py "
+    "tests/sdk/transport/test_{folder,processes}.py"
+)
 
 
 def _lowest(suite: str) -> str:
@@ -116,9 +119,9 @@ _SEEDS = f"""
 """
 _ON_A_LAPTOP = (
     "tests/cluster/storage tests/sdk/functions/test_stores.py tests/sdk/testing "
-    "tests/sdk/test_{folder,processes,worker}.py tests/examples/test_webhooks.py "
+    "tests/sdk/transport/test_{folder,processes}.py tests/sdk/workers/test_worker.py "
     "tests/sdk/cli/test_{dead_workers,health,isolation,rough_steps,run,threads,work}.py "
-    "tests/sdk/docs/test_tutorial.py"
+    "tests/sdk/docs/test_tutorial.py tests/examples/test_webhooks.py"
 )
 # pysyncobj has no wheel for any system, but it needs no compiler.
 _MACOS = f"""

@@ -2,6 +2,7 @@
 
 import os
 import re
+import shlex
 import subprocess
 from pathlib import Path
 
@@ -95,5 +96,5 @@ def test_unknown_parts_and_changes_are_refused(release, capsys):
 def test_the_parts_have_each_python_and_name_existing_tests():
     scripts = "\n".join(scripts_of(STAGES).values())
     assert set(re.findall(r"(?:make_with|optimised_python) (3\.\d+)", scripts)) == set(VERSIONS)
-    paths = re.findall(r"tests/[\w/]+\.py", scripts)
-    assert [one for one in paths if not (ROOT / one).exists()] == []
+    paths = " ".join(re.findall(r"tests/[\w/.,{}]+", scripts))
+    shell(f"cd {shlex.quote(str(ROOT))}; ls -d {paths}")  # the shell expands the braces
