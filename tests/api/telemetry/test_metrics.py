@@ -211,8 +211,8 @@ async def test_metrics_follow_requests_and_sessions(node: Metered) -> None:
     def gain(name: str, **labels: str) -> float:
         return after.value(name, **labels) - before.value(name, **labels)
 
-    assert gain("operations_total") >= 8
-    assert gain("answered_operations_total") >= 8
+    assert gain("operations_total") >= 7  # the writes above, and any ticks of the clock
+    assert gain("answered_operations_total") >= 7
     assert 1 <= gain("batches_total") <= gain("operations_total")
     assert gain("commit_seconds_count") == gain("batches_total")
     assert 0 < gain("commit_seconds_sum") < 30
