@@ -38,6 +38,12 @@ async def end(node: Node, *texts: str) -> list[int]:
     return ids
 
 
+def copy_journal(live: Path, disk: Path) -> None:
+    """Omits unfinished files, which the running node can rename meanwhile."""
+    unfinished = shutil.ignore_patterns("preparing-*")
+    shutil.copytree(live / "journal", disk / "journal", ignore=unfinished)
+
+
 async def ended(node: Node) -> tuple[dict[str, int], tuple]:
     """The ids of the ended sessions by their data, newest first, and the gaps."""
 
@@ -73,7 +79,7 @@ async def killed(tmp_path: Path) -> Path:
         await node.submit(Erase((erased,), HOUR_MS))
         await node.submit(DeleteHistory(deleted, HOUR_MS))
         await end(node, "last")
-        shutil.copytree(live / "journal", disk / "journal")
+        copy_journal(live, disk)
     assert "history.db" in " ".join(places_in(files_in(disk), "erased-run"))
     return disk
 
@@ -94,7 +100,7 @@ async def test_a_history_that_is_ahead_of_the_journal_is_cut_to_the_state(tmp_pa
     async with node_in(live) as node:
         await node.wait_until_ready()
         await end(node, "first")
-        shutil.copytree(live / "journal", disk / "journal")
+        copy_journal(live, disk)
         await end(node, "ahead")
     shutil.copy(live / "history.db", disk)
     assert places_in(files_in(disk), "ahead")
