@@ -168,7 +168,8 @@ with app.working():
 assert signal.getsignal(signal.SIGTERM) == signal.SIG_DFL
 
 import faulthandler
-faulthandler.register(signal.SIGTERM)  # a handler in C
+# A handler in C. It can crash if it prints the stack of another running thread.
+faulthandler.register(signal.SIGTERM, all_threads=False)
 with app.working():
     signal.raise_signal(signal.SIGTERM)
 faulthandler.unregister(signal.SIGTERM)
