@@ -78,5 +78,5 @@ async def test_the_search_finds_arguments_once_and_changes_only_exact_matches(
     await expect(page.get_by_role("button", name="Erase this run")).to_be_visible()
 
     await page.goto(f"{running.url}/#/functions/pay")
-    await expect(page.locator(".title")).to_contain_text("sealed")
+    await expect(page.locator("div.title")).to_contain_text("sealed")
     await expect(page.get_by_role("button", name="Start a run")).to_have_count(0)
