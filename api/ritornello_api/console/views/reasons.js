@@ -24,7 +24,7 @@ async function read(query, goal) {
   return { sessions: sessions.slice(0, goal), isAll: !cursor && sessions.length <= goal, query };
 }
 
-// The sessions that wait for a retry. Undefined while unknown, as with a node of an older release.
+// The sessions that wait for a retry. Undefined while unknown.
 export function useRetrying(theme, hasStored) {
   const count = async () => (hasStored ? read({ theme, phase: "stored", failed: "true" }, RETRYING_MAX) : undefined);
   return useCounting(count, [theme, hasStored]).value;

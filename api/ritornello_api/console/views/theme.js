@@ -93,7 +93,7 @@ function Found({ name, theme, reload }) {
 export function Warnings({ name, isFunction }) {
   const { value, reload } = useLive(() => get("v1/cluster"), []);
   const codes = ["sessions_failing", "theme_overflows", "theme_stalled"];
-  const found = value?.warnings?.filter(({ code, theme }) => codes.includes(code) && String(theme) === name);
+  const found = value?.warnings.filter(({ code, theme }) => codes.includes(code) && String(theme) === name);
   if (!found?.length) return null;
   return html`<section aria-label="Warnings">
     <ul class="cards warnings">
