@@ -6,7 +6,7 @@
             ...  # use `place.url`, with the app's new code if `place.is_new`
 
 A deployment or a rollback changes both the node and the app. The earlier node is today's code with
-the level of 0.7.0, because 0.7.0 itself has the faults that the generators look for.
+the level of 0.11.0, because 0.11.0 itself may have the bugs that the generators look for.
 
 Each generator has the mark `data`, by which `make search` finds it.
 """
@@ -36,7 +36,7 @@ from tests.api.servers import HTTP, REPLICA, one_node, running
 from tests.profiles import IS_LONG, SEED
 from tests.waiting import until
 
-EARLIER_LEVEL = 10
+EARLIER_LEVEL = 14
 
 
 class Move(StrEnum):
@@ -99,7 +99,6 @@ class Place:
         """Give the next node a new directory and a new cluster."""
         self.directory = self._root / f"cluster-{next(self._numbers)}"
         self._cluster_id = "shop"
-        self.first_level = self._replica.level
 
     async def start(self) -> None:
         settings = one_node(self._root, http=self._http, replica=self._replica)

@@ -11,7 +11,7 @@ from ritornello.errors import DeadlineExceeded, LeaseLost, SessionNotFound
 from ritornello.testing.ports import free_ports
 from ritornello.transport.cluster_pinning import PinnedCluster
 from tests.api.servers import server
-from tests.moves import EARLIER_LEVEL, Move, Place, command, moves, seeds
+from tests.moves import Move, Place, command, moves, seeds
 from tests.sdk.proxy import proxy
 from tests.waiting import until
 
@@ -138,9 +138,9 @@ async def bring_about(event, places, backup):
 
 @seeds(4)
 async def test_a_client_outlives_moves_failovers_and_new_clusters(tmp_path, caplog, seed):
-    """Held sessions are always safe. Each use of an id is, if its cluster began at level 11."""
+    """No held session, and no use of an id, reaches a session of another cluster."""
     chance, backup = Random(seed), tmp_path / "backup.db"
-    events, own, unique = moves(chance), {}, set()
+    events, own = moves(chance), {}
     for event in ("anew", "first backup", "failover"):
         index = chance.randint(0, len(events))
         events[index:index] = [event, event]  # two clusters that begin alike, or there and back
@@ -155,8 +155,6 @@ async def test_a_client_outlives_moves_failovers_and_new_clusters(tmp_path, capl
         for turn, event in enumerate(events):
             text, directory = f"own {turn}", places[0].directory
             own[text] = await client.new("pack", text)
-            if places[0].first_level > EARLIER_LEVEL:
-                unique.add(text)
             caplog.clear()
             balancer.target = closed  # until the stranger is there
             await bring_about(event, places, backup)
@@ -166,8 +164,8 @@ async def test_a_client_outlives_moves_failovers_and_new_clusters(tmp_path, capl
                 for session in own.values():
                     with suppress(LeaseLost):
                         await session.append("!")
-                for text in unique:
+                for text, session in own.items():
                     with suppress(SessionNotFound):
-                        assert (await client.get(own[text].id)).data.rstrip(b"!") == text.encode()
+                        assert (await client.get(session.id)).data.rstrip(b"!") == text.encode()
             if places[0].directory == directory:
                 assert "another cluster" not in caplog.text
