@@ -7,7 +7,6 @@ import pytest
 
 import ritornello
 from ritornello.sync import App, Client, Worker
-from ritornello_api.routes.sessions import listing
 from tests.api.servers import Running
 from tests.sdk.cli.commands import LONG_S, Shell
 from tests.waiting import until_sync
@@ -83,7 +82,7 @@ async def test_the_asyncio_client_changes_and_counts(node: Running, backlog: int
         (("remove", "--reason", " "), "the reason is empty"),
         (("remove", "--phase", "active"), "cannot remove active sessions"),
         (("remove", "--force"), "use --yes"),
-        (("remove", "--parked", "7"), "pass either"),
+        (("remove", "--parked", "7"), "--parked already says"),
         (("remove", "--per-second", "nan"), "must be above 0"),
         (("unpark", "--phase", "stored"), "select parked ones"),
     ],
@@ -96,19 +95,27 @@ def test_a_mistake_changes_nothing(shell: Shell, client: Client, backlog, words,
 
 
 def test_a_filter_is_never_ignored(shell: Shell, client: Client, backlog: int) -> None:
-    for target in (("--parked", backlog), (f"{backlog}/later",)):
-        assert "need --all" in shell("sessions", "remove", *target, "--failed").errors
+    assert "need --all" in shell("sessions", "remove", f"{backlog}/later", "--failed").errors
+    assert "already says" in shell("sessions", "remove", "--parked", "7", "--phase", "done").errors
     with pytest.raises(ValueError, match="scheduled for later"):
         client.change_sessions("store", backlog)
     with pytest.raises(TypeError, match="theme"):
         client.change_sessions("remove", None)
 
 
+def test_parked_takes_the_options_of_all(shell: Shell, client: Client, backlog: int) -> None:
+    park(client, backlog, "parked")
+    shell.good("sessions", "remove", "--parked", backlog, "--failed")
+    assert len(keys(client, backlog)) == 5
+    shell.good("sessions", "remove", "--parked", backlog, "--per-second", "100")
+    assert keys(client, backlog) == ["a", "b", "c", "later"]
+
+
 def test_the_question_lists_the_reasons_as_text(shell: Shell, client: Client, theme: int) -> None:
     park(client, theme, "a")
     park(client, theme, "b", f"{LINE_41} \x1b[2J")
-    for option, reason in (("--all", "KeyError"), ("--parked", "notify.py:4")):
-        words = ("sessions", "remove", option, theme, "--reason", reason)
+    for option in ("--all", "--parked"):
+        words = ("sessions", "remove", option, theme, "--reason", "KeyError")
         asked = shell.at_terminal(*words, typed=b"n\n").out.partition("Continue?")[0]
         assert f"1  {LINE_4}\r\n      1  {LINE_41}" in asked
         assert "\x1b[2J" not in asked
@@ -155,10 +162,7 @@ def test_sessions_that_change_or_appear_meanwhile_are_skipped(
     held[0].remove()  # the lease is intact
 
 
-@pytest.mark.parametrize("server", ["filters", "rejects", "ignores"])
-def test_failed_means_the_same_with_an_older_server(
-    shell: Shell, client: Client, backlog: int, server: str, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_failed_selects_by_the_last_attempt(shell: Shell, client: Client, backlog: int) -> None:
     client.take((backlog, "b")).store(DAY_S)
     client.take((backlog, "c")).store(DAY_S, cause="shutdown")
     fail(client, backlog, "backs off")
@@ -166,10 +170,6 @@ def test_failed_means_the_same_with_an_older_server(
     park(client, backlog, "parked")
     assert keys(client, backlog, failed=True) == ["a", "c"]
 
-    if server == "rejects":
-        monkeypatch.setattr(listing, "_OPTIONS", ("phase", "reason", "cursor", "limit"))
-    elif server == "ignores":
-        monkeypatch.setattr(listing, "flag_in", lambda *_: None)
     assert [row[2] for row in shell.good("sessions", "list", backlog, "--failed").rows] == [*"ac"]
     shell.good("sessions", "remove", "--all", backlog, "--failed")
     assert keys(client, backlog) == ["b", "later", "backs off", "parked"]
@@ -241,7 +241,8 @@ def test_parked_and_list_match_whole_line_numbers(shell: Shell, client: Client, 
     park(client, theme, "own", "no answer from db:5432")
     client.send((theme, "a"), "paid")
     assert len(shell.good("sessions", "list", theme, "--reason", "notify.py:4").rows) == 1
-    assert len(shell.good("sessions", "list", theme, "--reason", "db:5").rows) == 1
+    assert len(shell.good("sessions", "list", theme, "--reason", "db:5").rows) == 0
+    assert len(shell.good("sessions", "list", theme, "--reason", "db:5432").rows) == 1
 
     removed = shell.good("sessions", "remove", "--parked", theme, "--reason", "notify.py:4")
     assert removed.errors.endswith("dropped 1 unhandled message(s)\n")

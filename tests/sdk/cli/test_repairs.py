@@ -2,15 +2,13 @@
 
 import time
 from collections.abc import Iterator
-from pathlib import Path
 
 import pytest
 
 import ritornello.sync
 from ritornello.cli.commands.runs import bulk
 from ritornello.sync import App, Function
-from ritornello_api.routes.table import ROUTES
-from tests.api.servers import Running, in_a_thread, server
+from tests.api.servers import Running
 from tests.sdk.cli.commands import Shell
 from tests.sdk.functions.working import in_background
 from tests.waiting import until_sync
@@ -128,11 +126,8 @@ def test_many_runs_are_counted_cancelled_and_started_again(
     (row,) = shell.good("runs", "count", name).rows
     assert row[:5] == ["3", "3", "0", name, found[0].id]
     assert row[5].startswith("ZeroDivisionError at test_repairs.py:")
-    left = shell.at_terminal("sessions", "remove", "--parked", name, typed=b"n\n")
-    assert (
-        f"skips their undo steps: to undo the steps, use `ritornello runs cancel --parked {name}"
-        in left.out
-    )
+    refused = shell("sessions", "remove", "--parked", name)  # it would skip their undo steps
+    assert (refused.status, f"runs cancel --function {name}" in refused.errors) == (2, True)
     assert shell("runs", "cancel", found[0].id, "--cause", row[5]).status == 2
     assert shell("runs", "cancel", "--dry-run").status == 2
     assert shell.good("runs", "unpark", "--parked", name, "--older-than", "2h").out[:6] == "0 of 0"
@@ -148,26 +143,6 @@ def test_many_runs_are_counted_cancelled_and_started_again(
     assert shell.good("runs", "start-again", f"{name}/order-1").out == "1 of 1 run started again\n"
     rest = ("runs", "start-again", "--function", name, "--phase", "cancelled")
     assert [shell.good("--json", *rest).json["count"] for _ in range(2)] == [2, 0]
-
-
-def test_parked_runs_are_changed_on_a_server_without_actions(
-    shell: Shell, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    old = [one for one in ROUTES if not one.path.startswith("/v1/run_")]
-    monkeypatch.setattr("ritornello_api.server.ROUTES", old)
-    with in_a_thread(server(tmp_path)) as node:
-        with ritornello.sync.Client(node.url) as client:
-            run = client.new("ship", '{"function": "ship"}', key="a", after="1h")
-            client.append(run.id, b'{"n":1,"step":"pack","value":1}')
-        for words, done in (("unpark", "unparked"), ("rewind --to 0", "rewound")):
-            assert shell("sessions", "park", "ship/a", url=node.url).status == 0
-            found = shell("runs", *words.split(), "--parked", "ship", url=node.url)
-            assert found.out == f"1 of 1 parked run of function ship {done}\n"
-        assert "steps that are done again: 1 pack" in found.errors
-        old_ones = ("runs", "unpark", "--parked", "ship", "--older-than")
-        assert [shell(*old_ones, one, url=node.url).status for one in ("2h", "soon")] == [0, 2]
-        newer = shell("runs", "unpark", "--parked", "ship", "--dry-run", url=node.url)
-        assert "the server is too old" in newer.errors
 
 
 def test_a_wrong_message_is_forgotten(shell: Shell, pay: Function[[str], int]) -> None:

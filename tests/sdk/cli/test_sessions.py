@@ -18,7 +18,6 @@ from msgspec.structs import replace
 from ritornello.errors import DeadlineExceeded, LeaseLost, Outcome
 from ritornello.sync import Client
 from ritornello_api.process import release
-from ritornello_api.routes.sessions import listing
 from tests.api.servers import Running
 from tests.sdk.cli.commands import Shell
 
@@ -121,7 +120,7 @@ def test_control_characters_in_data_are_not_printed(shell: Shell, theme: int) ->
         (("sessions", "show", "ship"), 2, "`ritornello sessions list ship`"),
         (("sessions", "list", "7th"), 2, "is not a valid theme name"),
         (("sessions", "unpark"), 2, "pass either a name or --parked"),
-        (("sessions", "unpark", "1", "--reason", "a"), 2, "need --parked"),
+        (("sessions", "unpark", "1", "--reason", "a"), 2, "need --all"),
         (("sessions", "remove", "--parked", "7", "--older-than", "2020-01-01"), 2, "is a date"),
         (("sessions", "list", "-1"), 2, "No such option"),
         (("sessions", "send", "7/nothing", "add"), 3, "7/nothing"),
@@ -255,25 +254,13 @@ def test_parked_sessions_are_changed_together(shell: Shell, client: Client, them
     old = shell.good("sessions", "unpark", "--parked", theme, "--older-than", "2 Days")
     assert old.out == f"0 of 0 parked sessions of theme {theme} unparked\n"
     result = shell.good("sessions", "unpark", "--parked", theme, *some)
-    assert result.errors == f"found 3 parked sessions of theme {theme}\n"
+    assert result.errors == f"found 3 parked sessions of theme {theme}\n      3  no answer from a\n"
     assert result.out == f"3 of 3 parked sessions of theme {theme} unparked\n"
     left = shell.at_terminal("sessions", "remove", "--parked", theme, typed=b"n\n")
     assert "found 2 parked sessions" in left.out
     gone = shell.good("--json", "sessions", "remove", "--parked", theme).json
     assert gone == {"theme": theme, "found": 2, "done": "removed", "count": 2}
     assert [one.key for one in client.list(theme)] == ["0", "2", "4", "stored"]
-
-
-def test_the_command_filters_the_lists_of_an_older_server(
-    shell: Shell, client: Client, theme: int, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    for reason in ("no answer", "no route"):
-        with client.new(theme) as session:
-            session.park(reason)
-    monkeypatch.setattr(listing, "_OPTIONS", ("phase", "key_prefix", "cursor", "limit"))
-    some = ("--phase", "parked", "--reason", "route")
-    assert len(shell.good("sessions", "list", theme, *some).rows) == 1
-    assert theme in [int(row[1]) for row in shell.good("sessions", "list", *some).rows]
 
 
 @pytest.fixture
@@ -304,7 +291,7 @@ def test_ctrl_c_finishes_only_the_current_changes(
     for _ in range(40):
         with client.new(theme) as session:
             session.park()
-    monkeypatch.setattr("ritornello.sessions.rest_calls._PAGE", "10")
+    monkeypatch.setattr("ritornello.sessions.bulk._BATCH", 10)
     change, pages = Client.ask_all, itertools.count(1)
 
     def interrupted(self: Client, changes: Any) -> Any:

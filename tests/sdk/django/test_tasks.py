@@ -88,7 +88,8 @@ def after(worker, result, time=0):
 
 def unpark(server, theme="tasks.default"):
     with server.sync_client() as client:
-        assert client.unpark_all(theme) == 1
+        (parked,) = client.list(theme, phase="parked")
+        client.unpark(parked.id)
 
 
 def soon(server, **time):
