@@ -1,11 +1,23 @@
-"""Unpacks archives: saved data, built packages, and the source of earlier releases."""
+"""Packs and unpacks archives: saved data, built packages, and the source of earlier releases."""
 
 import subprocess
 import tarfile
+from collections.abc import Iterable
 from io import BytesIO
 from pathlib import Path
 
 ROOT = Path(__file__).parents[1]
+
+
+def pack(paths: Iterable[Path], archive: Path) -> None:
+    """Save files and folders under their last names, without their owner."""
+
+    def anonymous(member: tarfile.TarInfo) -> tarfile.TarInfo:
+        return member.replace(uid=0, gid=0, uname="", gname="", deep=False)
+
+    with tarfile.open(archive, "w:xz") as files:
+        for path in sorted(paths):
+            files.add(path, path.name, filter=anonymous)
 
 
 def unpack(archive: Path | bytes, folder: Path) -> None:

@@ -9,7 +9,6 @@ checkpoint. The journal starts with the first entry.
 import asyncio
 import json
 import sys
-import tarfile
 from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Any
@@ -51,6 +50,7 @@ from ritornello_state.operations import (
 from ritornello_state.policy import POLICY_RANGES
 from ritornello_state.records import UNSTARTED
 from tests.api.commands.disks import HOUR_MS, LONG_DATA, alone, die
+from tests.archives import pack
 
 CHATS = 12  # the theme of the sessions with inboxes
 SUSPECTS = 13  # the theme of the session that is handed back
@@ -181,19 +181,13 @@ async def _hand_back(node: Node) -> None:
     await node.submit(Store(*held[0][:2], HOUR_MS, Cause.SHUTDOWN, UNSTARTED))
 
 
-def _anonymous(member: tarfile.TarInfo) -> tarfile.TarInfo:
-    return member.replace(uid=0, gid=0, uname="", gname="", deep=False)
-
-
 def write(folder: Path) -> None:
     """Create a folder of the format that `test_formats.py` describes."""
     folder.mkdir()
     with TemporaryDirectory() as name:
         directory = Path(name) / "node"
         asyncio.run(live(directory))
-        with tarfile.open(folder / "data.tar.xz", "w:xz") as archive:
-            for path in sorted(directory.iterdir()):
-                archive.add(path, path.name, filter=_anonymous)
+        pack(directory.iterdir(), folder / "data.tar.xz")
         expected = content(stored(directory))
     text = json.dumps(expected, indent=1, sort_keys=True)
     (folder / "expected.json").write_text(text + "\n", encoding="utf-8")

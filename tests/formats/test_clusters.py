@@ -1,0 +1,72 @@
+"""Clusters of earlier releases were killed with logs of three lengths. They open whole."""
+
+from contextlib import AsyncExitStack
+
+import pytest
+
+from ritornello_api.commands.disk import read_node
+from ritornello_cluster import Node
+from ritornello_state import StateMachine
+from ritornello_state.levels import LEVEL
+from tests.api.commands.disks import trio
+from tests.crash.history import WORK
+from tests.crash.server import CLUSTER
+from tests.formats import clusters
+from tests.waiting import until
+
+
+@pytest.fixture(params=clusters.NAMES)
+def recorded(request, tmp_path):
+    return clusters.unpack(request.param, tmp_path)
+
+
+def work_of(machine: StateMachine) -> list:
+    work = [
+        [session.session_id, session.epoch, [chunk[:8].hex() for chunk in session.chunks]]
+        for session in machine.sessions()
+        if session.theme.theme_id == WORK
+    ]
+    return clusters.acknowledged(sorted(work))
+
+
+def test_the_logs_are_unequal(recorded):
+    behind, whole, ahead = (
+        read_node(recorded.directory(role)).last_index for role in ("behind", "whole", "ahead")
+    )
+    assert behind < whole == recorded.applied_index < ahead
+
+
+def test_an_old_log_is_replayed_by_the_rules_of_its_level(recorded):
+    disk = read_node(recorded.directory("whole"))
+    disk.replay(recorded.applied_index)
+    assert work_of(disk.machine) == recorded.work
+    assert disk.machine.digest() == recorded.digest
+
+
+def test_the_rules_of_today_would_give_other_sessions(recorded):
+    """Otherwise, the other tests would prove nothing about the old rules."""
+    disk = read_node(recorded.directory("whole"))
+    disk.machine.raise_level(LEVEL)
+    disk.replay(recorded.applied_index)
+    assert work_of(disk.machine) != recorded.work
+
+
+@pytest.mark.live
+@pytest.mark.parametrize("late", ["ahead", "whole", "behind"])
+async def test_a_cluster_keeps_what_it_acknowledged(recorded, late):
+    """Two nodes begin. If `behind` is one of them, the leader cannot commit without it."""
+    settings = trio(list(recorded.directories.values()), CLUSTER)
+    nodes = {one.node_id: Node(one) for one in settings}
+    last = nodes.pop(recorded.nodes[late])
+    async with AsyncExitStack() as stack:
+        for node in nodes.values():
+            await stack.enter_async_context(node)
+        await until(lambda: all(node.status().leader for node in nodes.values()))
+        await stack.enter_async_context(last)
+
+        machines = []
+        for node in (*nodes.values(), last):
+            await node.wait_until_ready()
+            machines.append(node.machine)
+            assert work_of(node.machine) == recorded.work
+        await until(lambda: len({machine.digest() for machine in machines}) == 1)
