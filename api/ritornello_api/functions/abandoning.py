@@ -1,7 +1,4 @@
-"""What only earlier workers need: up to 0.6.0, a worker removes a schedule that it lacks.
-
-Newer workers restore that schedule, but not a cancelled one. So the node tells the two apart.
-"""
+"""Tells a schedule that its worker has given up from a cancelled one, which stays removed."""
 
 from ritornello_api.node.gateway import Gateway
 from ritornello_api.schemas.requests import Remove
