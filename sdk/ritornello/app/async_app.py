@@ -386,9 +386,15 @@ async def _ask(
         number = question["question"]
         until_ms = question["until"]
         choice = await _wait_for_choice(app, activation, number, until_ms)
-        # Earlier servers let clients send any answer. After a wrong one, ask again.
-        if choice is None or choice in choices:
+        # An old run may hold an answer that was not offered. Ask again, unless it has acted on it.
+        if choice is None or choice in choices or _has_acted_on_answer(current.get() or task):
             return choice
+
+
+def _has_acted_on_answer(task: Task) -> bool:
+    """Whether the task's next operation is recorded, and is not a question."""
+    following = task.activation.journal.record_at((task.path, task.asked + 1))
+    return following is not None and following.step != questions.ASK
 
 
 async def _wait_for_choice(
