@@ -3,7 +3,7 @@
     .venv/bin/python -m tests.sdk.functions.generator.deployments --seeds 200
 
 The server is a real one in memory. Its clock stands still, and the seed decides which worker gets
-each run. Workers of 0.6.0 are imitated; `tests/formats/test_releases.py` has real ones.
+each run. Workers of 0.6.0 are imitated.
 """
 
 import argparse
