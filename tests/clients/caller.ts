@@ -204,6 +204,13 @@ test("many runs are counted and changed", async () => {
   }
   const { total, counts } = await client.countRuns(filter);
   assert.deepEqual([total, counts.length], [3, 1]);
+  const names = ["function", "id", "key", "group", "search", "parent", "cause", "step", "reason"];
+  for (const name of [...names, "ended", "phase", "failed", "since", "until", "older_than"]) {
+    for (const value of [undefined, null, "", " "]) {
+      const cancelled = client.changeRuns({ ...filter, [name]: value }, { action: "cancel" });
+      await assert.rejects(cancelled, { name: "TypeError", message: RegExp(`^${name} is empty`) });
+    }
+  }
   const some = { ...filter, cause: counts[0].value };
   const plan = await client.changeRuns(some, { action: "cancel", dry_run: true });
   const seen: number[] = [];

@@ -9,12 +9,15 @@ from random import random
 from typing import TYPE_CHECKING, Any, Literal, ParamSpec, TypeVar, Unpack, overload
 from uuid import UUID, uuid4
 
+from msgspec import UNSET, UnsetType
+
 from ritornello.app import background
 from ritornello.app.base import AppBase
 from ritornello.app.client import AppClient
 from ritornello.app.handler_attempt import handle_for
 from ritornello.app.parts import AppParts
 from ritornello.app.worker import WorkerShell
+from ritornello.common.filters import given, refuse_empty
 from ritornello.common.times import duration_of, seconds_of
 from ritornello.errors import RunParked, SessionNotFound
 from ritornello.fields import Seconds
@@ -247,7 +250,7 @@ class App(AppBase):
     async def change_runs(
         self,
         action: RunAction,
-        function: str | None = None,
+        function: str | UnsetType = UNSET,
         *,
         to: int | str | None = None,
         keep: Seconds | None = None,
@@ -265,15 +268,14 @@ class App(AppBase):
         is as in `Run.rewind`, and `force` as in `Run.cancel`. `progress` is called with the running
         totals. The action `shorten_keep` gives the existing results of a function a shorter `keep`.
 
-        A filter that is None selects all runs, so `erase` rejects it.
+        Leave out the filters that you do not need, and `function` to cover all functions. One that
+        is None or empty raises ValueError.
         """
         if "argument" in filters:
             raise ValueError(NO_ACTION_BY_ARGUMENT)
-        unset = [name for name, value in filters.items() if value is None]
-        if action == "erase" and unset:
-            raise ValueError(f"{unset[0]} is None; to erase runs with any {unset[0]}, leave it out")
+        refuse_empty({"function": function, **filters})
 
-        query = query_for(action, checked_queries(function, filters))
+        query = query_for(action, checked_queries(given(function), filters))
         target_field = "step" if isinstance(to, str) else "to"
         fields = {"action": action, target_field: to, "force": force, "dry_run": dry_run, "id": id}
         if keep is not None:

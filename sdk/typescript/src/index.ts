@@ -98,6 +98,7 @@ export class Client {
   /**
    * Apply an action to all runs that match a filter. A `dry_run` only reports what would happen.
    * With the `id` from its response, you can retry after an interruption: no run changes twice.
+   * A filter that is `undefined`, `null` or empty throws a `TypeError`: leave it out instead.
    */
   async changeRuns(
     filter: Omit<types.RunFilter, "argument">,
@@ -108,9 +109,10 @@ export class Client {
     if ("argument" in filter) {
       throw new TypeError("an action cannot select by argument: change each run by its id");
     }
-    const [unset] = Object.entries(filter).find(([, one]) => (one ?? "") === "") ?? [];
-    if (unset && fields.action === "erase") {
-      throw new TypeError(`${unset} has no value; to erase runs with any ${unset}, leave it out`);
+    for (const [name, value] of Object.entries(filter)) {
+      if (String(value ?? "").trim() === "") {
+        throw new TypeError(`${name} is empty: give it a value, or leave this filter out`);
+      }
     }
     const rate = fields.dry_run ? Infinity : perSecond;
     const query = { ...filter, limit: Math.max(Math.floor(Math.min(rate, ACTION_PAGE)), 1) };

@@ -218,7 +218,7 @@ async def test_a_retry_ends_no_sleep_and_a_rewind_says_what_is_done_again(
         ("function=ship&ended=true", {"action": "unpark"}, "is for open runs"),
         ("step=charge", {"action": "start_again", "dry_run": True}, "only open runs"),
         ("function=ship", {"action": "start_again", "id": "1f"}, "the action, not a run"),
-        ("cause=", {"action": "cancel", "dry_run": True}, "cause must have"),
+        ("cause=", {"action": "cancel", "dry_run": True}, "cause is empty"),
     ],
 )
 async def test_unclear_actions_are_refused(http: Client, query: str, body: Any, text: str) -> None:

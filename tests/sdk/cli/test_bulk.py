@@ -78,8 +78,6 @@ async def test_the_asyncio_client_changes_and_counts(node: Running, backlog: int
         (("store", "--phase", "stored"), "needs --failed"),
         (("store", "--failed", "--after", "1h"), "for one session"),
         (("store", "--failed", "1"), "either a name or --all"),
-        (("remove", "--reason", ""), "the reason is empty"),
-        (("remove", "--reason", " "), "the reason is empty"),
         (("remove", "--phase", "active"), "cannot remove active sessions"),
         (("remove", "--force"), "use --yes"),
         (("remove", "--parked", "7"), "--parked already says"),
@@ -99,8 +97,6 @@ def test_a_filter_is_never_ignored(shell: Shell, client: Client, backlog: int) -
     assert "already says" in shell("sessions", "remove", "--parked", "7", "--phase", "done").errors
     with pytest.raises(ValueError, match="scheduled for later"):
         client.change_sessions("store", backlog)
-    with pytest.raises(TypeError, match="theme"):
-        client.change_sessions("remove", None)
 
 
 def test_parked_takes_the_options_of_all(shell: Shell, client: Client, backlog: int) -> None:

@@ -198,7 +198,7 @@ def test_runs_are_found_by_an_argument(shell: Shell) -> None:
         refused = shell("runs", action, "--function", "echo", "--argument", "541", "--yes")
         assert (refused.status, "by its id" in refused.errors) == (2, True)
         empty = shell("runs", action, "--function", "echo", "--reason", "", "--yes")
-        assert (empty.status, "--reason is empty" in empty.errors) == (2, True)
+        assert (empty.status, "reason is empty" in empty.errors) == (2, True)
 
 
 def test_a_terminal_is_asked_before_a_run_is_cancelled(shell: Shell) -> None:

@@ -70,8 +70,7 @@ async def act(call: Call) -> web.Response:
     options = call.options(*option_names)
     filter_options = {name: options[name] for name in lists.FILTERS if name in options}
     is_ended = fields.action in FOR_ENDED
-    if not filter_options.keys() - {"ended"}:
-        raise bad_request("say which runs to change, for example with a `function`")
+    _check_filters(filter_options)
     _check_request(fields, options, is_ended=is_ended)
 
     await call.update_time()
@@ -137,6 +136,15 @@ async def _make_changes(changes: list[Change], answer: RunChanges, *, dry_run: b
             answer.add(skipped={skip_reason: 1})
         else:
             answer.add(count=1, effects=effects)
+
+
+def _check_filters(filter_options: dict[str, str]) -> None:
+    """Raise `Refusal` if the filters could select all runs by mistake."""
+    for name, text in filter_options.items():
+        if not text.strip():  # as a `reason`, a space would match most runs
+            raise bad_request(f"{name} is empty: give it a value, or leave this filter out")
+    if not filter_options.keys() - {"ended"}:
+        raise bad_request("say which runs to change, for example with a `function`")
 
 
 def _check_request(fields: ActionFields, options: dict[str, str], *, is_ended: bool) -> None:

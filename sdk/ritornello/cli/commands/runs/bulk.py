@@ -11,6 +11,7 @@ from ritornello.cli import output
 from ritornello.cli.commands.runs.lists import queries_in, with_filters
 from ritornello.cli.global_options import confirm, function_name, together
 from ritornello.cli.routes import tell
+from ritornello.common.filters import refuse_empty
 from ritornello.fields import theme_of
 from ritornello.functions.backend.routes import Routes
 from ritornello.functions.calling.actions import change_runs, query_for
@@ -139,10 +140,8 @@ def _expand_parked(filters: dict[str, Any], parked: str | None) -> dict[str, Any
 
 
 def _build_query(action: str, filters: dict[str, Any]) -> dict[str, str]:
-    """The query that selects the runs for an action. Raises `UsageError`."""
-    # An empty --reason may come from an unset shell variable.
-    if filters["reason"] == "" and action in {"cancel", "erase"}:
-        raise click.UsageError(f"--reason is empty, so it would {action} all runs: give a text")
+    """The query that selects the runs for an action. Raises ValueError and `UsageError`."""
+    refuse_empty({name: value for name, value in filters.items() if value is not None})
 
     # Only an erasure can select both open and ended runs, which None stands for.
     ended = (filters["ended"] or None) if action == "erase" else action in FOR_ENDED
