@@ -12,7 +12,7 @@ Each setting has a default. You can configure it in three ways, in order of prec
 
 1. a `ritornello-server serve` flag: `--http-bind 127.0.0.1:7601`
 2. an environment variable: `{VARIABLE_PREFIX}HTTP_BIND=127.0.0.1:7601`
-3. a TOML file, passed with `--config` or `{CONFIG_VARIABLE}`:
+3. a TOML file in UTF-8, passed with `--config` or `{CONFIG_VARIABLE}`:
 
 ```toml
 [http]

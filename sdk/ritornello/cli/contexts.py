@@ -13,7 +13,6 @@
 The file never contains a token itself.
 """
 
-import codecs
 import difflib
 import os
 import ssl
@@ -25,8 +24,8 @@ from tempfile import mkstemp
 
 import click
 
-from ritornello.runs.lines import odd_character
 from ritornello.sessions.client import DEFAULT_URL, token_in
+from ritornello.system.text import NotUtf8Error, text_in
 
 CONFIG_VARIABLE = "RITORNELLO_CONTEXTS"
 
@@ -50,10 +49,12 @@ class Context:
         if self.token_file is None:
             return None
         try:
-            content = _read_again(Path(self.token_file).expanduser())
+            text = text_in(_read_again(Path(self.token_file).expanduser()))
+        except NotUtf8Error as error:
+            raise ContextError(f"{self.token_file} {error}") from None
         except (OSError, RuntimeError) as error:  # RuntimeError: no home directory
             raise ContextError(f"{self.token_file}: {_why(error)}") from error
-        return token_in(_text_in(content, "replace").strip(), self.token_file)
+        return token_in(text.strip(), self.token_file)
 
     def tls(self) -> ssl.SSLContext | None:
         """TLS that trusts `ca_file`, or None to trust the system's CAs. Raises `ContextError`."""
@@ -159,14 +160,14 @@ def load(path: Path | None) -> Contexts:
     if path is None:
         return Contexts(None)
 
-    text = ""
     try:
-        text = _text_in(path.read_bytes(), "strict")
-        document = tomllib.loads(text)
+        document = tomllib.loads(text_in(path.read_bytes()))
     except FileNotFoundError:
         return Contexts(path)
+    except NotUtf8Error as error:
+        raise ContextError(f"{path} {error}") from None
     except (OSError, ValueError, RecursionError) as error:
-        raise ContextError(f"{path}: {error}{odd_character(text, error)}") from error
+        raise ContextError(f"{path}: {error}") from error
     _check_spelling(document, ("current", "contexts"), f"{path}: the file")
 
     contexts: dict[str, Context] = {}
@@ -198,12 +199,6 @@ def _read_again(path: Path) -> bytes:
     if content:
         _from_pipes[path] = content
     return _from_pipes.get(path, b"")
-
-
-def _text_in(content: bytes, errors: str) -> str:
-    """Decode UTF-8, or UTF-16 as PowerShell writes it, without the byte order mark."""
-    is_wide = content.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE))
-    return content.decode("utf-16" if is_wide else "utf-8-sig", errors)
 
 
 def _check_spelling(keys: Collection[str], valid: tuple[str, ...], place: str) -> None:

@@ -1,12 +1,10 @@
 """Lines for people: text from users that is safe for logs and terminals, errors, and times."""
 
 import re
-import unicodedata
 from datetime import UTC, datetime
 
 # Control characters, line breaks, characters that reorder the rest of a line, and lone surrogates.
 _UNSAFE = re.compile(r"[\x00-\x1f\x7f-\x9f\u2028-\u202e\u2066-\u2069\ud800-\udfff]")
-_TOML_PLACE = re.compile(r"\(at line ([0-9]+), column ([0-9]+)\)$")
 
 
 def one_line(text: object) -> str:
@@ -22,27 +20,6 @@ def error_line(kind: str, text: str) -> str:
     """Describe an error in one line: its type, and the first line of its text."""
     line = text.strip().partition("\n")[0].rstrip()
     return one_line(f"{kind}: {line}" if line else kind)
-
-
-def odd_character(text: str, error: Exception) -> str:
-    """An addition to an error of `tomllib` that names an invisible or look-alike character.
-
-    It is empty if the line of the error has none.
-    """
-    lines = text.replace("\r\n", "\n").split("\n")
-    place = _TOML_PLACE.search(str(error))
-    line = lines[int(place[1]) - 1] if place else text.rstrip("\r\n").rpartition("\n")[2]
-    at_error = line[int(place[2]) - 1 :][:1] if place else ""
-
-    # The cause can be elsewhere in the line, as a curly quote that should end a string. Letters
-    # there are left out, because names and comments have them.
-    suspects = [*at_error, *(character for character in line if not character.isalnum())]
-    for character in suspects:
-        if character != "\t" and not " " <= character <= "~":
-            name = unicodedata.name(character, "a character without a name").lower()
-            where = f"column {line.index(character) + 1} of that line"
-            return f"; {where} has U+{ord(character):04X} ({name}): retype it, or delete it"
-    return ""
 
 
 def utc(at_ms: int) -> str:

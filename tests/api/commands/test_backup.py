@@ -63,7 +63,7 @@ def token_file(tmp_path: Path, encoding: str = "utf-8") -> Path:
 
 async def test_a_backup_of_a_running_node(tmp_path: Path, old: Path) -> None:
     output = tmp_path / "backup.db"
-    words = ("--token-file", token_file(tmp_path, "utf-16"), "--output", output)  # from PowerShell
+    words = ("--token-file", token_file(tmp_path, "utf-8-sig"), "--output", output)
     with node(file_server(old / "state.db")) as url:
         result = await asyncio.to_thread(run, "backup", "--url", url, *words)
     assert result.exit_code == ExitStatus.STOPPED, result.output

@@ -94,7 +94,7 @@ def test_files_that_cannot_be_read(tmp_path: Path) -> None:
     assert problem(read(file=tmp_path)).endswith("cannot be read: Is a directory")
     strange = tmp_path / "latin.toml"
     strange.write_bytes(b'[node]\nid = "\xe9"\n')
-    assert problem(read(file=strange)) == "file latin.toml: is not valid UTF-8, which TOML requires"
+    assert problem(read(file=strange)) == "file latin.toml: is not UTF-8; save it as UTF-8"
     huge = tmp_path / "huge.toml"
     huge.write_bytes(b"#" * (1 << 21))
     assert "has more than 1048576 bytes" in problem(read(file=huge))

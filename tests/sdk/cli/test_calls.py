@@ -140,8 +140,8 @@ def test_a_run_gets_a_message_and_returns(shell: Shell, tmp_path) -> None:
     ):
         assert "add --file -" in process.communicate()[1]
     photo = shell("runs", "send", name, "photo", "--file", "-", stdin=b"{\xff")
-    assert (photo.status, "gets bytes" in photo.errors) == (0, True)
-    shell.good(*send, stdin='"two\\nlines\\u001b"\r\n'.encode("utf-16"))
+    assert (photo.status, "sent as bytes" in photo.errors) == (0, True)
+    shell.good(*send, stdin='"two\\nlines\\u001b"\r\n'.encode("utf-8-sig"))
     assert shell.good("runs", "result", name).out == "two\nlines\N{REPLACEMENT CHARACTER}\n"
     assert shell.good("--json", "runs", "result", id).json["result"] == "two\nlines\x1b"
     assert shell("runs", "send", name, "word", "late").status == 4

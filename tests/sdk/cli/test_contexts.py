@@ -100,15 +100,6 @@ def test_a_misspelled_key_is_named_but_stops_no_command(
     assert (result.status, result.errors.count(message)) == (0, 1)
 
 
-@pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16"])
-def test_files_from_windows_are_read(tmp_path: Path, encoding: str) -> None:
-    path, token = tmp_path / "contexts.toml", tmp_path / "token"
-    token.write_text("rit_a\n", encoding, newline="\r\n")
-    text = f"[contexts.a]\nurls = ['x']\nnote = 'mine'\ntoken_file = '{token}'\n"
-    path.write_text(text, encoding, newline="\r\n")
-    assert contexts.load(path).get("a").token() == "rit_a"
-
-
 def test_names_and_paths_of_any_characters_are_kept(shell: Shell) -> None:
     name, path = 'a "b" \\ \N{SNOWMAN} \x07 \N{TAG SPACE}', "/some where/\\token"
     shell("context", "set", name, "--url", NOWHERE, "--token-file", path, url="")
@@ -221,7 +212,7 @@ def test_a_private_certificate_authority(shell: Shell, tmp_path: Path) -> None:
         assert str(path) in refusal(shell, "--ca-file", path, "status")
 
 
-@pytest.mark.parametrize("content", [b"", b"\n", b"a b", b"a\nb", b"\xff\xfe", "\u00e9".encode()])
+@pytest.mark.parametrize("content", [b"", b"\n", b"a b", b"a\nb", "\u00e9".encode()])
 def test_an_invalid_token_is_not_sent(
     shell: Shell, tmp_path: Path, content: bytes, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -13,7 +13,6 @@ from ritornello import errors
 from ritornello import fields as build
 from ritornello.cli import output
 from ritornello.cli.commands.runs.values import arguments_of, message_in, value_of
-from ritornello.cli.data_files import CHUNK_BYTES_MAX, read_file
 from ritornello.cli.global_options import Seconds, function_name, say_done, utf8
 from ritornello.cli.piped import note_unread_input
 from ritornello.cli.routes import about, in_one_line, tell, with_routes
@@ -243,8 +242,7 @@ def send(
             note_unread_input()
         body = bytes(value_of("true" if word is None else word))
     elif word is None:
-        data = read_file(file, 2 * CHUNK_BYTES_MAX)  # UTF-16 can shrink to half its size
-        body = message_in(data, must_be_json=file.lower().endswith(".json"))
+        body = message_in(file)
     else:
         raise click.UsageError("give a VALUE or --file, not both")
 

@@ -1,6 +1,5 @@
 """Arguments and messages as people type them: JSON, or else text."""
 
-from codecs import BOM_UTF16_BE, BOM_UTF16_LE
 from collections.abc import Collection, Mapping, Sequence
 from typing import Any
 
@@ -9,6 +8,8 @@ import msgspec
 from msgspec import Raw
 
 from ritornello.cli import output
+from ritornello.cli.data_files import read_file
+from ritornello.system.text import NotUtf8Error, text_in
 
 # The JSON Schema type of a value, by its first character. Any other character begins a number.
 _TYPES = {"{": "object", "[": "array", "t": "boolean", "f": "boolean", "n": "null"}
@@ -43,19 +44,26 @@ def value_of(text: str, types: Collection[str] = ()) -> Raw:
     return as_json if is_json_meant else as_text
 
 
-def message_in(data: bytes, *, must_be_json: bool) -> bytes:
-    """Convert a file's JSON to UTF-8, and keep all other content. Raises `click.UsageError`."""
-    is_utf16 = data.startswith((BOM_UTF16_LE, BOM_UTF16_BE))  # PowerShell saves files in UTF-16
+def message_in(file: str) -> bytes:
+    """Read a message. A file named `*.json` must be JSON. Raises `click.UsageError`."""
+    data = read_file(file)
+    name = "the input" if file == "-" else file
+    must_be_json = file.lower().endswith(".json")
     try:
-        text = data.decode("utf-16" if is_utf16 else "utf-8-sig")
-        if not text:  # the server would read an empty body as `true`
-            raise click.UsageError("the file is empty; to send true, leave out --file")
-        msgspec.json.decode(text, type=Raw)
-    except (UnicodeDecodeError, msgspec.DecodeError, RecursionError) as error:
+        text = text_in(data)
+    except NotUtf8Error as error:
         if must_be_json:
-            raise click.UsageError(f"the file is not JSON in UTF-8 or UTF-16: {error}") from None
-        if is_utf16 or isinstance(error, UnicodeDecodeError):
-            output.note("the file is not UTF-8, so the function gets bytes")
+            raise click.UsageError(f"{name} {error}") from None
+        output.note(f"{name} is not UTF-8, so it is sent as bytes")
+        return data
+
+    if not text:  # the server would read an empty body as `true`
+        raise click.UsageError("the file is empty; to send true, leave out --file")
+    try:
+        msgspec.json.decode(text, type=Raw)
+    except (msgspec.DecodeError, RecursionError) as error:
+        if must_be_json:
+            raise click.UsageError(f"{name} is not JSON: {error}") from None
         return data
     return text.encode()
 
