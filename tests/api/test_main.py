@@ -152,7 +152,7 @@ def test_check_config_shows_values_and_where_they_come_from(tmp_path: Path) -> N
     )
     assert result.exit_code == ExitStatus.STOPPED
     lines = {" ".join(line.split()) for line in result.stdout.splitlines()}
-    assert f"ping_ms = 1000 # file {file}, line 2" in lines
+    assert f"ping_ms = 1000 # file {file}" in lines
     assert "drain_ms = 7 # variable RITORNELLO_HTTP_DRAIN_MS" in lines
     assert "insecure = true # flag --http-insecure" in lines
     assert "connections = 10000 # default" in lines

@@ -21,7 +21,7 @@ def test_a_flag_wins_over_a_variable_then_the_file_then_the_default(write: Write
     values = read({"http_bind": "127.0.0.1:3"}, environment, file).values
     assert values["http.bind"] == Found(Address("127.0.0.1", 3), "flag --http-bind")
     assert values["http.ping_ms"] == Found(2000, "variable RITORNELLO_HTTP_PING_MS")
-    assert values["http.drain_ms"] == Found(1, f"file {file}, line 4")
+    assert values["http.drain_ms"] == Found(1, f"file {file}")
     assert values["http.connections"] == Found(SETTINGS["http.connections"].default, "default")
     assert list(values) == [one.full_name for one in TABLE]
 
@@ -52,38 +52,38 @@ def test_peers_can_be_written_in_many_ways(write: Write, text: str) -> None:
 @pytest.mark.parametrize(
     ("text", "says"),
     [
-        ("[http]\nbnd = 1\n", "line 2: unknown setting http.bnd; did you mean http.bind?"),
-        ("[htp]\nx = 1\n", "line 1: unknown group [htp]; did you mean [http]?"),
-        ("[qqqq]\n", "line 1: unknown group [qqqq]"),
-        ("[http]\nqqqqqqqqqqqq = 1\n", "line 2: unknown setting http.qqqqqqqqqqqq"),
+        ("[http]\nbnd = 1\n", "unknown setting http.bnd; did you mean http.bind?"),
+        ("[htp]\nx = 1\n", "unknown group [htp]; did you mean [http]?"),
+        ("[qqqq]\n", "unknown group [qqqq]"),
+        ("[http]\nqqqqqqqqqqqq = 1\n", "unknown setting http.qqqqqqqqqqqq"),
         (
             '[node]\ntokens_file = "t"\n',
-            "line 2: unknown setting node.tokens_file; did you mean http.tokens_file?",
+            "unknown setting node.tokens_file; did you mean http.tokens_file?",
         ),
         (
             'bind = "a:1"\n',
-            "line 1: bind is not in a group; did you mean node.bind or http.bind?",
+            "bind is not in a group; did you mean node.bind or http.bind?",
         ),
-        ("\nhttp = 1\n", "line 2: http is a group; write [http] on its own line"),
+        ("\nhttp = 1\n", "http is a group; write [http] on its own line"),
         ("[[http]]\n", "http is a group; write [http] on its own line"),
         (
             '[http]\n# bind\n\nbind = "a"  # here\n',
-            "line 4: http.bind is 'a'; write host:port, such as 127.0.0.1:7601 or [::1]:7601",
+            "http.bind is 'a'; write host:port, such as 127.0.0.1:7601 or [::1]:7601",
         ),
         (
             "[http.bind]\nx = 1\n",
-            "line 1: http.bind is {'x': 1}; write a string, in quotes",
+            "http.bind is {'x': 1}; write a string, in quotes",
         ),
         ("http = {ping_ms = 1}", "http.ping_ms is 1; write 100 or more"),
-        ("http.ping_ms = 1", "line 1: http.ping_ms is 1; write 100 or more"),
+        ("http.ping_ms = 1", "http.ping_ms is 1; write 100 or more"),
         ("[http]\nbind =\n", "is not valid TOML: Invalid value (at line 2, column 7)"),
         ("[http]\nping_ms=1000\nping_ms=1000\n", "is not valid TOML: Cannot overwrite a value"),
         ('[http]\n"a\\nb" = 1\n', "unknown setting http.a\\nb"),
     ],
 )
-def test_an_error_in_a_file_has_its_line(write: Write, text: str, says: str) -> None:
+def test_an_error_in_a_file_names_the_setting(write: Write, text: str, says: str) -> None:
     error = problem(read(file=write(text)))
-    assert error.removeprefix("file ritornello.toml").lstrip(",: ").startswith(says)
+    assert error.startswith(f"file ritornello.toml: {says}")
 
 
 def test_files_that_cannot_be_read(tmp_path: Path) -> None:
@@ -160,9 +160,9 @@ def test_all_errors_are_shown_at_once(write: Write) -> None:
     flags = {"http_bind": "0.0.0.0:1", "node_peers": "a=b:1", "consensus_heartbeat_ms": "400"}
     errors = problems(read(flags, environment, file))
     assert [one.split("; ")[0] for one in errors] == [
-        "file ritornello.toml, line 2: unknown setting http.bnd",
-        "file ritornello.toml, line 3: http.ping_ms is 1",
-        "file ritornello.toml, line 5: node.id is 'a b'",
+        "file ritornello.toml: unknown setting http.bnd",
+        "file ritornello.toml: http.ping_ms is 1",
+        "file ritornello.toml: node.id is 'a b'",
         "environment: unknown variable RITORNELLO_HTTP_CONECTIONS",
         "variable RITORNELLO_HTTP_CONNECTIONS: http.connections is 'many'",
         (
@@ -187,4 +187,4 @@ def test_all_errors_are_shown_at_once(write: Write) -> None:
 
 def test_overridden_values_must_be_valid_too(write: Write) -> None:
     reading = read({"http_ping_ms": "5000"}, file=write("[http]\nping_ms = 1\n"))
-    assert problem(reading).startswith("file ritornello.toml, line 2: http.ping_ms is 1")
+    assert problem(reading).startswith("file ritornello.toml: http.ping_ms is 1")
