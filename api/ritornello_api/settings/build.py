@@ -348,8 +348,8 @@ def _login_problem(
         return "is set without login.audiences; write the client id that tokens are for"
     if tokens is None:
         return "is set without http.tokens_file, whose [[groups]] give people their rights"
-    if not (util.find_spec("jwt") and util.find_spec("cryptography")):
-        return "needs PyJWT and cryptography; install the server's extra `login`"
+    if not util.find_spec("jwt"):
+        return "needs PyJWT; install the server's extra `login`"
     return None
 
 
