@@ -33,7 +33,7 @@ from ritornello_api.schemas.identifiers import (
 )
 from ritornello_api.schemas.problems import NoRecipient, bad_request
 from ritornello_api.schemas.reserved import check_message
-from ritornello_api.schemas.times import DURATION_PATTERN, TIME_PATTERN, is_date
+from ritornello_api.schemas.times import TIME_PATTERN, is_date
 from ritornello_state import Cause, OnConflict, Operation, encode_fields
 from ritornello_state import operations as op
 from ritornello_state.errors import Failure, SessionNotFound, TxnAborted
@@ -46,6 +46,7 @@ from ritornello_state.limits import (
     THEME_MAX,
 )
 from ritornello_state.operations import Target
+from ritornello_system.times import DURATION_PATTERN
 
 Fields = tuple[Any, ...]
 

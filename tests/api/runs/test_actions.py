@@ -388,10 +388,10 @@ async def test_a_dry_run_counts_the_runs_that_match_a_search_only_in_part(http: 
         assert partial not in (await act(http, "key=customer-7", action, dry_run=True))["effects"]
 
 
-async def test_a_filter_says_that_m_is_minutes(ritornello_server, caplog):
+async def test_a_filter_that_may_mean_months_is_refused(ritornello_server):
     app = ritornello.App(ritornello_server.url)
-    await app.change_runs("cancel", "ship", older_than="7M", dry_run=True)
-    assert "older_than is '7M': M is read as minutes" in caplog.text
+    with pytest.raises(ValueError, match="'7M' can mean minutes or months"):
+        await app.change_runs("cancel", "ship", older_than="7M", dry_run=True)
 
 
 async def test_a_cancel_counts_only_the_children_that_its_token_may_read(tmp_path: Path) -> None:

@@ -104,14 +104,14 @@ def test_times_are_read_as_people_type_them() -> None:
     now_ms = ms("2030-01-31T09:00")
     for date, texts in {
         "2030-01-30T09:00": ["1d", "1 day ago", "-24h", "86400", "2030-01-30 09:00 UTC"],
-        "2030-01-30T00:00": ["Yesterday", "2030-01-30", "2030-1-30", "20300130"],
+        "2030-01-30T00:00": ["Yesterday", "2030-01-30", "20300130"],
         "2030-01-31T08:00": ["2030-01-31T09:00+01:00", "2030-01-31T09:00:00 01:00", "1896076800"],
         "1970-01-01T00:00": ["999999w", "0001-01-01"],
     }.items():
         for text in texts:
             assert time_in({"since": text}, "since", now_ms) == ms(date), text
     dates = ("30.01.2030", "01/02/2030", "2030-02-30", "2026", "202612", "2026.12", "2026-12")
-    for text in ("", "soon", "6M", "nan", "9" * 5000, *dates):
+    for text in ("", "soon", "6M", "nan", "9" * 5000, "1896076800000000", "2030-1-30", *dates):
         with pytest.raises(Refusal):
             time_in({"since": text}, "since", now_ms)
 

@@ -9,7 +9,6 @@ import pytest
 import ritornello
 from ritornello.errors import InvalidMessage
 from ritornello.testing import LocalServer
-from ritornello_api.schemas import times
 from tests.api.http.client import Client
 
 pytestmark = pytest.mark.live
@@ -274,9 +273,15 @@ async def test_steps_come_in_pages_with_children_and_questions(
     assert ([one["question"]["id"] for one in rest["steps"]], rest["cursor"]) == (["1.0"] * 2, None)
 
 
-async def test_a_start_says_that_m_is_minutes(http: Client, caplog) -> None:
-    times._warn_of_months.cache_clear()  # noqa: SLF001 - a process warns only once
-    for after, is_said in (("6m", False), ("6M", True)):
-        started = await http.post("/v1/functions/remind/runs", json={"after": after})
-        assert ("M is read as minutes" in started.json.get("note", "")) == is_said
-        assert ("M is read as minutes" in caplog.text) == is_said
+async def test_a_duration_that_may_mean_months_is_refused(http: Client) -> None:
+    for answer in (
+        await http.post("/v1/functions/remind/runs", json={"after": "6M"}),
+        await http.post("/v1/themes/7/sessions", json={"repeat_after": "6M"}),
+        await http.get("/v1/themes/7/sessions?older_than=6M"),
+        await http.get("/v1/runs?older_than=6M"),
+        await http.get("/v1/runs?since=6M"),
+        await http.get("/v1/runs", headers={"Ritornello-Timeout": "6M"}),
+    ):
+        assert answer.problem == (400, "bad_request")
+        assert "write minutes as 6m, and months in days, as 180d" in answer.json["detail"]
+    assert (await http.get("/v1/runs")).json["runs"] == []

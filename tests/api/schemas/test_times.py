@@ -39,8 +39,10 @@ def expiry(value: str) -> datetime:
         "5\N{NO-BREAK SPACE}min",
         "1H30M",
         "5M30S",
-        "6M",
-        "1 M 2d",
+        "-5",
+        "0.30000000000000004s",
+        "86400000000ms",
+        "10000101",
         "31536000",
         "20270101s",
     ],
@@ -54,7 +56,14 @@ def test_client_and_server_read_the_same_durations(text: str) -> None:
 
 
 @pytest.mark.parametrize(
-    "text", ["2901-01-31T00:00Z", " 2901-1-31T1:00+01:00 ", "2901-01-31t00:00:00z"]
+    "text",
+    [
+        "2901-01-31T00:00Z",
+        " 2901-01-31T01:00+01:00 ",
+        "2901-01-31t00:00:00z",
+        "2901-01-31 01:00:00 +0100",
+        "29010131T000000Z",
+    ],
 )
 def test_client_and_server_read_the_same_dates(text: str) -> None:
     left_s = JANUARY.timestamp() - time.time()
@@ -62,7 +71,7 @@ def test_client_and_server_read_the_same_dates(text: str) -> None:
     assert until_ms(text) == pytest.approx(1000 * left_s, abs=10_000)
 
 
-@pytest.mark.parametrize("text", ["2901-1-31", "20270101", " 20270101 ", "20270101T0900"])
+@pytest.mark.parametrize("text", ["2901-01-31", "20270101", " 20270101 ", "20270101T0900"])
 def test_client_and_server_refuse_a_date_without_a_time_zone(text: str) -> None:
     with pytest.raises(ValueError, match="no time zone"):
         seconds_of(text, "after")
@@ -80,7 +89,6 @@ def test_a_date_and_time_in_digits_are_not_seconds(text: str) -> None:
     "text",
     [
         "2901-01-31",
-        "2901-1-31",
         "29010131",
         " 29010131 ",
         "2901-01-31T00:00:00Z",
@@ -109,6 +117,7 @@ def test_dates_of_toml_need_no_quotes(value: str) -> None:
     [
         '"90d"',
         '"2901-02-30"',
+        '"2901-1-31"',
         '""',
         "2901",
         "07:32:00",

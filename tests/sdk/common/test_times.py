@@ -56,7 +56,8 @@ def test_times_are_parsed_in_many_formats(text: object, seconds: float) -> None:
         (float("inf"), ValueError, "0 or more"),
         ("5 months", ValueError, "not a time"),
         ("2030-01-31 09.30+01:00", ValueError, "not a time"),
-        ("2030-1-31T9:30.15Z", ValueError, "not a time"),
+        ("2030-01-31T09:30.15Z", ValueError, "not a time"),
+        ("2030-1-31T09:30Z", ValueError, "not a time"),
         ("5m30", ValueError, "not a time"),
         ("2030-01-31T09:00", ValueError, "no time zone"),
         (datetime(2030, 1, 31, 9), ValueError, "no time zone"),  # noqa: DTZ001 - invalid on purpose
@@ -69,35 +70,11 @@ def test_an_invalid_time_is_refused(text: object, error: type[Exception], why: s
         seconds_of(text, "after")  # type: ignore[arg-type] # invalid on purpose
 
 
-@pytest.mark.parametrize(("text", "seconds"), [("31M", 1_860), (" 1.5 M 2d", 172_890)])
-def test_a_capital_m_means_minutes_with_one_warning(
-    text: str, seconds: float, caplog: pytest.LogCaptureFixture
-) -> None:
-    assert [seconds_of(text, "keep"), duration_of(text, "keep")] == [seconds, seconds]
-    (warning,) = caplog.messages
-    assert f"keep is {text!r}: M is read as minutes, not as months" in warning
-
-
-def test_a_capital_m_beside_other_units_causes_no_warning(caplog: pytest.LogCaptureFixture) -> None:
-    assert [seconds_of(text, "after") for text in ("1H30M", "5M30S", "2MIN")] == [5_400, 330, 120]
-    assert caplog.messages == []
-
-
-@pytest.mark.live
-@pytest.mark.filterwarnings("error")
-async def test_a_run_sleeps_for_30_capital_m(ritornello_server: LocalServer) -> None:
-    app = ritornello.App()
-
-    @app.function(attempts=1)
-    async def remind() -> None:
-        await app.sleep("30M")
-
-    async with ritornello_server.run(app) as running:
-        run = await remind.start()
-        await running.advance("29m")
-        assert (await run.status()).phase != "returned"
-        await running.advance("2m")
-        assert (await run.status()).phase == "returned"
+@pytest.mark.parametrize("text", ["6M", " 1.5 M 2d"])
+def test_a_duration_that_may_mean_months_is_refused(text: str) -> None:
+    for parse in (seconds_of, duration_of):
+        with pytest.raises(ValueError, match="write minutes as 6m, and months in days, as 180d"):
+            parse(text, "keep")
 
 
 @pytest.mark.parametrize(

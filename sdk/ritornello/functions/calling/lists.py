@@ -7,10 +7,10 @@ from uuid import UUID
 
 from msgspec import Struct, to_builtins
 
-from ritornello.common.times import warn_if_months
 from ritornello.functions.backend.routes import Routes, parsed
 from ritornello.functions.execution.context import current, refuse
 from ritornello.runs.answers import EndedPhase, OpenPhase, RunPhase
+from ritornello.system.times import duration_s
 
 
 class RunFilter(TypedDict, total=False):
@@ -107,7 +107,7 @@ def _text(name: str, value: object) -> str:
     if not isinstance(value, str):
         raise TypeError(f"{name} must be text, not {type(value).__name__}")
     if name == "older_than":
-        warn_if_months(value, name)
+        duration_s(value)  # raises for `6M`, which a 0.11.0 server reads as minutes
     return value
 
 
