@@ -315,6 +315,20 @@ def test_a_changed_program_is_restarted(program: Program) -> None:
         process.send_signal(signal.SIGTERM)
 
 
+def test_a_change_in_the_import_path_restarts(program: Program, tmp_path_factory, monkeypatch):
+    library = tmp_path_factory.mktemp("library")
+    monkeypatch.setenv("PYTHONPATH", str(library), prepend=os.pathsep)
+    program.write(more="import prices")
+    with program.run("--reload") as process:
+        wait_for_line(process, "No module named 'prices'.*; waiting for a change$")
+        (library / "notes.txt").touch()
+        (library / "prices.py").touch()
+        assert wait_for_line(process, "(.*) has changed")[1].endswith("/prices.py")
+        wait_for_line(process, "connected")
+        process.terminate()
+        assert process.wait(LONG_S) == 0
+
+
 def test_an_app_may_name_its_own_cluster(program: Program, shell: Shell) -> None:
     program.write(WITH_A_LOOP.replace("App()", f"App({shell.url!r})"))
     address, shell.url = shell.url, "http://127.0.0.1:1"
