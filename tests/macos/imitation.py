@@ -17,6 +17,8 @@ import sysconfig
 import time
 from types import SimpleNamespace
 
+import psutil
+
 MISSING = {
     errno: "EBADE EBADFD EBADR ECOMM EDEADLOCK EKEY.* ENOKEY ENOMEDIUM ENONET EREMOTEIO EUCLEAN",
     fcntl: "DN_.* FICLONE.* F_.ETLEASE F_.ETPIPE_SZ F_.ETSIG F_.*SEAL.* F_NOTIFY F_OFD_.*",
@@ -98,6 +100,7 @@ def poll(real=select.poll):
 
 def imitate():
     sysconfig.get_config_vars()  # the name of their file has the platform
+    psutil.PROCFS_PATH = "/sys/proc"  # it has its own code for macOS, which cannot run here
     sys.platform = "darwin"
     for module, names in MISSING.items():
         for name in filter(re.compile(names.replace(" ", "|")).fullmatch, dir(module)):

@@ -17,7 +17,7 @@ pytestmark = pytest.mark.live
 WINDOWS = """
 import asyncio, functools, os, select, signal, socket, subprocess, sys, threading, time
 import aiohttp, click, cronsim, importlib.metadata, msgspec, rich.live, rich.progress, rich.table
-import ctypes, pathlib, selectors, ssl, tempfile, types, urllib.request, zoneinfo
+import ctypes, pathlib, psutil, selectors, ssl, tempfile, types, urllib.request, zoneinfo
 
 MODULES = "fcntl grp posix pty pwd readline resource syslog termios tty uvloop"
 NAMES = {
