@@ -17,7 +17,7 @@ from ritornello.app.client import AppClient
 from ritornello.app.handler_attempt import handle_for
 from ritornello.app.parts import AppParts
 from ritornello.app.worker import WorkerShell
-from ritornello.common.filters import given, refuse_empty
+from ritornello.common.filters import refuse_empty, value_or_none
 from ritornello.common.times import duration_of, seconds_of
 from ritornello.errors import RunParked, SessionNotFound
 from ritornello.fields import Seconds
@@ -275,7 +275,7 @@ class App(AppBase):
             raise ValueError(NO_ACTION_BY_ARGUMENT)
         refuse_empty({"function": function, **filters})
 
-        query = query_for(action, checked_queries(given(function), filters))
+        query = query_for(action, checked_queries(value_or_none(function), filters))
         target_field = "step" if isinstance(to, str) else "to"
         fields = {"action": action, target_field: to, "force": force, "dry_run": dry_run, "id": id}
         if keep is not None:

@@ -8,7 +8,7 @@ from msgspec import UnsetType
 T = TypeVar("T")
 
 
-def given(value: T | UnsetType) -> T | None:
+def value_or_none(value: T | UnsetType) -> T | None:
     """The value of a filter, or None if the caller has left it out."""
     return None if isinstance(value, UnsetType) else value
 
