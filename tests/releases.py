@@ -1,3 +1,4 @@
 """The release whose programs must keep working. `archives.unpack_commit` unpacks its files."""
 
-RELEASE = "fca757fd"  # 0.11.0
+VERSION = "0.11.0"
+RELEASE = "fca757fd"  # its commit

@@ -14,6 +14,8 @@ from tempfile import TemporaryDirectory
 
 import pytest
 
+from tests.releases import RELEASE
+
 LACKS = "this machine lacks "
 ROOT = Path(__file__).parents[2]
 WAGTAIL = Path(sys.prefix, "wagtail")  # the Makefile installs it there
@@ -53,7 +55,8 @@ def _has_namespaces() -> bool:
 
 
 def _has_history() -> bool:
-    return _output("git rev-parse --is-shallow-repository", ROOT) == "false"
+    script = f"git cat-file -e {RELEASE} && git rev-parse --is-shallow-repository"
+    return _output(script, ROOT) == "false"
 
 
 _PROGRAMS = (

@@ -140,7 +140,7 @@ def run(root: Path, node: str | None, tests: list[str]) -> dict[str, str]:
         redis = f"redis://127.0.0.1:{port}"
         environment = _environment(
             root,
-            EARLIER_ORDER=str(order),
+            UPSTREAM_ORDER=str(order),
             REDIS_HOST="127.0.0.1",
             REDIS_PORT=str(port),
             TEST_BACKEND=redis,
