@@ -8,7 +8,6 @@ import sys
 from collections.abc import Iterator
 from functools import cache
 from pathlib import Path
-from unittest import mock
 from uuid import uuid4
 
 import pytest
@@ -132,13 +131,6 @@ async def test_records_have_their_code_logger_and_module(ritornello_server, capl
         ("handler_failed", "ritornello.worker", "base"),
         ("session_parked", "ritornello.worker", "session_base"),
     }
-
-
-@pytest.mark.live
-async def test_a_patched_logger_sees_the_warnings(ritornello_server):
-    with mock.patch.object(logging.getLogger("ritornello.worker"), "warning") as warning:
-        await fail_twice(ritornello_server)
-    assert "handler failed" in warning.call_args_list[0].args[0]
 
 
 @pytest.mark.live

@@ -45,7 +45,7 @@ class StepView(Struct, frozen=True, kw_only=True):
     label: str = ""  # the step's name from `app.step.options`
     task: str = ""  # the function's task, such as "2" or "2.1"; empty for the main task
     is_over: bool = True
-    begun_ms: int | None = None  # None for records of earlier releases
+    begun_ms: int | None = None  # None if the record has no time
     took_ms: int | None = None
     worker: str = ""  # as host:process
     value: Any = None

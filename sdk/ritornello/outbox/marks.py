@@ -24,7 +24,7 @@ from ritornello.errors import RitornelloError
 from ritornello.outbox.databases import DENIED, has_code
 from ritornello.outbox.rows import TABLE, Row, Table, wall_ms
 
-UNKNOWN = "unknown"  # in place of an id, which servers up to 0.7.0 do not send
+UNKNOWN = "unknown"  # in place of an id that the node has not sent
 
 _LASTS_S = 30  # well above the timeout of a start
 # After an outage of the database, all marks have expired. Their relays get this time to come back.
@@ -51,7 +51,7 @@ class Mark(NamedTuple):
     heir: str = ""
 
     def is_of(self, cluster: str) -> bool:
-        """Whether a cluster may have made this mark. In an upgrade, only some nodes send its id."""
+        """Whether a cluster may have made this mark. Either id may be unknown."""
         return self.cluster == cluster or UNKNOWN in (self.cluster, cluster)
 
 

@@ -353,8 +353,7 @@ def _cluster_of(client: Client) -> str:
 def _foreign_entries(entries: list[str], own_place: str) -> list[str]:
     """The receipt's entries of other places, which this relay must keep.
 
-    A receipt is a flat list, in which each place precedes its uids. Relays of earlier releases
-    treat a place as just another uid.
+    A receipt is a flat list, in which each place precedes its uids.
     """
     places: list[str] = []  # the place of each entry. Format 1 lists uids without a place
     for entry in entries:

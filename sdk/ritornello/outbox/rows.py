@@ -20,8 +20,7 @@ TABLE = "ritornello_outbox"
 NAME = "name"  # the `uid` of the row that names the table. It has no function
 
 _FORMAT = 1
-# Earlier relays would damage a large sealed call. This format number makes them refuse the row.
-_SEALED_FORMAT = 2
+_SEALED_FORMAT = 2  # of a row with a sealed call
 _CHUNK_BYTES = 1 << 20  # the cluster's limit
 _NOT_ASCII = re.compile(r"[^\x00-\x7f]+")
 _ESCAPES = re.compile(r"\\\\|((?:\\u(?!00[0-7])[0-9a-f]{4})+)")  # skips an escaped backslash
@@ -34,8 +33,7 @@ class Row(NamedTuple):
     function: str
     lane: str  # rows with the same lane must start in the order of their ids
     created_ms: int
-    # A `Start` as JSON. Format 3 only escapes the text to ASCII, and still has the number 1 or 2,
-    # so earlier relays can read it.
+    # A `Start` as JSON. Format 3 only escapes the text to ASCII, and still has the number 1 or 2.
     start: str
     error: str | None = None  # why the row was refused. Format 4 adds a mark: see `marks`
 

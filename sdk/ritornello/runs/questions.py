@@ -7,7 +7,7 @@ The server lists the questions that have no answer, and sends the answers of peo
 stops waiting, its worker sends the answer `{"choice": null}`. All answers to a question have the
 same idempotency key, so only the first one is done.
 
-The server refuses all other answers from clients. Earlier releases took any, so runs can have them.
+The server refuses all other answers from clients. An old run may still have one.
 """
 
 import re

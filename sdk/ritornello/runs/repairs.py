@@ -16,6 +16,7 @@ from .answers import Effects
 from .checksums import amounts_of, variants_of
 from .failures import FAILURES
 from .lines import one_line
+from .old_formats import anew_of
 from .questions import question_of
 from .records import CANCEL, SCHEDULE, SLEEPS, Record
 from .sessions import Session
@@ -85,11 +86,6 @@ class _Repair:
         if self.values:
             planned.insert(1, {"op": "set_values", **target, "values": self.values})
         return planned
-
-
-def without_values(operations: list[Operation]) -> list[Operation]:
-    """The same repair for a cluster below level 8, where published values stay as they are."""
-    return [operation for operation in operations if operation["op"] != "set_values"]
 
 
 def rewind(run: OpenRun, to: int | str) -> list[Operation]:
@@ -188,7 +184,7 @@ def _call(run: OpenRun) -> bytes:
     forgotten = {record.forget for record in records if record.forget is not None}
     call = replace(call, amounts=amounts_of(call, records), variants=variants_of(call, records))
     received = sorted({*call.received, *forgotten})
-    return _encode(replace(call, received=received, anew=timeline.anew))
+    return _encode(replace(call, received=received, anew=anew_of(call, records)))
 
 
 def forget(run: OpenRun, number: int, *, unparks: bool) -> list[Operation]:

@@ -15,7 +15,7 @@ from .records import SECRET_ID, read_as
 DEPTH_MAX = 500
 LARGE = "ritornello:large:sha256:"  # begins the reference to a large value
 # Follows the JSON text of a `text/plain` message that could also be a number, `true`, `false`
-# or `null`. It is white space, so earlier workers still read the text.
+# or `null`. It is white space, so the JSON stays valid.
 BARE_WORD = b"\t"
 SEALED = "ritornello:sealed:"  # begins a sealed value, which readers treat as a reference
 

@@ -13,7 +13,7 @@ _log = Log("ritornello")
 
 
 class PinnedCluster:
-    """The cluster that all connections of one client use. Older servers have an empty id."""
+    """The cluster that all connections of one client use. An unknown id is empty."""
 
     def __init__(self) -> None:
         self.cluster = ""

@@ -168,7 +168,7 @@ def name_of(call: Callable[..., Any]) -> str:
     """Return the name of a function, also of a `partial` or callable object."""
     call = _within(call)
     name = getattr(call, "__name__", None) or type(call).__name__
-    # Earlier releases would read a result such as a date or UUID as text. So such a step gets its
-    # type as a prefix: those releases refuse a step whose name differs.
+    # An old journal has a result such as a date or UUID as text, under the bare name. The type as
+    # a prefix keeps the two apart.
     standard = _standard_type_of(call)
     return name if standard is None else f"{standard.__name__.lower()}.{name}"

@@ -70,7 +70,7 @@ export class Nodes {
       if (NO_ROUTE.includes(problem.code)) {
         // The node lacks the route. During an upgrade, another node may have it.
         if (tooOld.add(node).size === this.#urls.length) {
-          const detail = `the server needs a release after 0.6.0: ${problem.detail}`;
+          const detail = `this may need a newer server: ${problem.detail}`;
           throw new RitornelloError({ ...problem, code: "server_too_old", detail, outcome });
         }
       } else if (!problem.retryable) {

@@ -4,7 +4,6 @@ import json
 import os
 import socket
 import sys
-from dataclasses import replace
 from itertools import takewhile
 
 import pytest
@@ -13,7 +12,7 @@ import ritornello.sync
 from ritornello import Later, Park
 from ritornello_api.security.tokens import new_token
 from tests.api.security.files import entry
-from tests.api.servers import REPLICA, in_a_thread, server
+from tests.api.servers import in_a_thread, server
 from tests.sdk.app.test_overflow import MIB, limit_the_state
 from tests.sdk.cli.commands import Shell
 from tests.waiting import until_sync
@@ -156,11 +155,6 @@ def test_a_token_for_one_theme_is_enough(tmp_path, monkeypatch):
     tokens = entry(token, "worker", '["operate"]', "themes = [7]")
     with in_a_thread(server(tmp_path, tokens=tokens)) as node:
         assert "in look_up" in fail_on(node.url, token)
-
-
-def test_a_cluster_without_values_gets_only_the_reason(tmp_path):
-    with in_a_thread(server(tmp_path, replica=replace(REPLICA, level=5))) as node:
-        assert fail_on(node.url).startswith("no traceback is stored")
 
 
 def test_a_full_cluster_gets_only_the_reason(app, ritornello_server):

@@ -2,7 +2,6 @@
 
 from collections.abc import Iterator
 from enum import StrEnum
-from pathlib import Path
 from typing import Any
 
 import pytest
@@ -10,7 +9,6 @@ import pytest
 from ritornello.errors import SessionNotFound
 from ritornello.sync import App
 from ritornello.testing import LocalServer
-from ritornello_api.routes.table import ROUTES
 from ritornello_cluster.history.writer import Writer
 from tests.api.servers import in_a_thread, server
 from tests.sdk.cli.commands import Shell
@@ -234,21 +232,6 @@ def test_a_function_without_a_declaration_needs_a_choice_to_cancel(shell: Shell)
     assert (refused.status, "--force" in refused.errors) == (2, True)
     shell.good("runs", "cancel", "nobody/a", "--force")
     assert shell("runs", "show", "nobody/a").status == 3
-
-
-def test_an_old_server_is_named(
-    shell: Shell, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    old = [one for one in ROUTES if not one.path.startswith(("/v1/runs", "/v1/functions"))]
-    monkeypatch.setattr("ritornello_api.server.ROUTES", old)
-    with in_a_thread(server(tmp_path)) as node:
-        shell("new", "ship", "--key", "a", "--data", '{"function": "ship"}', url=node.url)
-        for words in ("list", "start ship", "result ship/a", "send 1 paid", "cancel ship/a"):
-            found = shell("runs", *words.split(), url=node.url)
-            assert (found.status, "the server is too old" in found.errors) == (1, True), words
-        assert "too old" in shell("functions", url=node.url).errors
-        assert shell("runs", "show", "ship/a", url=node.url).status == 0
-        assert shell("runs", "show", "ship/b", url=node.url).status == 3
 
 
 def test_commands_say_which_runs_the_history_has_dropped(

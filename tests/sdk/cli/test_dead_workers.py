@@ -92,11 +92,11 @@ def test_sessions_of_living_processes_are_left_alone(
     assert (view.phase, view.epoch, view.history) == ("active", 1, ())
 
 
-def test_older_servers_keep_the_sessions_until_their_leases_expire(
+def test_after_a_refusal_the_sessions_wait_until_their_leases_expire(
     node: Running, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
-    older = tuple(one for one in listing._OPTIONS if one != "consumer")  # noqa: SLF001
-    monkeypatch.setattr(listing, "_OPTIONS", older)
+    others = tuple(one for one in listing._OPTIONS if one != "consumer")  # noqa: SLF001
+    monkeypatch.setattr(listing, "_OPTIONS", others)
     with caplog.at_level(logging.WARNING, "ritornello"):
-        take_over(ritornello.sync.App(node.url).parts, Loss(["node-1/1/1"], KILLED))
+        take_over(ritornello.sync.App(node.url).parts, Loss([f"node-1/1/1 {node.url}"], KILLED))
     assert "wait until their leases expire: bad_request" in caplog.text

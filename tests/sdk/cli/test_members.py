@@ -108,22 +108,6 @@ async def test_with_the_printed_peers_emptied_voters_wait_for_the_standby(tmp_pa
         await until(lambda: all(waits in node.replica.outage.reason for node in empty))
 
 
-async def test_a_standby_is_refused_below_its_level(tmp_path: Path) -> None:
-    async with running([with_replica(one, level=10) for one in three_nodes(tmp_path)]) as nodes:
-        shell = Shell(",".join(one.url for one in nodes))
-        new = one_more(nodes[0], "far")
-        words = ("members", "add", "far", str(new.node.bind))
-        async with Node(with_replica(new, is_standby=True).node):
-            result = await asyncio.to_thread(shell, *words)
-        assert result.status == 1
-        assert "far was not added. far has `node.standby`, which needs level 11" in result.errors
-        await until(lambda: all(len(one.front.gateway.members()) == 3 for one in nodes))
-        # The refusal is forgotten, and the same disk can join without the setting.
-        await asyncio.to_thread(shell.good, *words, "--no-wait")
-        async with running([new]):
-            assert (await asyncio.to_thread(shell.good, *words)).rows[0][2] == "voter"
-
-
 def test_removing_a_member_at_a_terminal_asks_for_confirmation(shell: Shell) -> None:
     result = shell.at_terminal("members", "remove", "node-9", typed=b"n\n")
     assert (result.status, "Remove node-9? Its server stops." in result.out) == (130, True)

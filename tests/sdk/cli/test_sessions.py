@@ -368,7 +368,6 @@ def test_a_rate_limit_hides_a_missing_worker_only_while_it_is_used_up(
     assert view.lacks_worker
     assert shell.good("themes", "show", theme).rows[0][-2] == "no worker"
     assert not replace(view, paced_until_ms=view.oldest_due_ms + 3_600_000).lacks_worker
-    assert not replace(view, paced_until_ms=None).lacks_worker  # an older server
 
 
 def test_due_sessions_without_a_worker_are_reported(

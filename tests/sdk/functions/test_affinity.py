@@ -14,7 +14,6 @@ import ritornello
 from ritornello.functions.backend import cluster
 from ritornello.testing import LocalServer
 from ritornello.transport.consumer import Consumer
-from ritornello.transport.requests import Request
 from ritornello_api.node import affinity
 from tests.sdk.functions.test_sealed import OLD
 from tests.sdk.functions.working import ended, in_a_task, stored, stored_run, working
@@ -187,18 +186,6 @@ async def test_an_erased_run_gives_nothing_to_the_next_one_with_its_key(chat: Ch
         await (await chat.start("a", "secret")).erase()
         assert await chat.end(await chat.start("a", "anew")) == ["anew"]
         await until(lambda: not chat.here)
-
-
-async def test_it_stays_although_an_earlier_server_refuses_the_request(
-    chat: Chat, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    def unknown(fields: dict[str, Any], until_s: float) -> Request:
-        return Request(fields | {"op": "unknown"}, until_s)
-
-    monkeypatch.setattr(cluster, "Request", unknown)
-    async with _working(chat.app, 1):
-        assert await chat.end(await chat.start("a", *"abc")) == [*"abc"]
-    assert chat.begun == {"a": 1}
 
 
 @pytest.mark.parametrize("undo", [False, True])

@@ -17,7 +17,6 @@ import ritornello.sync
 from ritornello.errors import DeadlineExceeded, RunParked, SessionNotFound, WrongPhase
 from ritornello.functions.execution.context import current, within
 from ritornello.testing import LocalServer
-from ritornello_state.operations import Finish
 from tests import waiting
 from tests.sdk.functions.working import (
     ended,
@@ -72,26 +71,6 @@ async def test_a_function_continues_after_hours(
         ritornello_server.clock.advance(7_200)
         await ended(app, run)
     assert done == ["Berlin", (Label("to Berlin"), True)]
-
-
-async def test_a_result_waits_until_the_cluster_is_upgraded(
-    app: ritornello.App, ritornello_server: LocalServer, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    done: list[str] = []
-
-    @app.function
-    async def ship() -> int:
-        await app.step(done.append, "shipped")
-        return 7
-
-    async with working(app):
-        with monkeypatch.context() as earlier:
-            earlier.setattr(Finish, "code", 99)  # the cluster does not support this operation
-            run = await ship.start(key="order-1")
-            await stored(app, run)
-        ritornello_server.clock.advance(10)
-        assert await run.result(timeout=60) == 7
-    assert done == ["shipped"]
 
 
 async def test_a_failed_run_is_retried_and_repeats_no_step(

@@ -80,26 +80,6 @@ async def test_no_client_can_send_an_answer(ritornello_server: LocalServer) -> N
         assert await run.result() == "no"
 
 
-def test_a_choice_that_was_not_offered_does_not_count_on_an_older_server(
-    ritornello_server: LocalServer, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr("ritornello_api.schemas.requests.check_message", lambda *_: None)
-    app = ritornello.sync.App()
-
-    @app.function
-    def refund() -> str | None:
-        return app.ask("Refund?")
-
-    with ritornello_server.run(app) as running, ritornello_server.sync_client() as client:
-        run = refund.start(key="a")
-        running.advance(0)
-        refund.send("a", ANSWER, {"choice": "all of it", "by": "anna"})
-        running.advance(0)
-        (again,) = client.questions()
-        client.answer(again.id, "no")
-        assert run.result() == "no"
-
-
 async def test_the_audit_log_says_who_has_repaired_a_run(
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
@@ -198,7 +178,7 @@ async def test_the_token_of_a_function_is_enough_for_its_runs(
             await app.clean_large_values()
             assert not [one for one in caplog.records if one.getMessage() == "token_refused"]
 
-            # As on an earlier server, this token is not for the kept steps.
+            # This token is not for the kept steps.
             assert "returned" in await command(node.url, numbered, "runs show pay/a")
             assert "the token needs the theme steps.pay" in caplog.text
             await run.cancel(force=True)

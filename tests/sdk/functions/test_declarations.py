@@ -4,10 +4,9 @@ import asyncio
 import json
 import socket
 import time
-from dataclasses import dataclass, make_dataclass, replace
+from dataclasses import dataclass, make_dataclass
 from datetime import datetime
 from itertools import count
-from pathlib import Path
 from typing import Any, Literal
 from urllib.request import urlopen
 from uuid import uuid4
@@ -19,8 +18,6 @@ import ritornello
 from ritornello.app.registration.presence import Presence
 from ritornello.errors import NotConnected
 from ritornello.testing import LocalServer
-from ritornello_state.levels import LINKS_LEVEL
-from tests.api.servers import REPLICA, server
 from tests.sdk.functions.working import working
 
 pytestmark = pytest.mark.live
@@ -158,21 +155,6 @@ async def test_a_worker_renews_its_record_while_its_event_loop_is_blocked(
 
     async with working(app):
         await (await block.start()).result(timeout=60)
-
-
-async def test_below_level_7_a_worker_runs_its_schedule_without_declaring(
-    tmp_path: Path, caplog: pytest.LogCaptureFixture
-) -> None:
-    async with server(tmp_path, replica=replace(REPLICA, level=LINKS_LEVEL)) as node:
-        app, done = ritornello.App(node.url), asyncio.Event()
-
-        @app.function(every="1h")
-        async def report() -> None:
-            done.set()
-
-        async with await app.opened(), working(app), asyncio.timeout(60):
-            await done.wait()
-    assert not [one for one in caplog.records if one.name == "ritornello.functions"]
 
 
 @pytest.mark.parametrize(("unanswered", "is_declared"), [(1, True), (1_000, False)])

@@ -3,7 +3,6 @@
 import asyncio
 from contextlib import ExitStack, nullcontext, suppress
 from datetime import UTC, datetime, timedelta
-from functools import partial
 from typing import Any
 
 import pytest
@@ -12,8 +11,6 @@ import ritornello
 from ritornello.errors import SessionNotFound
 from ritornello.functions.replay_check import Checker
 from ritornello.testing import LocalServer
-from ritornello_api.functions.hand_backs import HandBacks
-from ritornello_api.routes.functions import workers
 from tests.sdk.functions.generator.deployments import play
 from tests.sdk.functions.test_rounds import HOUR_MS, call_of, work_for
 from tests.sdk.functions.working import working
@@ -214,13 +211,10 @@ def test_a_new_schedule_runs_beside_a_worker_without_it(ritornello_server: Local
     assert done == ["begun by new"] * 4
 
 
-@pytest.mark.parametrize("way", ["hands back", "hands back to an earlier server", "removes"])
-def test_a_worker_fetches_a_run_that_always_goes_to_workers_without_the_schedule(
-    ritornello_server: LocalServer, way: str, monkeypatch: pytest.MonkeyPatch
+@pytest.mark.parametrize("way", ["hands back", "removes"])
+def test_a_worker_gets_its_round_after_another_has_handed_it_back_or_removed_it(
+    ritornello_server: LocalServer, way: str
 ) -> None:
-    if "earlier" in way:
-        monkeypatch.setattr(HandBacks, "note", lambda *_: set())
-        monkeypatch.setattr(workers, "PlanView", partial(workers.PlanView, pushed=False))
     app, clock = ritornello.sync.App(), ritornello_server.clock
     runs: list[datetime | None] = []
     app.function(name="report", every="1m")(lambda: runs.append(ritornello.current_run().scheduled))

@@ -58,7 +58,6 @@ async def test_a_long_timeline_is_kept_and_deleted(ritornello_server: LocalServe
         run = await count.start()
         await run.result()
         assert [one.value for one in await run.steps()] == [*range(7000)]
-        # Earlier releases read only this page.
         first = msgspec.json.decode((await client.get(("steps.count", run.id))).data)
         assert first[-1]["error"] == f"the entries {len(first):,} to 7,000 are left out"
         await run.cancel()

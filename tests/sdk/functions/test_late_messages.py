@@ -2,13 +2,11 @@
 
 import asyncio
 import random
-from dataclasses import replace
 
 import pytest
 
 import ritornello
 from ritornello.errors import RunNotFound
-from tests.api.servers import REPLICA, server
 from tests.sdk.functions.working import working
 from tests.waiting import until
 
@@ -198,19 +196,3 @@ async def test_a_clean_up_keeps_the_large_arguments_of_the_next_run(ritornello_s
         await measure.send("a", "go", start=("",))
         await running.advance("1m")
         assert await (await measure.get("a")).result() == 2_000_000
-
-
-async def test_a_worker_warns_if_the_cluster_cannot_begin_the_next_run(tmp_path, shown):
-    async with server(tmp_path, replica=replace(REPLICA, level=12)) as node:
-        app = ritornello.App(node.url)
-
-        @app.function
-        async def ship() -> str:
-            await app.receive("paid")
-            await app.step(lambda: ship.send("o-1", "paid", start=()))
-            return "shipped"
-
-        async with working(app):
-            await ship.send("o-1", "paid", start=())
-            assert await (await ship.get("o-1")).result() == "shipped"
-    assert "may need a newer server" in dropped(shown)

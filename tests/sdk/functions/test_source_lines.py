@@ -152,13 +152,11 @@ async def test_errors_of_a_library_are_told_apart_by_the_lines_of_the_program(
 ) -> None:
     ship = app.function(attempts=1)(installed_shop.ship)
     load, save = "ValueError at installed_shop.py:5", "ValueError at installed_shop.py:13"
-    old_name = "ValueError at installed_library.py:3"
     async with ritornello_server.run(app) as running:
         for how in ("load", "save", "group"):
             await ship.start(how)
         await running.advance(0)
         assert await causes_of(app) == {load: 1, save: 2}
         assert await causes_of(app, cause=load) == {load: 1}
-        assert await causes_of(app, cause=old_name) == {load: 1, save: 2}
         assert (await app.change_runs("cancel", "ship", cause=load)).count == 1
-        assert (await app.change_runs("cancel", "ship", cause=old_name)).count == 2
+        assert (await app.change_runs("cancel", "ship", cause=save)).count == 2

@@ -3,16 +3,14 @@
 import asyncio
 import random
 from contextlib import AsyncExitStack
-from dataclasses import replace
 
 import pytest
 
 import ritornello
 import ritornello.sync
 from ritornello import Finish, Options, Park, Remove, Store, WorkerOptions
-from ritornello.errors import BadRequest, SessionNotFound, TxnAborted, UnseenMessages
+from ritornello.errors import SessionNotFound, TxnAborted, UnseenMessages
 from tests.api.processes import processes
-from tests.api.servers import REPLICA, server
 from tests.sdk.functions.working import in_a_task
 from tests.sdk.proxy import proxy
 from tests.sdk.transport.test_failover import kill
@@ -246,17 +244,6 @@ def test_a_run_does_not_begin_again_for_a_late_message(ritornello_server, caplog
         assert [view.phase for view in app.client().list("ship")] == ["done"]
     assert not warnings_in(caplog)
     assert "dropped 2 message(s)" in str(shown[0].message)
-
-
-async def test_receive_names_the_level_that_it_needs(tmp_path):
-    async with (
-        server(tmp_path, replica=replace(REPLICA, level=11)) as node,
-        ritornello.Client(node.url) as client,
-        client.new("chat") as session,
-    ):
-        with pytest.raises(BadRequest, match="needs level 12, and the cluster has level 11"):
-            session.receive()
-        await session.remove()
 
 
 async def test_conversations_survive_killed_nodes_and_lost_answers(tmp_path):

@@ -18,6 +18,7 @@ from contextlib import ExitStack, closing, suppress
 from pathlib import Path
 from typing import Any
 
+import psutil
 import pytest
 import requests
 
@@ -27,8 +28,8 @@ from ritornello.errors import FolderError
 from ritornello.testing import LocalServer
 from ritornello.testing.ports import free_ports
 from tests.archives import unpack_commit
-from tests.macos import only_linux
 from tests.markers import files_in, marker, places_in
+from tests.releases import RELEASE
 from tests.sdk.cli.commands import Shell
 from tests.sdk.cli.test_health import IMPATIENT, wait_for
 from tests.sdk.docs.pages import PAGES, run_shell, sections
@@ -175,21 +176,19 @@ def test_a_worker_warns_of_another_scripts_function_with_the_same_name(python: P
     assert "double was last defined in shop.py, and now in other.py" in log_of("other.py")
 
 
-@only_linux  # 0.7.0 refuses a folder on other systems
 @pytest.mark.needs("history")
 @pytest.mark.parametrize("is_server_old", [True, False])
-def test_a_program_of_0_7_0_shares_the_folder(
+def test_a_program_of_the_release_shares_the_folder(
     python: Python, tmp_path: Path, *, is_server_old: bool
 ) -> None:
     parts = ("sdk", "api", "cluster", "state")
-    unpack_commit("2182d9a", tmp_path, *parts)
+    unpack_commit(RELEASE, tmp_path, *parts)
     path = os.pathsep.join(str(tmp_path / one) for one in parts)
     old = os.environ | {"PYTHONPATH": path}
     first = python(env=old if is_server_old else None)
     assert works(first, 1)
     started = server()
-    status = python(*COMMAND, "--folder", "data", "--json", "status").communicate()[0]
-    assert ('"level":10,' in status) == is_server_old
+    assert (psutil.Process(started).environ().get("PYTHONPATH") == path) == is_server_old
     second = python(env=None if is_server_old else old)
     assert works(second, 2)
     first.communicate()

@@ -149,8 +149,7 @@ def _members(nodes: list[Client]) -> list[MemberView]:
 def _is_removed(nodes: list[Client], node_id: str) -> bool:
     """Whether a member is missing from a linearizable list. An ordinary list may be outdated.
 
-    Returns False if no node gives such a list: there is no leader, or the nodes have release 0.8.0
-    or older.
+    Returns False if no node gives such a list, because there is no leader.
     """
     for node in nodes:
         with contextlib.suppress(RitornelloError):

@@ -254,8 +254,7 @@ class Start:
                 except (BadRequest, Forbidden, LimitExceeded, TxnAborted) as error:
                     if isinstance(getattr(error, "cause", None), SessionNotFound):
                         raise  # the parent is cancelled
-                # Try again without the link. Either the cluster is too old for links, or its next
-                # error names the real cause.
+                # Try again without the link. If that fails too, its error names the real cause.
                 self._parent = ""
 
             if self.is_one:

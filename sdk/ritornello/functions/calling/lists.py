@@ -47,7 +47,7 @@ class RunFilter(TypedDict, total=False):
 class RunSummary(Struct, frozen=True, kw_only=True):
     """A run in a list, with fields as in `RunView`. `Function.get` finds the run by its `id`.
 
-    `call` is a human-readable string, such as `invoice(541)`. Servers up to 0.7.0 leave it empty.
+    `call` is a human-readable string, such as `invoice(541)`.
     """
 
     id: str

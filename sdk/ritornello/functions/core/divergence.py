@@ -148,7 +148,7 @@ def _after_sleep(
 ) -> Deliver | Idle | Asleep | None:
     """End a sleep whose end has no record, or wait for its time.
 
-    The end has no record if nothing could overtake the sleep, or in release 0.1.0.
+    The end has no record if nothing could overtake the sleep, or in an old journal.
     """
     left_ms = (sleep.until_ms or 0) - now_ms
     if left_ms <= 0:

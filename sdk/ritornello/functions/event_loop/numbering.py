@@ -29,7 +29,7 @@ def listed_in(awaitables: object) -> list[Any] | None:
 def counts_as_task(activation: Activation) -> bool:
     """Whether the run numbers the operations in `wait_for` as those of a task.
 
-    Earlier releases did not record that, and their workers may have had another version of Python.
+    An old journal does not say, and its writer may have had another version of Python.
     So while such a journal does not fit, each second attempt tries the other way.
     """
     journal = activation.journal

@@ -1,7 +1,7 @@
 """The other runs that an activation has started, or waits for.
 
 The cluster reports the end of such a run with a message, so the waiting run needs no worker. For
-runs in another cluster, or in one below level 6, the activation asks from time to time.
+runs in another cluster, the activation asks from time to time.
 """
 
 from abc import ABC, abstractmethod

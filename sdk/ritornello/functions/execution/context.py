@@ -204,7 +204,7 @@ def refuse(error: Exception) -> NoReturn:
     if task is None:
         raise error
 
-    # Earlier releases let a function catch the error, so a replay must be able to do that again.
+    # An old journal may go on after a caught refusal, so a replay must be able to catch it too.
     activation = task.activation
     if threading.get_ident() != activation.thread or not activation.scheduler.is_new:
         activation.warn_of_refusal(error)

@@ -44,7 +44,7 @@ MADE = re.compile(
 )
 _DECIMAL = re.compile(r"(?<![\d.])(?<!\d:)\d{1,8}\.\d+")
 _LONG_FLOAT = re.compile(r"\d{9,}\.\d+|\d+\.\d{9,}(?:e-\d+)?")  # a time or a random number
-# The usual length of a `_LONG_FLOAT`. With this value, steps keep the keys of earlier releases.
+# The usual length of a `_LONG_FLOAT`. The keys of recorded steps depend on this value.
 _FLOAT_CHARS = 18
 _DIGIT = re.compile(r"\d")  # a quick test: every match of `MADE` contains a digit
 _DEPTH_MAX = 4

@@ -3,15 +3,14 @@
     .venv/bin/python -m tests.sdk.functions.generator.deployments --seeds 200
 
 The server is a real one in memory. Its clock stands still, and the seed decides which worker gets
-each run. Workers of 0.6.0 are imitated.
+each run.
 """
 
 import argparse
-import json
 import logging
 from contextlib import suppress
 from contextvars import copy_context
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from itertools import pairwise
 from random import Random
 from typing import Any
@@ -43,7 +42,6 @@ class Code:
     version: int
     minute: int | None
     every_ms: int | None
-    declares: bool  # False for 0.6.0
 
     @property
     def has_schedule(self) -> bool:
@@ -61,10 +59,9 @@ class Worker:
     code: Code
     definition: Any
     renewed_ms: int
-    presence: Presence | None = None
+    presence: Presence = field(init=False)
     name = "worker"
     load = 0, 1
-    slot_load = 0, 1
     intake = None
     is_stopping = False
 
@@ -116,8 +113,7 @@ class Deployment:
         kind = random.choice(("new", "new", "new", "again", "stop", "kill", "restart", "cancel"))
         if kind == "new" or not self.workers:
             minute, every_ms = random.choice(_SCHEDULES)
-            declares = random.random() < 0.7
-            self.codes.append(Code(len(self.codes), minute, every_ms, declares))
+            self.codes.append(Code(len(self.codes), minute, every_ms))
             self.start(self.codes[-1])
         elif kind == "again":
             self.start(random.choice(self.codes))
@@ -132,7 +128,7 @@ class Deployment:
             self.note_outdated(worker)
             if kind == "kill":
                 self.dead.append(worker)
-            elif worker.presence is not None:
+            else:
                 worker.presence.leave().result()
             if kind == "restart":
                 self.start(worker.code)
@@ -152,13 +148,10 @@ class Deployment:
         app.parts.test_environment = self
         worker = Worker(code, definition, self.now_ms)
         self.workers.append(worker)
-        self.may_be_early |= self.is_cancelled or not code.declares
+        self.may_be_early |= self.is_cancelled
         self.is_cancelled &= not code.has_schedule
-        if code.declares:
-            worker.presence = Presence(self.client.core, worker, [definition])
-            self.renew(worker)
-        elif code.has_schedule:
-            self.plan_as_before(code)
+        worker.presence = Presence(self.client.core, worker, [definition])
+        self.renew(worker)
 
     def note(self) -> None:
         at_ms = round(ritornello.current_run().scheduled.timestamp() * 1000)
@@ -170,17 +163,6 @@ class Deployment:
         plan, code = worker.definition.plan, self.deciding()
         self.may_be_early |= not plan or not code or plan.declared.every_ms != code.every_ms
 
-    def plan_as_before(self, code: Code) -> None:
-        at_ms = self.now_ms if code.every_ms else code.after_ms(self.now_ms)
-        call, after = json.dumps({"function": "report", "at": at_ms}), (at_ms - self.now_ms) / 1000
-        view = self.view()
-        if view is None:
-            self.client.new("report", call, key="schedule", after=after)
-        elif len(view.chunks) == 1 and view.json()[0]["at"] > self.now_ms:
-            change = {"op": "replace", "id": view.id, "data": call.encode()}
-            run(self.client.ask_all([change]))
-            self.client.store(view.id, after)
-
     # Time
 
     def view(self) -> ritornello.SessionView | None:
@@ -191,8 +173,7 @@ class Deployment:
     def go_on(self, until_ms: int) -> None:
         while True:
             view = self.view() if self.workers else None
-            renewing = [one for one in self.workers if one.presence]
-            first = min(renewing, key=lambda one: one.renewed_ms, default=None)
+            first = min(self.workers, key=lambda one: one.renewed_ms, default=None)
             due_ms = until_ms + 1 if view is None else view.due_ms or 0
             renew_ms = until_ms + 1 if first is None else first.renewed_ms + _RENEW_MS
             if (ahead_ms := min(due_ms, renew_ms, until_ms) - self.now_ms) > 0:
@@ -211,10 +192,6 @@ class Deployment:
         self.may_be_early = False
         self.note_outdated(worker)
         with self.client.acquire("report", wait=30) as session:
-            if not worker.code.declares and not worker.code.has_schedule:
-                self.tell("0.6.0 removes the schedule")
-                session.remove()
-                return
             context = copy_context()  # or later tests would seem to be inside this run
             world = context.run(run_backend_of, session, worker, self)
             attempt = Attempt(worker.definition, world, ThreadActivation)
@@ -229,12 +206,11 @@ class Deployment:
 
     def deciding(self) -> Code | None:
         live = self.workers + [o for o in self.dead if o.renewed_ms + _EXPIRES_MS > self.now_ms]
-        codes = [one.code for one in live if one.code.declares and one.code.has_schedule]
+        codes = [one.code for one in live if one.code.has_schedule]
         return max(codes, key=lambda one: one.version, default=None)
 
     def renew(self, worker: Worker) -> None:
         """After a renewal, the schedule exists and has the right time, unless it was cancelled."""
-        assert worker.presence is not None
         assert worker.presence.renew().result()
         worker.renewed_ms = self.now_ms
         code = self.deciding()

@@ -170,7 +170,7 @@ def _is_due(run: Watched, wait: Wait) -> bool:
     journal = run.journal
     if journal.unasked:
         has_print = journal.prints.get(record.task, _NO_PRINT)[0] == record.n
-        # A check also looks at the last operation, because earlier releases made no prints.
+        # A check also looks at the last operation, because an old journal has no prints.
         if not has_print and not (run.run_backend.is_check and journal.unasked == 1):
             return False
     elif wait.kind is For.STEP and wait.work.starts is None and not run.run_backend.is_test:
