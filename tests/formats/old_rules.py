@@ -155,10 +155,10 @@ class Shop:
     async def paged(self) -> None:
         """The kept steps need several pages."""
         for number in range(PAGED_STEPS):
-            await self.app.step(self.work, page_filler(number))
+            await self.app.step(self.work, make_filler(number))
 
 
-def page_filler(number: int) -> str:
+def make_filler(number: int) -> str:
     return f"{number:1500}"
 
 

@@ -8,7 +8,7 @@ import pytest
 
 import ritornello
 from ritornello.testing import LocalServer
-from tests.formats.old_rules import PAGED_STEPS, Shop, load, page_filler
+from tests.formats.old_rules import PAGED_STEPS, Shop, load, make_filler
 from tests.formats.runs import set_clock
 
 pytestmark = [pytest.mark.live, pytest.mark.usefixtures("shown")]
@@ -122,4 +122,4 @@ async def test_all_pages_of_kept_steps_are_read(ritornello_server, shop):
         await client.ask_all([{"op": "finish", **held, "data": page.encode(), "keep": 86_400}])
 
     values = [step.value for step in await run.steps()]
-    assert values == [page_filler(number) for number in range(PAGED_STEPS)]
+    assert values == [make_filler(number) for number in range(PAGED_STEPS)]
