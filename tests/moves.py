@@ -29,14 +29,12 @@ from ritornello.testing.ports import free_ports
 from ritornello_api.memory.server import MemoryServer
 from ritornello_api.process.statuses import ExitStatus
 from ritornello_cluster import Address, Node
-from ritornello_state.levels import LEVEL
+from ritornello_state.levels import LEVEL, SERVED_LEVEL
 from ritornello_state.operations import Tick
 from tests.api.commands.disks import die, run
 from tests.api.servers import HTTP, REPLICA, one_node, running
 from tests.profiles import IS_LONG, SEED
 from tests.waiting import until
-
-EARLIER_LEVEL = 14
 
 
 class Move(StrEnum):
@@ -76,7 +74,7 @@ class Place:
     def __init__(self, root: Path, chance: Random) -> None:
         self._root, self._chance = root, chance
         self._http = replace(HTTP, bind=Address("127.0.0.1", free_ports(1)[0]))
-        self._replica = replace(REPLICA, level=EARLIER_LEVEL, agreement_ms=0, skips_ids=True)
+        self._replica = replace(REPLICA, level=SERVED_LEVEL, agreement_ms=0, skips_ids=True)
         self._numbers = count(1)
         self._stack = AsyncExitStack()
         self.url = f"http://{self._http.bind}"

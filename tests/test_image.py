@@ -40,7 +40,6 @@ def test_the_build_context_has_all_needed_files() -> None:
     needed = {
         *(source for source, _ in COPIES if source != "."),
         *wheel["packages"],
-        *wheel["force-include"],
         wheel["hooks"]["custom"]["path"],
         *project["project"]["license-files"],
         project["project"]["readme"],

@@ -15,7 +15,7 @@ From the top layer down (`pyproject.toml` has the exact order):
     records, size_accounting             the data, and what it counts against the limit
     containers/                          data structures for records and indexes
     events, ended                        what a batch changed, and sessions for the history
-    members, levels                      the cluster's members, and what they support
+    members, levels, old_levels          the cluster's members, and what they support
     codec, operations, results, errors   input and output
     limits, policy, transitions          the rules, as tables
 

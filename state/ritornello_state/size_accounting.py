@@ -10,7 +10,7 @@ from collections.abc import Sequence
 from typing import Final
 
 from ritornello_state import limits
-from ritornello_state.levels import DENSE_LEVEL, RESULTS_LEVEL
+from ritornello_state.old_levels import DENSE_LEVEL, RESULTS_LEVEL
 
 _GROUP_DISCOUNT_BYTES: Final = limits.GROUP_OVERHEAD_BYTES - limits.DENSE_GROUP_BYTES
 

@@ -38,13 +38,6 @@ from ritornello_state.indexes.packed_sessions import PackedSessions
 from ritornello_state.indexes.starts import Starts
 from ritornello_state.indexes.superseded import SupersededResults
 from ritornello_state.indexes.tombstones import ERASURE, Tombstones
-from ritornello_state.levels import (
-    HAND_BACKS_LEVEL,
-    LIMITS_LEVEL,
-    LINKS_LEVEL,
-    MARKERS_LEVEL,
-    RESULTS_LEVEL,
-)
 from ritornello_state.limits import (
     CHUNK_OVERHEAD_BYTES,
     DELETION_BYTES,
@@ -55,6 +48,13 @@ from ritornello_state.limits import (
     Limits,
 )
 from ritornello_state.members import Members
+from ritornello_state.old_levels import (
+    HAND_BACKS_LEVEL,
+    LIMITS_LEVEL,
+    LINKS_LEVEL,
+    MARKERS_LEVEL,
+    RESULTS_LEVEL,
+)
 from ritornello_state.operations import Cause
 from ritornello_state.policy import DEFAULT_POLICY, NAMED_POLICY, POLICY_RANGES, Policy
 from ritornello_state.records import (

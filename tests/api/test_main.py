@@ -101,7 +101,7 @@ def test_version_includes_the_commit_and_formats() -> None:
     pattern = (
         rf"ritornello-server, version {number}\n"
         r"commit ([0-9a-f]{40}|unknown)\n"
-        r"supports cluster levels 1 to \d+\n"
+        r"serves cluster levels \d+ to \d+, and migrates lower ones\n"
         r"reads journal formats \d+ to \d+, state\.db formats \d+ to \d+\n"
         r"compiled: (yes|no)\n"
     )

@@ -5,10 +5,9 @@ from dataclasses import replace
 
 import pytest
 
-from ritornello_cluster import MembersError, Node
 from ritornello_state.levels import LEVEL
 from ritornello_state.operations import New
-from tests.cluster.test_membership import make_older, of_level
+from tests.cluster.test_membership import of_level
 from tests.cluster.test_node import FAST, running, three_nodes
 from tests.waiting import until
 
@@ -31,8 +30,8 @@ def levels(nodes):
 @pytest.mark.quick
 @pytest.mark.parametrize("holders", [1, pytest.param(3, marks=pytest.mark.slow)])
 async def test_a_cluster_can_be_rolled_back_while_a_member_holds_its_level(tmp_path, holders):
-    newer = settings_of(tmp_path)
-    older = [of_level(one, LEVEL - 1) for one in newer]
+    older = settings_of(tmp_path)
+    newer = [of_level(one, LEVEL + 1) for one in older]
     async with running(older) as nodes:
         await nodes[0].submit(New(7, b"a", b"kept"))
     holding = [
@@ -41,30 +40,11 @@ async def test_a_cluster_can_be_rolled_back_while_a_member_holds_its_level(tmp_p
     ]
     async with running(holding) as nodes:
         await asyncio.sleep(5 * AGREEMENT_S)
-        assert levels(nodes) == {LEVEL - 1}
+        assert levels(nodes) == {LEVEL}
     async with running(older) as nodes:  # rolled back
         assert nodes[0].machine.session((7, b"a")).data == b"kept"
     async with running(newer) as nodes:
-        await until(lambda: levels(nodes) == {LEVEL})
+        await until(lambda: levels(nodes) == {LEVEL + 1})
     async with running(holding) as nodes:  # too late, but it does no harm
         await nodes[0].submit(New(7, b"b"))
-        assert levels(nodes) == {LEVEL}
-
-
-async def test_a_cluster_without_a_list_of_members_gets_none_while_a_member_holds_its_level(
-    tmp_path,
-):
-    settings = settings_of(tmp_path)
-    make_older(settings)
-    holding = replace(settings[2], replica=replace(settings[2].replica, holds_level=True))
-    async with running(settings[:2]) as nodes, Node(holding) as last:
-        await last.wait_until_ready()
-        await asyncio.sleep(5 * AGREEMENT_S)
-        assert levels([*nodes, last]) == {1}
-        refusal = "cannot be reached"
-        while "cannot be reached" in refusal:  # until node-1 is connected to node-3
-            await asyncio.sleep(0.01)
-            with pytest.raises(MembersError) as refused:
-                await nodes[0].remove_member("node-2")
-            refusal = str(refused.value)
-        assert "because node-3 has" in refusal
+        assert levels(nodes) == {LEVEL + 1}

@@ -21,8 +21,8 @@ from ritornello_cluster.storage.disk import OsDirectory, make_directory
 from ritornello_cluster.storage.errors import LaterLevelError
 from ritornello_cluster.storage.journal_files import JournalFiles
 from ritornello_cluster.storage.records import Identity
-from ritornello_state.levels import FUNCTIONS_LEVEL, LEVEL
-from ritornello_state.operations import New, Send
+from ritornello_state.levels import LEVEL
+from ritornello_state.operations import New
 from tests.cluster.test_node import (
     FAST,
     data_of,
@@ -237,32 +237,19 @@ def make_older(settings: list[NodeSettings]) -> None:
             JournalFiles.open(directory, identity, one.journal)[0].close()
 
 
-async def test_a_cluster_of_an_earlier_release_gets_a_list_of_members(tmp_path: Path) -> None:
-    settings = [
-        replace(one, replica=replace(one.replica, agreement_ms=500))
-        for one in three_nodes(tmp_path)
-    ]
-    make_older(settings)
-    async with running(settings[:2]) as nodes:  # without node-3
-        await nodes[0].submit(New(7, b"a"))
-        with pytest.raises(
-            MembersError, match="no list of members yet, because node-3 cannot be reached"
-        ):
-            await nodes[0].remove_member("node-3")
+async def test_a_cluster_without_a_list_of_members_waits_for_all_nodes(tmp_path: Path) -> None:
+    settings = three_nodes(tmp_path)
+    make_older(settings[:2])  # the third node has lost its disk
+    async with Node(settings[0]) as first, Node(settings[1]):
+        await until(lambda: first.leader and "node-3 cannot be" in first.replica.outage.reason)
+        assert not first.replica.is_ready
+        with pytest.raises(MembersError, match="must be migrated to level 14, but node-3 cannot"):
+            await first.remove_member("node-3")
+
         async with running(settings[2:]) as (last,):
-            await until(lambda: last.replica.membership.committed is not None)
-            assert votes(last) == all_voters(settings)
+            await until(lambda: votes(last) == all_voters(settings))
             assert all(one.address for one in last.members())
             await last.submit(New(7, b"b"))
-
-
-async def test_a_new_disk_is_not_ready_before_it_can_vote(tmp_path: Path) -> None:
-    settings = three_nodes(tmp_path)
-    make_older(settings[:2])
-    async with running(settings[:2]) as nodes, Node(settings[2]) as last:
-        await nodes[0].submit(New(7, b"a"))
-        await until(lambda: last.machine.session((7, b"a")) is not None)
-        await until(lambda: "the disk is new and has no vote" in last.replica.outage.reason)
 
 
 async def test_an_earlier_release_cannot_open_data_of_a_later_level(tmp_path: Path) -> None:
@@ -277,16 +264,14 @@ async def test_the_level_is_raised_when_all_members_run_the_later_release(
 ) -> None:
     fast = replace(FAST, agreement_ms=200)
     settings = [replace(one, replica=fast) for one in three_nodes(tmp_path)]
-    older = of_level(settings[2], FUNCTIONS_LEVEL - 1)
-    async with running([*settings[:2], older]) as nodes:
+    later = [of_level(one, LEVEL + 1) for one in settings]
+    older = settings[2]
+    async with running([*later[:2], older]) as nodes:
         await nodes[0].submit(New(7, b"a"))
-        with pytest.raises(OperationError, match="does not support operation 25"):
-            await nodes[0].submit(Send((7, b"a"), "paid"))
-        assert {node.status().level for node in nodes} == {FUNCTIONS_LEVEL - 1}
+        assert {node.status().level for node in nodes} == {LEVEL}
         await nodes[2].stop()
-        async with Node(settings[2]) as last:
-            await until(lambda: last.status().level == LEVEL)
-            await last.submit(Send((7, b"a"), "paid"))
+        async with Node(later[2]) as last:
+            await until(lambda: last.status().level == LEVEL + 1)
     assert caplog.text.count("earlier releases can no longer open its data") == 1
     with pytest.raises(LaterLevelError):
         await Node(older).start()

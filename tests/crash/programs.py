@@ -1,5 +1,5 @@
 # ruff: noqa: T201 - a program of its own: it prints its progress
-"""Correct programs with messages, for the clients of 0.8.0 and later.
+"""Correct programs with messages, for the clients of the last release and of today.
 
     python programs.py URLS DIRECTORY work NAME...    runs the handlers and functions
     python programs.py URLS DIRECTORY rounds NAME...  sends messages, and checks what comes of them
@@ -87,7 +87,7 @@ class Programs:
 
     async def renewal(self, session: Session) -> Finish:
         numbers = [int(message.data) for message in session.messages]
-        # At level 12, large results would fill the cluster.
+        # Large results would fill the cluster, unless they are evicted.
         padding = "x" * LARGE_CHARS * (self.directory / "large").exists()
         return Finish(json.dumps([numbers, padding]), keep="30d")
 
@@ -174,7 +174,7 @@ class Programs:
         arguments = await self.result("deaf")
         assert arguments == [number, 0], f"it has run again: {arguments}"
 
-    # The recipes of the manual. Those with `Session.receive` need 0.9.0.
+    # The recipes of the manual.
 
     async def tally(self, session: Session) -> None:
         total = int(session.data) + sum(int(message.data) for message in session.receive())

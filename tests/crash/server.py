@@ -25,6 +25,7 @@ from ritornello_cluster import Address, Node, NodeSettings, Security
 from ritornello_cluster.checkpoints import CheckpointSettings
 from ritornello_cluster.double_queue import QueueSettings
 from ritornello_cluster.failures import ClusterError, OperationError, RemovedError
+from ritornello_cluster.history.rows import Query
 from ritornello_cluster.network.errors import NetworkError
 from ritornello_cluster.network.settings import TransportSettings
 from ritornello_cluster.replica import ReplicaSettings
@@ -300,8 +301,6 @@ def _told(result: Result) -> dict[str, Any]:
 
 
 def _ended_ids(file: Any) -> list[int]:
-    from ritornello_cluster.history.rows import Query  # noqa: PLC0415 - earlier releases lack it
-
     pages = [file.search(Query(limit=1000))]
     while pages[-1].cursor is not None:
         pages.append(file.search(Query(limit=1000, before=pages[-1].cursor)))

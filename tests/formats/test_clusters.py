@@ -1,13 +1,15 @@
 """Clusters of earlier releases were killed with logs of three lengths. They open whole."""
 
 from contextlib import AsyncExitStack
+from dataclasses import replace
 
 import pytest
 
 from ritornello_api.commands.disk import read_node
-from ritornello_cluster import Node
+from ritornello_cluster import Node, OperationError
 from ritornello_state import StateMachine
-from ritornello_state.levels import LEVEL
+from ritornello_state.levels import LEVEL, SERVED_LEVEL
+from ritornello_state.operations import New
 from tests.api.commands.disks import trio
 from tests.crash.history import WORK
 from tests.crash.server import CLUSTER
@@ -68,5 +70,37 @@ async def test_a_cluster_keeps_what_it_acknowledged(recorded, late):
         for node in (*nodes.values(), last):
             await node.wait_until_ready()
             machines.append(node.machine)
+            assert node.machine.level >= SERVED_LEVEL
             assert work_of(node.machine) == recorded.work
         await until(lambda: len({machine.digest() for machine in machines}) == 1)
+
+
+@pytest.mark.live
+async def test_a_held_level_blocks_the_migration_and_keeps_the_checkpoints(recorded):
+    directories = list(recorded.directories.values())
+    first, second, _ = trio(directories, CLUSTER)
+    level = read_node(first.data_directory).machine.level
+    holding = replace(first, replica=replace(first.replica, holds_level=True))
+    async with AsyncExitStack() as stack:
+        nodes = [await stack.enter_async_context(Node(one)) for one in (holding, second)]
+        await until(lambda: all(node.leader for node in nodes))
+        for node in nodes:
+            await until(
+                lambda node=node: "node-1 has `node.hold_level`" in node.replica.outage.reason
+            )
+            with pytest.raises(OperationError, match="not_applied"):
+                await node.submit(New(WORK), timeout_ms=50)
+
+    for directory in directories:
+        disk = read_node(directory)
+        assert disk.machine.level == level
+        disk.replay(disk.last_index)
+        assert disk.machine.level == level
+
+
+@pytest.mark.live
+async def test_a_node_of_a_release_before_level_14_is_refused(tmp_path):
+    first, second, _ = trio([tmp_path / name for name in "abc"], CLUSTER)
+    earlier = replace(second, replica=replace(second.replica, level=SERVED_LEVEL - 1))
+    async with Node(first) as node, Node(earlier):
+        await until(lambda: "node-2 runs an earlier release" in node.replica.outage.reason)

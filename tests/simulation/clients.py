@@ -5,7 +5,7 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING, Any
 
 from ritornello_state import Acquired, Created, Failure, OnConflict, Phase, Result, encode
-from ritornello_state.levels import DEFAULTS_LEVEL
+from ritornello_state.old_levels import DEFAULTS_LEVEL
 from ritornello_state.operations import (
     Acquire,
     Append,

@@ -17,7 +17,7 @@ from ritornello.functions.attempts.attempt import Attempt
 from ritornello.verdicts import Finish, Store, Verdict
 from ritornello_state import Failure
 from ritornello_state import operations as ask
-from ritornello_state.levels import VERDICTS_LEVEL
+from ritornello_state.old_levels import VERDICTS_LEVEL
 from tests.simulation.checks import ViolationError
 from tests.simulation.conversations import FUNCTION, RUNS, Account, Turn
 from tests.simulation.functions import LOST, Died, Execution, Held

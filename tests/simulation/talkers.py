@@ -9,8 +9,8 @@ from typing import TYPE_CHECKING, Any
 
 from ritornello_state import Backoff, Cause, Failure, Phase, Sent, StateMachine
 from ritornello_state import operations as ask
-from ritornello_state.levels import INBOXES_LEVEL, VERDICTS_LEVEL
 from ritornello_state.limits import DAY_MS
+from ritornello_state.old_levels import INBOXES_LEVEL, VERDICTS_LEVEL
 from ritornello_state.results import Done, Dropped
 from tests.simulation.checks import ViolationError
 from tests.simulation.conversations import CHATS, KEYS, Fate, Turn

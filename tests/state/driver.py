@@ -18,7 +18,8 @@ from ritornello_state import (
     encode_batch,
 )
 from ritornello_state.checkpoints.layout import FIELDS
-from ritornello_state.levels import (
+from ritornello_state.members import MemberEntry, Members, encode_members
+from ritornello_state.old_levels import (
     DECLARATIONS_LEVEL,
     DEFAULTS_LEVEL,
     FUNCTIONS_LEVEL,
@@ -30,7 +31,6 @@ from ritornello_state.levels import (
     TURNS_LEVEL,
     VERDICTS_LEVEL,
 )
-from ritornello_state.members import MemberEntry, Members, encode_members
 from ritornello_state.operations import (
     Acquire,
     Append,

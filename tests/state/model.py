@@ -39,7 +39,6 @@ from ritornello_state.errors import (
     WrongPhase,
 )
 from ritornello_state.events import EventKind
-from ritornello_state.levels import DEFAULTS_LEVEL, FUNCTIONS_LEVEL, LINKS_LEVEL
 from ritornello_state.limits import (
     CHUNK_OVERHEAD_BYTES,
     GROUP_OVERHEAD_BYTES,
@@ -65,6 +64,7 @@ from ritornello_state.limits import (
     Limits,
     Range,
 )
+from ritornello_state.old_levels import DEFAULTS_LEVEL, FUNCTIONS_LEVEL, LINKS_LEVEL
 from ritornello_state.operations import (
     Abandon,
     Acquire,

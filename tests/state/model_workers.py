@@ -7,7 +7,7 @@ from typing import Any
 from ritornello_state import Act, Deleted, Limits, Operation, Phase, Result, limits, operations
 from ritornello_state.apply.worker_operations import hash_of
 from ritornello_state.errors import NameConflict, SessionNotFound
-from ritornello_state.levels import (
+from ritornello_state.old_levels import (
     DECLARATIONS_LEVEL,
     INBOXES_LEVEL,
     MARKERS_LEVEL,

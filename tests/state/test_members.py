@@ -7,7 +7,6 @@ from hypothesis import strategies as st
 from ritornello_state import StateMachine, encode_batch, load
 from ritornello_state.codec import encode_value
 from ritornello_state.errors import Malformed, Refused
-from ritornello_state.levels import RANDOM_IDS_LEVEL
 from ritornello_state.limits import COUNTER_MAX
 from ritornello_state.members import (
     MemberEntry,
@@ -17,6 +16,7 @@ from ritornello_state.members import (
     is_members,
     skipped_ids,
 )
+from ritornello_state.old_levels import RANDOM_IDS_LEVEL
 from tests.state.disk import whole
 
 A = MemberEntry("a", "10.0.0.1:7600", 2**64 - 1, is_voter=True)

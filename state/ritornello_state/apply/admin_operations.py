@@ -15,7 +15,6 @@ from ritornello_state.errors import (
     StaleTerm,
 )
 from ritornello_state.events import EventKind, RawEvent
-from ritornello_state.levels import LIMITS_LEVEL
 from ritornello_state.limits import (
     LIMIT_RANGES,
     NAME_CHARS_MAX,
@@ -24,6 +23,7 @@ from ritornello_state.limits import (
     TIME_MAX_MS,
     Range,
 )
+from ritornello_state.old_levels import LIMITS_LEVEL
 from ritornello_state.policy import DEFAULT_POLICY, NAMED_POLICY, Defaults, ranges_at
 from ritornello_state.records import Theme, ThemeName
 from ritornello_state.tables import Tables

@@ -17,7 +17,7 @@ from ritornello_state import limits
 from ritornello_state import operations as op
 from ritornello_state.errors import LimitExceeded, Refused
 from ritornello_state.events import EventKind, RawEvent
-from ritornello_state.levels import HEADROOM_LEVEL, OVERFLOW_LEVEL
+from ritornello_state.old_levels import HEADROOM_LEVEL, OVERFLOW_LEVEL
 from ritornello_state.records import Theme
 from ritornello_state.tables import Tables
 from ritornello_state.transitions import Phase

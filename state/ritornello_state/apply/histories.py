@@ -7,8 +7,8 @@ above its limit allows only a few entries. The number of consecutive failures st
 from typing import Final
 
 from ritornello_state.apply.interruptions import PAUSES, lasting_history
-from ritornello_state.levels import LINKS_LEVEL, OVERFLOW_LEVEL
 from ritornello_state.limits import HOLDERS_PERCENT, SHORT_HISTORY_ENTRIES
+from ritornello_state.old_levels import LINKS_LEVEL, OVERFLOW_LEVEL
 from ritornello_state.operations import Cause
 from ritornello_state.records import HistoryEntry, Session
 from ritornello_state.tables import Tables

@@ -19,8 +19,8 @@ At level 12, runs are exempt, handing out covers messages, and the inbox has the
 from typing import Final, NamedTuple
 
 from ritornello_state.errors import Malformed, Refused, UnseenMessages
-from ritornello_state.levels import INBOXES_LEVEL, VERDICTS_LEVEL
 from ritornello_state.limits import STARTS_CHUNKS
+from ritornello_state.old_levels import INBOXES_LEVEL, VERDICTS_LEVEL
 from ritornello_state.operations import Cause
 from ritornello_state.records import Inbox, Message, Session, Start
 from ritornello_state.tables import Tables

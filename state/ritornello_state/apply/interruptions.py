@@ -16,8 +16,8 @@ nodes and clients see the shutdown that they know.
 
 from typing import Final
 
-from ritornello_state.levels import TIES_LEVEL
 from ritornello_state.limits import RETURNS_MAX
+from ritornello_state.old_levels import TIES_LEVEL
 from ritornello_state.operations import Cause
 from ritornello_state.policy import DEFAULT_POLICY
 from ritornello_state.records import ID_MASK, PRIORITY_SHIFT, HistoryEntry, Session

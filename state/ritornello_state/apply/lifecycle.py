@@ -22,7 +22,6 @@ from ritornello_state.errors import (
 )
 from ritornello_state.events import EventKind, Move, RawEvent
 from ritornello_state.indexes.links import NO_NOTICE, ON_END
-from ritornello_state.levels import HEADROOM_LEVEL, VERDICTS_LEVEL
 from ritornello_state.limits import (
     CHUNK_OVERHEAD_BYTES,
     FREE_NOTES_MAX,
@@ -32,6 +31,7 @@ from ritornello_state.limits import (
     SESSION_OVERHEAD_BYTES,
     UNREAD_NOTICES_MAX,
 )
+from ritornello_state.old_levels import HEADROOM_LEVEL, VERDICTS_LEVEL
 from ritornello_state.operations import Cause
 from ritornello_state.policy import History
 from ritornello_state.records import (

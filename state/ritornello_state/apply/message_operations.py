@@ -10,7 +10,6 @@ from ritornello_state.apply.session_operations import SessionOperations
 from ritornello_state.errors import Malformed, Refused
 from ritornello_state.events import EventKind
 from ritornello_state.indexes.links import NO_NOTICE, ON_END, ON_VALUE
-from ritornello_state.levels import LINKS_LEVEL, TRACEBACKS_LEVEL, VERDICTS_LEVEL
 from ritornello_state.limits import (
     CHUNK_OVERHEAD_BYTES,
     FOLLOW_UPS_PERCENT,
@@ -23,6 +22,7 @@ from ritornello_state.limits import (
     SESSION_OVERHEAD_BYTES,
     SESSION_VALUES_MAX,
 )
+from ritornello_state.old_levels import LINKS_LEVEL, TRACEBACKS_LEVEL, VERDICTS_LEVEL
 from ritornello_state.operations import Cause, New, OnConflict
 from ritornello_state.records import (
     CANCEL,

@@ -35,7 +35,6 @@ from ritornello_state.errors import (
     UnseenMessages,
 )
 from ritornello_state.events import EventKind
-from ritornello_state.levels import DEFAULTS_LEVEL, FUNCTIONS_LEVEL, INTERRUPTIONS_LEVEL
 from ritornello_state.limits import (
     CHUNK_OVERHEAD_BYTES,
     COUNTER_MAX,
@@ -49,6 +48,7 @@ from ritornello_state.limits import (
     THEME_MAX,
     TRACE_BYTES_MAX,
 )
+from ritornello_state.old_levels import DEFAULTS_LEVEL, FUNCTIONS_LEVEL, INTERRUPTIONS_LEVEL
 from ritornello_state.operations import Cause, Handled, Link, OnConflict, Park, Remove, Replace
 from ritornello_state.records import HELD_MS, SCHEDULE_KEY, Session, Theme
 from ritornello_state.results import Acquired, Created, Done, Dropped, Stored

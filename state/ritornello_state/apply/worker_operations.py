@@ -17,7 +17,7 @@ from ritornello_state import limits
 from ritornello_state.apply.admin_operations import AdminOperations
 from ritornello_state.apply.capacity import Capacity
 from ritornello_state.errors import LimitExceeded, Malformed, NameConflict, Refused
-from ritornello_state.levels import TURNS_LEVEL
+from ritornello_state.old_levels import TURNS_LEVEL
 from ritornello_state.operations import NameTheme
 from ritornello_state.policy import History
 from ritornello_state.records import Declaration, Deletion, Function, Pulse, Worker

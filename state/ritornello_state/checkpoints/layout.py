@@ -10,7 +10,8 @@ from operator import attrgetter
 from typing import Any, Final, NamedTuple
 
 from ritornello_state import codec, records
-from ritornello_state.levels import (
+from ritornello_state.members import Members
+from ritornello_state.old_levels import (
     DECLARATIONS_LEVEL,
     DEFAULTS_LEVEL,
     FUNCTIONS_LEVEL,
@@ -23,7 +24,6 @@ from ritornello_state.levels import (
     TURNS_LEVEL,
     VERDICTS_LEVEL,
 )
-from ritornello_state.members import Members
 from ritornello_state.policy import POLICY_RANGES, Defaults, Policy, ranges_at
 from ritornello_state.results import pack_result
 from ritornello_state.transitions import READY, STORED

@@ -18,7 +18,6 @@ from ritornello_state.checkpoints import layout
 from ritornello_state.containers.ordered_ints import OrderedInts
 from ritornello_state.errors import DamagedStateError, Failure
 from ritornello_state.indexes.links import ON_VALUE
-from ritornello_state.levels import FUNCTIONS_LEVEL, LIMITS_LEVEL, OVERFLOW_LEVEL
 from ritornello_state.limits import (
     COUNTER_MAX,
     LIMIT_RANGES,
@@ -33,6 +32,7 @@ from ritornello_state.loading.key_index import complete_keys
 from ritornello_state.loading.preparation import DUE_MAX_MS, Bounds, Prepared, prepare
 from ritornello_state.loading.sessions import add_group, add_sessions, grow, owner_of
 from ritornello_state.members import members_of
+from ritornello_state.old_levels import FUNCTIONS_LEVEL, LIMITS_LEVEL, OVERFLOW_LEVEL
 from ritornello_state.policy import (
     POLICY_RANGES,
     Defaults,

@@ -13,7 +13,6 @@ import trustme
 from aiohttp import web
 
 from ritornello_api.commands.disk import read_checkpoint
-from ritornello_api.commands.download import SNAPSHOT
 from ritornello_api.process.statuses import ExitStatus
 from ritornello_cluster import Node
 from ritornello_state.operations import New
@@ -33,7 +32,11 @@ NOWHERE = ("--url", "https://127.0.0.1:1")
 
 @asynccontextmanager
 async def serving(serve: Serve, context: ssl.SSLContext | None) -> AsyncIterator[str]:
-    async with web_server(web.get(SNAPSHOT, serve), context) as port:
+    async def answer(request: web.Request) -> web.StreamResponse:
+        is_report = request.method == "POST"  # of the finished backup
+        return web.Response(status=204) if is_report else await serve(request)
+
+    async with web_server(web.route("*", "/v1/cluster/{name}", answer), context) as port:
         yield f"http{'' if context is None else 's'}://localhost:{port}"
 
 

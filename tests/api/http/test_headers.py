@@ -62,12 +62,13 @@ async def test_if_match_is_never_ignored(caller: Client) -> None:
         assert (await caller.post(path, headers=headers)).problem == (400, "bad_request"), path
 
 
-async def test_a_client_that_knows_the_revision_gets_no_body(caller: Client) -> None:
+async def test_a_client_that_knows_the_etag_gets_no_body(caller: Client) -> None:
     session = (await caller.post(NEW, b"a")).headers["Location"]
-    for known in ('"1"', 'W/"1"', '"5", "1"', "*"):
+    etag = (await caller.get(session)).headers["ETag"]
+    for known in (etag, f"W/{etag}", f'"5", {etag}', "*"):
         answer = await caller.get(session, headers={"If-None-Match": known})
         assert (answer.status, answer.body) == (304, b""), known
-    for other in ('"2"', "", "nonsense", '"11"'):
+    for other in ('"1"', etag.replace('"1', '"2'), "", "nonsense"):
         assert (await caller.get(session, headers={"If-None-Match": other})).status == 200, other
 
 

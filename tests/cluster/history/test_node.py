@@ -38,7 +38,6 @@ THEME = 7
 
 
 async def ask_for_history(node: Node, history: History = History.FULL) -> None:
-    await until(lambda: node.machine.knows_declarations)
     await node.submit(SetPolicy(THEME, (("history", history + 1),)))
 
 

@@ -7,7 +7,7 @@ import pytest
 
 from ritornello_state import Cause, Phase, load
 from ritornello_state import operations as op
-from ritornello_state.levels import HAND_BACKS_LEVEL
+from ritornello_state.old_levels import HAND_BACKS_LEVEL
 from ritornello_state.records import UNSTARTED
 from tests.profiles import SEED
 from tests.state.apply.test_interruptions import POLICIES, THEME, acquire, drain
