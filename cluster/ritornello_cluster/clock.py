@@ -49,7 +49,7 @@ class Clock:
         # By peer: what the peer's wall clock showed (in ms) when `time` was 0,
         # and when the peer's clock was last read.
         self._readings: dict[str, tuple[float, float]] = {}
-        # By peer: how far its clock is ahead at most. Earlier releases do not tell.
+        # By peer: how far its clock is ahead at most.
         self._ahead_max_ms: dict[str, int] = {}
 
     def add_reading(self, peer: str, wall_ms: int) -> None:

@@ -1,7 +1,7 @@
 """A node's status, or *condition*. Its peers get it when it connects, and every few seconds.
 
 The condition is sent as a map, so that later releases can add keys. Missing or invalid values are
-None. Earlier releases neither send nor get a condition, because they do not know the message.
+None.
 """
 
 from functools import cache

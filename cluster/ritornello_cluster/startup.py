@@ -5,9 +5,9 @@ Both can follow the leader, but they cannot elect a new one together. So the lat
 yet, and a rolling restart waits before it stops the next node. Nodes could pass on the IP addresses
 that they see, but these are wrong behind a proxy or NAT.
 
-Only voters that a peer is connected to count, so a dead node keeps no other from being ready. Peers
-of earlier releases do not report their connections; with only such peers, all voters count. The
-wait happens once, so a later fault between two followers does not make them unready.
+Only voters that a peer is connected to count, so a dead node keeps no other from being ready. Until
+a peer has reported its connections, all voters count. The wait happens once, so a later fault
+between two followers does not make them unready.
 """
 
 from collections.abc import Mapping

@@ -161,8 +161,8 @@ _RESPONSE_HEADERS: dict[str, tuple[str, Any]] = {
 }
 # The error statuses with which a header is sent. RFC 9110 requires the first two.
 _ERROR_HEADERS = {"WWW-Authenticate": (401,), "Upgrade": (426,), "Retry-After": (429, 503)}
-# Headers that a response may omit. Nodes before 0.9.0 do not send the phase.
-_OPTIONAL_HEADERS = frozenset({"ETag", "Ritornello-Epoch", "Ritornello-Phase", "Retry-After"})
+# Headers that a response may omit.
+_OPTIONAL_HEADERS = frozenset({"ETag", "Ritornello-Epoch", "Retry-After"})
 
 _VIEW = responses.SessionView(
     id="1a",

@@ -11,8 +11,7 @@ for longer than its token. If the use or the expiry of a ticket was changed, the
 unknown token.
 
 A ticket for one run ends with a dot and the run's id, which is part of the HMAC's input too. So
-with another id, or with none, the result is an unknown token. Earlier releases do not accept the
-dot.
+with another id, or with none, the result is an unknown token.
 
 If tickets were signed with the hash instead, anybody who can read the file of tokens could make
 tickets.

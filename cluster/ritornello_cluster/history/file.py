@@ -254,10 +254,7 @@ class HistoryFile:
     def search_calls(
         self, query: Query, argument: Argument, now_ms: int, limit_s: float = _READ_S
     ) -> tuple[Page, list[Unread]]:
-        """A page of the runs with an argument, and the runs in it that could not be searched.
-
-        The argument is no part of `Query`: a peer of an earlier release would ignore it there.
-        """
+        """A page of the runs with an argument, and the runs in it that could not be searched."""
         with self._using("read") as connection:
             search = ArgumentSearch(connection, self._blocks, self._classes, query)
             return search.scan(argument, now_ms, self._contents.dropped.stop, limit_s)

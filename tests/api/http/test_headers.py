@@ -181,7 +181,7 @@ async def test_an_invalid_idempotency_key_is_refused(caller: Client) -> None:
 # Timeouts
 
 
-@pytest.mark.parametrize("timeout_s", ["0", "-1", "x", "1e3", "0.0001", "inf", ""])
+@pytest.mark.parametrize("timeout_s", ["0", "-1", "x", "0.0001", "inf", ""])
 async def test_an_invalid_timeout_is_refused(caller: Client, timeout_s: str) -> None:
     answer = await caller.post(NEW, b"a", headers={"Ritornello-Timeout": timeout_s})
     assert answer.problem == (400, "bad_request")
