@@ -38,6 +38,7 @@ from ritornello_state.indexes.packed_sessions import PackedSessions
 from ritornello_state.indexes.starts import Starts
 from ritornello_state.indexes.superseded import SupersededResults
 from ritornello_state.indexes.tombstones import ERASURE, Tombstones
+from ritornello_state.levels import LOWEST_LEVEL
 from ritornello_state.limits import (
     CHUNK_OVERHEAD_BYTES,
     DELETION_BYTES,
@@ -191,7 +192,7 @@ class Tables:
         # groups, paces, exponential backoff for themes with a name, or `Replace.taken`. Its
         # clusters stay at 3 here until they have level 4. All other clusters go from 2 to 4 when
         # they get level 3.
-        self.level = 2
+        self.level = LOWEST_LEVEL
 
         self.unpacked: dict[int, Session] = {}  # all active, large or recently used sessions
         self.packed = PackedSessions()  # the other sessions

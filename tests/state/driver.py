@@ -18,6 +18,7 @@ from ritornello_state import (
     encode_batch,
 )
 from ritornello_state.checkpoints.layout import FIELDS
+from ritornello_state.levels import LOWEST_LEVEL
 from ritornello_state.members import MemberEntry, Members, encode_members
 from ritornello_state.old_levels import (
     DECLARATIONS_LEVEL,
@@ -87,7 +88,7 @@ class Driver:
         incarnation: int = 1,
         term: int = 1,
     ) -> None:
-        self.machine = StateMachine() if machine is None else machine
+        self.machine = StateMachine(level=LOWEST_LEVEL) if machine is None else machine
         self.proposer = proposer
         self.incarnation = incarnation
         self.sequence = 0
@@ -263,7 +264,7 @@ def rich_batches() -> list[bytes]:
 
 def replay(batches: Iterable[bytes], limits: Limits = LIMITS) -> StateMachine:
     """A new machine that has applied these batches."""
-    machine = StateMachine(limits)
+    machine = StateMachine(limits, level=LOWEST_LEVEL)
     for index, batch in enumerate(batches, start=1):
         machine.apply(index, batch)
     return machine

@@ -42,7 +42,7 @@ from ritornello_state.errors import (
     TxnAborted,
 )
 from ritornello_state.indexes.leases import BUCKET_MS
-from ritornello_state.levels import LEVEL
+from ritornello_state.levels import LEVEL, LOWEST_LEVEL
 from ritornello_state.operations import (
     OPERATIONS,
     Txn,
@@ -371,7 +371,7 @@ class Node:
     def restarted(self) -> "Node":
         """A copy of this node, with a machine that is loaded from the disk and the log."""
         records = list(self.disk)
-        machine = load(records) if records else StateMachine()
+        machine = load(records) if records else StateMachine(level=LOWEST_LEVEL)
         for entry in self.log:
             applied = machine.apply(entry.index, entry.data)
             assert _same_answer(applied, entry.applied), "a restarted machine answers differently"
@@ -397,7 +397,7 @@ class Run:
 
     def __init__(self) -> None:
         self.model = DeclaringModel(LIMITS)
-        self.nodes = [Node(StateMachine())]
+        self.nodes = [Node(StateMachine(level=LOWEST_LEVEL))]
         self.index = 0
         self.level = 1
         self.coverage = Coverage(cases=self.model.cases)

@@ -7,6 +7,7 @@ from hypothesis import strategies as st
 from ritornello_state import StateMachine, encode_batch, load
 from ritornello_state.codec import encode_value
 from ritornello_state.errors import Malformed, Refused
+from ritornello_state.levels import LOWEST_LEVEL
 from ritornello_state.limits import COUNTER_MAX
 from ritornello_state.members import (
     MemberEntry,
@@ -26,7 +27,7 @@ LIST = Members("cluster", 2, (A, B), (5, 6))
 
 def test_the_list_survives_encoding_and_checkpoints() -> None:
     assert decode_members(encode_members(LIST)) == LIST
-    machine = StateMachine()
+    machine = StateMachine(level=LOWEST_LEVEL)
     before = machine.digest()
     assert machine.apply(2, encode_members(LIST)).failure is None
     assert machine.digest() != before
@@ -66,7 +67,7 @@ def test_an_inconsistent_list_is_refused(values: tuple[object, ...]) -> None:
 
 @given(st.binary(max_size=40))
 def test_invalid_bytes_are_malformed(data: bytes) -> None:
-    machine = StateMachine()
+    machine = StateMachine(level=LOWEST_LEVEL)
     applied = machine.apply(2, encode_members(LIST)[:9] + data)
     assert isinstance(applied.failure, Malformed) == (machine.members is None)
 
@@ -81,7 +82,7 @@ def test_invalid_bytes_are_malformed(data: bytes) -> None:
     ],
 )
 def test_only_the_first_list_of_a_new_cluster_skips_ids(cluster, levels, last_id) -> None:
-    machine = StateMachine()
+    machine = StateMachine(level=LOWEST_LEVEL)
     for index, level in enumerate(levels, 1):
         machine.apply(index, encode_members(Members(cluster, level, (A,))))
     loaded = load(whole(machine))

@@ -10,6 +10,7 @@ import pytest
 
 from ritornello_state import DamagedStateError, Phase, Session, StateMachine, Theme, load
 from ritornello_state.indexes import fingerprints
+from ritornello_state.levels import LOWEST_LEVEL
 from ritornello_state.limits import YEAR_MS
 from ritornello_state.operations import (
     Acquire,
@@ -52,7 +53,7 @@ def listed(machine: StateMachine) -> dict[tuple[int, Phase], list[int]]:
 
 def compare(seed: int, batches: int) -> set[Phase]:
     """Give a random history to two machines. Returns the phases in which sessions were packed."""
-    never, always, disk = StateMachine(), StateMachine(), Disk()
+    never, always, disk = StateMachine(level=LOWEST_LEVEL), StateMachine(level=LOWEST_LEVEL), Disk()
     phases = set()
     for index, batch in enumerate(islice(random_batches(seed), batches), 1):
         assert always.apply(index, batch) == never.apply(index, batch), (seed, index)

@@ -83,6 +83,7 @@ from ritornello_state import (
     load,
 )
 from ritornello_state.checkpoints.layout import Identity
+from ritornello_state.levels import LOWEST_LEVEL
 from ritornello_state.limits import LIMIT_RANGES
 from ritornello_state.operations import Store, Tick
 from ritornello_state.policy import POLICY_RANGES, History
@@ -362,9 +363,9 @@ class Runner:
         self._begin()
 
     def _begin(self) -> None:
-        self._machine = StateMachine()
-        self._rebuilt = StateMachine()
-        self._unobserved = StateMachine()
+        self._machine = StateMachine(level=LOWEST_LEVEL)
+        self._rebuilt = StateMachine(level=LOWEST_LEVEL)
+        self._unobserved = StateMachine(level=LOWEST_LEVEL)
         self._disk = Disk()
         self._capture: Capture | None = None  # the open checkpoint
         self._digest_at_begin = 0
@@ -609,7 +610,7 @@ class Runner:
         return [f"loaded index {at}, replayed {len(self._log)}"]
 
     def _load_disk(self) -> StateMachine:
-        return load(self._disk) if (META, 0) in self._disk else StateMachine()
+        return load(self._disk) if (META, 0) in self._disk else StateMachine(level=LOWEST_LEVEL)
 
     # Showing the state
 

@@ -29,6 +29,7 @@ from ritornello_cluster.storage.records import Identity
 from ritornello_cluster.storage.state_file import Summary, receive
 from ritornello_cluster.storage.state_reading import connect
 from ritornello_state import Ended, StateMachine
+from ritornello_state.levels import LOWEST_LEVEL
 
 JOURNAL = "journal"
 STATE = "state.db"
@@ -195,7 +196,7 @@ def read_node(directory: Path) -> Found:
         if journal is None:
             raise MisalignedError(JOURNAL_MISSING)
         identity, log = read_journal(journal)
-        machine = StateMachine()
+        machine = StateMachine(level=LOWEST_LEVEL)
         last = None  # index and term of the checkpoint's last entry
         if path is not None:
             machine, summary = read_checkpoint(path, identity.cluster_id)

@@ -20,6 +20,7 @@ from ritornello_cluster.consensus.log import NO_OP
 from ritornello_cluster.storage.errors import DamagedError
 from ritornello_state import Item, StateMachine, load
 from ritornello_state.errors import DamagedStateError
+from ritornello_state.levels import LOWEST_LEVEL
 from ritornello_state.records import CHECK
 
 _CHANGED = (
@@ -84,7 +85,7 @@ def salvage(directory: Path) -> Salvaged:
     # to the last entry of the checkpoint.
     needed_index = scan.last_index if rows.applied is None else rows.applied[0]
     if len(scan.log) > 1 and (path is None or scan.log[-1].index >= needed_index):
-        return _replay_journal(StateMachine(), cluster_id, scan)
+        return _replay_journal(StateMachine(level=LOWEST_LEVEL), cluster_id, scan)
     if path is None:
         why = _NO_BEGINNING if scan.frames else "is unreadable"
         raise NothingLeftError(f"{directory} has no checkpoint, and its journal {why}")

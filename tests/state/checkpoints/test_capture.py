@@ -22,6 +22,7 @@ from ritornello_state import (
     load,
 )
 from ritornello_state.checkpoints.layout import LEVEL_BY_VERSION
+from ritornello_state.levels import LOWEST_LEVEL
 from ritornello_state.operations import Append, NameTheme, New, Remove, Replace, SetPolicy
 from ritornello_state.records import CHECK, META, RECEIPT, SESSION
 from tests.state.disk import Disk, whole
@@ -90,7 +91,7 @@ def test_a_piece_of_size_zero_has_one_item() -> None:
 
 
 def test_only_one_capture_can_be_open() -> None:
-    machine = StateMachine()
+    machine = StateMachine(level=LOWEST_LEVEL)
     for begin in (machine.capture_changes, machine.capture_everything):
         capture = begin()
         for also in (machine.capture_changes, machine.capture_everything):
