@@ -1,1 +1,1 @@
-"""The server as a process: signals, file descriptors, exit statuses and the release."""
+"""The server as a process: signals, file descriptors, exit statuses, its clock and the release."""

@@ -8,7 +8,6 @@ theme is unknown.
 """
 
 import asyncio
-import time
 from collections import Counter, defaultdict, deque
 from collections.abc import Callable, Sequence
 from itertools import islice
@@ -16,13 +15,14 @@ from operator import itemgetter
 from typing import NamedTuple
 
 from ritornello_api.node.gateway import FAILURES, SETBACKS, Gateway, ThemeView
+from ritornello_api.process.clock import wall_ms
 from ritornello_api.runs import causes
 from ritornello_api.schemas.requests import Acquire
 from ritornello_api.telemetry.counters import HttpMeter, WebSocketMeters
-from ritornello_api.telemetry.failures import Failures
 from ritornello_api.telemetry.functions import FunctionMeters
-from ritornello_api.telemetry.stalls import Stalls
 from ritornello_api.telemetry.themes import SAMPLE_EVERY, ThemeMeters
+from ritornello_api.warnings.failures import Failures
+from ritornello_api.warnings.stalls import Stalls
 from ritornello_cluster.metrics import REQUEST_BUCKETS_S, Survey
 from ritornello_state import Applied, EventKind
 
@@ -332,7 +332,3 @@ def _quantile_ms(buckets: Sequence[int], part: float) -> float | None:
             return round((least_s + (most_s - least_s) * rank / count) * 1000, 3)
         rank -= count
     return None
-
-
-def wall_ms() -> int:
-    return time.time_ns() // 1_000_000

@@ -19,7 +19,7 @@ from tests.api.http.test_activity import _no_automatic_steps  # noqa: F401 - a f
 from tests.api.in_memory import Node, in_memory
 from tests.api.servers import Running, running, three_nodes
 from tests.api.telemetry.test_metrics import parsed
-from tests.api.telemetry.test_warnings import eventually
+from tests.api.warnings.test_warnings import eventually
 from tests.waiting import until
 
 pytestmark = pytest.mark.live

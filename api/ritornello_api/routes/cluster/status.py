@@ -8,7 +8,7 @@ from msgspec import Struct
 from ritornello_api.http.calls import Call
 from ritornello_api.process import release
 from ritornello_api.schemas.problems import bad_request
-from ritornello_api.telemetry.warnings import ClusterWarning
+from ritornello_api.warnings.rules import ClusterWarning
 
 
 class MemberAnswer(Struct, kw_only=True):

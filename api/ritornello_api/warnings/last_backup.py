@@ -9,7 +9,7 @@ import contextlib
 import os
 from pathlib import Path
 
-from ritornello_api.telemetry.activity import wall_ms
+from ritornello_api.process.clock import wall_ms
 from ritornello_state.limits import HOUR_MS
 
 

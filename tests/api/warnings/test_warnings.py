@@ -15,8 +15,9 @@ from aiohttp import ClientError, ClientSession
 
 from ritornello_api.node.gateway import ThemeView
 from ritornello_api.settings.build import OperationSettings
-from ritornello_api.telemetry import warning_list, warnings
-from ritornello_api.telemetry.warnings import CODES, LEVELS
+from ritornello_api.telemetry import warning_list
+from ritornello_api.warnings import rules
+from ritornello_api.warnings.rules import CODES, LEVELS
 from ritornello_cluster import MemberStatus, Security
 from ritornello_cluster.backups import StateCopy
 from ritornello_cluster.network.certificates import Validity
@@ -228,14 +229,14 @@ async def test_a_warning_that_comes_and_goes_is_logged_once(
 # The rules
 
 
-def codes_of(found: warnings.Found) -> list[tuple[str, str]]:
+def codes_of(found: rules.Found) -> list[tuple[str, str]]:
     return [(one.code, one.level) for one in found]
 
 
 def test_the_log_omits_the_name_of_a_step() -> None:
-    full = warnings.of_full_workers(are_runs=True)
-    warning = warnings.of_slow_steps(full, {("ship", "mail anna"): [NOW_MS]}, NOW_MS)
-    assert warnings.text_for_log(warning) == "Runs wait for full workers, busy with 1 run of ship"
+    full = rules.of_full_workers(are_runs=True)
+    warning = rules.of_slow_steps(full, {("ship", "mail anna"): [NOW_MS]}, NOW_MS)
+    assert rules.text_for_log(warning) == "Runs wait for full workers, busy with 1 run of ship"
 
 
 @pytest.mark.parametrize(
@@ -254,7 +255,7 @@ def test_the_time_to_renew_a_certificate_depends_on_its_validity(
 ) -> None:
     end_ms = NOW_MS + left_ms
     validity = Validity(end_ms - valid_ms, end_ms)
-    assert codes_of(warnings.of_certificates("a", validity, None, NOW_MS)) == expected
+    assert codes_of(rules.of_certificates("a", validity, None, NOW_MS)) == expected
 
 
 def test_a_member_is_checked_by_its_condition() -> None:
@@ -269,21 +270,21 @@ def test_a_member_is_checked_by_its_condition() -> None:
         ({}, -1500, [("clock_wrong", "warn")]),
     ):
         one = member("a", peer_status=well._replace(**change), clock_off_ms=off_ms)
-        assert codes_of(warnings.of_peer_status(one, has_leader=False)) == expected, change
+        assert codes_of(rules.of_peer_status(one, has_leader=False)) == expected, change
 
 
 def test_a_lost_member_is_urgent_if_no_majority_is_left() -> None:
     for lost, level in ((1, "warn"), (2, "bad")):
         members = [member(str(number), is_connected=number >= lost) for number in range(3)]
-        assert codes_of(warnings.of_members(members)) == [("member_unreachable", level)] * lost
+        assert codes_of(rules.of_members(members)) == [("member_unreachable", level)] * lost
 
 
 def test_a_standby_is_never_urgent_and_its_warning_names_its_lag() -> None:
     standby = member("far", is_voter=False, is_standby=True, is_connected=False)
-    [found] = warnings.of_members([member("a"), standby])
+    [found] = rules.of_members([member("a"), standby])
     assert (found.level, found.text) == ("warn", "The standby far does not answer")
     assert "all work stops" not in found.help
-    [found] = warnings.of_standbys({"far": 42.0, "near": 0.3})
+    [found] = rules.of_standbys({"far": 42.0, "near": 0.3})
     assert (found.code, found.text) == ("standby_behind", "The standby far is 42 s behind")
 
 
@@ -305,15 +306,15 @@ def test_a_theme_may_wait_because_of_its_policy() -> None:
         (later._replace(active=1), True, [("theme_late", "warn")]),
         (later._replace(paused=True), True, [("theme_paused", "info")]),
     ):
-        found = warnings.of_theme(theme, NOW_MS, is_stuck=is_stuck)
+        found = rules.of_theme(theme, NOW_MS, is_stuck=is_stuck)
         assert codes_of(found) == expected, theme
 
 
 def test_a_slow_disk_is_described() -> None:
-    (found,) = warnings.of_disk_speed("a", 0.3, 0)
+    (found,) = rules.of_disk_speed("a", 0.3, 0)
     assert "a write takes 300 ms" in found.text
     assert "transfer" not in found.help  # another leader would need the same majority
-    assert codes_of(warnings.of_disk_speed("a", 0.0, 9)) == [("disk_slow", "bad")]
+    assert codes_of(rules.of_disk_speed("a", 0.0, 9)) == [("disk_slow", "bad")]
 
 
 def test_the_documentation_lists_all_codes() -> None:

@@ -8,7 +8,7 @@ from msgspec import UNSET
 from ritornello_api.node.gateway import FAILURES, NAMED, Gateway, ThemeView
 from ritornello_api.node.readonly import Session
 from ritornello_api.schemas.identifiers import session_text
-from ritornello_api.telemetry.warnings import (
+from ritornello_api.warnings.rules import (
     BEFORE_REASON,
     ClusterWarning,
     duration,

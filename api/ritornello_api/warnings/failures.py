@@ -12,7 +12,7 @@ from ritornello_api.functions.declarations import without_schema
 from ritornello_api.node.gateway import FAILURES, Gateway
 from ritornello_api.node.readonly import Session
 from ritornello_api.schemas.identifiers import session_text
-from ritornello_api.telemetry import warnings
+from ritornello_api.warnings import rules
 from ritornello_state import Cause, Phase
 from ritornello_state.records import SCHEDULE_KEY
 
@@ -69,12 +69,12 @@ class Failures:
             else:
                 del self._examples[theme]
 
-    def current(self, may_theme: Callable[[int], bool]) -> warnings.Found:
+    def current(self, may_theme: Callable[[int], bool]) -> rules.Found:
         """A warning for each theme that has a failing session."""
         for session in self.examples(may_theme):
             theme = session.theme.theme_id
             last = next(entry for entry in reversed(session.history) if entry.cause in FAILURES)
-            yield warnings.of_failing(
+            yield rules.of_failing(
                 str(self._gateway.theme_label(theme)),
                 session_text(session.session_id),
                 last.reason or ("" if last.cause == Cause.FAILED else "its worker was lost"),
@@ -99,7 +99,7 @@ def _keeps_failing(session: Session) -> bool:
     """Whether the last attempts have all failed. A plain `store` is no failure: it may poll."""
     # Unparking resets `attempts`, but not the history.
     ended_attempts = session.attempts - 1 if session.phase is Phase.ACTIVE else session.attempts
-    if ended_attempts < warnings.FAILURES_MIN:
+    if ended_attempts < rules.FAILURES_MIN:
         return False
 
     failures = 0
@@ -108,4 +108,4 @@ def _keeps_failing(session: Session) -> bool:
             failures += entry.times
         elif entry.cause != Cause.SHUTDOWN:
             break
-    return failures >= warnings.FAILURES_MIN
+    return failures >= rules.FAILURES_MIN

@@ -15,7 +15,7 @@ from typing import NamedTuple
 
 from msgspec import Struct
 
-from ritornello_api.telemetry.warnings import ClusterWarning, Found, duration
+from ritornello_api.warnings.rules import ClusterWarning, Found, duration
 from ritornello_cluster import MemberStatus
 from ritornello_cluster.histogram import HistogramValues
 from ritornello_cluster.metrics import NodeMetrics

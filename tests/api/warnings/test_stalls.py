@@ -16,15 +16,16 @@ import ritornello
 from ritornello.common.clock import WAS_SUSPENDED
 from ritornello.runs.records import ISOLATED, KEPT_APART, NEEDS_DATABASE
 from ritornello.sessions.session_base import TOLD_TO_STOP
-from ritornello_api.telemetry import stalls, warning_list, warnings
-from ritornello_api.telemetry.activity import wall_ms
-from ritornello_api.telemetry.stalls import Stalls
+from ritornello_api.process.clock import wall_ms
+from ritornello_api.telemetry import warning_list
+from ritornello_api.warnings import rules, stalls
+from ritornello_api.warnings.stalls import Stalls
 from ritornello_state.policy import POLICY_RANGES
 from tests.api.http.client import Client, client
 from tests.api.in_memory import Node, in_memory
 from tests.api.servers import running, three_nodes
 from tests.api.telemetry.test_metrics import parsed
-from tests.api.telemetry.test_warnings import eventually, listed
+from tests.api.warnings.test_warnings import eventually, listed
 from tests.sdk.celery.conftest import broker_url, make_app  # noqa: F401 - a fixture
 from tests.sdk.celery.test_transport import receive
 from tests.waiting import until
@@ -585,7 +586,7 @@ async def test_the_log_names_the_session_but_not_its_error(shop: Shop) -> None:
     await shop.add()
     await shop.run(16, lambda: shop.work("store", cause="failed", reason="anna", repeat_after=0))
     (found,) = [one for one in shop.node.front.warnings.current() if one.code == "theme_stalled"]
-    assert warnings.text_for_log(found).endswith(f"{found.session} has failed 16 times in a row")
+    assert rules.text_for_log(found).endswith(f"{found.session} has failed 16 times in a row")
 
 
 async def test_each_node_warns_also_after_a_restart(

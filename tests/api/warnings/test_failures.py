@@ -10,7 +10,7 @@ from tests.api.http.client import Client, client, token_holders
 from tests.api.in_memory import in_memory
 from tests.api.servers import running, server, three_nodes
 from tests.api.telemetry.test_metrics import parsed
-from tests.api.telemetry.test_warnings import eventually, quick  # noqa: F401 - a fixture
+from tests.api.warnings.test_warnings import eventually, quick  # noqa: F401 - a fixture
 from tests.waiting import until
 
 pytestmark = pytest.mark.live

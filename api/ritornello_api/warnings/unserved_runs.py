@@ -7,8 +7,8 @@ from collections.abc import Callable
 
 from ritornello_api.node.gateway import Gateway
 from ritornello_api.node.readonly import Session
-from ritornello_api.telemetry import warnings
-from ritornello_api.telemetry.warnings import ClusterWarning
+from ritornello_api.warnings import rules
+from ritornello_api.warnings.rules import ClusterWarning
 from ritornello_runs.records import NEEDS_OTHER_CODE, NEEDS_SECRET, is_hand_back
 from ritornello_runs.tasks import task_of
 from ritornello_state import Applied, Cause
@@ -53,10 +53,10 @@ class UnservedRuns:
 
         name = str(self._gateway.theme_label(theme))
         if last.reason.startswith(NEEDS_SECRET):
-            return warnings.of_secret(name, last.reason.removeprefix(NEEDS_SECRET))
+            return rules.of_secret(name, last.reason.removeprefix(NEEDS_SECRET))
         task = task_of(name, run.group)
         if last.reason == NEEDS_OTHER_CODE and (task or waited_ms >= _OTHER_STEPS_MS):
-            return warnings.of_missing_code(name, task)
+            return rules.of_missing_code(name, task)
         return None
 
     def on_installed(self) -> None:

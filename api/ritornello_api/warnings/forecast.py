@@ -10,7 +10,7 @@ from typing import NamedTuple
 
 from ritornello_api.node.readonly import State
 from ritornello_api.schemas.identifiers import theme_number
-from ritornello_api.telemetry.warnings import STARTS_FULL, STATE_HIGH, ClusterWarning, of_results
+from ritornello_api.warnings.rules import STARTS_FULL, STATE_HIGH, ClusterWarning, of_results
 from ritornello_runs.records import KEPT_STEPS
 from ritornello_state import Phase
 from ritornello_state.limits import HOUR_MS, MINUTE_MS

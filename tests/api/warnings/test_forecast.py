@@ -6,8 +6,8 @@ import pytest
 
 from ritornello_api.schemas.identifiers import theme_number
 from ritornello_api.schemas.times import duration_ms
-from ritornello_api.telemetry.forecast import Forecast
-from ritornello_api.telemetry.warnings import ClusterWarning, of_state
+from ritornello_api.warnings.forecast import Forecast
+from ritornello_api.warnings.rules import ClusterWarning, of_state
 from ritornello_state import Failure
 from ritornello_state import operations as op
 from ritornello_state.limits import DAY_MS, HOUR_MS, MIB, MINUTE_MS

@@ -6,8 +6,8 @@ from itertools import islice
 
 from ritornello_api.node.gateway import Gateway
 from ritornello_api.runs.journals import Pacer, read
-from ritornello_api.telemetry import warnings
-from ritornello_api.telemetry.warnings import ClusterWarning
+from ritornello_api.warnings import rules
+from ritornello_api.warnings.rules import ClusterWarning
 
 _RUNS_MAX = 1000  # running runs to read
 
@@ -35,13 +35,13 @@ async def full_workers(gateway: Gateway, late: set[int]) -> tuple[set[int], Clus
     served = set[int]().union(*(full[name] for name in names))
     blocked = late & served
     functions = set(filter(gateway.is_declared, served))
-    warning = warnings.of_full_workers(names, are_runs=blocked <= functions)
+    warning = rules.of_full_workers(names, are_runs=blocked <= functions)
     theme_names = {name: _names_of(gateway, full[name]) for name in names}
 
     busiest = max(gateway.themes(served), key=lambda view: view.active, default=None)
     if busiest is not None and busiest.theme not in functions:
         label = str(gateway.theme_label(busiest.theme))
-        return blocked, warnings.of_busy_handler(warning, label, theme_names)
+        return blocked, rules.of_busy_handler(warning, label, theme_names)
 
     pacer = Pacer()
     steps: dict[tuple[str, str], list[int]] = defaultdict(list)
@@ -51,7 +51,7 @@ async def full_workers(gateway: Gateway, late: set[int]) -> tuple[set[int], Clus
             since_ms, step = min(timeline.slow.values())
             steps[gateway.state.theme_name(theme), step].append(since_ms)
     if steps:
-        warning = warnings.of_slow_steps(warning, steps, gateway.time_ms, theme_names)
+        warning = rules.of_slow_steps(warning, steps, gateway.time_ms, theme_names)
     return blocked, warning
 
 

@@ -21,8 +21,8 @@ from typing import NamedTuple
 from ritornello_api.node.gateway import SETBACKS, Gateway
 from ritornello_api.node.readonly import Session, Theme
 from ritornello_api.node.views import is_group_free
-from ritornello_api.telemetry.attempts import Attempt, observe
-from ritornello_api.telemetry.stall_causes import STALLED_MS, Stall, interruptions_in, is_later
+from ritornello_api.warnings.attempts import Attempt, observe
+from ritornello_api.warnings.stall_causes import STALLED_MS, Stall, interruptions_in, is_later
 from ritornello_state import Cause, Phase
 from ritornello_state.limits import HOUR_MS, MINUTE_MS, SECOND_MS
 from ritornello_state.records import ID_MASK, HistoryEntry
