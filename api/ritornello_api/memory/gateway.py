@@ -1,11 +1,9 @@
 """The gateway to a node in memory. The front end uses it like the gateway of a real node."""
 
 from collections.abc import Callable
-from typing import cast
 
 from ritornello_api.memory.node import TIMEOUT_MS, MemoryNode
 from ritornello_api.node.gateway import Gateway
-from ritornello_cluster import Node
 from ritornello_cluster.double_queue import DoubleQueue
 
 
@@ -24,7 +22,7 @@ class MemoryGateway(Gateway):
 
     def __init__(self) -> None:
         self.memory = MemoryNode(self)
-        self._attach(cast("Node", self.memory))  # has all methods that `Gateway` calls
+        self._attach(self.memory)
 
     @property
     def _queue(self) -> DoubleQueue:
@@ -38,6 +36,9 @@ class MemoryGateway(Gateway):
 
     def watch_log(self, call: Callable[[bytes], object] | None) -> None:
         """Do nothing: there are no other nodes."""
+
+    async def scrub(self) -> None:
+        """Do nothing: there are no files."""
 
     def request_tick(self) -> None:
         """Do nothing: each batch has the current time."""
