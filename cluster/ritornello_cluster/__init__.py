@@ -15,6 +15,7 @@
     consensus/                     Raft, built around PySyncObj
     storage/                       the journal and the checkpoint on disk
     network/                       connections between nodes
+    offline/                       replays, salvages and rewrites the data of stopped nodes
 
 Everything below `node` is driven by calls, and uses no event loop, file or socket. So
 `tests/simulation` can run whole clusters in virtual time. `docs/design.md` has the reasons for the

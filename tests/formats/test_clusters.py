@@ -5,8 +5,8 @@ from dataclasses import replace
 
 import pytest
 
-from ritornello_api.commands.disk import read_node
 from ritornello_cluster import Node, OperationError
+from ritornello_cluster.offline.disk import read_node
 from ritornello_state import StateMachine
 from ritornello_state.levels import LEVEL, SERVED_LEVEL
 from ritornello_state.operations import New

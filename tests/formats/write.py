@@ -15,9 +15,9 @@ from typing import Any
 
 import msgspec
 
-from ritornello_api.commands.disk import read_node
 from ritornello_api.node.views import view_of
 from ritornello_cluster import Node
+from ritornello_cluster.offline.disk import read_node
 from ritornello_state import Backoff, Cause, StateMachine
 from ritornello_state.operations import (
     Abandon,

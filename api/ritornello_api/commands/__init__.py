@@ -2,12 +2,9 @@
 
 backup, restore, recover   the commands for backups and damaged disks
 refusals                   turns errors into a message and an exit status
-disk                       reads the data of a stopped node, without changing it
-rebirth                    makes the first state of a new cluster from that of an old one
-salvage                    reads what is left of a damaged journal and checkpoint
 check_health               checks the node on this machine
 new_token                  makes a token, and its entry for the file of tokens
 child                      runs the server as a part of a program, for local clusters
 
-`docs/operations.md` says when to use which.
+`docs/operations.md` says when to use which. `ritornello_cluster.offline` does the work on disks.
 """

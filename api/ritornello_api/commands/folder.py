@@ -7,8 +7,8 @@ import time
 from collections.abc import Iterator
 from pathlib import Path
 
-from ritornello_api.commands.disk import JOURNAL
 from ritornello_api.commands.refusals import CommandError
+from ritornello_cluster.offline.disk import JOURNAL
 from ritornello_cluster.storage.errors import disk_errors
 
 SOCKET = "server.sock"  # relative, because the folder's path may be too long for an address

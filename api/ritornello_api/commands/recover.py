@@ -13,7 +13,16 @@ from typing import NamedTuple
 
 import click
 
-from ritornello_api.commands.disk import (
+from ritornello_api.commands.formatting import moment, sessions
+from ritornello_api.commands.history_report import report_history
+from ritornello_api.commands.refusals import CommandError, refusals
+from ritornello_api.commands.restore import identity_or_refuse, next_steps
+from ritornello_api.process.statuses import ExitStatus
+from ritornello_api.settings.table import SETTINGS
+from ritornello_cluster import MisalignedError
+from ritornello_cluster.consensus.log import Recovered
+from ritornello_cluster.history.rows import Copy
+from ritornello_cluster.offline.disk import (
     HISTORY,
     JOURNAL,
     STATE,
@@ -22,18 +31,10 @@ from ritornello_api.commands.disk import (
     read_checkpoint,
     read_journal,
 )
-from ritornello_api.commands.formatting import moment, sessions
-from ritornello_api.commands.history import History, pages_on_disk, whole_log
-from ritornello_api.commands.new_cluster import check_empty, make_member, release_all
-from ritornello_api.commands.refusals import CommandError, refusals
-from ritornello_api.commands.restore import identity_or_refuse, next_steps
-from ritornello_api.commands.salvage import Salvaged, salvage
-from ritornello_api.commands.salvage_journal import JournalScan, scan_journal
-from ritornello_api.process.statuses import ExitStatus
-from ritornello_api.settings.table import SETTINGS
-from ritornello_cluster import MisalignedError
-from ritornello_cluster.consensus.log import Recovered
-from ritornello_cluster.history.rows import Copy
+from ritornello_cluster.offline.history import History, pages_on_disk, whole_log
+from ritornello_cluster.offline.new_cluster import check_empty, make_member, release_all
+from ritornello_cluster.offline.salvage import Salvaged, salvage
+from ritornello_cluster.offline.salvage_journal import JournalScan, scan_journal
 from ritornello_cluster.recovery import JOURNAL_MISSING, align
 from ritornello_cluster.storage.disk import OsDirectory
 from ritornello_cluster.storage.errors import (
@@ -121,7 +122,7 @@ class Report:
 def examine(directory: Path, cluster_id: str | None = None, node_id: str | None = None) -> Report:
     """Check a disk. If ids are given, also check that the disk belongs to this node and cluster.
 
-    Raises `CommandError`, `LockedError` if its node is running, and `DiskError` if this
+    Raises `UnsuitableError`, `LockedError` if its node is running, and `DiskError` if this
     process may not read it, or if the path is a file.
     """
     report = Report(directory)
@@ -383,7 +384,7 @@ def _salvage(report: Report, target: Path, cluster_id: str | None) -> None:
         )
 
     if history is not None:
-        history.report()
+        report_history(history)
     click.echo(next_steps(target, identity, released))
 
 

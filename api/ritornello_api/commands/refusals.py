@@ -9,6 +9,7 @@ import click
 
 from ritornello_api.process.statuses import ExitStatus, disk_status
 from ritornello_cluster import MisalignedError
+from ritornello_cluster.offline.errors import NothingLeftError, UnsuitableError
 from ritornello_cluster.storage.errors import LockedError, StorageError
 
 
@@ -36,6 +37,12 @@ def refusals(so: str = "") -> Iterator[None]:
     except CommandError as error:
         why = str(error)
         status = error.status
+    except UnsuitableError as error:
+        why = str(error)
+        status = ExitStatus.SETTINGS
+    except NothingLeftError as error:
+        why = str(error)
+        status = ExitStatus.DISK
     except LockedError as error:
         directory = Path(error.path).parent
         status = ExitStatus.IN_USE

@@ -9,14 +9,15 @@ from pathlib import Path
 import click
 
 from ritornello_api.commands.backup import replacing
-from ritornello_api.commands.backup_file import read_backup
 from ritornello_api.commands.bucket import Bucket, FileOrBucket
 from ritornello_api.commands.formatting import moment, sessions
-from ritornello_api.commands.new_cluster import check_empty, make_member, release_all
+from ritornello_api.commands.history_report import report_history
 from ritornello_api.commands.refusals import CommandError, refusals
 from ritornello_api.settings.table import CLUSTER_ID, NODE_ID, SETTINGS
 from ritornello_cluster.network.settings import CLUSTER_CHARS_MAX
-from ritornello_cluster.storage.errors import disk_errors
+from ritornello_cluster.offline.backup_file import read_backup
+from ritornello_cluster.offline.new_cluster import check_empty, make_member, release_all
+from ritornello_cluster.storage.errors import StorageError, disk_errors
 from ritornello_cluster.storage.records import Identity
 
 _RESTORED = re.compile(r"-r[0-9a-f]{8}$")
@@ -119,16 +120,23 @@ def restore(
         identity = identity_or_refuse(summary.cluster_id, cluster_id, node_id)
         now_ms = machine.now_ms
         released = release_all(machine)
-        new_state = make_member(
-            directory, identity, machine, summary.applied_term, summary.applied_index, history
-        )
+        try:
+            new_state = make_member(
+                directory, identity, machine, summary.applied_term, summary.applied_index, history
+            )
+        except StorageError as error:
+            if history is not None and error is history.error:
+                click.echo(
+                    "cannot restore the history; omit --history to continue without it", err=True
+                )
+            raise
         if folder is not None:
             _make_folder(directory, identity)
 
     origin = f"entry {summary.applied_index} of cluster {summary.cluster_id}"
     click.echo(f"restored {sessions(new_state.session_count)} as of {origin}, {moment(now_ms)}")
     if history is not None:
-        history.report()
+        report_history(history)
     if folder is None:
         click.echo(next_steps(directory, identity, released))
     else:

@@ -12,9 +12,9 @@ import pytest
 import trustme
 from aiohttp import web
 
-from ritornello_api.commands.disk import read_checkpoint
 from ritornello_api.process.statuses import ExitStatus
 from ritornello_cluster import Node
+from ritornello_cluster.offline.disk import read_checkpoint
 from ritornello_state.operations import New
 from tests.api.commands.disks import LONG, OLD, alone, contents, die, names, run
 from tests.api.servers import in_a_thread

@@ -14,12 +14,12 @@ from random import Random
 
 import pytest
 
-from ritornello_api.commands.disk import read_checkpoint
-from ritornello_api.commands.new_cluster import EPOCH_STEP, write_state
 from ritornello_api.commands.recover import Kind, examine
-from ritornello_api.commands.salvage_journal import scan_journal
 from ritornello_api.process.statuses import ExitStatus
 from ritornello_cluster import Node
+from ritornello_cluster.offline.disk import read_checkpoint
+from ritornello_cluster.offline.new_cluster import EPOCH_STEP, write_state
+from ritornello_cluster.offline.salvage_journal import scan_journal
 from ritornello_cluster.storage.disk import OsDirectory
 from ritornello_cluster.storage.journal_files import JournalFiles, JournalSettings
 from ritornello_cluster.storage.records import Base, Commit, Entry, Identity, Truncate, Vote

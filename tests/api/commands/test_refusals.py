@@ -8,11 +8,11 @@ from pathlib import Path
 
 import pytest
 
-from ritornello_api.commands.disk import read_checkpoint
 from ritornello_api.process.statuses import ExitStatus, disk_status
 from ritornello_api.server import serve
 from ritornello_api.settings import ServerSettings
 from ritornello_cluster import MisalignedError, Node
+from ritornello_cluster.offline.disk import read_checkpoint
 from ritornello_cluster.storage.errors import (
     DamagedError,
     DiskError,

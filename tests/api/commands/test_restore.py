@@ -12,8 +12,13 @@ from click.testing import Result
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from ritornello_api.commands.disk import read_checkpoint
-from ritornello_api.commands.new_cluster import (
+from ritornello_api.commands.restore import new_cluster_id
+from ritornello_api.process.statuses import ExitStatus
+from ritornello_cluster import Node, OperationError
+from ritornello_cluster.network.settings import CLUSTER_CHARS_MAX
+from ritornello_cluster.offline.disk import read_checkpoint
+from ritornello_cluster.offline.errors import UnsuitableError
+from ritornello_cluster.offline.new_cluster import (
     EPOCH_STEP,
     INDEX_STEP,
     REASON,
@@ -23,11 +28,6 @@ from ritornello_api.commands.new_cluster import (
     offset_of,
     release_all,
 )
-from ritornello_api.commands.refusals import CommandError
-from ritornello_api.commands.restore import new_cluster_id
-from ritornello_api.process.statuses import ExitStatus
-from ritornello_cluster import Node, OperationError
-from ritornello_cluster.network.settings import CLUSTER_CHARS_MAX
 from ritornello_cluster.storage.errors import DiskFullError
 from ritornello_cluster.storage.records import Identity
 from ritornello_cluster.storage.state_file import StateFile
@@ -337,7 +337,7 @@ def test_a_counter_near_its_limit_is_an_error(tmp_path: Path, counter: str) -> N
     owner = session if hasattr(session, counter) else machine._tables  # noqa: SLF001 - see below
     # Operations would take too long to use up the counter.
     setattr(owner, counter, 2**48 - 5 if counter == "last_session_id" else SEQUENCE_MAX - 5)
-    with pytest.raises(CommandError, match=r"too high|too few session ids"):
+    with pytest.raises(UnsuitableError, match=r"too high|too few session ids"):
         make_member(tmp_path / "new", Identity("new", "node-1"), machine, 1, 1)
     assert not (tmp_path / "new").exists()
 

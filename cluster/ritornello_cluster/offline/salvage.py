@@ -10,13 +10,12 @@ sequence.
 from dataclasses import dataclass, field
 from pathlib import Path
 
-from ritornello_api.commands.disk import Replay, opened, read_checkpoint
-from ritornello_api.commands.new_cluster import digest_of
-from ritornello_api.commands.refusals import CommandError
-from ritornello_api.commands.salvage_journal import JournalScan, scan_journal
-from ritornello_api.commands.salvage_state import CheckpointScan, scan_checkpoint
-from ritornello_api.process.statuses import ExitStatus
 from ritornello_cluster.consensus.log import NO_OP
+from ritornello_cluster.offline.disk import Replay, opened, read_checkpoint
+from ritornello_cluster.offline.errors import NothingLeftError
+from ritornello_cluster.offline.new_cluster import digest_of
+from ritornello_cluster.offline.salvage_journal import JournalScan, scan_journal
+from ritornello_cluster.offline.salvage_state import CheckpointScan, scan_checkpoint
 from ritornello_cluster.storage.errors import DamagedError
 from ritornello_state import Item, StateMachine, load
 from ritornello_state.errors import DamagedStateError
@@ -32,12 +31,6 @@ _NO_BEGINNING = (
 )
 
 UNKNOWN = "unknown"  # stands for the cluster id if the disk no longer has it
-
-
-class NothingLeftError(CommandError):
-    """Too little is readable to make a state."""
-
-    status = ExitStatus.DISK
 
 
 @dataclass(slots=True)

@@ -9,8 +9,8 @@ import os
 from collections.abc import Iterable, Iterator
 from pathlib import Path
 
-from ritornello_api.commands.history import History, whole_log
 from ritornello_cluster.history.rows import Copy, GarbledError, packed, unpacked
+from ritornello_cluster.offline.history import History, whole_log
 from ritornello_cluster.storage import old_formats
 from ritornello_cluster.storage import state_schema as schema
 from ritornello_cluster.storage.errors import DamagedError

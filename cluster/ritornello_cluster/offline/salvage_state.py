@@ -14,8 +14,8 @@ from collections.abc import Iterable, Iterator
 from pathlib import Path
 from typing import Any
 
-from ritornello_api.commands.disk import rolled_back
-from ritornello_api.commands.new_cluster import SESSION_STEP
+from ritornello_cluster.offline.disk import rolled_back
+from ritornello_cluster.offline.new_cluster import SESSION_STEP
 from ritornello_cluster.storage.old_formats import chunk_tables
 from ritornello_cluster.storage.state_reading import connect
 from ritornello_cluster.storage.state_schema import TABLE_BY_KIND, Row

@@ -10,14 +10,12 @@ import shutil
 from collections.abc import Iterable, Iterator
 from pathlib import Path
 
-import click
 from msgspec.structs import replace
 
-from ritornello_api.commands.disk import HISTORY, Replay, opened
-from ritornello_api.commands.formatting import counted, moment
 from ritornello_cluster.history.file import HistoryFile, owner_of
 from ritornello_cluster.history.rows import Copy, deletions_of, end_of, moved
 from ritornello_cluster.history.spans import Span, joined, missing
+from ritornello_cluster.offline.disk import HISTORY, Replay, opened
 from ritornello_cluster.storage.disk_id import known_id
 from ritornello_cluster.storage.errors import DamagedError, StorageError, disk_errors
 from ritornello_cluster.storage.state_file import create_private, remove_all
@@ -38,37 +36,24 @@ class History:
         self._pages = pages
         self.error: StorageError | None = None  # why the history could not be restored
         self.is_required = False  # whether a restore fails without it
-        self._rows = 0
+        self.run_count = 0
         self._covered: tuple[Span, ...] = ()
 
     def __iter__(self) -> Iterator[Copy]:
         for page in self._pages:
-            self._rows += len(page.rows)
+            self.run_count += len(page.rows)
             self._covered = joined(self._covered, page.span)
             yield page
 
     def leave_out(self, error: StorageError) -> None:
         """Let a restore keep the state without the history. Raises the error if it is required."""
-        if self.is_required:
-            click.echo(
-                "cannot restore the history; omit --history to continue without it", err=True
-            )
-            raise error
         self.error = error
+        if self.is_required:
+            raise error
 
-    def report(self) -> None:
-        """Print the number of runs, and the gaps."""
-        if self.error is not None:
-            click.echo(f"warning: the history of ended runs is left out: {self.error}", err=True)
-            return
-        gaps = missing(self._covered, self.span)
-        since = ""
-        if gaps and gaps[0].start == 0:  # usually these runs have expired
-            since = f" since {moment(gaps.pop(0).stop_ms)}"
-        click.echo(f"history: {counted(self._rows, 'ended run')}{since}", err=True)
-        for gap in gaps:
-            times = f"from {moment(gap.start_ms)} to {moment(gap.stop_ms)}"
-            click.echo(f"warning: the history may lack runs that ended {times}", err=True)
+    def gaps(self) -> list[Span]:
+        """The parts of the span that the pages read so far do not cover."""
+        return missing(self._covered, self.span)
 
 
 @contextlib.contextmanager

@@ -36,9 +36,9 @@ import shutil
 from collections.abc import Iterable, Iterator
 from pathlib import Path
 
-from ritornello_api.commands.disk import HISTORY, JOURNAL, STATE
-from ritornello_api.commands.history import History, write_history
-from ritornello_api.commands.refusals import CommandError
+from ritornello_cluster.offline.disk import HISTORY, JOURNAL, STATE
+from ritornello_cluster.offline.errors import UnsuitableError
+from ritornello_cluster.offline.history import History, write_history
 from ritornello_cluster.storage.disk import OsDirectory, make_directory, sync_directory
 from ritornello_cluster.storage.disk_id import identify
 from ritornello_cluster.storage.errors import DiskError, StorageError
@@ -115,7 +115,7 @@ def release_all(machine: StateMachine, reason: str = REASON) -> int:
         failures = [outcome for outcome in applied.results if isinstance(outcome, Failure)]
         failure = applied.failure or next(iter(failures), None)
         if failure is not None:
-            raise CommandError(f"cannot store the active sessions: {failure}")
+            raise UnsuitableError(f"cannot store the active sessions: {failure}")
     return len(active)
 
 
@@ -127,7 +127,7 @@ def offset_of(cluster_id: str) -> int:
 def reborn(pieces: Iterable[list[Item]], begin_index: int, offset: int) -> Iterator[list[Item]]:
     """Convert the capture of a state without active sessions to that of a new cluster.
 
-    The new log begins at `begin_index`. Raises `CommandError`.
+    The new log begins at `begin_index`. Raises `UnsuitableError`.
     """
     digest = 0
     for piece in pieces:
@@ -139,7 +139,7 @@ def reborn(pieces: Iterable[list[Item]], begin_index: int, offset: int) -> Itera
 
 
 def _raise_counters(item: Item, begin_index: int, offset: int) -> Item:
-    """Raise the counters of an item above those of the old cluster. Raises `CommandError`."""
+    """Raise the counters of an item above those of the old cluster. Raises `UnsuitableError`."""
     steps = _COUNTERS.get(item.kind)
     if steps is None:
         return item
@@ -149,11 +149,11 @@ def _raise_counters(item: Item, begin_index: int, offset: int) -> Item:
         # Session ids get a random offset later, with the first list of members.
         fields[name] += step if name == "last_session_id" else step + offset
         if fields[name] > SEQUENCE_MAX:
-            raise CommandError(f"{name} is too high to continue above that of the old cluster")
+            raise UnsuitableError(f"{name} is too high to continue above that of the old cluster")
     if item.kind == META:
         fields["applied_index"] = begin_index
         if fields["last_session_id"] > COUNTER_MAX:
-            raise CommandError("too few session ids are left to continue above the old ones")
+            raise UnsuitableError("too few session ids are left to continue above the old ones")
     return item._replace(fields=tuple(fields.values()))
 
 
@@ -195,7 +195,7 @@ def write_state(
 
 
 def check_empty(directory: Path) -> None:
-    """Raise `CommandError` unless a directory is empty or missing.
+    """Raise `UnsuitableError` unless a directory is empty or missing.
 
     Raises `LockedError` if it belongs to a running node, and `DiskError` if it cannot be read.
     """
@@ -209,7 +209,7 @@ def check_empty(directory: Path) -> None:
         with contextlib.suppress(DiskError):
             OsDirectory(os.fspath(directory / JOURNAL), is_read_only=True).close()
         shown = ", ".join(names[:3]) + (", ..." if len(names) > 3 else "")  # noqa: PLR2004
-        raise CommandError(
+        raise UnsuitableError(
             f"{directory} is not empty (it has {shown}); use another directory, or move "
             "these files away"
         )
@@ -226,8 +226,8 @@ def make_member(
     """Write the data of a new cluster's member, from a state without active sessions.
 
     `index` and `term` are the highest known values in the old log. Returns the new state. Raises
-    `StorageError` and `CommandError`, and then removes all files. If the process is killed, a node
-    refuses to start with the unfinished files, because the checkpoint is missing.
+    `StorageError` and `UnsuitableError`, and then removes all files. If the process is killed, a
+    node refuses to start with the unfinished files, because the checkpoint is missing.
     """
     check_empty(directory)
     did_exist = directory.exists()

@@ -15,12 +15,12 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import NamedTuple
 
-from ritornello_api.commands.refusals import CommandError
 from ritornello_cluster import MisalignedError
 from ritornello_cluster.consensus.log import NO_OP, Recovered
 from ritornello_cluster.history.ends import row_of
 from ritornello_cluster.history.rows import Row, end_of
 from ritornello_cluster.history.spans import Span
+from ritornello_cluster.offline.errors import UnsuitableError
 from ritornello_cluster.recovery import JOURNAL_MISSING, align
 from ritornello_cluster.storage.disk import OsDirectory
 from ritornello_cluster.storage.errors import DamagedError, DiskError
@@ -44,7 +44,7 @@ def opened(directory: Path) -> Iterator[tuple[OsDirectory | None, Path | None]]:
 
     A missing part is None. At least one part exists.
 
-    Raises `CommandError` if the node has no data, `LockedError` if the node is running, and
+    Raises `UnsuitableError` if the node has no data, `LockedError` if the node is running, and
     `DiskError` if the disk cannot be read.
     """
     with contextlib.ExitStack() as stack:
@@ -61,7 +61,7 @@ def opened(directory: Path) -> Iterator[tuple[OsDirectory | None, Path | None]]:
         path = directory / STATE
         checkpoint = None if _size_of(path) is None else path
         if journal is None and checkpoint is None:
-            raise CommandError(
+            raise UnsuitableError(
                 f"there is no node in {directory}: `serve` would create a new one without data. If "
                 "there should be one, check whether its volume is mounted"
             )
