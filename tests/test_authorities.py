@@ -15,8 +15,8 @@ from ritornello_cluster import Security
 from ritornello_state.operations import New
 from tests.api.commands.disks import run
 from tests.api.servers import in_a_thread, server
-from tests.cluster.network.test_tls import write
-from tests.cluster.test_node import running, three_nodes
+from tests.cluster.network.certificates import write
+from tests.cluster.nodes import running, three_nodes
 from tests.sdk.cli.commands import Shell
 
 pytestmark = pytest.mark.live

@@ -10,7 +10,7 @@ from ritornello_api.node.gateway import Gateway
 from ritornello_cluster import Node
 from ritornello_cluster.replica import ReplicaSettings
 from ritornello_state.operations import New
-from tests.cluster.test_node import single_node
+from tests.cluster.nodes import single_node
 
 pytestmark = pytest.mark.live
 

@@ -33,7 +33,7 @@ from ritornello_api.settings.kinds import to_text
 from ritornello_api.settings.sources import Found
 from ritornello_api.telemetry import logs
 from ritornello_cluster import Address
-from tests.api.settings.test_kinds import values_of
+from tests.api.settings.values import values_of
 
 ROOT = Path(__file__).parents[2]
 

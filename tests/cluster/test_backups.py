@@ -17,7 +17,7 @@ from ritornello_cluster.storage.state_file import StateFile, receive
 from ritornello_state import StateMachine
 from ritornello_state.limits import HOUR_MS
 from ritornello_state.operations import New
-from tests.cluster.test_node import running, single_node, three_nodes
+from tests.cluster.nodes import copies, running, single_node, three_nodes
 from tests.waiting import until
 
 pytestmark = pytest.mark.live
@@ -39,17 +39,6 @@ async def loaded(node: Node, path: Path) -> tuple[StateMachine, StateCopy]:
     machine, summary = receive(str(path), node.settings.cluster_id)
     assert (summary.applied_index, summary.applied_term) == (copy.applied_index, copy.applied_term)
     return machine, copy
-
-
-def copies(directory: Path) -> list[str]:
-    """Copies of the checkpoint that still exist, as files or open descriptors."""
-    found = [str(one) for one in directory.iterdir()]
-    for one in Path("/dev/fd").iterdir():
-        try:
-            found.append(str(one.readlink()))
-        except FileNotFoundError:
-            continue
-    return [one for one in found if f"{directory}/state.db.copy-" in one]
 
 
 async def test_a_copy_has_all_acknowledged_operations(tmp_path: Path) -> None:

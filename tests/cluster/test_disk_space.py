@@ -21,7 +21,7 @@ from ritornello_state.operations import (
     Store,
     Txn,
 )
-from tests.cluster.test_node import single_node
+from tests.cluster.nodes import single_node
 from tests.waiting import until
 
 MIB = 1 << 20

@@ -11,8 +11,8 @@ from ritornello_cluster.storage.errors import DiskFullError
 from ritornello_cluster.storage.state_file import StateFile
 from ritornello_state import Item
 from ritornello_state.operations import New, Remove
+from tests.cluster.nodes import single_node
 from tests.cluster.storage.state_files import checkpoint, created, opened
-from tests.cluster.test_node import single_node
 from tests.state.driver import Driver
 from tests.waiting import until
 

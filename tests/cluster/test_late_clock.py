@@ -9,8 +9,7 @@ import pytest
 from ritornello_cluster import Node
 from ritornello_cluster import node as node_module
 from ritornello_state.operations import New
-from tests.cluster.test_membership import all_voters, votes
-from tests.cluster.test_node import running, three_nodes
+from tests.cluster.nodes import all_voters, running, three_nodes, votes
 from tests.waiting import until
 
 pytestmark = pytest.mark.live

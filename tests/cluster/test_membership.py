@@ -8,7 +8,6 @@ from pathlib import Path
 
 import pytest
 
-from ritornello.testing.ports import free_ports
 from ritornello_cluster import (
     Address,
     MembersError,
@@ -23,46 +22,22 @@ from ritornello_cluster.storage.journal_files import JournalFiles
 from ritornello_cluster.storage.records import Identity
 from ritornello_state.levels import LEVEL
 from ritornello_state.operations import New
-from tests.cluster.test_node import (
+from tests.cluster.nodes import (
     FAST,
+    all_voters,
     data_of,
+    of_level,
+    one_more_node,
     ready_node,
     running,
     single_node,
     started,
     three_nodes,
+    votes,
 )
 from tests.waiting import until
 
 pytestmark = pytest.mark.live
-
-
-def all_voters(settings: list[NodeSettings]) -> dict[str, bool]:
-    """The ids of all nodes, as voters."""
-    return {one.node_id: True for one in settings}
-
-
-def votes(node: Node) -> dict[str, bool]:
-    """The ids of all members, and whether each has a vote."""
-    return {one.node_id: one.is_voter for one in node.members()}
-
-
-def of_level(settings: NodeSettings, level: int) -> NodeSettings:
-    """Settings of a node that supports no higher level than `level`."""
-    return replace(settings, replica=replace(settings.replica, level=level))
-
-
-def one_more_node(settings: list[NodeSettings], name: str) -> NodeSettings:
-    """Settings of an additional node, whose peers are itself and the existing nodes."""
-    address = Address("127.0.0.1", *free_ports(1))
-    first = settings[0]
-    return replace(
-        first,
-        data_directory=first.data_directory.parent / name,
-        node_id=name,
-        bind=address,
-        peers={**first.peers, name: address},
-    )
 
 
 async def test_a_voter_that_starts_as_a_standby_is_no_other_cluster(tmp_path: Path, caplog) -> None:

@@ -29,8 +29,8 @@ from ritornello_state.operations import (
     Store,
     Tick,
 )
-from tests.cluster.test_double_queue import Bench
-from tests.cluster.test_node import ready_node, running, single_node, three_nodes
+from tests.cluster.nodes import ready_node, running, single_node, three_nodes
+from tests.cluster.queue_bench import Bench
 from tests.state.driver import LEVEL_3
 from tests.waiting import until
 

@@ -6,14 +6,11 @@ import errno
 import os
 import sys
 import threading
-from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
 from dataclasses import replace
 from pathlib import Path
 
 import pytest
 
-from ritornello.testing.ports import free_ports
 from ritornello_cluster import (
     Address,
     ClusterError,
@@ -21,11 +18,9 @@ from ritornello_cluster import (
     Node,
     NodeSettings,
     OperationError,
-    Security,
     SettingsError,
     checkpoints,
 )
-from ritornello_cluster.checkpoints import CheckpointSettings
 from ritornello_cluster.consensus.member import ConsensusSettings
 from ritornello_cluster.double_queue import QueueSettings
 from ritornello_cluster.network.transport import Transport
@@ -52,82 +47,21 @@ from ritornello_state.operations import (
     Touch,
     Txn,
 )
-from tests.cluster.storage.test_journal import slow_upkeep
+from tests.cluster.nodes import (
+    FAST,
+    JOURNAL,
+    data_of,
+    ready_node,
+    running,
+    single_node,
+    three_nodes,
+)
+from tests.cluster.storage.journal_rig import slow_upkeep
 from tests.state.driver import add_defect
 from tests.suspends import suspend
 from tests.waiting import until
 
 pytestmark = pytest.mark.live
-
-
-JOURNAL = JournalSettings(segment_bytes=64 * 1024)
-FAST = ReplicaSettings(
-    consensus=ConsensusSettings(
-        heartbeat_ms=50,
-        election_timeout_min_ms=300,
-        election_timeout_max_ms=600,
-        quorum_timeout_ms=600,
-    ),
-    checkpoint=CheckpointSettings(interval_ms=200, log_bytes=20_000),
-    lease_grace_ms=300,
-    skips_ids=False,
-)
-SECRET = Security(secret=b"a secret of the tests")
-
-
-def single_node(directory: Path) -> NodeSettings:
-    return NodeSettings(directory, journal=JOURNAL, replica=FAST, tunes_collector=False)
-
-
-def three_nodes(directory: Path) -> list[NodeSettings]:
-    ports = enumerate(free_ports(3), 1)
-    peers = {f"node-{number}": Address("127.0.0.1", port) for number, port in ports}
-    return [
-        NodeSettings(
-            directory / name,
-            node_id=name,
-            bind=address,
-            peers=peers,
-            security=SECRET,
-            journal=JOURNAL,
-            replica=FAST,
-            stop_timeout_ms=3_000,
-            tunes_collector=False,
-        )
-        for name, address in peers.items()
-    ]
-
-
-@asynccontextmanager
-async def started(settings: list[NodeSettings]) -> AsyncIterator[list[Node]]:
-    """Nodes that may never become ready."""
-    nodes = [Node(one) for one in settings]
-    try:
-        await asyncio.gather(*(node.start() for node in nodes))
-        yield nodes
-    finally:
-        await asyncio.gather(*(node.stop() for node in nodes))
-
-
-@asynccontextmanager
-async def running(settings: list[NodeSettings]) -> AsyncIterator[list[Node]]:
-    async with started(settings) as nodes:
-        await asyncio.gather(*(node.wait_until_ready() for node in nodes))
-        yield nodes
-
-
-@asynccontextmanager
-async def ready_node(settings: NodeSettings) -> AsyncIterator[Node]:
-    async with Node(settings) as node:
-        await node.wait_until_ready()
-        yield node
-
-
-def data_of(node: Node, key: bytes) -> bytes:
-    """The data of an existing session of theme 7."""
-    session = node.machine.session((7, key))
-    assert session is not None
-    return session.data
 
 
 # A cluster of one

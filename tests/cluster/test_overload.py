@@ -10,7 +10,7 @@ from ritornello_cluster import Node, OperationError
 from ritornello_cluster.double_queue import QueueSettings
 from ritornello_state import Created, Operation
 from ritornello_state.operations import Await, Claim, Finish, Idempotent, New
-from tests.cluster.test_node import FAST, single_node
+from tests.cluster.nodes import FAST, single_node
 
 pytestmark = pytest.mark.live
 

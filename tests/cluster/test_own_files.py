@@ -15,8 +15,8 @@ from ritornello_cluster.history.file import HistoryFile
 from ritornello_cluster.storage import journal
 from ritornello_cluster.storage.errors import ForeignFileError
 from ritornello_state.operations import New
-from tests.api.commands.test_history import end, ended
-from tests.cluster.test_node import single_node
+from tests.api.commands.histories import end, ended
+from tests.cluster.nodes import single_node
 from tests.moves import Place, moves, seeds
 from tests.profiles import IS_LONG, SEED
 from tests.waiting import until

@@ -7,7 +7,7 @@ from ritornello_cluster.consensus.messages import SnapshotInstalled, SnapshotOff
 from ritornello_cluster.failures import MisalignedError
 from ritornello_cluster.recovery import align, check_presence
 from ritornello_cluster.storage.records import Base, Vote
-from tests.cluster.test_snapshots import Side
+from tests.cluster.snapshot_sides import Side
 
 
 def journal(base: tuple[int, int], *terms: int, commit: int | None = None) -> Recovered:

@@ -19,9 +19,9 @@ from ritornello_cluster.storage.journal_files import JournalFiles
 from ritornello_state.limits import DAY_MS
 from ritornello_state.operations import Append, DeleteHistory, Erase, New, Remove, Send
 from ritornello_state.policy import History
-from tests.cluster.history.test_node import ask_for_history, checkpoint, details, end, ended
-from tests.cluster.storage.test_state_file import modes, usual_umask  # noqa: F401 - a fixture
-from tests.cluster.test_node import FAST, data_of, ready_node, running, single_node, three_nodes
+from tests.cluster.history.runs import ask_for_history, checkpoint, details, end, ended
+from tests.cluster.nodes import FAST, data_of, ready_node, running, single_node, three_nodes
+from tests.cluster.storage.permissions import modes
 from tests.markers import files_in, places_in
 from tests.waiting import until
 

@@ -7,8 +7,8 @@ import pytest
 
 from ritornello_cluster.checkpoints import CheckpointSettings
 from ritornello_cluster.consensus.messages import SnapshotChunk, SnapshotChunkWritten
-from tests.cluster import test_snapshots
-from tests.cluster.test_snapshots import Leader
+from tests.cluster import snapshot_sides
+from tests.cluster.snapshot_sides import Leader
 
 CHUNK_BYTES = 10
 WINDOW_MAX = CheckpointSettings().chunks_in_flight
@@ -28,8 +28,8 @@ def transfer(
     monkeypatch: pytest.MonkeyPatch, chunks: int, chunk_s: float, *, stall_s: float = 0.0
 ) -> Transfer:
     """Send over a round trip of 70 ms. A chunk occupies the link or the disk for `chunk_s`."""
-    monkeypatch.setattr(test_snapshots, "DATA", bytes(chunks * CHUNK_BYTES))
-    monkeypatch.setattr(test_snapshots, "SETTINGS", CheckpointSettings(chunk_bytes=CHUNK_BYTES))
+    monkeypatch.setattr(snapshot_sides, "DATA", bytes(chunks * CHUNK_BYTES))
+    monkeypatch.setattr(snapshot_sides, "SETTINGS", CheckpointSettings(chunk_bytes=CHUNK_BYTES))
     leader = Leader()
     world = leader.world
     offer, _ = leader.next_offer()

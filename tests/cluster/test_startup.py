@@ -7,12 +7,13 @@ from pathlib import Path
 
 import pytest
 
+from ritornello.testing.ports import free_ports
 from ritornello_cluster import Node, startup
 from ritornello_cluster.network.settings import Address
 from ritornello_state.operations import New
 from tests.cluster.network.nodes import SETTINGS
-from tests.cluster.network.test_transport import fake_resolver
-from tests.cluster.test_node import free_ports, running, three_nodes
+from tests.cluster.network.surroundings import fake_resolver
+from tests.cluster.nodes import running, three_nodes
 from tests.waiting import until
 
 pytestmark = pytest.mark.live

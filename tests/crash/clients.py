@@ -372,3 +372,9 @@ def _tupled(value: Any) -> Any:
 
 def _ignore(_result: object) -> None:
     pass
+
+
+async def submit(server: Server, operation: New | Remove) -> Answer:
+    future: asyncio.Future[Answer] = asyncio.get_running_loop().create_future()
+    server.submit(operation, future.set_result)
+    return await future

@@ -14,12 +14,11 @@ from ritornello_state.limits import DAY_MS, MIB
 from ritornello_state.operations import DeleteHistory, Erase, New, Remove, SetPolicy, Txn
 from ritornello_state.policy import History
 from ritornello_state.results import unpack_result
-from tests.crash.clients import _tupled
+from tests.crash.clients import _tupled, submit
 from tests.crash.disks import Disk, Faults
+from tests.crash.power import cut_power, mounted
 from tests.crash.processes import NAMES, OPERATION_TIMEOUT_MS, Cluster, Server
 from tests.crash.server import Status
-from tests.crash.test_full_disks import submit
-from tests.crash.test_power import cut_power, mounted
 from tests.profiles import SEED
 
 pytestmark = pytest.mark.live

@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from ritornello_state.operations import New, Remove
-from tests.crash.clients import NEVER_MS, Load
+from tests.crash.clients import NEVER_MS, Load, submit
 from tests.crash.disks import Disk
 from tests.crash.processes import NAMES, Answer, Cluster, Server
 from tests.crash.server import Status
@@ -76,12 +76,6 @@ async def test_a_cluster_refuses_new_data_while_its_disks_are_full(
         for server in cluster:
             await until_it_answers(server, "result")
         assert await cluster.stop() == [Status.STOPPED] * 3
-
-
-async def submit(server: Server, operation: New | Remove) -> Answer:
-    future: asyncio.Future[Answer] = asyncio.get_running_loop().create_future()
-    server.submit(operation, future.set_result)
-    return await future
 
 
 async def until_it_answers(server: Server, kind: str) -> Answer:

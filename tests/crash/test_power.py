@@ -1,52 +1,23 @@
 """All nodes lose power at once, under load. No acknowledged operation is lost."""
 
 import asyncio
-from collections.abc import Iterator, Sequence
-from contextlib import ExitStack, contextmanager
 from pathlib import Path
 from random import Random
 
 import pytest
 
 from tests.crash.clients import Load
-from tests.crash.disks import Disk, Faults
+from tests.crash.disks import Faults
 from tests.crash.history import ViolationError
+from tests.crash.power import cut_power, mounted
 from tests.crash.processes import NAMES, PATIENT, Cluster
 from tests.crash.server import Status
 from tests.profiles import IS_LONG, SEED
 
 CUTS = 4
 LONG_CUTS = 48 if IS_LONG else 12
-SIZE_MIB = 128
 
 pytestmark = pytest.mark.needs("root")
-
-
-@contextmanager
-def mounted(directory: Path, names: Sequence[str] = NAMES) -> Iterator[dict[str, Disk]]:
-    """A disk for each node."""
-    with ExitStack() as stack:
-        disks = {}
-        for name in names:
-            disks[name] = disk = Disk(directory / f"{name}.img", directory / name, SIZE_MIB)
-            stack.callback(disk.remove)
-        yield disks
-
-
-async def cut_power(cluster: Cluster, disks: Sequence[Disk]) -> None:
-    """Cut the power of all disks, kill the processes, and mount the disks again."""
-    for server in cluster:
-        server.expect_exit()  # the node may exit when its disk fails, before the kill
-    for disk in disks:
-        disk.cut_power()
-    for server in cluster:
-        server.kill()
-    for server in cluster:
-        await server.wait_ended()
-    for disk in disks:
-        disk.detach()
-    for disk in disks:
-        disk.attach()
 
 
 async def lose_power(directory: Path, seed: int, cuts: int) -> int:

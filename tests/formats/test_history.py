@@ -9,7 +9,7 @@ import pytest
 from ritornello_cluster.history.file import HistoryFile, owner_of
 from ritornello_cluster.history.rows import FinalPhase, Query
 from tests.api.commands.disks import run
-from tests.formats.test_formats import unpack
+from tests.formats.saved import unpack
 
 
 def test_a_history_of_format_1_opens(tmp_path):

@@ -8,8 +8,7 @@ import pytest
 
 from ritornello_state.limits import DAY_MS, GIB
 from ritornello_state.operations import Acquire, SetLimits
-from tests.formats.test_formats import unpack
-from tests.formats.test_inboxes import restore_the_saved_backup, salvage_a_damaged_checkpoint
+from tests.formats.saved import restore_the_saved_backup, salvage_a_damaged_checkpoint, unpack
 from tests.formats.write import SUSPECTS, stored
 from tests.state.driver import Driver
 

@@ -10,9 +10,9 @@ from helm_python import Chart
 from helm_python.errors import HelmError
 
 from ritornello_api.security.tokens_file import parse_file
+from tests.helm.examples import KUBERNETES, TOKEN
 from tests.helm.kubernetes import api_server, helm_for
 from tests.helm.rendering import CHART, NAMESPACE, RELEASE, of_kind, only, render, render_texts
-from tests.helm.test_chart import KUBERNETES, TOKEN
 from tests.kubernetes import readme
 
 pytestmark = pytest.mark.slow

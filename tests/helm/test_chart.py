@@ -11,6 +11,7 @@ from helm_python.errors import HelmError
 from ritornello_api.security.tokens_file import parse_file
 from ritornello_api.settings.build import build
 from ritornello_api.settings.sources import read_sources
+from tests.helm.examples import KUBERNETES, TOKEN
 from tests.helm.rendering import CHART, of_kind, only, read_texts, render
 
 VALUES = {
@@ -49,8 +50,6 @@ VALUES = {
         "extraEnv": [{"name": "OTEL_TRACES_SAMPLER", "value": "always_on"}],
     },
 }
-TOKEN = {"name": "büro <1>", "hash": f"sha256:{'0' * 64}", "scopes": ["operate"]}
-KUBERNETES = ("1.25", "1.31", "1.37")
 CUSTOM = {"Certificate", "PrometheusRule", "ServiceMonitor"}
 
 

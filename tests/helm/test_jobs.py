@@ -2,8 +2,8 @@
 
 import pytest
 
+from tests.helm.examples import ALL_OBJECTS, COMPONENT, objects_with
 from tests.helm.rendering import of_kind, render
-from tests.helm.test_metadata import ALL_OBJECTS, COMPONENT, objects_with
 
 pytestmark = pytest.mark.slow
 

@@ -5,28 +5,10 @@ import re
 import pytest
 from helm_python.errors import HelmError
 
-from tests.helm.rendering import CHART, of_kind, only, render
-from tests.helm.test_workers import KEDA, SHOP
-from tests.kubernetes.readme import merged
+from tests.helm.examples import COMPONENT, objects_with
+from tests.helm.rendering import CHART, of_kind, render
 
 pytestmark = pytest.mark.slow
-
-COMPONENT = "app.kubernetes.io/component"
-ALL_OBJECTS = {
-    "backup": {"schedule": "@daily"},
-    "ingress": {"host": "example.org"},
-    "monitoring": {"enabled": True},
-    "serviceAccount": {"create": True},
-    "tls": {"issuer": {"name": "ca"}},
-    "peerTls": {"issuer": {"name": "ca"}},
-    "workers": {"shop": SHOP | {"keda": KEDA}},
-}
-
-
-def objects_with(**values):
-    """All objects of the chart, and the job that its CronJob makes."""
-    manifests = render(merged(ALL_OBJECTS, values))
-    return [*manifests, {"kind": "Job", **only(manifests, "CronJob")["spec"]["jobTemplate"]}]
 
 
 def pods_of(objects):

@@ -4,8 +4,8 @@ import re
 
 import pytest
 
+from tests.helm.examples import ALL_OBJECTS
 from tests.helm.rendering import render
-from tests.helm.test_metadata import ALL_OBJECTS
 from tests.kubernetes import readme
 from tests.kubernetes.shell import ROOT
 

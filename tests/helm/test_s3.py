@@ -4,8 +4,8 @@ import kubernetes_validate
 import pytest
 from helm_python.errors import HelmError
 
+from tests.helm.examples import KUBERNETES
 from tests.helm.rendering import of_kind, only, render
-from tests.helm.test_chart import KUBERNETES
 from tests.kubernetes import readme
 
 pytestmark = pytest.mark.slow

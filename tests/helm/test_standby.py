@@ -9,7 +9,7 @@ import pytest
 
 from ritornello_api.commands.recover import examine
 from ritornello_state.operations import New
-from tests.cluster.test_node import ready_node, single_node
+from tests.cluster.nodes import ready_node, single_node
 from tests.helm.rendering import of_kind, only, read_texts, render
 from tests.kubernetes import readme
 

@@ -4,11 +4,9 @@ import kubernetes_validate
 import pytest
 from helm_python.errors import HelmError
 
+from tests.helm.examples import KEDA, KUBERNETES, SHOP
 from tests.helm.rendering import of_kind, only, render
-from tests.helm.test_chart import KUBERNETES
 
-SHOP = {"image": "shop:1", "app": "shop:app", "tokenSecret": "shop-token"}
-KEDA = {"functions": ["ship", "pay.v2"], "maxReplicas": 9}
 MORE = {
     "concurrency": 1_000_000,
     "env": [{"name": "DEBUG", "value": "no"}],

@@ -13,7 +13,7 @@ from ritornello_api.process.statuses import ExitStatus
 from ritornello_api.settings.build import OperationSettings
 from ritornello_cluster.offline.disk import read_checkpoint
 from tests.api.commands.disks import OLD, grow, run
-from tests.api.commands.test_history import end, history_in, node_in
+from tests.api.commands.histories import end, history_in, node_in
 from tests.api.servers import server
 from tests.sdk.functions.s3_server import seaweedfs, use
 

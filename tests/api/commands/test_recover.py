@@ -28,6 +28,7 @@ from ritornello_cluster.storage.state_schema import FORMAT_VERSION, PAGE_BYTES
 from ritornello_state import Created, Loader, Phase, StateMachine, encode, encode_batch
 from ritornello_state.operations import Acquire, New, SetPolicy, Tick
 from ritornello_state.policy import Policy
+from tests.api.commands.damages import changed_record, changed_record_only, missing_journal
 from tests.api.commands.disks import (
     LONG_DATA,
     OLD,
@@ -43,7 +44,7 @@ from tests.api.commands.disks import (
     write_listed,
 )
 from tests.archives import unpack
-from tests.cluster.test_node import running
+from tests.cluster.nodes import running
 from tests.waiting import until
 
 pytestmark = pytest.mark.live
@@ -171,16 +172,6 @@ def damaged_pages(disk: Path) -> None:
         flip(path, offset)  # the byte with the page's type
 
 
-def changed_record(disk: Path) -> None:
-    with closing(sqlite3.connect(disk / "state.db")) as connection, connection:
-        assert connection.execute("UPDATE sessions SET revision = revision + 1").rowcount
-
-
-def changed_record_only(disk: Path) -> None:
-    changed_record(disk)
-    missing_journal(disk)
-
-
 def damaged_index(disk: Path) -> None:
     path = disk / "state.db"
     flip(path, (_root(path, "long_chunk_places") - 1) * PAGE_BYTES)
@@ -197,10 +188,6 @@ def no_database(disk: Path) -> None:
 
 def missing_checkpoint(disk: Path) -> None:
     (disk / "state.db").unlink()
-
-
-def missing_journal(disk: Path) -> None:
-    shutil.rmtree(disk / "journal")
 
 
 def newer_checkpoint(disk: Path) -> None:

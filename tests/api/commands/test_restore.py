@@ -54,7 +54,7 @@ from tests.api.commands.disks import (
     run,
     trio,
 )
-from tests.cluster.test_node import running
+from tests.cluster.nodes import running
 from tests.state.model_steps import random_batches
 
 pytestmark = pytest.mark.live

@@ -9,20 +9,15 @@ from ritornello_api.telemetry import activity
 from ritornello_api.telemetry.activity import STEP_MS
 from tests.api.http.client import Client, token_holders
 from tests.api.servers import Running
+from tests.api.telemetry.steps import (
+    no_automatic_steps,  # noqa: F401 - a fixture
+)
 from tests.waiting import until
 
 pytestmark = pytest.mark.live
 
 
 ACTIVITY = "/v1/activity"
-
-
-@pytest.fixture(autouse=True)
-def _no_automatic_steps(monkeypatch: pytest.MonkeyPatch) -> None:
-    async def run(self: activity.Activity) -> None:
-        self.begin()
-
-    monkeypatch.setattr(activity.Activity, "run", run)
 
 
 async def series(caller: Client, query: str = "") -> Any:

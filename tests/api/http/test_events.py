@@ -20,8 +20,8 @@ from ritornello_api.settings.build import OperationSettings
 from ritornello_state import encode
 from ritornello_state.operations import New
 from tests.api.http.client import Client
+from tests.api.http.listing import new
 from tests.api.http.raw import Slow
-from tests.api.http.test_listing import new
 from tests.api.security.files import entry, swap
 from tests.api.servers import HTTP, Running, server
 from tests.waiting import until

@@ -7,7 +7,7 @@ import pytest
 from aiohttp import ClientSession
 
 from ritornello_api.security import new_token
-from tests.api.http.test_listing import ids
+from tests.api.http.listing import ids
 from tests.api.security.files import entry
 from tests.api.servers import Running, server
 from tests.api.websocket.clients import connect

@@ -4,7 +4,7 @@ import pytest
 from aiohttp import ClientSession
 
 from ritornello_api.sessions import listing
-from tests.api.http.test_listing import LIST, get, ids, new, pages, refused
+from tests.api.http.listing import LIST, get, ids, new, pages, refused
 
 pytestmark = pytest.mark.live
 

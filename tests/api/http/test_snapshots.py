@@ -16,11 +16,11 @@ from ritornello_cluster.storage.errors import DiskError, DiskFullError
 from ritornello_cluster.storage.state_file import StateFile
 from tests.api.http.client import client as http_client
 from tests.api.http.client import token_holders
+from tests.api.http.listing import new
 from tests.api.http.raw import Slow
-from tests.api.http.test_listing import new
 from tests.api.servers import HTTP, REPLICA, Running, server
+from tests.cluster.nodes import copies as copies_in
 from tests.cluster.storage.state_files import verify
-from tests.cluster.test_backups import copies as copies_in
 from tests.waiting import until
 
 pytestmark = pytest.mark.live

@@ -14,6 +14,7 @@ import ritornello
 from ritornello.testing import LocalServer
 from ritornello_api.routes.runs import cancel_and_repair
 from tests.api.http.client import Client, token_holders
+from tests.api.runs.calls import act
 from tests.api.servers import REPLICA, server
 
 pytestmark = pytest.mark.live
@@ -26,14 +27,6 @@ async def counts(http: Client, **query: str) -> dict[str, int]:
     found = (await http.get(f"/v1/run_counts?{urlencode(query)}")).json
     assert found["total"] == sum(one["count"] for one in found["counts"])
     return {one["value"]: one["count"] for one in found["counts"]}
-
-
-async def act(http: Client, query: str, action: str, **fields: Any) -> Any:
-    """Do one page of an action, after a dry run unless it has an id."""
-    path, body = f"/v1/run_actions?{query}", {"action": action, **fields}
-    if "id" not in body:
-        body["id"] = (await http.post(path, json={**body, "dry_run": True})).json["id"]
-    return (await http.post(path, json=body)).json
 
 
 async def parked(http: Client, function: str = "ship", reason: str = "broken", **start: Any) -> str:

@@ -23,7 +23,7 @@ from ritornello.testing import LocalServer
 from ritornello_api.functions.declarations import Declaration, encoded
 from ritornello_api.runs.arguments import problem_with
 from tests.api.http.client import Client
-from tests.api.runs.test_declared import declaration, declare
+from tests.api.runs.calls import declaration, declare
 
 pytestmark = pytest.mark.live
 

@@ -8,7 +8,7 @@ from urllib.parse import quote
 import pytest
 
 from tests.api.http.client import Client, token_holders
-from tests.api.runs.test_lists import listed
+from tests.api.runs.calls import listed
 
 pytestmark = pytest.mark.live
 

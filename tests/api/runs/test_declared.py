@@ -11,20 +11,9 @@ import pytest
 from ritornello_api.functions.declarations import Declaration
 from ritornello_api.runs.arguments import mismatch
 from tests.api.http.client import Client, token_holders
+from tests.api.runs.calls import START, declaration, declare
 
 pytestmark = pytest.mark.live
-
-
-START = "/v1/functions/ship/runs"
-
-
-def declaration(*names: str, **more: Any) -> dict[str, Any]:
-    return {"parameters": [{"name": one} for one in names], "attempts": 3, "keep_ms": 1000, **more}
-
-
-async def declare(http: Client, worker: str, ship: dict[str, Any]) -> None:
-    fields = {"name": worker, "host": "h", "release": "1", "slots": 1, "functions": {"ship": ship}}
-    assert (await http.put(f"/v1/workers/{worker}", json=fields)).status == 200
 
 
 async def test_arguments_must_fit_a_live_declaration_or_else_the_deciding_one(http: Client) -> None:

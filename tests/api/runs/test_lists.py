@@ -14,20 +14,9 @@ from ritornello_api.runs.journals import Pacer, read
 from ritornello_api.schemas.problems import Refusal
 from ritornello_runs.records import record_of
 from tests.api.http.client import Client, token_holders
+from tests.api.runs.calls import listed
 
 pytestmark = pytest.mark.live
-
-
-async def listed(http: Client, query: str) -> str:
-    """The ids on all pages."""
-    ids: list[str] = []
-    cursor = ""
-    while True:
-        page = (await http.get(f"/v1/runs?limit=2&{query}{cursor}")).json
-        ids += [one["id"] for one in page["runs"]]
-        if page["cursor"] is None:
-            return " ".join(ids)
-        cursor = f"&cursor={page['cursor']}"
 
 
 async def test_open_runs_are_filtered(

@@ -4,8 +4,7 @@ from pathlib import Path
 
 import trustme
 
-from ritornello_api.security import hash_token
-from tests.waiting import until  # noqa: F401 - tests of earlier releases import it from here
+from ritornello_api.security import Tokens, hash_token
 
 LONG_S = 60.0  # generous, for busy machines
 
@@ -35,3 +34,8 @@ def write_pair(directory: Path, authority: trustme.CA, *names: str) -> tuple[Pat
     swap(certificate, b"".join(blob.bytes() for blob in issued.cert_chain_pems))
     swap(key, issued.private_key_pem.bytes())
     return certificate, key
+
+
+def loaded(path: Path, content: str) -> Tokens:
+    swap(path, content)
+    return Tokens(path)

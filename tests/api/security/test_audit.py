@@ -8,7 +8,7 @@ from aiohttp import ClientSession
 
 import ritornello
 from ritornello_api.security import new_token
-from tests.api.security.files import entry
+from tests.api.security.audited import OPS, TOKENS, WORKER
 from tests.api.servers import server
 from tests.api.websocket.clients import connect
 from tests.sdk.cli.commands import Shell
@@ -16,10 +16,6 @@ from tests.sdk.functions.working import working
 from tests.waiting import until
 
 pytestmark = pytest.mark.live
-
-
-OPS, WORKER = new_token(), new_token()
-TOKENS = entry(OPS, "ops", '["admin"]') + entry(WORKER, "worker")
 
 
 async def test_acts_of_operators_are_logged(

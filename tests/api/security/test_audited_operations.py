@@ -9,7 +9,7 @@ from aiohttp import ClientSession
 
 import ritornello
 from ritornello_state import operations as op
-from tests.api.security.test_audit import OPS, TOKENS, WORKER
+from tests.api.security.audited import OPS, TOKENS, WORKER
 from tests.api.servers import cluster_of_three, server
 from tests.api.websocket.clients import connect
 from tests.sdk.functions.working import working

@@ -5,8 +5,7 @@ from pathlib import Path
 import pytest
 
 from ritornello_api.security import Tokens, Unauthenticated, Use, new_token
-from tests.api.security.files import entry, swap
-from tests.api.security.test_tokens import loaded
+from tests.api.security.files import entry, loaded, swap
 
 NOW_S = 1_800_000_000
 

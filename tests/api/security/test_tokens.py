@@ -17,17 +17,12 @@ from ritornello_api.security import (
     new_token,
 )
 from ritornello_api.security.errors import FileError
-from tests.api.security.files import entry, swap
+from tests.api.security.files import entry, loaded, swap
 
 
 @pytest.fixture
 def path(tmp_path: Path) -> Path:
     return tmp_path / "tokens.toml"
-
-
-def loaded(path: Path, content: str) -> Tokens:
-    swap(path, content)
-    return Tokens(path)
 
 
 def refused(tokens: Authenticator, token: str | None) -> Unauthenticated:

@@ -17,7 +17,7 @@ from ritornello_api.settings.kinds import InvalidValueError, read_toml
 from ritornello_api.settings.table import Kind, Setting
 from ritornello_cluster import Address
 from tests.api.settings.reading import read
-from tests.api.settings.test_kinds import SETTINGS_WITH_VALUES
+from tests.api.settings.values import SETTINGS_WITH_VALUES
 
 PAGE = Path(__file__).parents[3] / "docs" / "settings.md"
 

@@ -15,11 +15,12 @@ import ritornello
 from ritornello_api.telemetry import activity, functions, warning_list
 from ritornello_runs.records import NEEDS_OTHER_CODE, NEEDS_SECRET, in_a_row
 from tests.api.http.client import Client, client
-from tests.api.http.test_activity import _no_automatic_steps  # noqa: F401 - a fixture
 from tests.api.in_memory import Node, in_memory
 from tests.api.servers import Running, running, three_nodes
-from tests.api.telemetry.test_metrics import parsed
-from tests.api.warnings.test_warnings import eventually
+from tests.api.telemetry.scrapes import parsed
+from tests.api.telemetry.steps import no_automatic_steps  # noqa: F401 - a fixture
+from tests.api.telemetry.work import declare, start
+from tests.api.warnings.listing import eventually
 from tests.waiting import until
 
 pytestmark = pytest.mark.live
@@ -37,18 +38,6 @@ async def memory(monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Node]:
 async def http(memory: Node) -> AsyncIterator[Client]:
     async with client(memory) as found:
         yield found
-
-
-async def declare(http: Client, *names: str, worker: str = "web-1", active: int = 0) -> None:
-    one = {"parameters": [], "attempts": 3, "keep_ms": 0}
-    fields = {"name": worker, "slots": 2, "active": active, "functions": dict.fromkeys(names, one)}
-    assert (await http.put(f"/v1/workers/{worker}", json=fields)).status == 200
-
-
-async def start(http: Client, name: str = "ship") -> str:
-    answer = await http.post(f"/v1/functions/{name}/runs", json={})
-    assert answer.status == 201, answer
-    return f"/v1/sessions/{answer.json['id']}"
 
 
 async def attempt(http: Client, run: str, verdict: str) -> None:

@@ -12,8 +12,6 @@ from typing import Any
 
 import pytest
 from aiohttp import ClientSession
-from prometheus_client.metrics_core import Metric
-from prometheus_client.parser import text_string_to_metric_families
 
 from ritornello_api.routes.table import ROUTES
 from ritornello_api.security import Tokens, new_token
@@ -24,37 +22,13 @@ from ritornello_cluster.memory import derived_limit
 from ritornello_cluster.metrics import REQUEST_BUCKETS_S
 from tests.api.security.files import entry, swap
 from tests.api.servers import READY_S, Running, server
+from tests.api.telemetry.scrapes import Labels, Scrape, parsed
 from tests.waiting import until
 
 pytestmark = pytest.mark.live
 
 
 DOCS = Path(__file__).parents[3] / "docs" / "metrics.md"
-
-Labels = frozenset[tuple[str, str]]
-
-
-@dataclass(frozen=True)
-class Scrape:
-    """The metrics of one moment."""
-
-    text: str
-    families: dict[str, Metric]
-    samples: dict[tuple[str, Labels], float]
-
-    def value(self, name: str, **labels: str) -> float:
-        """The value with these labels, or 0 if there is none."""
-        return self.samples.get((PREFIX + name, frozenset(labels.items())), 0.0)
-
-
-def parsed(text: str) -> Scrape:
-    families = {one.name: one for one in text_string_to_metric_families(text)}
-    samples = {
-        (one.name, frozenset(one.labels.items())): one.value
-        for family in families.values()
-        for one in family.samples
-    }
-    return Scrape(text, families, samples)
 
 
 @dataclass(frozen=True)

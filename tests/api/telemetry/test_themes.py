@@ -7,9 +7,8 @@ import pytest
 from ritornello_api.process.clock import wall_ms
 from tests.api.http.client import Client, client
 from tests.api.in_memory import Node, in_memory
-from tests.api.telemetry.test_functions import declare, start
-from tests.api.telemetry.test_metrics import parsed
-from tests.api.warnings.test_failures import FAIL, attempt, session_after
+from tests.api.telemetry.scrapes import parsed
+from tests.api.telemetry.work import FAIL, attempt, declare, session_after, start
 from tests.waiting import until
 
 pytestmark = pytest.mark.live

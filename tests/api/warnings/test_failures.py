@@ -9,31 +9,18 @@ from ritornello_api.telemetry import warning_list
 from tests.api.http.client import Client, client, token_holders
 from tests.api.in_memory import in_memory
 from tests.api.servers import running, server, three_nodes
-from tests.api.telemetry.test_metrics import parsed
-from tests.api.warnings.test_warnings import eventually, quick  # noqa: F401 - a fixture
+from tests.api.telemetry.scrapes import parsed
+from tests.api.telemetry.work import FAIL, attempt, session_after
+from tests.api.warnings.listing import eventually, quick  # noqa: F401 - a fixture
 from tests.waiting import until
 
 pytestmark = pytest.mark.live
-
-FAIL = "store?cause=failed&reason=no%0Aroute"
 
 
 @pytest.fixture
 async def http() -> AsyncIterator[Client]:
     async with in_memory() as node, client(node) as caller:
         yield caller
-
-
-async def attempt(http: Client, session: str, *verdicts: str) -> None:
-    for verdict in verdicts:
-        epoch = (await http.post(f"/v1/sessions/{session}/acquire")).json["epoch"]
-        assert (await http.post(f"/v1/sessions/{session}/{verdict}", epoch=epoch)).status == 200
-
-
-async def session_after(http: Client, verdicts: list[str], theme: str = "mail") -> str:
-    session: str = (await http.post(f"/v1/themes/{theme}/sessions?repeat_after=0")).json["id"]
-    await attempt(http, session, *verdicts)
-    return session
 
 
 async def failing(http: Client) -> dict[str, str]:

@@ -11,7 +11,7 @@ from ritornello_api.warnings.slow_commits import Counters, SlowCommits, Vitals
 from ritornello_cluster.histogram import Histogram
 from ritornello_cluster.metrics import FSYNC_BUCKETS_S, LATENCY_BUCKETS_S
 from ritornello_cluster.peer_status import PeerStatus
-from tests.api.warnings.test_warnings import member
+from tests.api.warnings.listing import member
 
 HEALTHY = Vitals(lag_s=0.001, fsync_s=0.003, cpu_share=0.02)
 THROTTLED = Vitals(lag_s=0.35, fsync_s=0.003, cpu_share=0.1)

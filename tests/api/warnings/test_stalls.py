@@ -24,8 +24,8 @@ from ritornello_state.policy import POLICY_RANGES
 from tests.api.http.client import Client, client
 from tests.api.in_memory import Node, in_memory
 from tests.api.servers import running, three_nodes
-from tests.api.telemetry.test_metrics import parsed
-from tests.api.warnings.test_warnings import eventually, listed
+from tests.api.telemetry.scrapes import parsed
+from tests.api.warnings.listing import eventually, listed
 from tests.sdk.celery.conftest import broker_url, make_app  # noqa: F401 - a fixture
 from tests.sdk.celery.test_transport import receive
 from tests.waiting import until

@@ -3,11 +3,9 @@
 import asyncio
 import re
 import time
-from collections.abc import Awaitable, Callable
 from dataclasses import replace
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
-from typing import Any
 
 import pytest
 import trustme
@@ -17,8 +15,8 @@ from ritornello_api.node.gateway import ThemeView
 from ritornello_api.settings.build import OperationSettings
 from ritornello_api.telemetry import warning_list
 from ritornello_api.warnings import rules
-from ritornello_api.warnings.rules import CODES, LEVELS
-from ritornello_cluster import MemberStatus, Security
+from ritornello_api.warnings.rules import CODES
+from ritornello_cluster import Security
 from ritornello_cluster.backups import StateCopy
 from ritornello_cluster.network.certificates import Validity
 from ritornello_cluster.network.settings import TlsFiles
@@ -30,7 +28,13 @@ from ritornello_state.policy import DEFAULT_POLICY
 from tests.api.http.client import Client, client, token_holders
 from tests.api.in_memory import in_memory
 from tests.api.security.files import write_pair
-from tests.api.servers import HTTP, READY_S, Running, running, server, three_nodes
+from tests.api.servers import HTTP, Running, running, server, three_nodes
+from tests.api.warnings.listing import (
+    eventually,
+    listed,
+    member,
+    quick,  # noqa: F401 - a fixture
+)
 from tests.waiting import until
 
 PAGE = Path(__file__).parents[3] / "docs/reference/warnings.md"
@@ -38,36 +42,10 @@ SNAPSHOT = "/v1/cluster/snapshot"
 NOW_MS = 1_800_000_000_000
 
 
-@pytest.fixture(autouse=True)
-def quick(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(warning_list, "_POLL_S", 0.05)
-    monkeypatch.setattr(warning_list, "_LASTING_MS", 0)
-
-
-async def eventually(read: Callable[[], Awaitable[object]], expected: object) -> None:
-    found = None
-    try:
-        async with asyncio.timeout(READY_S):
-            while (found := await read()) != expected:  # noqa: ASYNC110 - over HTTP
-                await asyncio.sleep(0.05)
-    except TimeoutError:
-        assert found == expected
-
-
 async def lasting(caller: Client) -> list[str]:
     """The codes in the answer of `/readyz`."""
     found: list[str] = (await caller.get("/readyz")).json.get("warnings", [])
     return found
-
-
-async def listed(caller: Client, *codes: str) -> list[tuple[str, str | None]]:
-    """The warnings with these codes: code, and node or theme."""
-    found = (await caller.get("/v1/cluster")).json["warnings"]
-    assert [one["level"] for one in found] == sorted(
-        (one["level"] for one in found), key=LEVELS.index
-    )
-    chosen = [one for one in found if one["code"] in codes]
-    return sorted((one["code"], one["node"] or one["theme"]) for one in chosen)
 
 
 # On real nodes
@@ -286,11 +264,6 @@ def test_a_standby_is_never_urgent_and_its_warning_names_its_lag() -> None:
     assert "all work stops" not in found.help
     [found] = rules.of_standbys({"far": 42.0, "near": 0.3})
     assert (found.code, found.text) == ("standby_behind", "The standby far is 42 s behind")
-
-
-def member(name: str, **given: Any) -> MemberStatus:
-    known = {"is_voter": True, "is_connected": True, "is_leader": False, "log_index": None}
-    return MemberStatus(name, "", **(known | given))
 
 
 def test_a_theme_may_wait_because_of_its_policy() -> None:

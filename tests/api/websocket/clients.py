@@ -17,6 +17,8 @@ import msgspec
 from aiohttp import ClientSession, ClientWebSocketResponse, WSMsgType
 
 from ritornello_api.websocket.frames import JSON, MSGPACK
+from ritornello_state import Failure, Operation, encode
+from tests.api.servers import Running
 
 WAIT_S = 60.0
 
@@ -158,3 +160,10 @@ async def connect(
 
 
 PROTOCOLS = (JSON, MSGPACK)
+
+
+async def do(node: Running, *operations: Operation) -> None:
+    for one in operations:
+        done: asyncio.Future[Any] = asyncio.Future()
+        node.front.gateway.submit(encode(one), done.set_result)
+        assert not isinstance(await done, Failure)

@@ -17,11 +17,11 @@ from ritornello_api.websocket.connection import Connection
 from ritornello_api.websocket.frames import FRAME_REQUESTS_MAX, JSON, MSGPACK
 from ritornello_api.websocket.send_queue import SendQueue
 from ritornello_api.websocket.service import Service
-from ritornello_state import Failure, Operation, Phase, Session, encode
+from ritornello_state import Phase, Session
 from ritornello_state.operations import SetLimits, SetPolicy
 from tests.api.held_back import HeldBack
 from tests.api.servers import HTTP, Running, cluster_of_three, server
-from tests.api.websocket.clients import Client, connect
+from tests.api.websocket.clients import Client, connect, do
 from tests.waiting import until
 
 pytestmark = pytest.mark.live
@@ -57,13 +57,6 @@ def outbox(node: Running) -> SendQueue:
 
 def nothing_held(node: Running) -> bool:
     return not node.front.consumers.holders
-
-
-async def do(node: Running, *operations: Operation) -> None:
-    for one in operations:
-        done: asyncio.Future[Any] = asyncio.Future()
-        node.front.gateway.submit(encode(one), done.set_result)
-        assert not isinstance(await done, Failure)
 
 
 # Beginning

@@ -4,8 +4,7 @@ import pytest
 
 from ritornello_state.operations import New, SetPolicy
 from tests.api.servers import Running
-from tests.api.websocket.clients import connect
-from tests.api.websocket.test_connection import do
+from tests.api.websocket.clients import connect, do
 
 pytestmark = pytest.mark.live
 

@@ -24,8 +24,7 @@ from tests.api.held_back import HeldBack
 from tests.api.http.client import token_holders
 from tests.api.security.files import entry
 from tests.api.servers import HTTP, Running, server, with_tokens
-from tests.api.websocket.clients import PROTOCOLS, Client, connect
-from tests.api.websocket.test_connection import do
+from tests.api.websocket.clients import PROTOCOLS, Client, connect, do
 from tests.waiting import until
 
 pytestmark = pytest.mark.live

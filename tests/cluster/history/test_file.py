@@ -24,7 +24,6 @@ from ritornello_cluster.history.rows import (
     FinalPhase,
     Query,
     Row,
-    Summary,
     end_of,
     packed,
     unpacked,
@@ -39,8 +38,8 @@ from ritornello_cluster.storage.errors import (
     OtherVersionError,
 )
 from ritornello_runs.calls import Argument
+from tests.cluster.history.rows import STEP_MS, fill, row, span
 
-STEP_MS = 60_000  # between two entries of the log
 NO_LIMIT = 2**60
 KEYS = (None, b"", b"a", b"b", b"\xff,' \0", b"plumless", b"buckeroo")  # two with one CRC
 GROUPS = ("", "", "a", "gö", "plumless")
@@ -62,25 +61,6 @@ def path(tmp_path):
 def file(path):
     with closing(HistoryFile(str(path), "c")) as opened:
         yield opened
-
-
-def span(first, last):
-    """The entries from `first` to `last`."""
-    return Span(end_of(first), end_of(last + 1), max(first - 1, 0) * STEP_MS, last * STEP_MS)
-
-
-def row(index, data=b"x", until_ms=END_MAX, **fields):
-    at_ms = index * STEP_MS
-    summary = Summary(
-        end_of(index), index, 7, None, "", 0, at_ms - index, at_ms, FinalPhase.RETURNED
-    )
-    return Row(replace(summary, **fields), packed(Details((data,))), until_ms)
-
-
-def fill(file, first, last, **fields):
-    file.write(
-        [row(index, **fields) for index in range(max(first, 1), last + 1)], span(first, last)
-    )
 
 
 def everything(file, query=None, limit_s=10.0):

@@ -12,13 +12,12 @@ from ritornello_api.memory.gateway import MemoryGateway
 from ritornello_cluster import Node, NodeSettings, OperationError
 from ritornello_cluster.history.file import HistoryFile
 from ritornello_cluster.history.keeper import HistorySettings, HistoryUnavailableError
-from ritornello_cluster.history.rows import Details, FinalPhase, Query
+from ritornello_cluster.history.rows import FinalPhase, Query
 from ritornello_cluster.storage.disk import LOCK_NAME
 from ritornello_cluster.storage.errors import DiskError
 from ritornello_state import encode
 from ritornello_state.limits import DAY_MS, MIB
 from ritornello_state.operations import (
-    Append,
     DeleteHistory,
     Finish,
     New,
@@ -28,43 +27,11 @@ from ritornello_state.operations import (
     Txn,
 )
 from ritornello_state.policy import History
-from tests.cluster.test_node import running, single_node, three_nodes
+from tests.cluster.history.runs import THEME, ask_for_history, checkpoint, details, end, ended
+from tests.cluster.nodes import running, single_node, three_nodes
 from tests.waiting import until
 
 pytestmark = pytest.mark.live
-
-
-THEME = 7
-
-
-async def ask_for_history(node: Node, history: History = History.FULL) -> None:
-    await node.submit(SetPolicy(THEME, (("history", history + 1),)))
-
-
-async def end(node: Node, *chunks: bytes, theme: int = THEME) -> int:
-    created = await node.submit(New(theme, None, b"call"))
-    for one in chunks:
-        await node.submit(Append(created.session_id, created.epoch, one))
-    await node.submit(Finish(created.session_id, created.epoch, b"result", DAY_MS))
-    return created.session_id
-
-
-async def ended(node: Node) -> tuple[list[int], bool]:
-    """The ids in a node's history, oldest first, and whether it has gaps."""
-    await node.wait_until_ready()
-    found = await node.history.read(lambda file: file.search(Query(limit=1000), 60))
-    return [one.id for one in reversed(found.value.runs)], bool(found.gaps)
-
-
-async def details(node: Node, session_id: int) -> Details | None:
-    await node.wait_until_ready()
-    found = await node.history.read(lambda file: file.read(session_id, now_ms=node.now_ms))
-    return found.value.details
-
-
-async def checkpoint(node: Node) -> None:
-    index = node.machine.applied_index
-    await until(lambda: node.replica.checkpoints.index >= index)
 
 
 async def test_a_read_finds_what_has_just_ended(tmp_path: Path) -> None:

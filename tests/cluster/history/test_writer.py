@@ -11,7 +11,7 @@ from ritornello_cluster.history import file as file_module
 from ritornello_cluster.history.file import HistoryFile
 from ritornello_cluster.history.rows import END_MAX
 from ritornello_cluster.history.writer import Writer
-from tests.cluster.history.test_file import fill
+from tests.cluster.history.rows import fill
 from tests.profiles import IS_LONG, SEED
 
 KIB = 1024

@@ -21,7 +21,7 @@ from tests.cluster.network.nodes import (
     handshake,
     settings_with,
 )
-from tests.cluster.network.test_transport import Authority, fake_resolver
+from tests.cluster.network.surroundings import Authority, fake_resolver
 from tests.waiting import until
 
 pytestmark = pytest.mark.live

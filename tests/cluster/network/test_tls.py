@@ -6,12 +6,12 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-import trustme
 from cryptography.hazmat.primitives import serialization
 
 from ritornello_cluster.network.errors import TlsFilesError
-from ritornello_cluster.network.settings import Counters, TlsFiles
+from ritornello_cluster.network.settings import Counters
 from ritornello_cluster.network.tls import TlsSource, is_for, load_contexts, names_of
+from tests.cluster.network.certificates import write
 
 
 def certificate(*names: tuple[str, str]) -> dict[str, Any]:
@@ -49,25 +49,6 @@ def test_the_common_name_is_ignored() -> None:
 
 def test_certificate_names_fit_in_one_short_line() -> None:
     assert names_of(certificate(("DNS", "x\n" * 500))) == ascii(("x\n" * 500)[:200])
-
-
-def replace_files(files: TlsFiles, issued: trustme.LeafCert, authority: trustme.CA) -> None:
-    """Replace each file as a whole, as tools that rotate secrets do."""
-    for path, data in [
-        (files.certificate, b"".join(blob.bytes() for blob in issued.cert_chain_pems)),
-        (files.key, issued.private_key_pem.bytes()),
-        (files.authority, authority.cert_pem.bytes()),
-    ]:
-        new = path.with_suffix(".new")
-        new.write_bytes(data)
-        new.replace(path)
-
-
-def write(directory: Path, *names: str, authority: trustme.CA | None = None) -> TlsFiles:
-    authority = authority or trustme.CA()
-    files = TlsFiles(directory / "node.pem", directory / "node.key", directory / "ca.pem")
-    replace_files(files, authority.issue_cert(*names), authority)
-    return files
 
 
 def test_both_sides_require_a_certificate_and_a_recent_tls_version(tmp_path: Path) -> None:

@@ -32,7 +32,7 @@ from ritornello_cluster.network.errors import (
 )
 from ritornello_cluster.network.frames import HEADER_BYTES, PING, frame
 from ritornello_cluster.network.handshake import Kind, Role, encode_proof
-from ritornello_cluster.network.settings import Address, Security, TlsFiles
+from ritornello_cluster.network.settings import Address, Security
 from tests.cluster.network.nodes import (
     LOOPBACK,
     NOWHERE,
@@ -48,7 +48,7 @@ from tests.cluster.network.nodes import (
     pair,
     settings_with,
 )
-from tests.cluster.network.test_tls import replace_files
+from tests.cluster.network.surroundings import Authority, fake_resolver
 from tests.waiting import until
 
 pytestmark = pytest.mark.live
@@ -745,30 +745,6 @@ async def test_a_node_listens_on_all_addresses_of_a_name() -> None:
         assert b.counters["connections"] == len(hosts)
 
 
-def fake_resolver(monkeypatch: pytest.MonkeyPatch, found: dict[str, list[Address]]) -> Counter[str]:
-    """Resolve names from `found`, and count the lookups."""
-    asked: Counter[str] = Counter()
-
-    def getaddrinfo(host: str, port: int, *_: object, **__: object) -> list[tuple[Any, ...]]:
-        asked[host] += 1
-        addresses = found.get(host, [Address(host, port)])
-        if not addresses:
-            raise socket.gaierror(socket.EAI_NONAME, "Name or service not known")
-        return [
-            (
-                socket.AF_INET6 if ":" in one.host else socket.AF_INET,
-                socket.SOCK_STREAM,
-                socket.IPPROTO_TCP,
-                "",
-                (*one, 0, 0) if ":" in one.host else tuple(one),
-            )
-            for one in addresses
-        ]
-
-    monkeypatch.setattr("ritornello_cluster.network.resolver.socket.getaddrinfo", getaddrinfo)
-    return asked
-
-
 async def test_a_name_is_resolved_again_at_each_attempt(monkeypatch: pytest.MonkeyPatch) -> None:
     async with Node("b", {"a": NOWHERE}) as old, Node("b", {"a": NOWHERE}, incarnation=2) as new:
         found: dict[str, list[Address]] = {"node-b": []}
@@ -873,32 +849,6 @@ async def test_the_backoff_grows_up_to_its_limit(monkeypatch: pytest.MonkeyPatch
 
 
 # TLS
-
-
-class Authority:
-    """Issues certificates, and writes them as a node's TLS files."""
-
-    def __init__(self, directory: Path) -> None:
-        self.directory = directory
-        self.ca = trustme.CA()
-
-    def files(self, name: str, *names: str, ca: trustme.CA | None = None) -> TlsFiles:
-        issued = (ca or self.ca).issue_cert(*(names or [name]))
-        base = self.directory / name
-        files = TlsFiles(
-            base.with_suffix(".pem"), base.with_suffix(".key"), base.with_suffix(".ca")
-        )
-        replace_files(files, issued, self.ca)
-        return files
-
-    def security(
-        self,
-        name: str,
-        *names: str,
-        ca: trustme.CA | None = None,
-        secret: bytes | None = None,
-    ) -> Security:
-        return Security(tls=self.files(name, *names, ca=ca), secret=secret)
 
 
 @pytest.fixture

@@ -6,13 +6,11 @@ import pytest
 
 from ritornello_cluster.storage import journal
 from ritornello_cluster.storage.records import Base, Commit
-from tests.cluster.storage.test_journal import JournalRig, rig
+from tests.cluster.storage.journal_rig import JournalRig
 from tests.waiting import until
 
 pytestmark = pytest.mark.live
 
-
-__all__ = ["rig"]
 
 FULL = OSError(errno.ENOSPC, "No space left on device")
 

@@ -25,7 +25,7 @@ import pytest
 
 from ritornello.sync import Client
 from tests.api.servers import in_a_thread, server
-from tests.api.telemetry.test_metrics import parsed
+from tests.api.telemetry.scrapes import parsed
 from tests.waiting import PATIENCE_S, until_sync
 
 VICTIM = "waits"
