@@ -1,6 +1,6 @@
 """Generate the pages and files that are derived from the code: `make docs`.
 
-`tests/test_docs.py` fails if a page is out of date.
+`tests/docs/test_docs.py` fails if a page is out of date.
 """
 
 from pathlib import Path

@@ -11,7 +11,7 @@ import pytest
 
 pytestmark = [pytest.mark.needs("git"), pytest.mark.timeout(600)]
 
-ROOT = Path(__file__).parents[1]
+ROOT = Path(__file__).parents[2]
 PAGES = "".join((ROOT / one).read_text("utf-8") for one in ("README.md", "docs/install.md"))
 BLOCKS = set(re.findall(r"^```sh\n(.*?)^```", PAGES, re.MULTILINE | re.DOTALL))
 VENV = "python3 -m venv venv && . venv/bin/activate\n"

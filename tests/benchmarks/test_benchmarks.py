@@ -31,7 +31,7 @@ from ritornello_cluster import Node, NodeSettings
 pytestmark = pytest.mark.live
 
 
-ROOT = Path(__file__).parent.parent
+ROOT = Path(__file__).parents[2]
 
 
 def test_the_benchmarks_of_the_page_exist() -> None:

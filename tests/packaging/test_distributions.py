@@ -9,7 +9,7 @@ from hatchling.build import build_sdist, build_wheel
 
 from tests.archives import unpack
 
-ROOT = Path(__file__).parents[1]
+ROOT = Path(__file__).parents[2]
 SHARED = ("runs", "system")
 
 

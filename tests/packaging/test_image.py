@@ -10,7 +10,7 @@ import yaml
 from ritornello_api.main import COMMANDS
 from ritornello_api.settings import ServerSettings, build, read_sources
 
-ROOT = Path(__file__).parents[1]
+ROOT = Path(__file__).parents[2]
 DOCKERFILE = re.sub(r"^#.*\n|\\\n", "", (ROOT / "Dockerfile").read_text(), flags=re.MULTILINE)
 INSTRUCTIONS = [
     (line.split()[0], re.findall(r'[^\s,"\[\]]+', line)[1:])

@@ -9,7 +9,7 @@ import pytest
 
 from ritornello_api.settings import build, read_sources
 
-ROOT = Path(__file__).parents[1]
+ROOT = Path(__file__).parents[2]
 UNIT = ROOT / "systemd" / "ritornello.service"
 SETTINGS = dict(re.findall(r"^(\w+)=(.*)$", UNIT.read_text(), re.MULTILINE))
 OPERATIONS = (ROOT / "docs" / "operations.md").read_text(encoding="utf-8")

@@ -8,7 +8,7 @@ from packaging.version import Version
 
 from ritornello_state.levels import LEVEL
 
-ROOT = Path(__file__).parents[1]
+ROOT = Path(__file__).parents[2]
 PLACES = {
     "sdk/pyproject.toml": r'^version = "(.*)"$',
     "sdk/typescript/package.json": r'^  "version": "(.*)",$',

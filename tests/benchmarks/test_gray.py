@@ -21,7 +21,7 @@ from benchmarks.programs import SystemFailed
 from benchmarks.status import MISSED_STATUS
 from ritornello_state.operations import New
 
-ROOT = Path(__file__).parent.parent
+ROOT = Path(__file__).parents[2]
 BY_NAME = {fault.name: fault for fault in FAULTS}
 
 

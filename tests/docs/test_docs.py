@@ -11,7 +11,7 @@ from _pytest.mark.structures import get_unpacked_marks
 
 from tests.suite.tiers import Tier, tier_of
 
-ROOT = Path(__file__).parent.parent
+ROOT = Path(__file__).parents[2]
 DOCS = ROOT / "docs"
 PAGES = [
     *ROOT.glob("*.md"),

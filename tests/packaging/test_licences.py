@@ -11,7 +11,7 @@ import pytest
 from hatchling.build import build_wheel
 from packaging.requirements import Requirement
 
-ROOT = Path(__file__).parents[1]
+ROOT = Path(__file__).parents[2]
 VENDOR = ROOT / "api/ritornello_api/console/vendor"
 
 # Older packages do not use SPDX identifiers.

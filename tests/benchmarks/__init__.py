@@ -1,0 +1,1 @@
+"""The benchmarks work, and report what they measure."""

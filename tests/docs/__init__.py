@@ -1,0 +1,1 @@
+"""The manual agrees with the code. `tests/sdk/docs` runs its examples."""

@@ -1,0 +1,1 @@
+"""What server and client both depend on: people's files, authorities and libraries."""

@@ -1,0 +1,1 @@
+"""The wheels, the image, the unit and the ways to install them."""
