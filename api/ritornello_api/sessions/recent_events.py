@@ -14,6 +14,7 @@ import asyncio
 import re
 from bisect import bisect_left
 from collections import deque
+from collections.abc import Callable
 from itertools import chain
 from operator import itemgetter
 from typing import NamedTuple, Self
@@ -29,6 +30,7 @@ KEPT_BYTES = 1 << 30
 # Lower limit for the setting. Streams read events with a delay, so some events must be kept.
 EVENTS_MIN = 4096
 
+_SEARCHED_MAX = 10_000  # events that `before_last` examines, in a few milliseconds
 _WORK_SHARE = 5  # all streams together get at most one fifth of the time
 
 _PLACE = re.compile(r"([0-9]{1,18})(?:\.([0-9]{1,9}))?")
@@ -61,6 +63,7 @@ class Passage(NamedTuple):
     log_index: int
     first: int
     events: tuple[RawEvent, ...]
+    at_ms: int
 
 
 class GoneError(Exception):
@@ -70,6 +73,7 @@ class GoneError(Exception):
 class _Batch(NamedTuple):
     log_index: int
     events: tuple[RawEvent, ...]
+    at_ms: int  # the replicated time, so it is the same on all nodes
 
 
 class RecentEvents:
@@ -102,14 +106,26 @@ class RecentEvents:
         passages: list[Passage] = []
         number = self._number_of(place.log_index)
         while number < len(self._batches) and count > 0:
-            log_index, events = self._batches[number]
+            log_index, events, at_ms = self._batches[number]
             first = place.position + 1 if log_index == place.log_index else 0
             unread = events[first : first + count]
             if unread:
-                passages.append(Passage(log_index, first, unread))
+                passages.append(Passage(log_index, first, unread, at_ms))
                 count -= len(unread)
             number += 1
         return passages
+
+    def before_last(self, count: int, is_wanted: Callable[[RawEvent], bool]) -> EventPosition:
+        """The place before the last `count` wanted events. Only the newest events are searched."""
+        searched = 0
+        for batch in reversed(self._batches):
+            for position in reversed(range(len(batch.events))):
+                if not count or searched == _SEARCHED_MAX:
+                    return EventPosition(batch.log_index, position)
+                searched += 1
+                if is_wanted(batch.events[position]):
+                    count -= 1
+        return self.start
 
     def _number_of(self, log_index: int) -> int:
         """The position in `_batches` of the first batch with this log index or a higher one.
@@ -143,18 +159,18 @@ class RecentEvents:
             seen = chain(events, *(batch.events for batch in self._batches))
             ids = {*filter(self._gateway.is_deleted, {event[1] for event in seen if event[3]})}
             self._batches = deque(
-                _Batch(index, _without_keys(old_events, ids)) for index, old_events in self._batches
+                batch._replace(events=_without_keys(batch.events, ids)) for batch in self._batches
             )
             events = _without_keys(events, ids)
         if not events:
             return
 
         batches = self._batches
-        batches.append(_Batch(applied.index, events))
+        batches.append(_Batch(applied.index, events, self._gateway.now_ms))
         self.event_count += len(events)
 
         while self.event_count > self._events_max and len(batches) > 1:
-            log_index, events = batches.popleft()
+            log_index, events, _ = batches.popleft()
             self.event_count -= len(events)
             self.start = EventPosition(log_index, len(events) - 1)
         if self._changed is not None:

@@ -136,7 +136,7 @@ async def test_each_change_of_a_session_is_an_event(client: ClientSession, calle
     for frame in frames:
         assert frame.data["id"] == session_id
         assert (frame.data["theme"], frame.data["key"]) == (7, "order-1")
-        assert set(frame.data) == {"id", "theme", "key", "revision", "log_index"}
+        assert set(frame.data) == {"id", "theme", "key", "revision", "log_index", "at_ms"}
         assert frame.id is not None
         index, position = map(int, frame.id.split("."))
         assert frame.data["log_index"] == index
@@ -152,7 +152,7 @@ async def test_a_changed_policy_is_an_event(client: ClientSession, caller: Clien
         assert (await caller.patch("/v1/themes/7/policy", json={"lease_ms": 40_000})).status == 200
         frame = await stream.next()
     assert frame.event == "policy_changed"
-    del frame.data["log_index"]
+    del frame.data["log_index"], frame.data["at_ms"]
     assert frame.data == {"id": None, "theme": 7, "key": None, "revision": None}
 
 
@@ -204,6 +204,23 @@ async def test_a_list_and_the_events_after_it_miss_nothing(client: ClientSession
     second = await new(client)
     async with following(client, **{"from": index}) as stream:
         assert (await stream.next()).data["id"] == second
+
+
+async def test_a_stream_can_begin_with_the_last_events_and_their_times(
+    client: ClientSession, caller: Client
+) -> None:
+    ids = [await new(client) for _ in range(4)]
+    await caller.stored(8)
+    created_ms = [(await caller.get(f"/v1/sessions/{one}")).json["created_ms"] for one in ids]
+    for last, skipped in (("2", 2), ("1000", 0)):
+        async with following(client, theme="7", kind="created", last=last) as stream:
+            frames = await stream.take(4 - skipped)
+        assert [frame.data["id"] for frame in frames] == ids[skipped:]
+        assert [frame.data["at_ms"] for frame in frames] == created_ms[skipped:]
+
+    # A client that reconnects repeats its query.
+    async with following(client, frames[0].id, kind="created", last="1") as stream:
+        assert (await stream.next()).data["id"] == ids[1]
 
 
 async def test_events_of_one_batch_have_different_places(client: ClientSession) -> None:

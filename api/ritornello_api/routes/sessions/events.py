@@ -7,7 +7,7 @@ slowly also get `resync`, because the node does not keep a queue for each client
 
     id: 1041.0
     event: created
-    data: {"id":"2f","theme":7,"key":"order-1","revision":1,"log_index":1041}
+    data: {"id":"2f","theme":7,"key":"order-1","revision":1,"log_index":1041,"at_ms":1800000000000}
 """
 
 import asyncio
@@ -20,7 +20,7 @@ import msgspec
 from aiohttp import web
 from msgspec import UNSET, Struct, UnsetType
 
-from ritornello_api.http.calls import APPLIED_INDEX, Call
+from ritornello_api.http.calls import APPLIED_INDEX, Call, number_in
 from ritornello_api.http.streams import RETRY_MS, STREAM_HEADERS, problem_frame
 from ritornello_api.schemas.identifiers import key_text, session_text
 from ritornello_api.schemas.problems import DRAINING, Refusal, bad_request, refusal
@@ -35,8 +35,9 @@ PAGE_EVENTS = 256  # events to examine at a time, in less than a millisecond
 PAGE_BYTES = 64 << 10  # size of the events to send at a time
 _PACE_S = 0.02  # minimum time between two sends, so that several events are sent together
 _BUSY_RETRY_MS = 10_000
+_LAST_MAX = 1000
 
-_OPTIONS = ("from", "theme", "kind")
+_OPTIONS = ("from", "last", "theme", "kind")
 _KINDS = {kind.name.lower(): kind for kind in EventKind}
 _HEADS = {kind: f"\nevent: {name}\ndata: ".encode() for name, kind in _KINDS.items()}
 
@@ -53,6 +54,7 @@ class EventData(Struct, kw_only=True):
     key: str | None
     revision: int | None
     log_index: int
+    at_ms: int
 
 
 class PlaceData(Struct, kw_only=True):
@@ -74,6 +76,7 @@ async def follow(call: Call) -> web.StreamResponse:
     call.principal.require_themes(*(themes or ()))
     kinds = _kinds(options.get("kind"))
     place = _place(call, options)
+    last_count = number_in(options, "last", 0, 0, _LAST_MAX)
 
     recent = front.recent_events
     if place is not None and place > recent.end:
@@ -105,6 +108,12 @@ async def follow(call: Call) -> web.StreamResponse:
     def wants(kind: EventKind, theme: int) -> bool:
         return (themes is None or theme in themes) and kind in kinds
 
+    def is_shown(event: RawEvent) -> bool:
+        kind, _, theme, _, _ = event
+        return wants(kind, theme) and call.principal.may_theme(theme)
+
+    if place is None and last_count:
+        place = recent.before_last(last_count, is_shown)
     await _Stream(call, response, wants, place or recent.end).run()
     return response
 
@@ -237,12 +246,12 @@ class _Stream:
         frames: list[bytes] = []
         size_bytes = 0
         examined = 0
-        for index, first, events in passages:
+        for index, first, events, at_ms in passages:
             for position, event in enumerate(events, first):
                 examined += 1
                 kind, _, theme, _, _ = event
                 if wants(kind, theme) and principal.may_theme(theme):
-                    frames.append(self._encode_event(index, position, event))
+                    frames.append(self._encode_event(index, position, event, at_ms))
                     size_bytes += len(frames[-1])
                     if size_bytes >= PAGE_BYTES:
                         self._place = EventPosition(index, position)
@@ -251,7 +260,7 @@ class _Stream:
         if examined < PAGE_EVENTS:
             self._place = max(self._place, recent.end)
         else:
-            index, first, events = passages[-1]
+            index, first, events, _ = passages[-1]
             self._place = EventPosition(index, first + len(events) - 1)
         return b"".join(frames), examined == PAGE_EVENTS, examined > 0
 
@@ -259,7 +268,7 @@ class _Stream:
         data = PlaceData(log_index=self._place.log_index)
         return f"event: {name}\ndata: ".encode() + _encode(data) + b"\n\n"
 
-    def _encode_event(self, index: int, position: int, event: RawEvent) -> bytes:
+    def _encode_event(self, index: int, position: int, event: RawEvent, at_ms: int) -> bytes:
         kind, session_id, theme, key, revision = event
         data = EventData(
             id=session_text(session_id) if session_id else None,
@@ -268,5 +277,6 @@ class _Stream:
             key=None if key is None else key_text(key),
             revision=revision or None,
             log_index=index,
+            at_ms=at_ms,
         )
         return b"id: %d.%d%b%b\n\n" % (index, position, _HEADS[kind], _encode(data))

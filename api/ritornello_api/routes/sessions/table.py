@@ -367,6 +367,11 @@ EVENT_ROUTES = (
             "Start after the event with this id, or after this log index. By default, only new "
             "events are sent.",
         ),
+        Option(
+            "last",
+            requests.WholeNumber,
+            "Without `from`, start with up to this many recent events that pass the filters.",
+        ),
         Option("theme", str, "Only events of these themes: `ship,invoice`."),
         Option("kind", str, "Only events of these kinds: `created,removed`."),
         headers=("Last-Event-ID",),
