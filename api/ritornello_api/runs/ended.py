@@ -1,6 +1,7 @@
 """Shows a run that has ended, from its row in the history or from its session."""
 
 from dataclasses import dataclass
+from itertools import starmap
 from typing import Any
 
 from msgspec import UNSET
@@ -10,6 +11,7 @@ from ritornello_api.runs.journals import Pacer, read
 from ritornello_api.schemas.identifiers import key_text, session_text
 from ritornello_api.schemas.responses import SessionView
 from ritornello_cluster.history import rows
+from ritornello_cluster.history.ends import causes_of
 from ritornello_cluster.history.rows import FinalPhase
 from ritornello_runs.answers import Run
 from ritornello_runs.failures import all_failures, last_round
@@ -19,7 +21,7 @@ from ritornello_runs.status import WAS_CANCELLED, add_canceller, add_details
 from ritornello_runs.steps import Steps
 from ritornello_runs.timeline import Timeline
 from ritornello_runs.values import json_of, reference_in
-from ritornello_state.records import Message
+from ritornello_state.records import HistoryEntry, Message
 
 _SUMMARIES = {
     FinalPhase.RETURNED: "it has returned",
@@ -62,7 +64,8 @@ class EndedRun:
         if timeline is None:  # a theme without a function can have a history, too
             return cls(run)
 
-        add_details(run, timeline, timeline.trouble)
+        causes = causes_of(starmap(HistoryEntry, details.history))
+        add_details(run, timeline, timeline.trouble, causes)
         run.worker = timeline.worker or UNSET
         messages = [message_view(Message(row.summary.id, *fields)) for fields in details.messages]
         add_canceller(run, timeline, messages)

@@ -18,6 +18,7 @@ from ritornello_cluster.history.ends import causes_of, row_of
 from ritornello_cluster.history.rows import FinalPhase
 from ritornello_runs.failures import (
     failures_since_pause,
+    is_by_hand,
     is_death,
     is_parked_afterwards,
     is_timeout,
@@ -123,7 +124,9 @@ class FunctionMeters:
 
     def _park(self, run: int, at_ms: int, counters: _Counters) -> None:
         session = self._gateway.state.session_in(run, None)
-        if session is None or not is_parked_afterwards(causes_of(session.history)):
+        causes = [] if session is None else causes_of(session.history)
+        is_manual = bool(causes) and is_by_hand(causes[-1].cause, causes[-1].reason)
+        if not is_manual and not is_parked_afterwards(causes):
             self._end_attempt(run, "parked", at_ms, counters)
             return
 

@@ -12,7 +12,7 @@ import contextlib
 import sqlite3
 import weakref
 from bisect import bisect_left, bisect_right
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from itertools import pairwise
 from pathlib import Path
 from threading import RLock
@@ -22,6 +22,7 @@ from msgspec.structs import replace
 
 from ritornello_cluster.history import schema
 from ritornello_cluster.history.calls import ArgumentSearch, Unread, calls_of
+from ritornello_cluster.history.failures import failures_of
 from ritornello_cluster.history.rows import (
     END_MAX,
     SLOT_MS,
@@ -51,6 +52,7 @@ from ritornello_cluster.storage.state_file import (
 from ritornello_cluster.storage.state_reading import connect, sqlite_errors
 from ritornello_cluster.storage.state_schema import signed
 from ritornello_runs.calls import Argument
+from ritornello_runs.causes import Failure
 
 _SCRUBBED = ".scrubbed"  # the suffix of the copy that `scrub` writes
 _PAGE_BYTES = 4096
@@ -263,6 +265,11 @@ class HistoryFile:
         """Read the calls of these rows, by their keys. Some may be left out: see `calls_of`."""
         with self._using("read") as connection:
             return calls_of(connection, ends, now_ms, _READ_S)
+
+    def failures(self, errors: Mapping[int, str], now_ms: int) -> dict[int, Failure | None]:
+        """Read the notes of these errors, by the keys of their rows: see `failures_of`."""
+        with self._using("read") as connection:
+            return failures_of(connection, errors, now_ms, _READ_S)
 
     def read(self, id: int, end: int | None = None, *, now_ms: int) -> Run | None:
         """The newest row of a session, or the one with this end."""

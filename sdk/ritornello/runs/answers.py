@@ -110,11 +110,12 @@ class Run(Struct, kw_only=True):
 
     It has ended if it has `ended_ms`. Only a run that has returned has a `result`, or a
     `result_reference` for a large one. `failures` counts consecutive failures while the run is
-    open, and all failures once it has ended. `step` has run since `step_ms`. Lists omit the fields
-    from `has_details` on, except short arguments. Only lists have `call`, a human-readable string
-    such as `invoice(541)`. With `gaps`, the details or a newer run may be missing at this node.
-    `warnings` name likely mistakes in the function's code. `cancelled_by` is the name of a token or
-    person. `held_back` names the pause or limit that keeps a ready run waiting.
+    open, also those before an unpark, and all failures once it has ended. `step` has run since
+    `step_ms`. Lists omit the fields from `has_details` on, except short arguments. Only lists have
+    `call`, a human-readable string such as `invoice(541)`. With `gaps`, the details or a newer run
+    may be missing at this node. `warnings` name likely mistakes in the function's code.
+    `cancelled_by` is the name of a token or person. `held_back` names the pause or limit that keeps
+    a ready run waiting.
     """
 
     id: str

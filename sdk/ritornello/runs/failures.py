@@ -4,13 +4,14 @@ import re
 from collections.abc import Iterable, Sequence
 from itertools import takewhile
 
-from .records import RESTARTS, SLEEPS, UNSTARTED, Record, count_in
+from .records import RESTARTS, SLEEPS, UNSTARTED, Record, count_in, error_in
 from .sessions import Cause
 
 PAUSES = frozenset(("requested", "parked"))  # causes that end a series of failures
 LOST = frozenset(("stale", "disconnected"))
 FAILURES = LOST | {"failed"}
 LOSS = "the loss of its worker"
+BY_HAND = "parked by hand"  # the reason with which the CLI and the console park a session
 
 _TIMEOUT = re.compile("(the step .+ was )?not done within")
 # The reasons with which `ritornello run` stores the runs of a dead worker
@@ -25,6 +26,11 @@ def is_timeout(reason: str) -> bool:
 def is_death(cause: str, reason: str) -> bool:
     """Whether an attempt that has ended like this has lost its worker."""
     return cause in LOST or (cause == "failed" and reason.startswith(_DEATHS))
+
+
+def is_by_hand(cause: str, reason: str) -> bool:
+    """Whether a person has parked the session, which is no failure."""
+    return cause == "parked" and reason.startswith(BY_HAND)
 
 
 def is_unstarted(end: Cause) -> bool:
@@ -74,10 +80,27 @@ def all_failures(causes: Sequence[Cause]) -> int:
     """Count all failed attempts, including those that have parked the run."""
     count = 0
     for end, entry in enumerate(causes, 1):
+        if is_by_hand(entry.cause, entry.reason):
+            continue
         has_parked = entry.cause == "parked" and not is_parked_afterwards(causes[:end])
         if entry.cause in FAILURES or has_parked:
             count += entry.times
     return count
+
+
+def failures_since_progress(causes: Sequence[Cause]) -> int:
+    """Count the failures since the run last got on. Unparking it is no progress."""
+    latest = [*takewhile(lambda entry: entry.cause != "requested", reversed(causes))]
+    return all_failures(latest[::-1])
+
+
+def last_failure_ms(causes: Sequence[Cause], error: str) -> int:
+    """When an attempt last ended with this error; 0 if the history does not say."""
+    for entry in reversed(causes):
+        reason = error_in(entry.reason)  # the cluster may have shortened it
+        if entry.cause in {"failed", "parked"} and reason and error.startswith(reason):
+            return entry.last_ms
+    return 0
 
 
 def last_round(history: Iterable[Cause], planned_ms: int | None) -> tuple[int, list[Cause]]:

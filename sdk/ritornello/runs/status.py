@@ -1,12 +1,22 @@
 """Says what an open run does, from its session and its journal."""
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Sequence
 from itertools import islice
 
 from msgspec import UNSET
 
 from .answers import NO_VALUE, OpenPhase, Run, RunMessage, Step
-from .failures import FAILURES, failures_in_a_row, is_unstarted, last_failure, last_round
+from .failures import (
+    FAILURES,
+    all_failures,
+    failures_in_a_row,
+    failures_since_progress,
+    is_by_hand,
+    is_unstarted,
+    last_failure,
+    last_failure_ms,
+    last_round,
+)
 from .lines import one_line, utc
 from .questions import belongs_to_question
 from .records import (
@@ -99,17 +109,22 @@ class OpenRun:
     @property
     def has_failed(self) -> bool:
         """Whether the run has had a failure, even if it has recovered."""
-        if self.session.phase == "parked" or self.timeline.trouble is not None:
-            return True
-        return any(entry.cause in FAILURES for entry in self._causes)
+        return self.timeline.trouble is not None or all_failures(self._causes) > 0
 
     @property
     def _failures(self) -> int:
         """The failures in a row, without the current attempt."""
+        return max(self._failures_since_unpark, failures_since_progress(self._causes))
+
+    @property
+    def _failures_since_unpark(self) -> int:
+        """The count that `attempts` limits. It stays right if the history is truncated."""
         session = self.session
         noted = self.timeline.failures
         history = session.history
         if session.phase == "parked" and history and history[-1].cause == "parked":
+            if is_by_hand("parked", history[-1].reason):
+                return 0
             count = count_in(history[-1].reason)  # the worker may have parked it without an attempt
             return count or failures_in_a_row(history[:-1], session.attempts, noted)
         return failures_in_a_row(history, session.attempts + (session.phase != "active"), noted) - 1
@@ -163,7 +178,7 @@ class OpenRun:
             self._add_slow_steps(run)
         run.summary = self._summary(run, has_raised=note is not None)
         if with_details:
-            add_details(run, timeline, note)
+            add_details(run, timeline, note, self._causes)
             add_canceller(run, timeline, self.steps.messages.values())
             run.revision = session.revision
             run.messages = self._messages() or UNSET
@@ -259,7 +274,7 @@ def why_held_back(held_back: str, owner: str) -> str:
     return f"its {owner} has reached {one_line(held_back)}"
 
 
-def add_details(run: Run, timeline: Timeline, note: Record | None) -> None:
+def add_details(run: Run, timeline: Timeline, note: Record | None, causes: Sequence[Cause]) -> None:
     """Add the arguments to a run, and the traceback that a note has."""
     call = timeline.call
     run.has_details = True
@@ -277,7 +292,8 @@ def add_details(run: Run, timeline: Timeline, note: Record | None) -> None:
         run.trace = note.trouble.trace or UNSET
         run.trace_reference = note.sealed or UNSET
         run.failed_step = note.trouble.step or UNSET
-        run.failed_ms = note.at or UNSET
+        # A worker writes no new note if the same error repeats.
+        run.failed_ms = max(note.at or 0, last_failure_ms(causes, note.trouble.error)) or UNSET
 
 
 def add_canceller(run: Run, timeline: Timeline, messages: Iterable[Message]) -> None:

@@ -88,9 +88,51 @@ async def test_the_same_error_at_the_same_place_is_one_cause(
         assert await counts(http, phase="sleeping", by="group") == {"anna": 1}
         assert await counts(http, failed="false") == {"": 1}
         await act(http, "cause=KeyError", "cancel", force=True)
-        assert await counts(http, ended="true") == {"KeyError at an unknown place": 10}
+        assert await counts(http, ended="true") == failing
+        assert await counts(http, ended="true", cause=f'"{in_step}"') == {in_step: 5}
+        assert await counts(http, ended="true", cause="KeyError at an unknown place") == failing
         assert await counts(http, ended="true", cause="ValueError") == {}
         assert (await act(http, "reason=CUSTOMER", "cancel", force=True))["count"] == 4
+
+
+async def test_a_quoted_cause_selects_no_other(http: Client) -> None:
+    for reason in ("Declined", "1 failure in a row, the last with Declined: no funds"):
+        await parked(http, reason=reason)
+    assert len(await counts(http, cause="Declined")) == 2
+    assert await counts(http, cause='"Declined"') == {"Declined": 1}
+    assert await counts(http, cause='""') == {}
+
+
+async def test_unparking_keeps_the_count_of_failures_and_parking_by_hand_adds_none(
+    ritornello_server: LocalServer, http: Client, app: ritornello.App
+) -> None:
+    @app.function(attempts=1)
+    async def ship() -> None:
+        raise KeyError("street")
+
+    async with ritornello_server.run(app) as running:
+        id = (await ship.start()).id
+        await running.advance(0)
+        first = (await http.get(f"/v1/runs/{id}")).json
+        for _ in range(3):
+            await running.advance("1h")
+            await http.post(f"/v1/runs/{id}/unpark")
+            await running.advance(0)
+    last = (await http.get(f"/v1/runs/{id}")).json
+    assert (first["failures"], last["failures"]) == (1, 4)
+    assert last["failed_ms"] == last["updated_ms"] >= first["failed_ms"] + 3 * 3_600_000
+
+    causes = await counts(http)
+    await http.post(f"/v1/runs/{id}/unpark")
+    await park(http, id, "parked by hand: wait for the fix")
+    held = (await http.get(f"/v1/runs/{id}")).json
+    assert (held["failures"], held["error"]) == (4, "KeyError: 'street'")
+    assert await counts(http) == causes
+
+    sound = await parked(http, reason="parked by hand")
+    assert (await http.get(f"/v1/runs/{sound}")).json["failures"] == 0
+    assert await counts(http, failed="true") == causes
+    await act(http, "function=ship", "cancel", force=True)
 
 
 async def test_a_loss_and_a_timeout_are_causes(
