@@ -157,6 +157,23 @@ def test_a_token_for_one_theme_is_enough(tmp_path, monkeypatch):
         assert "in look_up" in fail_on(node.url, token)
 
 
+def test_the_cli_shows_the_traceback_of_an_example(tmp_path):
+    with in_a_thread(server(tmp_path)) as node, ritornello.sync.Client(node.url) as client:
+        ids = []
+        for _ in range(2):
+            held = client.new(7)
+            held.store("1h", reason=f"KeyError at {PLACE}", cause="failed")
+            ids.append(held.id)
+        shell = Shell(node.url)
+        assert "read the worker's log" in shell.good("sessions", "show", ids[0]).errors
+
+        fail_on(node.url)
+        for command in (("show", ids[0]), ("count", "7")):
+            errors = shell.good("sessions", *command).errors
+            assert "for example, in session" in errors
+            assert "in look_up" in errors
+
+
 def test_a_full_cluster_gets_only_the_reason(app, ritornello_server):
     app.handler("mail", errors="place")(look_up)
     with ritornello_server.sync_client() as client:
