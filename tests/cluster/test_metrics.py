@@ -31,7 +31,6 @@ from ritornello_state.operations import (
 )
 from tests.cluster.nodes import ready_node, running, single_node, three_nodes
 from tests.cluster.queue_bench import Bench
-from tests.state.driver import LEVEL_3
 from tests.waiting import until
 
 NOW_MS = 1_700_000_000_000
@@ -254,7 +253,6 @@ class Machine:
 
     def __init__(self) -> None:
         self.machine = StateMachine()
-        self.machine.apply(1, LEVEL_3)
         self._index = 1
         self.do(Tick(NOW_MS))
 

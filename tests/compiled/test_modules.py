@@ -7,7 +7,7 @@ import pytest
 
 from compiled.check import MODULES
 from ritornello_api.process.release import description
-from tests.state.test_purity import APPLY, READ, ROOT, run
+from tests.state.processes import APPLY, READ, ROOT, run
 
 pytestmark = pytest.mark.live
 

@@ -18,20 +18,8 @@ from ritornello_state import (
     encode_batch,
 )
 from ritornello_state.checkpoints.layout import FIELDS
-from ritornello_state.levels import LOWEST_LEVEL
+from ritornello_state.levels import LEVEL, LOWEST_LEVEL
 from ritornello_state.members import MemberEntry, Members, encode_members
-from ritornello_state.old_levels import (
-    DECLARATIONS_LEVEL,
-    DEFAULTS_LEVEL,
-    FUNCTIONS_LEVEL,
-    INBOXES_LEVEL,
-    LINKS_LEVEL,
-    MARKERS_LEVEL,
-    RESULTS_LEVEL,
-    SIGNED_LEVEL,
-    TURNS_LEVEL,
-    VERDICTS_LEVEL,
-)
 from ritornello_state.operations import (
     Acquire,
     Append,
@@ -65,30 +53,31 @@ def level_entry(level: int) -> bytes:
     return encode_members(Members("c", level, (MemberEntry("node-1", "", 1, is_voter=True),)))
 
 
-LEVEL_13 = level_entry(VERDICTS_LEVEL)
-LEVEL_12 = level_entry(INBOXES_LEVEL)
-LEVEL_11 = level_entry(SIGNED_LEVEL)
-LEVEL_10 = level_entry(RESULTS_LEVEL)
-LEVEL_9 = level_entry(TURNS_LEVEL)
-LEVEL_8 = level_entry(MARKERS_LEVEL)
-LEVEL_7 = level_entry(DECLARATIONS_LEVEL)
-LEVEL_6 = level_entry(LINKS_LEVEL)
-LEVEL_5 = level_entry(DEFAULTS_LEVEL)
-LEVEL_3 = level_entry(FUNCTIONS_LEVEL)
+def machine_at(level: int = LEVEL, limits: Limits = LIMITS) -> StateMachine:
+    """An empty machine. An old level comes from a list of members, which its checkpoints need."""
+    if level in {LOWEST_LEVEL, LEVEL}:
+        return StateMachine(limits, level=level)
+    machine = StateMachine(limits, level=LOWEST_LEVEL)
+    machine.apply(1, level_entry(level))
+    return machine
 
 
 class Driver:
-    """A machine with one proposer. Counts the log index and the proposer's sequence numbers."""
+    """A machine with one proposer. Counts the log index and the proposer's sequence numbers.
+
+    A new machine has the current rules. A test of an old rule passes its `level`.
+    """
 
     def __init__(
         self,
         machine: StateMachine | None = None,
         *,
+        level: int = LEVEL,
         proposer: str = "driver",
         incarnation: int = 1,
         term: int = 1,
     ) -> None:
-        self.machine = StateMachine(level=LOWEST_LEVEL) if machine is None else machine
+        self.machine = machine_at(level) if machine is None else machine
         self.proposer = proposer
         self.incarnation = incarnation
         self.sequence = 0
@@ -111,6 +100,10 @@ class Driver:
         """Apply any bytes at the next index."""
         self.batches.append(data)
         return self.machine.apply(self.machine.applied_index + 1, data)
+
+    def raise_level(self, level: int) -> None:
+        """Apply a list of members with at least this level."""
+        self.apply_bytes(level_entry(max(level, self.machine.level)))
 
     def apply(self, *operations: Operation | bytes, term: int | None = None) -> Applied:
         """Apply operations as one batch."""
@@ -192,10 +185,13 @@ RICH_CONSUMER = b"consumer-1"
 RICH_WORKER = b"worker-1"
 
 
-def rich_batches() -> list[bytes]:
-    """The batches that create a state with every kind of record and every phase."""
-    driver = Driver(proposer="rich")
-    driver.apply_bytes(LEVEL_5)
+def rich_batches(level: int = LEVEL) -> list[bytes]:
+    """The batches that create a state with every kind of record and every phase.
+
+    From an old `level`, they raise it whenever the next operations need that.
+    """
+    driver = Driver(level=level, proposer="rich")
+    driver.raise_level(5)
     driver.apply(
         Tick(RICH_NOW_MS),
         SetPolicy(RICH_THEME, (("max_attempts", 9), ("backoff", 1), ("progress_ms", 600_000))),
@@ -227,7 +223,7 @@ def rich_batches() -> list[bytes]:
         New(9, repeat_after_ms=0, group="ann"),
         Acquire((9,)),
     )
-    driver.apply_bytes(LEVEL_6)
+    driver.raise_level(6)
     driver.apply(
         Send(STORED_ID, "timed"),
         Publish(CONSUMED_ID, 1, "url", b"here"),
@@ -235,7 +231,7 @@ def rich_batches() -> list[bytes]:
         Link(WAITING_ID, (ACTIVE_ID, CONSUMED_ID, DONE_ID), 1),
         SetPolicy(9, (("in_order", 1),)),
     )
-    driver.apply_bytes(LEVEL_7)
+    driver.raise_level(7)
     driver.apply(
         Declare(RICH_WORKER, "h:1", "h", "0.7.0", 10, new=((RICH_THEME, "ship", 2, 1000, b"{}"),)),
         New(RICH_THEME, b"schedule", b"call", repeat_after_ms=0),
@@ -243,16 +239,16 @@ def rich_batches() -> list[bytes]:
         DeleteHistory(REMOVED_ID, 3_600_000),
         SetPolicy(9, (("history", 2),)),
     )
-    driver.apply_bytes(LEVEL_11)
+    driver.raise_level(11)
     driver.advance(1000)
     driver.apply(
         SetPolicy(9, (("take_turns", 1), ("keep_parked_ms", 3_600_000))),
         New(9, priority=0, repeat_after_ms=0, group="bob"),
         Acquire((9,)),
     )
-    driver.apply_bytes(LEVEL_12)
+    driver.raise_level(12)
     driver.apply(Send((RICH_THEME, RICH_KEYS[PARKED_ID]), "late", b"data", b"start"))
-    driver.apply_bytes(LEVEL_13)
+    driver.raise_level(13)
     renewed = PAUSED_THEME, b"renewed"
     driver.apply(Send((RICH_THEME, RICH_KEYS[PARKED_ID]), "later", start=b"other"), New(*renewed))
     driver.apply(
@@ -262,10 +258,12 @@ def rich_batches() -> list[bytes]:
     return driver.batches
 
 
-def replay(batches: Iterable[bytes], limits: Limits = LIMITS) -> StateMachine:
+def replay(
+    batches: Iterable[bytes], limits: Limits = LIMITS, *, level: int = LEVEL
+) -> StateMachine:
     """A new machine that has applied these batches."""
-    machine = StateMachine(limits, level=LOWEST_LEVEL)
-    for index, batch in enumerate(batches, start=1):
+    machine = machine_at(level, limits)
+    for index, batch in enumerate(batches, machine.applied_index + 1):
         machine.apply(index, batch)
     return machine
 

@@ -39,6 +39,7 @@ from ritornello_state.errors import (
     WrongPhase,
 )
 from ritornello_state.events import EventKind
+from ritornello_state.levels import LOWEST_LEVEL
 from ritornello_state.limits import (
     CHUNK_OVERHEAD_BYTES,
     GROUP_OVERHEAD_BYTES,
@@ -64,7 +65,17 @@ from ritornello_state.limits import (
     Limits,
     Range,
 )
-from ritornello_state.old_levels import DEFAULTS_LEVEL, FUNCTIONS_LEVEL, LINKS_LEVEL
+from ritornello_state.old_levels import (
+    DECLARATIONS_LEVEL,
+    DEFAULTS_LEVEL,
+    FUNCTIONS_LEVEL,
+    INBOXES_LEVEL,
+    LINKS_LEVEL,
+    OVERFLOW_LEVEL,
+    RESULTS_LEVEL,
+    TURNS_LEVEL,
+    VERDICTS_LEVEL,
+)
 from ritornello_state.operations import (
     Abandon,
     Acquire,
@@ -376,17 +387,7 @@ class Model:
         # Themes that existed before they got a name, and may already have the default policy of
         # named themes. The machine checks at the next event of a theme whether to drop it.
         self.overlooked: set[int] = set()
-        self.knows_functions = False
-        self.knows_defaults = False
-        self.knows_links = False
-        self.knows_declarations = False
-        self.knows_markers = False
-        self.knows_turns = False
-        self.knows_results = False
-        self.knows_signed = False
-        self.knows_inboxes = False
-        self.knows_verdicts = False
-        self.knows_overflow = False
+        self.level = LOWEST_LEVEL
         self.with_messages = True
         self.is_erasing = False
         # In a holder's transaction: the shares of the state that it has exceeded
@@ -477,7 +478,7 @@ class Model:
         oldest_ms = min((other.due_ms for other in offered), default=self.now_ms)
         due_ms = min(max(session.due_ms, oldest_ms), self.now_ms)
         peers = [other for other in offered if other.priority == session.priority]
-        if not self.knows_verdicts or not peers:
+        if self.level < VERDICTS_LEVEL or not peers:
             return due_ms
 
         head = min(peers, key=lambda other: (other.due_ms, other.session_id))
@@ -489,7 +490,11 @@ class Model:
         return due_ms - is_tie
 
     def _is_hand_back(self, cause: int, reason: str) -> bool:
-        return self.knows_overflow and cause == Cause.SHUTDOWN and reason.startswith(UNSTARTED)
+        return (
+            self.level >= OVERFLOW_LEVEL
+            and cause == Cause.SHUTDOWN
+            and reason.startswith(UNSTARTED)
+        )
 
     def _is_handed_back(self, session: ModelSession) -> bool:
         return any(self._is_hand_back(*entry[:2]) for entry in session.history[-1:])
@@ -598,9 +603,9 @@ class Model:
     def counted(self, one: ModelSession) -> int:
         """What a session adds to the size of the state."""
         is_small_result = one.phase is Phase.DONE and len(b"".join(one.chunks)) <= 3000
-        if not (self.knows_results and is_small_result):
+        if not (self.level >= RESULTS_LEVEL and is_small_result):
             return one.size_bytes
-        if self.knows_inboxes:
+        if self.level >= INBOXES_LEVEL:
             size_bytes = 100 + one.data_bytes + len(one.trace)
             size_bytes += sum(10 + len(entry.reason) for entry in one.history)
             size_bytes += 12 + len(one.key) if one.key else 0
@@ -611,13 +616,17 @@ class Model:
         return size_bytes + (GROUP_OVERHEAD_BYTES + len(one.group) if one.group else 0)
 
     def _check_share(self, added_bytes: int, percent: int = 100, *, is_held: bool = False) -> None:
-        share = percent if self.knows_results and self.state.functions else 100
+        share = percent if self.level >= RESULTS_LEVEL and self.state.functions else 100
         size_bytes, bound = self.size_bytes + added_bytes, self.limits.state_bytes * share // 100
         if added_bytes <= 0 or size_bytes <= bound:
             return
         if self.excesses is not None:
             self.excesses.append((percent, LimitExceeded("state_bytes", size_bytes, bound)))
-        elif self.knows_verdicts and is_held and size_bytes <= self._headroom(adds_work=False):
+        elif (
+            self.level >= VERDICTS_LEVEL
+            and is_held
+            and size_bytes <= self._headroom(adds_work=False)
+        ):
             self.cases["headroom"] += 1
         else:
             _raise_exceeded("state_bytes", size_bytes, bound)
@@ -646,7 +655,7 @@ class Model:
 
     def _check_own_bytes(self, session: ModelSession) -> None:
         """Check `session_bytes` for the copy of a session that has new chunks or values."""
-        if self.knows_verdicts:
+        if self.level >= VERDICTS_LEVEL:
             session = copy.copy(session)
             session.messages = {}
         _check_limit("session_bytes", session.limited_bytes, self.limits.session_bytes)
@@ -840,18 +849,14 @@ class Model:
             result = self._do(operation)
         except Fail as fail:
             return fail.failure
-        if self.knows_verdicts:
+        if self.level >= VERDICTS_LEVEL:
             self._drop_handled()
         self._resend()
         return result
 
     def _is_known(self, operation: Operation) -> bool:
         """Whether the cluster's level has this operation."""
-        if operation.since >= LINKS_LEVEL:
-            return self.knows_links
-        if operation.since >= DEFAULTS_LEVEL:
-            return self.knows_defaults
-        return self.knows_functions or operation.since < FUNCTIONS_LEVEL
+        return operation.since <= self.level
 
     def _do(self, operation: Operation) -> Result:
         if not self._is_known(operation):
@@ -876,7 +881,7 @@ class Model:
         )
         self.txn = operation.operations
         before_bytes, fitting = self.size_bytes, 0
-        if self.knows_verdicts and any(map(_has_epoch, operation.operations)):
+        if self.level >= VERDICTS_LEVEL and any(map(_has_epoch, operation.operations)):
             self.excesses = []
         try:
             for one in operation.operations:
@@ -960,7 +965,7 @@ class Model:
                 _raise_exceeded("receipts", len(self.receipts) + 1, limits.receipts)
             asked = operation.operation
             held = [*filter(_has_epoch, asked.operations if isinstance(asked, Txn) else [asked])]
-            if not (self.knows_verdicts and any(one.ends for one in held)):
+            if not (self.level >= VERDICTS_LEVEL and any(one.ends for one in held)):
                 is_held = bool(held) or isinstance(asked, AcquireSession | Unpark | Resume)
                 self._check_share(RECEIPT_OVERHEAD_BYTES + len(key), is_held=is_held)
         result = self._do_inside(operation.operation, IN_IDEMPOTENT)
@@ -985,7 +990,7 @@ class Model:
     # Sessions
 
     def do_New(self, operation: New) -> Result:  # noqa: N802
-        if operation.group and not self.knows_functions:
+        if operation.group and self.level < FUNCTIONS_LEVEL:
             raise Fail(MALFORMED)
         return self._new(operation)
 
@@ -1034,8 +1039,8 @@ class Model:
         else:
             self._check_room(operation.theme, operation.group)
             session.consumer = self._record_consumer(operation.consumer)
-        keeps_result = is_for_message and self.knows_inboxes and not self.is_run(session)
-        if holder is not None and is_for_message and self.knows_verdicts:
+        keeps_result = is_for_message and self.level >= INBOXES_LEVEL and not self.is_run(session)
+        if holder is not None and is_for_message and self.level >= VERDICTS_LEVEL:
             keeps_result, holder.lost_key = True, holder.key
         if holder is not None and (keeps_result or self.parents(holder)):
             self._free_key(holder)
@@ -1100,7 +1105,7 @@ class Model:
         return session.revision
 
     def do_Replace(self, operation: Replace) -> Result:  # noqa: N802
-        if operation.taken and (self.is_in_txn or not self.knows_functions):
+        if operation.taken and (self.is_in_txn or self.level < FUNCTIONS_LEVEL):
             raise Fail(MALFORMED)
         session = self._find_allowed(operation, operation.epoch, Act.REPLACE, operation.if_revision)
         data = operation.data
@@ -1143,14 +1148,14 @@ class Model:
         if session.phase is not Phase.ACTIVE or not 0 <= self.handled <= session.next_message:
             raise Fail(MALFORMED)
         late = self._open_numbers(session, self.handled)
-        if self.knows_verdicts and self.is_run(session):
+        if self.level >= VERDICTS_LEVEL and self.is_run(session):
             return
         if late and (self.is_run(session) or session.start_of(late[0]) is None):
             raise Fail(UnseenMessages(session.session_id, session.next_message))
 
     def _open_numbers(self, session: ModelSession, first: int) -> list[int]:
         """The numbers from `first` on of the messages that need a verdict."""
-        if not self.knows_verdicts:
+        if self.level < VERDICTS_LEVEL:
             return session.numbers_from(first)
         return [
             number
@@ -1160,7 +1165,7 @@ class Model:
 
     def _first_uncovered(self, session: ModelSession, seen: int | None) -> int | None:
         is_held = session.phase is Phase.ACTIVE
-        if self.knows_verdicts:
+        if self.level >= VERDICTS_LEVEL:
             if seen is not None or self.is_run(session):
                 return seen
             return session.first_unseen if is_held and not self.is_erasing else 0
@@ -1183,7 +1188,7 @@ class Model:
 
         numbers = tuple(self._open_numbers(session, 0))
         is_removed_run = self.is_run(session) and seen is None and act is not Act.FINISH
-        if self.knows_verdicts and is_removed_run and numbers:
+        if self.level >= VERDICTS_LEVEL and is_removed_run and numbers:
             run = session.session_id, session.theme, tuple(session.chunks), numbers
             self.state.removed_runs.append(run)
             self.cases["removed run"] += 1
@@ -1195,7 +1200,7 @@ class Model:
             self.cases[f"loss by {act}"] += 1
         session.first_unseen = session.start = None
         session.starts = []
-        return len(lost), len(again) if self.knows_verdicts else 0
+        return len(lost), len(again) if self.level >= VERDICTS_LEVEL else 0
 
     def _resend(self) -> None:
         state = self.state
@@ -1204,7 +1209,7 @@ class Model:
             session = self.find((theme, key))
             if session is not None and session.phase is Phase.DONE:
                 self.cases["resend beside a result"] += 1
-                session.lost_key = key if self.knows_verdicts else None
+                session.lost_key = key if self.level >= VERDICTS_LEVEL else None
                 self._free_key(session)
                 session = None
             self.cases["resend to an open session"] += session is not None
@@ -1266,7 +1271,9 @@ class Model:
         self._notify(session)
         if not operation.keep_ms:
             self._free_key(session)
-        if self.knows_overflow and self.size_bytes > max(before_bytes, self._holders_bound()):
+        if self.level >= OVERFLOW_LEVEL and self.size_bytes > max(
+            before_bytes, self._holders_bound()
+        ):
             self.cases["overflow"] += 1
             self.state.themes[session.theme].overflows = True
         self._move(Phase.ACTIVE, Act.FINISH, session)
@@ -1357,7 +1364,7 @@ class Model:
             _raise_exceeded("name_chars", len(name), NAME_CHARS_MAX)
         if name == "ritornello.cancel" and not data and self.signed_by:
             data = f"cancelled by {self.signed_by}".encode()
-        if name == NOTICE and self.knows_links:
+        if name == NOTICE and self.level >= LINKS_LEVEL:
             raise Fail(MALFORMED)
         message_bytes = MESSAGE_OVERHEAD_BYTES + len(name) + len(data)
         new, added_bytes = None, message_bytes
@@ -1387,7 +1394,7 @@ class Model:
         self._check_share(added_bytes, 95)
         if new is not None:
             session = self.state.sessions[self._new(new, is_for_message=True).session_id]
-        for resend in self.state.resends[:] if self.knows_verdicts else ():
+        for resend in self.state.resends[:] if self.level >= VERDICTS_LEVEL else ():
             if resend[:2] == (session.theme, session.key):
                 self.cases["resend goes first"] += 1
                 self.state.resends.remove(resend)
@@ -1398,15 +1405,20 @@ class Model:
 
     def _keeps_start(self, session: ModelSession) -> bool:
         is_late = session.phase in (Phase.ACTIVE, Phase.PARKED)
-        if self.knows_verdicts:
+        if self.level >= VERDICTS_LEVEL:
             return is_late or self.is_run(session)
-        return self.knows_inboxes and is_late and not session.start and not self.is_run(session)
+        return (
+            self.level >= INBOXES_LEVEL
+            and is_late
+            and not session.start
+            and not self.is_run(session)
+        )
 
     def _accept(self, session: ModelSession, name: str, data: bytes, start: bytes | None) -> int:
         """Deliver the message of a client."""
-        if self.knows_inboxes and self.is_run(session):
+        if self.level >= INBOXES_LEVEL and self.is_run(session):
             self.cases["message to a run"] += 1
-        elif self.knows_inboxes and session.first_unseen is None:
+        elif self.level >= INBOXES_LEVEL and session.first_unseen is None:
             self.cases["messages from before the inbox"] += bool(session.ordinary)
             session.first_unseen = session.next_message
         if start is not None and self._keeps_start(session):
@@ -1415,7 +1427,7 @@ class Model:
 
     def _keep_start(self, session: ModelSession, start: bytes) -> None:
         first = number = session.next_message
-        if not self.knows_verdicts:
+        if self.level < VERDICTS_LEVEL:
             session.start = number, start
             return
         if [last[1:] for last in session.starts[-1:]] == [(number - 1, start)]:
@@ -1428,7 +1440,9 @@ class Model:
         source = self.phase(session)
         number = session.next_message
         session.next_message += 1
-        session.messages[number] = (name, data, self.now_ms) if self.knows_links else (name, data)
+        session.messages[number] = (
+            (name, data, self.now_ms) if self.level >= LINKS_LEVEL else (name, data)
+        )
         self._emit(EventKind.MESSAGE, session)
         if source is Phase.WAITING:
             self._revise(session)
@@ -1509,7 +1523,10 @@ class Model:
     def do_Store(self, operation: Store) -> Result:  # noqa: N802
         if operation.cause not in list(Cause) or operation.cause == Cause.PARKED:
             raise Fail(MALFORMED)
-        has_all = self.knows_defaults and None not in {operation.epoch, operation.repeat_after_ms}
+        has_all = self.level >= DEFAULTS_LEVEL and None not in {
+            operation.epoch,
+            operation.repeat_after_ms,
+        }
         if operation.cause == Cause.PAUSES_GROUP and not has_all:
             raise Fail(MALFORMED)
         stale = operation.cause == Cause.STALE
@@ -1559,7 +1576,11 @@ class Model:
                 session.attempts -= 1
                 if repeat_after_ms is None:
                     repeat_after_ms = 0
-            elif cause == Cause.REQUESTED and repeat_after_ms is not None and self.knows_functions:
+            elif (
+                cause == Cause.REQUESTED
+                and repeat_after_ms is not None
+                and self.level >= FUNCTIONS_LEVEL
+            ):
                 cause = Cause.REPEATED
             elif cause != Cause.PAUSES_GROUP and 0 < policy.max_attempts <= failures:
                 parks, repeat_after_ms = True, 0
@@ -1606,10 +1627,10 @@ class Model:
         if self.failures(session) == 1:
             interruptions.append((Cause.FAILED, 0))
             waited_ms = min({session.lease_ms, session.progress_ms} - {0})
-            waited_ms = max(waited_ms, 10_000 if self.knows_verdicts else 0)
+            waited_ms = max(waited_ms, 10_000 if self.level >= VERDICTS_LEVEL else 0)
             if self.state.themes[session.theme].policy.repeat_ms <= waited_ms:
                 interruptions.append((Cause.STALE, None))
-        if not self.knows_inboxes or (cause, pause_ms) not in interruptions:
+        if self.level < INBOXES_LEVEL or (cause, pause_ms) not in interruptions:
             return False
 
         returns = 0
@@ -1623,7 +1644,7 @@ class Model:
 
     def failures(self, session: ModelSession) -> int:
         """The number of attempts since the last success, including the current one."""
-        if not self.knows_functions:
+        if self.level < FUNCTIONS_LEVEL:
             return session.attempts
         causes = [one.cause for one in session.history for _ in range(one.times)]
         for success in (Cause.REPEATED, Cause.PAUSES_GROUP):
@@ -1789,10 +1810,14 @@ class Model:
 
     @property
     def known_settings(self) -> dict[str, Range]:
-        later = [] if self.knows_functions else ["max_active_per_group", "max_starts_per_minute"]
-        later += [] if self.knows_links else ["in_order"]
-        later += [] if self.knows_declarations else ["history"]
-        later += [] if self.knows_turns else ["take_turns", "keep_parked_ms"]
+        later = (
+            []
+            if self.level >= FUNCTIONS_LEVEL
+            else ["max_active_per_group", "max_starts_per_minute"]
+        )
+        later += [] if self.level >= LINKS_LEVEL else ["in_order"]
+        later += [] if self.level >= DECLARATIONS_LEVEL else ["history"]
+        later += [] if self.level >= TURNS_LEVEL else ["take_turns", "keep_parked_ms"]
         return {name: one for name, one in POLICY_RANGES.items() if name not in later}
 
     def do_SetPolicy(self, operation: SetPolicy) -> Result:  # noqa: N802
@@ -1973,7 +1998,7 @@ class Model:
         if session.first_unseen is not None:
             session.first_unseen = session.next_message
             session.start = None
-        if self.knows_verdicts and session.messages and not self.is_run(session):
+        if self.level >= VERDICTS_LEVEL and session.messages and not self.is_run(session):
             session.starts = []
             if self.is_in_txn or not self.with_messages:
                 self.cases["holder without messages"] += 1
@@ -1989,7 +2014,9 @@ class Model:
         self._add_history(session, cause, reason)
 
     def _is_far_above_limit(self) -> bool:
-        return self.knows_overflow and self.size_bytes > self.limits.state_bytes * 110 // 100
+        return (
+            self.level >= OVERFLOW_LEVEL and self.size_bytes > self.limits.state_bytes * 110 // 100
+        )
 
     def _add_history(self, session: ModelSession, cause: Cause, reason: str) -> None:
         is_far_above_limit = self._is_far_above_limit()
@@ -2014,7 +2041,7 @@ class Model:
             places = [at for at, one in enumerate(session.history) if one.cause in pauses]
             if Cause.SHUTDOWN in causes:
                 del session.history[causes.index(Cause.SHUTDOWN)]
-            elif places in merged_after and len(causes) > 2 and self.knows_links:
+            elif places in merged_after and len(causes) > 2 and self.level >= LINKS_LEVEL:
                 one = session.history.pop(1)
                 two = session.history[1]
                 session.history[1] = (one if one.cause == Cause.REQUESTED else two)._replace(

@@ -395,13 +395,13 @@ def _same_answer(one: Applied, other: Applied) -> bool:
 class Run:
     """The model, one or two nodes, and all checks."""
 
-    def __init__(self) -> None:
+    def __init__(self, *, level: int = LEVEL) -> None:
         self.model = DeclaringModel(LIMITS)
         self.nodes = [Node(StateMachine(level=LOWEST_LEVEL))]
         self.index = 0
-        self.level = 1
         self.coverage = Coverage(cases=self.model.cases)
         self._holders: dict[tuple[int, bytes, int], int] = {}  # session by theme, key and epoch
+        self._raise_level(level)
 
     @property
     def machine(self) -> StateMachine:
@@ -416,21 +416,8 @@ class Run:
             case Junk():
                 return self._apply_junk(step)
             case RaiseLevel():
-                model = self.model
-                self.level = {1: 3, 3: 5}.get(self.level, min(self.level + 1, LEVEL))
-                self._apply_everywhere(level_entry(self.level))
-                model.knows_overflow = model.knows_verdicts
-                model.knows_verdicts = model.knows_inboxes
-                model.knows_inboxes = model.knows_signed
-                model.knows_signed = model.knows_results
-                model.knows_results = model.knows_turns
-                model.knows_turns = model.knows_markers
-                model.knows_markers = model.knows_declarations
-                model.knows_declarations = model.knows_links
-                model.knows_links = model.knows_defaults
-                model.knows_defaults = model.knows_functions
-                model.knows_functions = True
-                self.compare_state()
+                level = self.model.level
+                self._raise_level({LOWEST_LEVEL: 3, 3: 5}.get(level, min(level + 1, LEVEL)))
             case Compare():
                 self.compare_nodes()
             case BeginCapture() if step.node < len(self.nodes):
@@ -454,6 +441,11 @@ class Run:
             case _:
                 pass  # the step is for a node that does not exist
         return None
+
+    def _raise_level(self, level: int) -> None:
+        self._apply_everywhere(level_entry(level))
+        self.model.level = level
+        self.compare_state()
 
     def compare_nodes(self) -> None:
         digests = {node.machine.digest() for node in self.nodes}
@@ -821,9 +813,9 @@ def _show_model(model: Model, one: ModelSession) -> tuple[Any, ...]:
 Place = tuple[type[Exception], str, int]
 
 
-def failure_of_script(script: Iterable[Step]) -> Exception | None:
+def failure_of_script(script: Iterable[Step], level: int) -> Exception | None:
     """The exception that a script ends with, if any."""
-    run = Run()
+    run = Run(level=level)
     try:
         for step in script:
             run.do(step)
@@ -841,13 +833,13 @@ def place_of_error(error: Exception | None) -> Place | None:
     return type(error), frame.f_code.co_filename, line
 
 
-def shorten(script: Sequence[Step], seconds: float = 30) -> list[Step]:
+def shorten(script: Sequence[Step], level: int, seconds: float = 30) -> list[Step]:
     """A shorter script that fails at the same place (roughly Zeller's ddmin)."""
     deadline = time.monotonic() + seconds
-    place = place_of_error(failure_of_script(script))
+    place = place_of_error(failure_of_script(script, level))
 
     def fails_alike(shorter: list[Step]) -> bool:
-        return place_of_error(failure_of_script(shorter)) == place
+        return place_of_error(failure_of_script(shorter, level)) == place
 
     best = _without_parts(list(script), fails_alike, deadline)
     for position, step in enumerate(best):

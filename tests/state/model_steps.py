@@ -26,6 +26,14 @@ from ritornello_state.limits import (
     TRACE_BYTES_MAX,
     Range,
 )
+from ritornello_state.old_levels import (
+    DEFAULTS_LEVEL,
+    FUNCTIONS_LEVEL,
+    INBOXES_LEVEL,
+    OVERFLOW_LEVEL,
+    SIGNED_LEVEL,
+    VERDICTS_LEVEL,
+)
 from ritornello_state.operations import (
     Acquire,
     AcquireSession,
@@ -285,15 +293,17 @@ class Writer:
     def step(self) -> Step:
         model = self.model
         # Level 12 has rules of its own for messages, so it lasts longer.
-        percent = 1.5 if model.knows_inboxes else 10 if model.knows_functions else 5
-        percent = 3 if model.knows_verdicts else percent
-        if self.run.level < LEVEL and self.chance(percent):
+        percent = (
+            1.5 if model.level >= INBOXES_LEVEL else 10 if model.level >= FUNCTIONS_LEVEL else 5
+        )
+        percent = 3 if model.level >= VERDICTS_LEVEL else percent
+        if model.level < LEVEL and self.chance(percent):
             return RaiseLevel()
         kinds = (
             (self.batch, 70),
-            (self.converse, 14 if model.knows_signed else 2),
+            (self.converse, 14 if model.level >= SIGNED_LEVEL else 2),
             (self.interrupt, 4),
-            (self.overflow, 4 if model.knows_overflow else 0),
+            (self.overflow, 4 if model.level >= OVERFLOW_LEVEL else 0),
             (self.tick, 9),
             (self.reap, 4),
             (self.redeliver, 5),
@@ -844,19 +854,19 @@ class Writer:
         usual = self.random.choice(
             (Cause.REQUESTED, Cause.FAILED, Cause.DISCONNECTED, Cause.SHUTDOWN, Cause.STALE)
         )
-        if self.chance(25 if self.model.knows_defaults else 2):
+        if self.chance(25 if self.model.level >= DEFAULTS_LEVEL else 2):
             return Cause.PAUSES_GROUP
         return self.mostly(usual, 1, Cause.PARKED, 9, -1)
 
     def _reason(self) -> str:
-        if self.model.knows_verdicts and self.chance(35):
+        if self.model.level >= VERDICTS_LEVEL and self.chance(35):
             return UNSTARTED + self.random.choice(("", ": why"))
         return self.mostly(self.random.choice(("", "x", "yy")), 1, "r" * 257)
 
 
-def play(seed: int | str, steps: int) -> Coverage:
+def play(seed: int | str, steps: int, *, level: int = LEVEL) -> Coverage:
     """Execute random steps. The notes of a failure tell how to repeat the run."""
-    run = Run()
+    run = Run(level=level)
     writer = Writer(run, Random(seed))
     script: list[Step] = []
     try:
@@ -865,17 +875,18 @@ def play(seed: int | str, steps: int) -> Coverage:
             run.do(script[-1])
         run.compare_nodes()
     except Exception as error:
-        short = shorten(script)
+        short = shorten(script, level)
         lines = "\n".join(f"    {step!r}," for step in short)
-        error.add_note(f"seed {seed!r}, step {len(script)}; to repeat: play({seed!r}, {steps})")
-        error.add_note(f"a shorter script ends with {failure_of_script(short)!r}:\n{lines}")
+        error.add_note(f"step {len(script)}; to repeat: play({seed!r}, {steps}, level={level})")
+        error.add_note(f"a shorter script ends with {failure_of_script(short, level)!r}:\n{lines}")
         raise
     return run.coverage
 
 
-def random_batches(seed: int) -> Iterator[bytes]:
-    """The log entries of an endless random run."""
-    run = Run()
+def random_batches(seed: int, *, level: int = LEVEL) -> Iterator[bytes]:
+    """The log entries of an endless random run. From an old `level`, the run raises it."""
+    run = Run(level=level)
+    yield run.nodes[0].log[0].data  # the first list of members
     writer = Writer(run, Random(seed))
     while True:
         step = writer.step()

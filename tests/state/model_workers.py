@@ -4,16 +4,14 @@ import copy
 from dataclasses import dataclass, field
 from typing import Any
 
-from ritornello_state import Act, Deleted, Limits, Operation, Phase, Result, limits, operations
+from ritornello_state import Act, Deleted, Limits, Phase, Result, limits, operations
 from ritornello_state.apply.worker_operations import hash_of
 from ritornello_state.errors import NameConflict, SessionNotFound
 from ritornello_state.old_levels import (
-    DECLARATIONS_LEVEL,
     INBOXES_LEVEL,
-    MARKERS_LEVEL,
-    OVERFLOW_LEVEL,
     RESULTS_LEVEL,
     TURNS_LEVEL,
+    VERDICTS_LEVEL,
 )
 from ritornello_state.policy import History
 from ritornello_state.records import (
@@ -58,25 +56,6 @@ class DeclaringModel(Model):
         super().__init__(limits)
         self.workers: dict[bytes, ModelWorker] = {}
 
-    def _is_known(self, operation: Operation) -> bool:
-        if operation.since >= OVERFLOW_LEVEL:
-            return self.knows_overflow
-        if operation.since > INBOXES_LEVEL:
-            return self.knows_verdicts
-        if operation.since >= INBOXES_LEVEL:
-            return self.knows_inboxes
-        if operation.since > RESULTS_LEVEL:
-            return self.knows_signed
-        if operation.since >= RESULTS_LEVEL:
-            return self.knows_results
-        if operation.since >= TURNS_LEVEL:
-            return self.knows_turns
-        if operation.since >= MARKERS_LEVEL:
-            return self.knows_markers
-        if operation.since >= DECLARATIONS_LEVEL:
-            return self.knows_declarations
-        return super()._is_known(operation)
-
     # Reading
 
     def live(self, theme: int) -> list[str]:
@@ -96,7 +75,9 @@ class DeclaringModel(Model):
 
     @property
     def size_bytes(self) -> int:
-        deletion_bytes = 100 if self.knows_inboxes else 240 if self.knows_results else 400
+        deletion_bytes = (
+            100 if self.level >= INBOXES_LEVEL else 240 if self.level >= RESULTS_LEVEL else 400
+        )
         size_bytes = super().size_bytes + deletion_bytes * len(self.state.deletions)
         for function in self.state.functions.values():
             size_bytes += limits.FUNCTION_BYTES
@@ -166,7 +147,11 @@ class DeclaringModel(Model):
             self.now_ms,
             self.now_ms + 90_000,
         )
-        bound = self._headroom(adds_work=False) if self.knows_verdicts else self.limits.state_bytes
+        bound = (
+            self._headroom(adds_work=False)
+            if self.level >= VERDICTS_LEVEL
+            else self.limits.state_bytes
+        )
         if self.size_bytes > max(size_bytes, bound):
             size_bytes = self.size_bytes
             self.state.functions, self.workers = before
@@ -189,7 +174,9 @@ class DeclaringModel(Model):
             if one not in self.state.functions.get(theme, ModelFunction("")).declarations:
                 raise Fail(MALFORMED)
         for theme, name, history, _, body in operation.new:
-            if not 0 <= theme <= limits.THEME_MAX or history not in range(4 + self.knows_turns):
+            if not 0 <= theme <= limits.THEME_MAX or history not in range(
+                5 if self.level >= TURNS_LEVEL else 4
+            ):
                 raise Fail(MALFORMED)
             if not 0 < len(name) <= limits.NAME_CHARS_MAX:
                 _raise_exceeded("name_chars", len(name), limits.NAME_CHARS_MAX)

@@ -11,8 +11,9 @@ import pytest
 
 from ritornello_state import Cause, Failure, Operation, Phase, load
 from ritornello_state import operations as op
+from ritornello_state.levels import LEVEL
 from tests.profiles import IS_LONG, SEED
-from tests.state.driver import LEVEL_12, LEVEL_13, Driver, everything, replay
+from tests.state.driver import Driver, everything
 
 THEME = 7
 CHAT = THEME, b"chat"
@@ -23,11 +24,11 @@ FAILS = op.Remove(0, None)
 class Books:
     """The clients of one key. The data of each message is its serial number."""
 
-    def __init__(self, level: bytes, seed: str, *, is_run: bool) -> None:
+    def __init__(self, level: int, seed: str, *, is_run: bool) -> None:
         self.random = Random(seed)
         self.is_run = is_run
         self.start = CALL if is_run else b"start"
-        self.driver = Driver(replay([level]))
+        self.driver = Driver(level=level)
         self.driver.succeed(op.NameTheme(THEME, "chat"))
         self.driver.succeed(op.SetPolicy(THEME, (("keep_parked_ms", 1),)))
         self.serial = 0
@@ -114,7 +115,7 @@ class Books:
         self.do(random.choice((verdict, op.Txn((verdict, follower)))), is_verdict=True)
 
 
-def play(level: bytes, steps: int, *, is_run: bool) -> Counter[str]:
+def play(level: int, steps: int, *, is_run: bool) -> Counter[str]:
     books = Books(level, str(SEED), is_run=is_run)
     for _ in range(steps):
         books.step()
@@ -125,10 +126,10 @@ def play(level: bytes, steps: int, *, is_run: bool) -> Counter[str]:
     "is_run", [pytest.param(False, marks=pytest.mark.slow), True], ids=["sessions", "runs"]
 )
 def test_each_message_is_covered_waits_or_is_reported(*, is_run: bool) -> None:
-    counts = play(LEVEL_13, 50_000 if IS_LONG else 1000, is_run=is_run)
+    counts = play(LEVEL, 50_000 if IS_LONG else 1000, is_run=is_run)
     assert counts.keys() == {"sent", "covered", "reported"}
 
 
 @pytest.mark.parametrize("is_run", [False, True], ids=["sessions", "runs"])
 def test_the_books_show_the_silent_losses_of_level_12(*, is_run: bool) -> None:
-    assert play(LEVEL_12, 300, is_run=is_run)["silent"]
+    assert play(12, 300, is_run=is_run)["silent"]

@@ -67,7 +67,6 @@ from ritornello_state.errors import (
     UnsupportedVersion,
     WrongPhase,
 )
-from ritornello_state.levels import LEVEL
 from ritornello_state.limits import SEQUENCE_MAX
 from ritornello_state.operations import (
     GROWN,
@@ -122,7 +121,7 @@ from ritornello_state.operations import (
     shapes,
 )
 from ritornello_state.results import Dropped, Linked, pack_result, unpack_result
-from tests.state.driver import Driver, level_entry, replay, rich_batches
+from tests.state.driver import Driver, replay, rich_batches
 
 GOLDEN = Path(__file__).parent / "golden"
 RICH_BATCHES = rich_batches()
@@ -364,7 +363,7 @@ def test_every_type_of_result_has_golden_bytes() -> None:
 def test_golden_operations_are_still_accepted(name: str) -> None:
     data = golden("operations.txt")[name]
     assert decode(data) == plain(OPERATION_SAMPLES[name])
-    driver = Driver(replay([*RICH_BATCHES, level_entry(LEVEL)]), proposer="old", term=9)
+    driver = Driver(replay(RICH_BATCHES), proposer="old", term=9)
     result = driver.do(data)
     if name in {"Store-cause-parked", "Store-cause-repeated"}:  # only the machine sets these causes
         assert isinstance(result, Malformed)

@@ -2,7 +2,7 @@
 
 import pytest
 
-from ritornello_state.members import MemberEntry, Members, encode_members
+from ritornello_state.levels import LEVEL
 from ritornello_state.operations import Finish, Link, New, OnConflict, Remove
 from tests.state.driver import Driver
 
@@ -12,9 +12,7 @@ KEY = b"1-0123456789abcdef0123"
 
 def expired(level: int, key: bytes, keep_ms: int) -> Driver:
     """An active parent, and a child whose `keep` is over."""
-    driver = Driver()
-    members = Members("c", level, (MemberEntry("node-1", "", 1, is_voter=True),))
-    driver.apply_bytes(encode_members(members))
+    driver = Driver(level=level)
     driver.results(New(7), New(8, key=key), Link(PARENT, (CHILD,)))
     driver.succeed(Finish(CHILD, driver.epoch(CHILD), keep_ms=keep_ms))
     driver.advance(1000)
@@ -25,11 +23,12 @@ def expired(level: int, key: bytes, keep_ms: int) -> Driver:
 @pytest.mark.parametrize(
     ("level", "key", "stays"),
     [
+        (LEVEL, KEY, True),
+        (LEVEL, KEY + b"-17", True),
         (8, KEY, True),
-        (8, KEY + b"-17", True),
         (7, KEY, False),
-        (8, b"1-a", False),
-        (8, b"3" + KEY, False),
+        (LEVEL, b"1-a", False),
+        (LEVEL, b"3" + KEY, False),
     ],
 )
 def test_only_a_key_of_the_parent_stays(
@@ -41,14 +40,14 @@ def test_only_a_key_of_the_parent_stays(
 
 
 def test_the_key_is_free_after_the_end_of_the_parent() -> None:
-    driver = expired(8, KEY, 500)
+    driver = expired(LEVEL, KEY, 500)
     driver.succeed(Remove(PARENT, driver.epoch(PARENT)))
     driver.advance(1)
     assert driver.succeed(New(8, key=KEY)).created
 
 
 def test_a_new_session_can_take_the_key() -> None:
-    driver = expired(8, KEY, 500)
+    driver = expired(LEVEL, KEY, 500)
     assert driver.succeed(New(8, key=KEY, on_conflict=OnConflict.BRING_FORWARD)).created
     driver.succeed(Remove(PARENT, driver.epoch(PARENT)))
     driver.advance(1)

@@ -1,23 +1,78 @@
-"""At each level, a node that loads a checkpoint agrees with one that has applied the log.
+"""Each level refuses what later levels have added, and survives a checkpoint.
 
 A checkpoint does not store its level. The loader derives it from the layout and the members.
 """
 
+from collections.abc import Iterator
 from dataclasses import replace
 from itertools import islice
 
 import pytest
 
-from ritornello_state import StateMachine, load
-from ritornello_state.levels import LEVEL
+from ritornello_state import Failure, Operation, StateMachine, load
+from ritornello_state import operations as op
+from ritornello_state.errors import Malformed, UnknownOperation
+from ritornello_state.levels import LEVEL, LOWEST_LEVEL
 from ritornello_state.members import is_members
+from ritornello_state.policy import POLICY_RANGES
 from tests.profiles import SEED
 from tests.state.disk import Disk, whole
 from tests.state.driver import Driver, level_entry, replay, rich_batches
+from tests.state.examples import VALID
 from tests.state.model_steps import random_batches
-from tests.state.test_fuzz import VALID
 
 LEVELS = range(1, LEVEL + 1)
+
+
+# A refused operation is in the log too. Its replay must refuse it again, so no row may ever change.
+ADDED: dict[int, tuple[type[Operation] | str, ...]] = {
+    3: (op.Finish, op.Send, op.Await, op.NameTheme),
+    4: ("max_active_per_group", "max_starts_per_minute"),
+    5: (op.SetDefaults, op.ResetPolicy),
+    6: (op.Link, op.Publish, op.ResetFailures, "in_order"),
+    7: (op.Declare, op.Renew, op.Leave, op.ForgetFunction, op.DeleteHistory, op.Abandon, "history"),
+    8: (op.SetValues,),
+    9: (op.Erase, "take_turns", "keep_parked_ms"),
+    10: (op.ShortenKeep,),
+    11: (op.Signed,),
+    12: (op.Handled,),
+    13: (op.WithoutMessages,),
+    14: (op.RemoveMany,),
+}
+EXAMPLES = {type(operation): operation for operation in reversed(VALID)}
+EXAMPLES[op.Declare] = op.Declare(b"worker")  # that of VALID needs an earlier declaration
+
+
+def additions() -> Iterator[tuple[int, Operation, type[Failure]]]:
+    """Each new operation, setting and field, with its level and its failure below that."""
+    for since, added in ADDED.items():
+        for one in added:
+            if isinstance(one, str):
+                yield since, op.SetPolicy(7, ((one, 1),)), Malformed
+                if since > op.SetDefaults.since:
+                    yield since, op.SetDefaults(7, ((one, 1),)), Malformed
+            else:
+                yield since, EXAMPLES[one], UnknownOperation
+    yield 4, op.New(7, group="ann"), Malformed
+    yield 4, op.Replace(1, None, b"", None, (0,)), Malformed
+    yield 5, op.Store(1, 1, 1000, op.Cause.PAUSES_GROUP), Malformed
+
+
+def test_the_table_has_all_additions() -> None:
+    declared = [(kind, kind.since) for kind in op.OPERATIONS]
+    settings = [(name, allowed.since) for name, allowed in POLICY_RANGES.items()]
+    expected = {one: since for one, since in (*declared, *settings) if since > LOWEST_LEVEL}
+    assert {one: since for since, added in ADDED.items() for one in added} == expected
+    assert {op.New, op.Replace} == op.GROWN
+
+
+@pytest.mark.parametrize(("since", "operation", "failure"), list(additions()))
+def test_an_addition_is_refused_below_its_level(
+    since: int, operation: Operation, failure: type[Failure]
+) -> None:
+    before, after = (Driver(StateMachine(level=level)) for level in (since - 1, since))
+    assert isinstance(before.do(operation), failure)
+    assert not isinstance(after.do(operation), Malformed | UnknownOperation)
 
 
 def rise_to(level: int) -> list[bytes]:
@@ -37,7 +92,7 @@ def check_agreement(original: StateMachine, loaded: StateMachine, batches: list[
 @pytest.mark.parametrize("level", LEVELS)
 def test_a_loaded_node_agrees_with_one_that_has_applied_the_log(level: int) -> None:
     batches = [batch for batch in rich_batches() if not is_members(batch)]
-    original = replay([*rise_to(level), *batches])
+    original = replay([*rise_to(level), *batches], level=LOWEST_LEVEL)
     assert original.level == level
 
     each_operation = Driver().batch(*VALID)
@@ -46,7 +101,11 @@ def test_a_loaded_node_agrees_with_one_that_has_applied_the_log(level: int) -> N
 
 @pytest.fixture(scope="module")
 def history() -> list[bytes]:
-    return [batch for batch in islice(random_batches(SEED), 300) if not is_members(batch)]
+    return [
+        batch
+        for batch in islice(random_batches(SEED, level=LOWEST_LEVEL), 300)
+        if not is_members(batch)
+    ]
 
 
 @pytest.mark.slow
@@ -54,7 +113,7 @@ def history() -> list[bytes]:
 def test_a_loaded_node_agrees_throughout_a_random_history(level: int, history: list[bytes]) -> None:
     # The last rise comes between two checkpoints.
     rises = rise_to(level)
-    original = replay(rises[:-1])
+    original = replay(rises[:-1], level=LOWEST_LEVEL)
     batches = [*history[:59], *rises[-1:], *history[59:]]
 
     disk = Disk()

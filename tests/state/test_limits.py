@@ -36,7 +36,7 @@ from ritornello_state.operations import (
     Txn,
 )
 from ritornello_state.policy import POLICY_RANGES
-from tests.state.driver import LEVEL_6, LEVEL_10, Driver, contents, replay
+from tests.state.driver import Driver, contents
 
 ALL_RANGES = {**LIMIT_RANGES, **NODE_LIMIT_RANGES, **POLICY_RANGES}
 
@@ -94,7 +94,7 @@ def test_a_policy_has_the_same_maximum_delay_as_a_store() -> None:
 @pytest.mark.parametrize("name", [*LIMIT_RANGES, *POLICY_RANGES])
 def test_a_setting_can_be_changed_only_within_its_range(name: str) -> None:
     one = ALL_RANGES[name]
-    driver = Driver(replay([LEVEL_10]))
+    driver = Driver()
 
     def set_to(value: int) -> object:
         settings = ((name, value),)
@@ -159,7 +159,7 @@ REACHED: dict[str, tuple[int, tuple[Operation, ...], Operation]] = {
 @pytest.mark.parametrize("name", REACHED)
 def test_a_limit_can_be_reached_but_not_exceeded(name: str) -> None:
     bound, reaching, exceeding = REACHED[name]
-    driver = Driver(replay([LEVEL_6]))
+    driver = Driver()
     settings = ((name, bound),)
     driver.succeed(SetLimits(settings) if name in LIMIT_RANGES else SetPolicy(7, settings))
     for operation in reaching:
@@ -170,13 +170,13 @@ def test_a_limit_can_be_reached_but_not_exceeded(name: str) -> None:
 
 
 def test_state_bytes_limits_the_size_of_the_state() -> None:
-    driver = Driver(replay([LEVEL_6]))
+    driver = Driver()
     driver.succeed(SetLimits((("state_bytes", MIB),)))
-    driver.new(7, data=bytes_of(512 * KIB))
-    assert isinstance(driver.do(Append(1, 1, bytes_of(ROOM + 1))), LimitExceeded)
-    driver.succeed(Append(1, 1, bytes_of(ROOM)))
+    driver.new(7, data=bytes_of(512 * KIB), repeat_after_ms=0)  # a holder would have headroom
+    assert isinstance(driver.do(Append(1, None, bytes_of(ROOM + 1))), LimitExceeded)
+    driver.succeed(Append(1, None, bytes_of(ROOM)))
     assert driver.machine.size_bytes == MIB
-    for operation in (Append(1, 1, b"x"), Send(1, "paid"), Idempotent(b"a", 1, New(7)), New(7)):
+    for operation in (Append(1, None, b"x"), Send(1, "paid"), Idempotent(b"a", 1, New(7)), New(7)):
         failure = driver.do(operation)
         assert isinstance(failure, LimitExceeded)
         assert failure.limit == "state_bytes"

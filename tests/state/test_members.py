@@ -7,7 +7,7 @@ from hypothesis import strategies as st
 from ritornello_state import StateMachine, encode_batch, load
 from ritornello_state.codec import encode_value
 from ritornello_state.errors import Malformed, Refused
-from ritornello_state.levels import LOWEST_LEVEL
+from ritornello_state.levels import LEVEL, LOWEST_LEVEL
 from ritornello_state.limits import COUNTER_MAX
 from ritornello_state.members import (
     MemberEntry,
@@ -22,12 +22,12 @@ from tests.state.disk import whole
 
 A = MemberEntry("a", "10.0.0.1:7600", 2**64 - 1, is_voter=True)
 B = MemberEntry("b", "b.example:7600", 0, is_voter=False)
-LIST = Members("cluster", 2, (A, B), (5, 6))
+LIST = Members("cluster", LEVEL, (A, B), (5, 6))
 
 
 def test_the_list_survives_encoding_and_checkpoints() -> None:
     assert decode_members(encode_members(LIST)) == LIST
-    machine = StateMachine(level=LOWEST_LEVEL)
+    machine = StateMachine()
     before = machine.digest()
     assert machine.apply(2, encode_members(LIST)).failure is None
     assert machine.digest() != before
@@ -42,7 +42,7 @@ def test_the_list_can_be_told_from_a_batch() -> None:
 
 
 def test_the_disk_of_a_removed_member_stays_listed() -> None:
-    assert LIST.without("a") == Members("cluster", 2, (B,), (5, 6, A.disk))
+    assert LIST.without("a") == Members("cluster", LEVEL, (B,), (5, 6, A.disk))
     assert LIST.without("nobody") == LIST
     waiting = LIST.put(A._replace(disk=0))  # added, but its disk is not listed yet
     assert waiting.without("a", A.disk) == LIST.without("a")
@@ -67,7 +67,7 @@ def test_an_inconsistent_list_is_refused(values: tuple[object, ...]) -> None:
 
 @given(st.binary(max_size=40))
 def test_invalid_bytes_are_malformed(data: bytes) -> None:
-    machine = StateMachine(level=LOWEST_LEVEL)
+    machine = StateMachine()
     applied = machine.apply(2, encode_members(LIST)[:9] + data)
     assert isinstance(applied.failure, Malformed) == (machine.members is None)
 

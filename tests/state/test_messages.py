@@ -16,8 +16,10 @@ import pytest
 from ritornello_state import Cause, Done, Dropped, Failure, Operation, Phase, Sent, load
 from ritornello_state import operations as op
 from ritornello_state.errors import TxnAborted, UnseenMessages
+from ritornello_state.levels import LEVEL
+from ritornello_state.old_levels import VERDICTS_LEVEL
 from tests.profiles import IS_LONG, SEED
-from tests.state.driver import LEVEL_11, LEVEL_12, LEVEL_13, Driver, everything, replay
+from tests.state.driver import Driver, everything
 
 THEME = 7
 CHAT = THEME, b"chat"
@@ -42,14 +44,14 @@ ENDINGS = (*VERDICTS, *BY_OTHERS, "expire")
 class Conversation:
     """Senders and holders of one key. The data of each message is its serial number."""
 
-    def __init__(self, random: Random) -> None:
+    def __init__(self, random: Random, level: int = LEVEL) -> None:
         self.random = random
-        self.driver = Driver(replay([LEVEL_12]))
+        self.driver = Driver(level=level)
         self.driver.succeed(op.SetPolicy(THEME, (("keep_parked_ms", KEEP_PARKED_MS),)))
 
         self.serial = 0
         self.with_start: set[int] = set()
-        self.unseen: list[int] = []  # acknowledged, and neither handed out nor reported as lost
+        self.unseen: list[int] = []  # acknowledged, and neither in hand nor reported as lost
         self.in_hand: list[int] = []  # handed out, and not covered by a verdict yet
         self.fates: Counter[str] = Counter()
         self.ending = ""  # of the current turn
@@ -142,6 +144,9 @@ class Conversation:
         self.in_hand = []
 
     def end_without_holder(self, session_id: int, epoch: int) -> None:
+        if self.driver.machine.level >= VERDICTS_LEVEL:  # before, a delivery covered them
+            self.unseen = self.in_hand + self.unseen
+            self.with_start -= set(self.in_hand)  # only a late message begins a new session
         if self.ending == "erase":
             self.do(op.Erase((session_id,), 1))
         else:
@@ -188,15 +193,16 @@ def test_messages_come_in_order_and_never_after_they_were_handled() -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("number", range(40 if IS_LONG else 4))
-def test_any_mix_of_endings_accounts_for_each_message(number: int) -> None:
-    conversation = Conversation(Random(f"{SEED}/{number}"))
+@pytest.mark.parametrize("level", [12, LEVEL])
+def test_any_mix_of_endings_accounts_for_each_message(level: int, number: int) -> None:
+    conversation = Conversation(Random(f"{SEED}/{number}"), level)
     for _ in range(400):
         conversation.take_turn(conversation.random.choice(("", "", "", "", *ENDINGS)))
 
 
 @pytest.mark.parametrize("cause", [Cause.SHUTDOWN, Cause.STALE, Cause.DISCONNECTED])
 def test_a_message_is_reported_if_its_holder_may_never_have_got_it(cause: Cause) -> None:
-    driver = Driver(replay([LEVEL_12]))
+    driver = Driver()
     driver.results(op.Send(CHAT, "said", start=b""), op.Acquire((THEME,)), op.Tick(60_000))
     driver.succeed(op.Store(CHAT, 1, cause=cause))
     assert driver.do(op.Remove(CHAT, None)).dropped_messages == 1
@@ -205,16 +211,16 @@ def test_a_message_is_reported_if_its_holder_may_never_have_got_it(cause: Cause)
 # Results
 
 
-def with_a_result(level: bytes) -> tuple[Any, int]:
+def with_a_result(level: int) -> tuple[Any, int]:
     """A state whose chat has finished with a `keep` of a second, and the id of that session."""
-    driver = Driver(replay([level]))
+    driver = Driver(level=level)
     driver.results(op.New(*CHAT), op.Finish(CHAT, 1, b"result", 1000))
     return driver, driver.machine.last_session_id
 
 
 @pytest.mark.parametrize("is_loaded", [False, True], ids=["fresh", "loaded"])
 def test_a_message_with_start_takes_only_the_key_of_a_result(*, is_loaded: bool) -> None:
-    driver, done_id = with_a_result(LEVEL_12)
+    driver, done_id = with_a_result(LEVEL)
     if is_loaded:
         driver.machine = load(everything(driver.machine))
     send = op.Send(CHAT, "said", start=b"new")
@@ -232,7 +238,7 @@ def test_a_message_with_start_takes_only_the_key_of_a_result(*, is_loaded: bool)
 
 
 def test_a_message_with_start_deletes_a_result_at_level_11() -> None:
-    driver, done_id = with_a_result(LEVEL_11)
+    driver, done_id = with_a_result(11)
     driver.succeed(op.Send(CHAT, "said", start=b"new"))
     assert driver.machine.session(done_id) is None
 
@@ -253,9 +259,9 @@ DECLARE = op.Declare(b"worker", new=((THEME, "ship", 0, 0, b"{}"),))
     ],
     ids=["declared", "undeclared", "args", "kwargs", "received"],
 )
-def test_runs_treat_messages_as_at_level_11(introduction: Operation, call: bytes) -> None:
+def test_level_12_treats_messages_of_runs_as_level_11(introduction: Operation, call: bytes) -> None:
     random = Random(SEED)
-    old, new = Driver(replay([LEVEL_11])), Driver(replay([LEVEL_12]))
+    old, new = Driver(level=11), Driver(level=12)
 
     def apply(*operations: Operation) -> None:
         assert new.apply(*operations) == old.apply(*operations)
@@ -273,8 +279,8 @@ def test_runs_treat_messages_as_at_level_11(introduction: Operation, call: bytes
         apply(random.choice(verdicts), op.Tick(now_ms))
 
 
-def test_a_run_does_not_begin_again_for_a_message_from_before_its_declaration() -> None:
-    driver = Driver(replay([LEVEL_12]))
+def test_at_level_12_a_message_from_before_a_declaration_begins_no_run() -> None:
+    driver = Driver(level=12)
     call = b'{"function": "ship"}'
     driver.results(op.New(*CHAT, call), op.Send(CHAT, "late", start=call), DECLARE)
 
@@ -283,13 +289,13 @@ def test_a_run_does_not_begin_again_for_a_message_from_before_its_declaration() 
     assert driver.machine.session(CHAT) is None
 
 
-# Level 13
+# Messages that no verdict has covered
 
 CALL = b'{"function":"ship","args":[%d]}'
 
 
 def test_each_late_message_of_a_run_begins_one_run_with_its_own_start() -> None:
-    driver = Driver(replay([LEVEL_13]))
+    driver = Driver()
     driver.results(DECLARE, *(op.Send(CHAT, "said", start=CALL % number) for number in range(3)))
     driver.succeed(op.Send(CHAT, "ritornello.cancel"))
     for number in range(3):
@@ -303,7 +309,7 @@ def test_each_late_message_of_a_run_begins_one_run_with_its_own_start() -> None:
 
 
 def test_an_earlier_worker_repeats_no_message_of_a_run() -> None:
-    driver = Driver(replay([LEVEL_13]))
+    driver = Driver()
     driver.results(DECLARE, op.New(*CHAT, CALL % 0), op.Send(CHAT, "pushed", start=CALL % 0))
     assert type(driver.do(op.Finish(CHAT, 1))) is int
     assert driver.machine.session_count == 0
@@ -312,7 +318,7 @@ def test_an_earlier_worker_repeats_no_message_of_a_run() -> None:
 @pytest.mark.slow
 @pytest.mark.parametrize(("kinds", "limit_bytes"), [(1, 400_000), (400, 4_500_000)])
 def test_large_starts_do_not_multiply_the_size_of_a_run(kinds: int, limit_bytes: int) -> None:
-    driver = Driver(replay([LEVEL_13]))
+    driver = Driver()
     driver.succeed(DECLARE)
     for number in range(400):
         start = CALL % (number % kinds) + b" " * 100_000
@@ -323,7 +329,7 @@ def test_large_starts_do_not_multiply_the_size_of_a_run(kinds: int, limit_bytes:
 
 
 def test_a_message_that_has_lost_its_start_is_reported_and_gets_no_other() -> None:
-    driver = Driver(replay([LEVEL_13]))
+    driver = Driver()
     driver.results(DECLARE, op.SetLimits((("chunk_bytes", 250),)))  # enough for three starts
     driver.results(*(op.Send(CHAT, "said", start=CALL % number) for number in range(6)))
     _, ended = driver.results(op.Acquire((THEME,)), op.Handled(2, op.Finish(CHAT, 1)))
@@ -332,16 +338,16 @@ def test_a_message_that_has_lost_its_start_is_reported_and_gets_no_other() -> No
 
 
 def test_a_start_from_level_12_still_begins_a_session() -> None:
-    driver = Driver(replay([LEVEL_12]))
+    driver = Driver(level=12)
     driver.results(op.New(*CHAT), op.Send(CHAT, "said", start=b"old"))
-    driver.apply_bytes(LEVEL_13)
+    driver.raise_level(LEVEL)
     driver.succeed(op.Send(CHAT, "said", start=b"new"))
     assert driver.do(op.Remove(CHAT, 1)).resent_messages == 2
     assert driver.machine.session(CHAT).data == b"old"
 
 
 def test_messages_leave_the_holder_all_of_session_bytes() -> None:
-    driver = Driver(replay([LEVEL_13]))
+    driver = Driver()
     driver.results(op.SetLimits((("session_bytes", 1000),)), op.New(*CHAT))
     driver.succeed(op.Send(CHAT, "m", bytes(699)))
     driver.succeed(op.Replace(CHAT, 1, bytes(600)))
@@ -351,7 +357,7 @@ def test_messages_leave_the_holder_all_of_session_bytes() -> None:
 
 
 def test_dropped_is_the_revision_and_a_pair() -> None:
-    driver = Driver(replay([LEVEL_13]))
+    driver = Driver()
     *_, dropped = driver.results(op.New(*CHAT), op.Send(CHAT, "said"), op.Remove(CHAT, 1))
     assert (dropped, dropped + 1, json.dumps(dropped), f"{dropped}") == (1, 2, "1", "1")
     assert dropped == Dropped(1, 1) == (1, 1) == (*dropped,) == copy.deepcopy(dropped)

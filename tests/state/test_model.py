@@ -8,6 +8,7 @@ from collections.abc import Sequence
 import pytest
 
 from ritornello_state import Cause, OnConflict
+from ritornello_state.levels import LEVEL, LOWEST_LEVEL
 from ritornello_state.operations import (
     Acquire,
     Append,
@@ -41,6 +42,7 @@ from tests.state.model_run import (
     Step,
 )
 from tests.state.model_steps import MANY, play
+from tests.suite.tiers import slow_except
 
 STEPS_A_RUN = 400
 LONG_RUNS = 300  # 120,000 steps
@@ -49,7 +51,7 @@ LONG_RUNS = 300  # 120,000 steps
 @pytest.mark.slow
 def test_runs_reach_every_operation_failure_and_transition() -> None:
     """The seeds are fixed, so the result does not depend on luck."""
-    run = Run()
+    run = Run(level=LOWEST_LEVEL)
     parks = SetPolicy(1, (("max_attempts", 1),))
     finds = New(1, b"k", on_conflict=OnConflict.RETURN_EXISTING)
     rare_transitions = _batches(
@@ -71,15 +73,21 @@ def test_runs_reach_every_operation_failure_and_transition() -> None:
 
     coverage = run.coverage
     for number in (9, 15, 22, 28, 36):
-        coverage.add(play(f"everything {number}", STEPS_A_RUN))
+        coverage.add(play(f"everything {number}", STEPS_A_RUN, level=LOWEST_LEVEL))
     assert coverage.missing() == []
+
+
+@pytest.mark.parametrize("number", slow_except(range(5), 0))
+def test_the_current_rules_agree_with_the_model(number: int) -> None:
+    play(f"{SEED}/current {number}", STEPS_A_RUN if number else 100)
 
 
 @pytest.mark.long
 def test_soak(capsys: pytest.CaptureFixture[str]) -> None:
     coverage = Coverage()
     for number in range(LONG_RUNS):
-        coverage.add(play(f"{SEED}/{number}", STEPS_A_RUN))
+        level = LEVEL if number % 2 else LOWEST_LEVEL
+        coverage.add(play(f"{SEED}/{number}", STEPS_A_RUN, level=level))
     with capsys.disabled():
         print(f"\nseed {SEED}: {coverage.report()}")  # noqa: T201 - what a soak is for
     assert sum(coverage.steps.values()) >= 100_000

@@ -23,7 +23,6 @@ from ritornello_state import (
 )
 from ritornello_state.errors import StaleTerm
 from ritornello_state.indexes.leases import BUCKET_MS
-from ritornello_state.levels import LOWEST_LEVEL
 from ritornello_state.limits import TIME_MAX_MS
 from ritornello_state.operations import Store, Tick
 from ritornello_state.records import HELD_MS
@@ -137,7 +136,7 @@ _times = st.integers(0, 10_000) | st.integers(0, TIME_MAX_MS)
 @given(batches=st.lists(st.tuples(st.integers(0, 3), st.lists(_times, max_size=3), st.booleans())))
 def test_time_never_goes_back(batches: list[tuple[int, list[int], bool]]) -> None:
     """New terms, leaders with wrong clocks, and restarts never move the replicated time back."""
-    machine = StateMachine(level=LOWEST_LEVEL)
+    machine = StateMachine()
     newest_term = now_ms = 0
     for index, (term, times, restarts) in enumerate(batches, 1):
         ticks = [encode(Tick(time_ms)) for time_ms in times]

@@ -10,7 +10,6 @@ import pytest
 
 from ritornello_state import DamagedStateError, Phase, Session, StateMachine, Theme, load
 from ritornello_state.indexes import fingerprints
-from ritornello_state.levels import LOWEST_LEVEL
 from ritornello_state.limits import YEAR_MS
 from ritornello_state.operations import (
     Acquire,
@@ -24,7 +23,7 @@ from ritornello_state.operations import (
 )
 from tests.profiles import SEED
 from tests.state.disk import Disk, whole
-from tests.state.driver import LEVEL_5, LEVEL_12, Driver, contents, everything, replay, rich_batches
+from tests.state.driver import Driver, contents, everything, replay, rich_batches
 from tests.state.model_steps import random_batches
 
 RICH_BATCHES = rich_batches()
@@ -53,7 +52,7 @@ def listed(machine: StateMachine) -> dict[tuple[int, Phase], list[int]]:
 
 def compare(seed: int, batches: int) -> set[Phase]:
     """Give a random history to two machines. Returns the phases in which sessions were packed."""
-    never, always, disk = StateMachine(level=LOWEST_LEVEL), StateMachine(level=LOWEST_LEVEL), Disk()
+    never, always, disk = StateMachine(), StateMachine(), Disk()
     phases = set()
     for index, batch in enumerate(islice(random_batches(seed), batches), 1):
         assert always.apply(index, batch) == never.apply(index, batch), (seed, index)
@@ -87,7 +86,6 @@ def test_machines_are_equal_in_many_histories() -> None:
 
 def filled(count: int, data: bytes = bytes(256)) -> Driver:
     driver = Driver()
-    driver.apply_bytes(LEVEL_5)
     for first in range(0, count, 1000):
         keys = (b"%016d" % one for one in range(first, min(first + 1000, count)))
         driver.apply(*(New(7, key, data, repeat_after_ms=1000) for key in keys))
@@ -168,7 +166,7 @@ def test_removed_sessions_leave_no_memory_behind() -> None:
 @pytest.mark.parametrize("more_keys", [0, 4])
 def test_loading_tells_equal_keys_from_equal_fingerprints(done, more_keys, monkeypatch) -> None:
     monkeypatch.setattr(fingerprints, "FINGERPRINT_MASK", 0)
-    driver = Driver(replay([LEVEL_12]))
+    driver = Driver()
     for theme, key, is_done in (7, b"a", done[0]), (8, b"a", True), (7, b"b", done[1]):
         driver.succeed(New(theme, key, repeat_after_ms=None if is_done else 0))
         if is_done:
@@ -217,7 +215,7 @@ def test_a_capture_of_the_whole_state_has_a_packed_session_as_it_was() -> None:
 
 
 def test_a_capture_of_the_whole_state_has_packed_groups_and_deletions_as_they_were() -> None:
-    driver, disk = Driver(replay([LEVEL_12])), Disk()
+    driver, disk = Driver(), Disk()
     driver.succeed(Declare(b"worker", new=((7, "ship", 2, 1000, b"{}"),)))
     for session_id in (1, 2, 3):
         driver.succeed(New(7, group="Zoë"))

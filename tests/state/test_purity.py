@@ -5,38 +5,22 @@ randomness, file or socket at run time, not even through the imported modules, a
 do not depend on the process.
 """
 
-import os
-import subprocess
-import sys
 from collections.abc import Iterator
-from functools import cache
-from itertools import count, islice
-from pathlib import Path
+from itertools import count
 
-import msgpack
 import pytest
 
 from ritornello_state import Applied, StateMachine, load
 from ritornello_state.operations import SetLimits, SetPolicy
 from tests.state.disk import whole
 from tests.state.driver import Driver
-from tests.state.model_steps import random_batches
-
-ROOT = Path(__file__).parents[2]
+from tests.state.processes import APPLY, READ, batches, run
 
 # The modules that `ritornello_state` may import, because they have no side effects at run time.
 ALLOWED = {
     *("__future__", "array", "bisect", "collections", "dataclasses", "enum", "functools"),
     *("hashlib", "heapq", "itertools", "msgpack", "operator", "re", "sys", "types", "typing"),
 }
-
-READ = """
-import sys
-import msgpack
-from ritornello_state import StateMachine
-
-batches = msgpack.unpackb(sys.stdin.buffer.read())
-"""
 
 FORBID = """
 import builtins, io, os, random, socket, threading, time, _thread
@@ -73,14 +57,6 @@ def audit(event, arguments):
 sys.addaudithook(audit)
 """
 
-APPLY = """
-machine = StateMachine()
-sys.stdout.writelines(
-    f"{machine.apply(index, batch)} {machine.digest()}\\n"
-    for index, batch in enumerate(batches, 1)
-)
-"""
-
 IMPORTED = """
 import sys, typing
 import ritornello_state
@@ -115,28 +91,9 @@ assert not left, left[:5]
 """
 
 
-@cache
-def batches(seed: int) -> list[bytes]:
-    return list(islice(random_batches(seed), 300))
-
-
 def answers(seed: int) -> Iterator[Applied]:
     """The answers of a new machine to the batches of a seed."""
     return map(StateMachine().apply, count(1), batches(seed))
-
-
-def run(script: str, *options: str, hash_seed: str = "0") -> str:
-    """Run a script in a new process, which can read `batches(1)`, and return its output."""
-    done = subprocess.run(  # noqa: S603 - our own code
-        [sys.executable, *options, "-c", script],
-        cwd=ROOT,
-        env={**os.environ, "PYTHONHASHSEED": hash_seed},
-        input=msgpack.packb(batches(1)),
-        capture_output=True,
-        check=False,
-    )
-    assert (done.returncode, done.stderr) == (0, b"")
-    return done.stdout.decode()
 
 
 @pytest.mark.live

@@ -119,6 +119,7 @@ def test_check_rewrites_a_wrong_file(tmp_path: Path) -> None:
         ("show s1 s2", "unknown: s2"),
         ("events now", "unknown: now"),
         ("raw 9", "9 is not hexadecimal"),
+        ("new theme=7\n> level 11", "an old level must be the first command"),
         ("advance", "duration is missing"),
         ("checkpoint end", "no checkpoint has begun"),
         ("checkpoint middle", "use 'checkpoint', 'checkpoint begin' or 'checkpoint end'"),

@@ -30,7 +30,7 @@ from ritornello_state.operations import (
     field_names,
 )
 from ritornello_state.transitions import RULES
-from tests.state.driver import LEVEL_10, Driver, contents
+from tests.state.driver import Driver, contents
 
 THEME, KEY = 7, b"key"
 DELAY_MS = 60_000  # of sessions that are stored but not due
@@ -57,7 +57,6 @@ LEASE_ENDS = Tick(LEASE_MS)
 def session_in(phase: Phase) -> Driver:
     """A machine whose session 1 is in this phase. Its only epoch is 1."""
     driver = Driver()
-    driver.apply_bytes(LEVEL_10)
     driver.new(THEME, key=KEY)
     if phase is not ACTIVE:
         driver.succeed(LEAVE[phase])

@@ -7,7 +7,7 @@ import pytest
 
 from ritornello_state import Acquired, Phase, Session, load
 from ritornello_state.operations import Acquire, New, Remove, SetPolicy, Store, Txn
-from tests.state.driver import LEVEL_9, Driver, everything
+from tests.state.driver import Driver, everything
 from tests.suite.tiers import slow_except
 
 THEME, PLACES = 7, 3
@@ -32,7 +32,6 @@ def test_no_group_is_served_twice_while_another_waits(seed: int) -> None:
     random, driver = Random(seed), Driver()
     per_group, in_order = ((0, 0), (2, 0), (0, 1))[seed % 3]
     limits = ("max_active", PLACES), ("max_active_per_group", per_group), ("in_order", in_order)
-    driver.apply_bytes(LEVEL_9)
     driver.succeed(SetPolicy(THEME, (*limits, ("take_turns", 1))))
     driver.results(*[New(THEME, priority=1, repeat_after_ms=0, group="large")] * 40)
     held: list[Acquired] = []

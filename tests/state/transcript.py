@@ -40,15 +40,8 @@ incarnation=2 sequence=7 term=3`. Times count from the start of the scenario.
     checkpoint         write the changes      checkpoint begin, checkpoint end: the same, but with
     restart            load them, replay      commands in between
     export-import      continue with a copy   scenario      start again with an empty state
-    level 3            let the cluster accept messages, results and names
-    level 5            also defaults of policies, and pauses of groups
-    level 6            also links, values, times of messages, and in_order
-    level 7            also workers, declarations, and the history
-    level 8            also set_values
-    level 9            also take_turns and keep_parked_ms
-    level 10           also shorten-keep, and smaller results
-    level 11           also signed
-    level 12           also handled, and interrupted sessions keep their places
+    level 11           at the start of a scenario: use the rules of that old level, instead of the
+                       current ones. Later: raise the level
 
 The answers come from one machine. Two more machines apply the same batches, and all must agree. One
 is exported and loaded after each command. The other is not inspected before the end, because
@@ -83,7 +76,7 @@ from ritornello_state import (
     load,
 )
 from ritornello_state.checkpoints.layout import Identity
-from ritornello_state.levels import LOWEST_LEVEL
+from ritornello_state.levels import LEVEL, LOWEST_LEVEL
 from ritornello_state.limits import LIMIT_RANGES
 from ritornello_state.operations import Store, Tick
 from ritornello_state.policy import POLICY_RANGES, History
@@ -362,10 +355,11 @@ class Runner:
         }
         self._begin()
 
-    def _begin(self) -> None:
-        self._machine = StateMachine(level=LOWEST_LEVEL)
-        self._rebuilt = StateMachine(level=LOWEST_LEVEL)
-        self._unobserved = StateMachine(level=LOWEST_LEVEL)
+    def _begin(self, level: int = LEVEL) -> None:
+        self._first_level = level
+        self._machine = StateMachine(level=level)
+        self._rebuilt = StateMachine(level=level)
+        self._unobserved = StateMachine(level=level)
         self._disk = Disk()
         self._capture: Capture | None = None  # the open checkpoint
         self._digest_at_begin = 0
@@ -530,8 +524,12 @@ class Runner:
         return ["an empty state"]
 
     def _raise_level(self, command: Command) -> list[str]:
-        level = _only_word(command, "level")
-        self._apply(level_entry(to_int(level)))
+        level = to_int(_only_word(command, "level"))
+        if self._machine.applied_index == 1:
+            self._begin(LOWEST_LEVEL)
+        elif level < self._machine.level:
+            raise ValueError("an old level must be the first command of its scenario")
+        self._apply(level_entry(level))
         return [f"the level is {level}"]
 
     def _show_functions(self, command: Command) -> list[str]:
@@ -610,7 +608,9 @@ class Runner:
         return [f"loaded index {at}, replayed {len(self._log)}"]
 
     def _load_disk(self) -> StateMachine:
-        return load(self._disk) if (META, 0) in self._disk else StateMachine(level=LOWEST_LEVEL)
+        return (
+            load(self._disk) if (META, 0) in self._disk else StateMachine(level=self._first_level)
+        )
 
     # Showing the state
 

@@ -10,7 +10,6 @@ from ritornello_api.schemas import requests
 from ritornello_state import encode, encode_batch, themes_of_new
 from ritornello_state import operations as op
 from tests.api.fakes import Answers, FakeCluster
-from tests.state.driver import LEVEL_7
 
 SHIP, BILL = theme_number("ship"), theme_number("bill")
 
@@ -18,7 +17,6 @@ SHIP, BILL = theme_number("ship"), theme_number("bill")
 class Setting:
     def __init__(self) -> None:
         self.cluster = FakeCluster()
-        self.cluster.machine.apply(1, LEVEL_7)
         self.node = self.cluster.node("a")
         self.waiters = Waiters(self.node, self.cluster.loop)
         self.answers = Answers()

@@ -9,7 +9,6 @@ from ritornello_api.operators.end_waiters import EndWaiter, EndWaiters
 from ritornello_cluster.failures import Overloaded, Stopping
 from ritornello_state import operations as op
 from tests.api.fakes import FakeCluster
-from tests.state.driver import LEVEL_12
 
 
 class Setting:
@@ -47,7 +46,6 @@ def test_a_session_that_has_ended_is_answered_at_once(at: Setting) -> None:
 
 
 def test_the_error_for_a_replaced_result_names_that_cause(at: Setting) -> None:
-    at.cluster.machine.apply(at.cluster.machine.applied_index + 1, LEVEL_12)
     new = op.New(7, b"key", on_conflict=op.OnConflict.BRING_FORWARD)
     (created,) = at.cluster.do(new)
     _, answers = at.wait(created.session_id)

@@ -11,7 +11,7 @@ from ritornello_api.warnings.rules import ClusterWarning, of_state
 from ritornello_state import Failure
 from ritornello_state import operations as op
 from ritornello_state.limits import DAY_MS, HOUR_MS, MIB, MINUTE_MS
-from tests.state.driver import LEVEL_10, Driver
+from tests.state.driver import Driver
 from tests.suite.tiers import slow_except
 
 SHIP, MAIL = 7, 8
@@ -23,7 +23,6 @@ class Load:
     def __init__(self, keep_ms: int, theme: int = SHIP) -> None:
         self.driver, self.forecast = Driver(), Forecast()
         self.keep_ms, self.theme, self.refused = keep_ms, theme, 0
-        self.driver.apply_bytes(LEVEL_10)
         self.driver.succeed(op.SetLimits((("state_bytes", MIB),)))
 
     def run(self, hours: int) -> list[ClusterWarning | None]:

@@ -8,8 +8,9 @@ import pytest
 
 from ritornello_state import Failure, Operation, load
 from ritornello_state import operations as op
+from ritornello_state.levels import LEVEL
 from ritornello_state.limits import MIB
-from tests.state.driver import LEVEL_12, LEVEL_13, Driver, everything, replay
+from tests.state.driver import Driver, everything
 from tests.suite.tiers import slow_except
 
 WORK, NEXT = 7, 8
@@ -18,8 +19,8 @@ DAY_MS = 86_400_000
 DECLARE = op.Declare(b"worker", new=((9, "ship", 0, 0, b"{}"),))
 
 
-def small(level: bytes = LEVEL_13) -> Driver:
-    driver = Driver(replay([level]))
+def small(level: int = LEVEL) -> Driver:
+    driver = Driver(level=level)
     driver.succeed(op.SetLimits((("state_bytes", MIB),)))
     return driver
 
@@ -63,7 +64,7 @@ def test_only_the_oldest_results_that_lost_their_key_are_evicted(start: bytes) -
 
 
 def test_a_lower_limit_evicts_page_by_page() -> None:
-    driver = Driver(replay([LEVEL_13]))
+    driver = Driver()
     for _ in range(15):
         renew(driver)
     lower = op.SetLimits((("state_bytes", MIB), ("tick_page", 2)))
@@ -123,7 +124,7 @@ def test_a_holder_cannot_add_headroom_for_ever() -> None:
 
 
 def test_producers_are_admitted_as_at_level_12() -> None:
-    assert fill(small()) == fill(small(LEVEL_12))
+    assert fill(small()) == fill(small(level=12))
 
 
 def test_beyond_its_headroom_a_holder_can_only_trade_data() -> None:

@@ -7,20 +7,19 @@ import pytest
 
 from ritornello_state import Cause, Phase, load
 from ritornello_state import operations as op
-from ritornello_state.old_levels import HAND_BACKS_LEVEL
+from ritornello_state.levels import LEVEL
 from ritornello_state.records import UNSTARTED
 from tests.profiles import SEED
-from tests.state.apply.test_interruptions import POLICIES, THEME, acquire, drain
-from tests.state.driver import LEVEL_13, Driver, everything, level_entry, replay
+from tests.state.apply.queues import POLICIES, THEME, acquire, drain
+from tests.state.driver import Driver, everything, replay
 from tests.suite.tiers import slow_except
 
-LEVEL_14 = level_entry(HAND_BACKS_LEVEL)
 REASON = f"{UNSTARTED}: the worker has no free slot"
 DELAY_MS = 1000
 
 
-def start(policy: tuple[Any, ...] = (), level: bytes = LEVEL_14) -> Driver:
-    driver = Driver(replay([level]))
+def start(policy: tuple[Any, ...] = (), level: int = LEVEL) -> Driver:
+    driver = Driver(level=level)
     driver.tick(1_000_000)
     driver.succeed(op.SetPolicy(THEME, policy))
     return driver
@@ -50,7 +49,7 @@ def test_hand_backs_never_change_the_order(policy: str, way_back: str) -> None:
     for number in range(3):
         random = Random(f"{SEED}/{number}")
         driver = backlog(random, policy)
-        expected = drain(Driver(replay([LEVEL_14, *driver.batches]), incarnation=2))
+        expected = drain(Driver(replay(driver.batches), incarnation=2))
 
         for _ in range(7):  # more often than an interrupted session keeps its place
             held = [*driver.succeed(op.Acquire((THEME,), random.randint(1, 8), b"worker"))]
@@ -151,7 +150,7 @@ def test_a_postponed_session_does_not_return_to_its_place() -> None:
 
 
 def test_at_level_13_a_hand_back_is_a_shutdown() -> None:
-    driver = start(level=LEVEL_13)
+    driver = start(level=13)
     first, second = (driver.new(THEME, repeat_after_ms=0) for _ in range(2))
     hand_back(driver, acquire(driver), DELAY_MS)
     driver.advance(DELAY_MS)

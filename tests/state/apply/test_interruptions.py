@@ -11,29 +11,17 @@ import pytest
 from ritornello_state import Acquired, Cause, Operation
 from ritornello_state import operations as op
 from ritornello_state.apply.interruptions import MADE_PROGRESS
+from ritornello_state.levels import LEVEL
 from tests.profiles import IS_LONG, SEED
-from tests.state.driver import LEVEL_12, LEVEL_13, Driver, replay
+from tests.state.apply.queues import POLICIES, THEME, acquire, drain
+from tests.state.driver import Driver, replay
 from tests.suite.tiers import slow_except
 
-THEME = 7
 LEASE_MS = 30_000
 DELIVERIES_MAX = 6  # the first one, and five returns
 
 INTERRUPTIONS = ("shutdown", "release", "failed", "stale")
 RETURNS = (*INTERRUPTIONS, "disconnected", "requested", "handled", "pauses_group", "parked")
-POLICIES = {
-    "plain": (),
-    "in_order": (("in_order", 1),),
-    "one of a group": (("max_active_per_group", 1),),
-    "two of a group": (("max_active_per_group", 2),),
-    "take_turns": (("take_turns", 1),),
-    "take_turns in_order": (("take_turns", 1), ("in_order", 1)),
-}
-
-
-def acquire(driver: Driver) -> Acquired:
-    acquired: Acquired = driver.succeed(op.Acquire((THEME,), 1, b"worker"))[0]
-    return acquired
 
 
 def give_back(driver: Driver, held: Acquired, how: str, reason: str = "") -> None:
@@ -56,7 +44,7 @@ def give_back(driver: Driver, held: Acquired, how: str, reason: str = "") -> Non
 
 def most_deliveries_in_a_row(random: Random, history_entries: int) -> int:
     """Let a session come back in a random pattern, while other sessions queue up behind it."""
-    driver = Driver(replay([LEVEL_12]))
+    driver = Driver()
     policy = (("repeat_ms", 0), *random.choice(list(POLICIES.values())))
     driver.succeed(op.SetLimits((("history_entries", history_entries),)))
     driver.succeed(op.SetPolicy(THEME, policy))
@@ -96,19 +84,9 @@ def test_no_pattern_of_returns_blocks_a_queue(history_entries: int) -> None:
         most_deliveries_in_a_row(random, history_entries)
 
 
-def drain(driver: Driver) -> list[int]:
-    """Handle all sessions one by one, and return their order."""
-    order = []
-    while driver.machine.session_count:
-        session_id, epoch, _ = acquire(driver)
-        driver.succeed(op.Remove(session_id, epoch))
-        order.append(session_id)
-    return order
-
-
 def check_place(random: Random, policy: str, how: str) -> None:
     """Compare the order after an interruption with the order without it."""
-    driver = Driver(replay([LEVEL_12]))
+    driver = Driver()
     driver.succeed(op.SetPolicy(THEME, POLICIES[policy]))
     priorities = random.choice(((5,), (1, 5, 9)))
     groups = {}
@@ -116,7 +94,7 @@ def check_place(random: Random, policy: str, how: str) -> None:
         driver.advance(random.randrange(3))
         priority = random.choice(priorities)
         groups[driver.new(THEME, priority=priority, repeat_after_ms=0, group=group)] = group
-    expected = drain(Driver(replay([LEVEL_12, *driver.batches]), incarnation=2))
+    expected = drain(Driver(replay(driver.batches), incarnation=2))
 
     give_back(driver, acquire(driver), how)
     order = drain(driver)
@@ -143,9 +121,9 @@ def test_an_interrupted_session_keeps_its_place_in_any_queue(policy: str) -> Non
         check_place(random, policy, how)
 
 
-def check_joint_return(random: Random, level: Operation, policy: str) -> None:
+def check_joint_return(random: Random, level: int, policy: str) -> None:
     """Interrupt several sessions in any order, which may be all that the theme has."""
-    driver = Driver(replay([level]))
+    driver = Driver(level=level)
     driver.succeed(op.SetPolicy(THEME, POLICIES[policy]))
     priorities = random.choice(((5,), (1, 5, 9)))
     groups = {}
@@ -154,7 +132,7 @@ def check_joint_return(random: Random, level: Operation, policy: str) -> None:
         priority = random.choice(priorities)
         group = "" if policy == "plain" else random.choice(("ann", "bob"))
         groups[driver.new(THEME, priority=priority, repeat_after_ms=0, group=group)] = group
-    expected = drain(Driver(replay([level, *driver.batches]), incarnation=2))
+    expected = drain(Driver(replay(driver.batches, level=level), incarnation=2))
 
     held = list(driver.succeed(op.Acquire((THEME,), random.randint(2, 8), b"worker")))
     random.shuffle(held)
@@ -167,7 +145,7 @@ def check_joint_return(random: Random, level: Operation, policy: str) -> None:
     assert sorted(drain(driver), key=groups.get) == sorted(expected, key=groups.get)
 
 
-@pytest.mark.parametrize("level", [LEVEL_12, LEVEL_13], ids=["level 12", "level 13"])
+@pytest.mark.parametrize("level", [12, LEVEL])
 @pytest.mark.parametrize("policy", slow_except(["plain", "in_order", "one of a group"], "in_order"))
 def test_sessions_that_are_interrupted_together_keep_their_order(level, policy: str) -> None:
     random = Random(f"{SEED}/{policy}")
@@ -175,15 +153,17 @@ def test_sessions_that_are_interrupted_together_keep_their_order(level, policy: 
         check_joint_return(random, level, policy)
 
 
-def test_a_short_time_limit_does_not_replace_a_long_pause() -> None:
-    driver = Driver(replay([LEVEL_12]))
-    driver.results(op.SetPolicy(7, (("progress_ms", 1000),)), op.New(7), op.Tick(1000))
-    assert driver.succeed(op.Store(1, 1, cause=Cause.STALE)).due_ms >= 10_000
+@pytest.mark.parametrize(("level", "repeat_ms"), [(12, 10_000), (LEVEL, 20_000)])
+def test_a_short_time_limit_does_not_replace_a_long_pause(level: int, repeat_ms: int) -> None:
+    driver = Driver(level=level)
+    policy = (("progress_ms", 1000), ("repeat_ms", repeat_ms))
+    driver.results(op.SetPolicy(7, policy), op.New(7), op.Tick(1000))
+    assert driver.succeed(op.Store(1, 1, cause=Cause.STALE)).due_ms >= repeat_ms
 
 
 @pytest.mark.parametrize("delay_ms", [0, 500])
 def test_interrupted_sessions_win_a_tie_with_older_ids(delay_ms: int) -> None:
-    driver = Driver(replay([LEVEL_13]))
+    driver = Driver()
     driver.tick(1000)
     waiting = [driver.new(7, repeat_after_ms=delay_ms) for _ in range(100)]
     held = [driver.new(7) for _ in range(3)]
@@ -195,7 +175,7 @@ def test_interrupted_sessions_win_a_tie_with_older_ids(delay_ms: int) -> None:
 
 @pytest.mark.parametrize("later_ms", [0, 50])
 def test_a_stopping_worker_that_holds_all_sessions_keeps_their_order(later_ms: int) -> None:
-    driver = Driver(replay([LEVEL_13]))
+    driver = Driver()
     driver.tick(1000)
     held = [driver.new(7) for _ in range(3)]
     for session_id in held:
@@ -206,7 +186,7 @@ def test_a_stopping_worker_that_holds_all_sessions_keeps_their_order(later_ms: i
 
 @pytest.mark.parametrize(("repeat_ms", "keeps_place"), [(10_000, True), (10_001, False)])
 def test_a_short_lease_costs_no_place(repeat_ms: int, *, keeps_place: bool) -> None:
-    driver = Driver(replay([LEVEL_13]))
+    driver = Driver()
     driver.succeed(op.SetPolicy(7, (("lease_ms", 2000), ("repeat_ms", repeat_ms))))
     held, waiting = driver.new(7), driver.new(7, repeat_after_ms=1000)
     driver.tick(3000)

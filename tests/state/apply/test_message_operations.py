@@ -4,15 +4,17 @@ import pytest
 
 from ritornello_state import EventKind
 from ritornello_state import operations as op
+from ritornello_state.levels import LEVEL
 from ritornello_state.records import ERROR
-from tests.state.driver import Driver, level_entry, replay
+from tests.state.driver import Driver
 
 
 @pytest.mark.parametrize(
-    ("level", "name", "is_reported"), [(13, ERROR, True), (14, ERROR, False), (14, "stage", True)]
+    ("level", "name", "is_reported"),
+    [(13, ERROR, True), (LEVEL, ERROR, False), (LEVEL, "stage", True)],
 )
 def test_a_traceback_is_an_event_below_level_14(level: int, name: str, is_reported: bool) -> None:
-    driver = Driver(replay([level_entry(level)]))
+    driver = Driver(level=level)
     session_id = driver.new()
     applied = driver.apply(op.Publish(session_id, driver.epoch(session_id), name, b"{}"))
     kinds = [kind for kind, *_ in applied.raw_events]

@@ -12,7 +12,7 @@ from ritornello_state import Cause, Failure, Phase, load
 from ritornello_state import operations as op
 from ritornello_state.levels import LEVEL
 from ritornello_state.limits import DAY_MS, MIB, MINUTE_MS
-from tests.state.driver import Driver, everything, level_entry, replay
+from tests.state.driver import Driver, everything
 from tests.suite.tiers import slow_except
 
 WORK, OTHER = 7, 8
@@ -20,7 +20,7 @@ each_release = pytest.mark.parametrize("level", sorted({12, 13, LEVEL}))
 
 
 def start(level: int = LEVEL, limit_bytes: int = MIB) -> Driver:
-    driver = Driver(replay([level_entry(level)]))
+    driver = Driver(level=level)
     driver.succeed(op.SetLimits((("state_bytes", limit_bytes),)))
     return driver
 

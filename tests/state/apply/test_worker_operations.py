@@ -6,7 +6,7 @@ from ritornello_state import encode
 from ritornello_state.errors import LimitExceeded
 from ritornello_state.limits import LIVE_DECLARATIONS_MAX, MIB, WORKER_FUNCTIONS_MAX, WORKERS_MAX
 from ritornello_state.operations import Declare, Leave, Renew, SetLimits
-from tests.state.driver import LEVEL_7, Driver, replay
+from tests.state.driver import Driver
 
 
 def declare(worker: int, body: bytes = b"", count: int = 1) -> Declare:
@@ -15,7 +15,7 @@ def declare(worker: int, body: bytes = b"", count: int = 1) -> Declare:
 
 @pytest.fixture
 def driver() -> Driver:
-    return Driver(replay([LEVEL_7]))
+    return Driver()
 
 
 def test_a_function_has_a_limited_number_of_live_declarations(driver: Driver) -> None:

@@ -22,11 +22,10 @@ from ritornello_state import (
     load,
 )
 from ritornello_state.checkpoints.layout import LEVEL_BY_VERSION
-from ritornello_state.levels import LOWEST_LEVEL
 from ritornello_state.operations import Append, NameTheme, New, Remove, Replace, SetPolicy
 from ritornello_state.records import CHECK, META, RECEIPT, SESSION
 from tests.state.disk import Disk, whole
-from tests.state.driver import LEVEL_3, Driver, everything, replay, rich_batches
+from tests.state.driver import Driver, everything, replay, rich_batches
 
 
 def items_of(capture: Capture) -> list[Item]:
@@ -91,7 +90,7 @@ def test_a_piece_of_size_zero_has_one_item() -> None:
 
 
 def test_only_one_capture_can_be_open() -> None:
-    machine = StateMachine(level=LOWEST_LEVEL)
+    machine = StateMachine()
     for begin in (machine.capture_changes, machine.capture_everything):
         capture = begin()
         for also in (machine.capture_changes, machine.capture_everything):
@@ -109,7 +108,7 @@ def test_only_one_capture_can_be_open() -> None:
 def test_a_loaded_machine_forgets_the_same_themes() -> None:
     # After a removal, the session's id stays in an index for a while.
     # The loaded machine has no such ids, but both machines must forget the same themes.
-    driver = Driver(replay([LEVEL_3]))
+    driver = Driver()
     driver.succeed(SetPolicy(1, (("backoff", Backoff.EXPONENTIAL),)))  # default of named themes
     for _ in range(3):
         driver.results(*[New(1, repeat_after_ms=60_000)] * 4000)

@@ -22,14 +22,14 @@ from ritornello_state.operations import (
     SetLimits,
     Store,
 )
-from tests.state.driver import LEVEL_6, Driver, replay
+from tests.state.driver import Driver
 
 PARENT = 1
 
 
 def family(count: int) -> tuple[Driver, range]:
     """An active parent that wants a notice of each of its active children."""
-    driver = Driver(replay([LEVEL_6]))
+    driver = Driver()
     driver.results(*[New(7)] * (count + 1))
     children = range(PARENT + 1, PARENT + 1 + count)
     for start in range(0, count, LINK_TARGETS_MAX):
