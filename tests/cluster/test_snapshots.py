@@ -27,14 +27,14 @@ from tests.cluster.snapshot_sides import (
 )
 from tests.simulation.cluster import Cluster, Plan
 from tests.simulation.node import SimNode
-from tests.simulation.store import VirtualArrival, VirtualCopy
-from tests.simulation.test_scenarios import (
+from tests.simulation.scripts import (
     copies_made,
     follower_of,
     healthy_cluster,
     leader_of,
     replica_of,
 )
+from tests.simulation.store import VirtualArrival, VirtualCopy
 
 # The log is truncated early, but kept for followers that receive a snapshot.
 PLAN = Plan(

@@ -9,7 +9,7 @@ import pytest
 from tests.simulation.checks import ViolationError
 from tests.simulation.cluster import Cluster
 from tests.simulation.network import VirtualNetwork
-from tests.simulation.test_scenarios import PLAN, leader_of, play
+from tests.simulation.scripts import PLAN, leader_of, play
 
 LIGHT = replace(PLAN, writers=1, workers=1)
 

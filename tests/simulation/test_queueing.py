@@ -8,7 +8,7 @@ from ritornello_cluster.peer_status import UNKNOWN, pack
 from tests.simulation.cluster import Cluster
 from tests.simulation.network import Connection
 from tests.simulation.node import SimNode
-from tests.simulation.test_scenarios import follower_of, healthy_cluster, replica_of
+from tests.simulation.scripts import follower_of, healthy_cluster, replica_of
 
 pytestmark = pytest.mark.slow
 

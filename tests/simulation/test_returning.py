@@ -6,7 +6,7 @@ from ritornello_cluster.membership import Change
 from tests.profiles import IS_LONG
 from tests.simulation.cluster import Cluster
 from tests.simulation.node import SimNode
-from tests.simulation.test_scenarios import follower_of, healthy_cluster, leader_of, replica_of
+from tests.simulation.scripts import follower_of, healthy_cluster, leader_of, replica_of
 
 
 def change(cluster: Cluster, wanted: Change) -> None:

@@ -10,7 +10,7 @@ from ritornello_state import Created, Result, encode
 from ritornello_state.operations import New
 from tests.simulation.cluster import Cluster
 from tests.simulation.node import SimNode
-from tests.simulation.test_scenarios import (
+from tests.simulation.scripts import (
     PLAN,
     follower_of,
     hang,
