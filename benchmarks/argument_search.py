@@ -70,7 +70,7 @@ async def measure(directory: Path, count: int) -> float:
     async with LocalCluster(directory, nodes=1, http_port=0, restarts=False) as cluster:
         await cluster.wait_until_ready()
         app = ritornello.App(cluster.urls[0])
-        searcher = await app.opened()
+        searcher = await app._opened()  # noqa: SLF001
         async with ritornello.Client(cluster.urls[0]) as client:
             await fill(client, count)
             if (await app.count_runs(ended=True, key="none")).gaps:

@@ -67,7 +67,7 @@ def work(url: str, pipe: Connection) -> None:
     define(app)
 
     def answer() -> None:
-        app.parts.has_guard = pipe.recv()  # two apps would differ in more than their guards
+        app._parts.has_guard = pipe.recv()  # two apps would differ in more than their guards  # noqa: SLF001
         pipe.send(time.process_time())
 
     async def run() -> None:
@@ -117,7 +117,7 @@ class Driver:
 
         self._pipe.send(guard)
         worker_s = self._pipe.recv()
-        node_s = self._server.submit(thread_s).result()
+        node_s = self._server._submit(thread_s).result()  # noqa: SLF001
         return Cost(worker_s * 1e6 / BATCH, (worker_s + node_s) * 1e6 / BATCH)
 
 
@@ -125,7 +125,7 @@ def pairs_of(load: str, count: int) -> list[tuple[Cost, Cost]]:
     """The costs with and without the guard. Each goes first in half of the pairs."""
     ours, its = multiprocessing.Pipe()
     with LocalServer() as server:
-        url = server.clock_driver.server.url  # without the proxy for faults, which is slow
+        url = server._clock_driver.server.url  # without the proxy for faults, which is slow  # noqa: SLF001
         worker = multiprocessing.get_context("spawn").Process(target=work, args=(url, its))
         worker.start()
         try:

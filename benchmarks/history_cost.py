@@ -63,7 +63,7 @@ async def serving(directory: Path, nodes: int, history: Any) -> AsyncIterator[Co
         await cluster.wait_until_ready()
         processes = [one.process.pid for one in cluster.nodes.values() if one.process]
         app = ritornello.App(",".join(cluster.urls), options=ritornello.Options(prefer="leader"))
-        client = await app.opened()
+        client = await app._opened()  # noqa: SLF001
         await client.set_policy("ship", history=history)
 
         @app.function(keep=KEEP_S)

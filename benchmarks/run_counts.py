@@ -61,13 +61,13 @@ async def fill(client: Client, count: int) -> None:
     for first in range(0, count, PER_PAGE):
         numbers = range(first, min(first + PER_PAGE, count))
         call = _encode(Call("pay", [msgspec.Raw(b'"order"')]))
-        made: list[Any] = await client.ask_all(
+        made: list[Any] = await client._ask_all(  # noqa: SLF001
             [{"op": "new", "theme": theme, "key": f"order-{one}", "data": call} for one in numbers]
         )
         if isinstance(made[0], Exception):
             raise RunError(str(made[0]))
         parks = [parking(one.id, number) for one, number in zip(made, numbers, strict=True)]
-        for answer in await client.ask_all(parks):
+        for answer in await client._ask_all(parks):  # noqa: SLF001
             if isinstance(answer, Exception):
                 raise RunError(str(answer))
 
@@ -77,7 +77,7 @@ async def writes_during(client: Client, task: "asyncio.Future[Any]") -> list[flo
     found = []
     while not task.done():
         begin_s = time.perf_counter()
-        await client.ask_all([{"op": "new", "theme": 1, "repeat_after": 3600}])
+        await client._ask_all([{"op": "new", "theme": 1, "repeat_after": 3600}])  # noqa: SLF001
         found.append(time.perf_counter() - begin_s)
     return found
 

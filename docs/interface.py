@@ -1,12 +1,14 @@
 """Read the public interface of the Python client from its source: names, signatures, docstrings.
 
 Public are the exports of the public modules, and the members that their classes have or inherit
-from other classes of the client. Names that begin with `_` and docstrings with "Not for users" are
-left out. The source is parsed, not imported. So annotations and defaults look as in the source with
-any version of Python, and the comments beside fields are included.
+from other classes of the client. Names that begin with `_` are left out, and so are overrides of
+another library's members. The client's source is parsed, not imported. So annotations and defaults
+look as in the source with any version of Python, and the comments beside fields are included.
 """
 
 import ast
+import importlib
+import inspect
 import io
 import textwrap
 import tokenize
@@ -31,7 +33,26 @@ MODULES = (
 )
 
 _WIDTH = 88
-_HIDDEN = "Not for users"
+# Users get objects of these classes from the client, and never call their constructors.
+_MADE_BY_THE_CLIENT = {
+    "Clock",
+    "CurrentRun",
+    "Fault",
+    "Faults",
+    "Function",
+    "FunctionWorker",
+    "HeldSession",
+    "Opening",
+    "Run",
+    "RunningApp",
+    "RunningSyncApp",
+    "Session",
+    "Starter",
+    "Step",
+    "Txn",
+    "TypedBatchHandler",
+    "TypedHandler",
+}
 # Methods that callers write as a keyword.
 _SPECIAL = {
     "__aenter__": "async with",
@@ -90,6 +111,11 @@ def source(module: str) -> Source:
     defined: dict[str, ast.stmt] = {}
     for one in tree.body:
         match one:
+            case ast.Try(body=[*attempted]):  # the imports of an optional library
+                for statement in attempted:
+                    if isinstance(statement, ast.ImportFrom):
+                        names = statement.names
+                        imports |= {alias.name: str(statement.module) for alias in names}
             case ast.ImportFrom(module=str(where), names=names):
                 imports |= {alias.asname or alias.name: where for alias in names}
             case ast.ClassDef(name=name) | ast.FunctionDef(name=name):
@@ -118,7 +144,7 @@ def exported(module: str) -> list[str]:
     return [
         name
         for name, one in found.defined.items()
-        if isinstance(one, kinds) and not name.startswith("_") and _is_for_users(_doc(one))
+        if isinstance(one, kinds) and not name.startswith("_")
     ]
 
 
@@ -161,15 +187,32 @@ def _class(where: Source, found: ast.ClassDef) -> Thing:
         for member in _members(place, _Filled(filled).visit(deepcopy(one))):
             own = members.setdefault(member.name, member)
             if not own.doc and own.shown[0].startswith("def "):  # as `help` does
-                members[own.name] = replace(own, doc=member.doc)
+                # An override in a subclass of `Hooks` only does what that class describes.
+                is_hook = one.name == "Hooks"
+                members[own.name] = member if is_hook else replace(own, doc=member.doc)
     init = members.pop("__init__", Member("__init__", (), ""))
     doc = _doc(found)
     shown = [_headline(found)]
-    if _is_for_users(init.doc):
+    if found.name not in _MADE_BY_THE_CLIENT:
         shown += init.shown
         doc = f"{doc}\n\n{init.doc}".strip()
-    visible = [one for one in members.values() if _is_public(one.name) and _is_for_users(one.doc)]
+
+    foreign = _foreign_members(where, found)
+    visible = [one for one in members.values() if _is_public(one.name) and one.name not in foreign]
     return Thing(found.name, tuple(shown), doc, tuple(visible))
+
+
+def _foreign_members(where: Source, found: ast.ClassDef) -> set[str]:
+    """The names that a class inherits from the classes of other libraries."""
+    names: set[str] = set()
+    for base in found.bases:
+        module, _, name = _subscripted(base)[0].rpartition(".")
+        module = module or where.imports.get(name, "")
+        if module and not module.startswith("ritornello"):
+            imported = getattr(importlib.import_module(module), name)
+            for ancestor in getattr(imported, "__mro__", ()):  # `TypedDict` is a function
+                names |= {*vars(ancestor), *inspect.get_annotations(ancestor)}
+    return {name for name in names if not name.startswith("_")}
 
 
 def _lineage(
@@ -302,7 +345,8 @@ def _attributes(where: Source, init: Function) -> Iterator[Member]:
                 kind = ast.Name(id=type(first).__name__)
             case _:
                 continue
-        if not name.startswith("_") and kind is not None:
+        is_own = ast.unparse(one).startswith("self.")
+        if is_own and not name.startswith("_") and kind is not None:
             comment = where.comments.get(one.lineno, "")
             yield Member(name, (f"{name}: {_type(kind)}",), comment)
 
@@ -410,10 +454,6 @@ def _doc(found: Function | ast.ClassDef) -> str:
 
 def _is_public(name: str) -> bool:
     return not name.startswith("_") or name in {"__call__", *_SPECIAL}
-
-
-def _is_for_users(doc: str) -> bool:
-    return _HIDDEN not in doc
 
 
 # As text

@@ -200,4 +200,4 @@ class ServerOnDisk(LocalServer):
         self._make = lambda: self.place
 
     def make(self, move: Move) -> None:
-        self.submit(lambda: self.place.make(move)).result()
+        self._submit(lambda: self.place.make(move)).result()

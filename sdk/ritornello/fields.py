@@ -41,7 +41,7 @@ def theme_of(theme: Theme) -> int:
     if isinstance(theme, str):
         theme = theme_number(theme)
     if isinstance(theme, bool) or not isinstance(theme, int):
-        advice = ": call its own `new`" if hasattr(theme, "payload_type") else ""
+        advice = ": call its own `new`" if hasattr(theme, "_payload_type") else ""
         raise TypeError(
             f"a theme must be a name or a whole number, not {type(theme).__name__}{advice}"
         )

@@ -40,8 +40,8 @@ def fields() -> dict[str, str | int]:
     return {name: value for name, value in pairs if value is not None}
 
 
-def label() -> str:
-    """Not for users: the caller's run or session in a few words, or empty."""
+def _label() -> str:
+    """The caller's run or session in a few words, or empty."""
     handled = handled_session.get()
     if isinstance(handled, HandledBatch):
         return one_line(f"a batch of {handled.size} sessions of {handled.theme}")
@@ -65,8 +65,7 @@ class RunFilter(logging.Filter):
     """
 
     def filter(self, record: logging.LogRecord) -> bool:
-        """Not for users: `logging` calls it."""
-        for name, value in {**dict.fromkeys(_NAMES), **fields(), "run": label() or "-"}.items():
+        for name, value in {**dict.fromkeys(_NAMES), **fields(), "run": _label() or "-"}.items():
             vars(record).setdefault(name, value)  # the program's `extra` wins
         return True
 

@@ -60,7 +60,6 @@ class Tracing(Hooks):
     """
 
     def carry(self) -> Mapping[str, str]:
-        """Not for users: the app calls it."""
         carrier: dict[str, str] = {}
         _propagator.inject(carrier)
         _baggage.inject(carrier)
@@ -71,7 +70,6 @@ class Tracing(Hooks):
 
     @contextmanager
     def attempt(self, run: CurrentRun) -> Iterator[None]:
-        """Not for users: the app calls it."""
         # The attempt must not become a child of the span in which the worker was started.
         token = attach(trace.set_span_in_context(trace.INVALID_SPAN, _baggage.extract(run.context)))
         try:
@@ -79,14 +77,13 @@ class Tracing(Hooks):
                 f"process {run.function}",
                 {**_of_message(run.function, run.id), **_of_run(run)},
                 kind=trace.SpanKind.CONSUMER,
-                links=_links(run.context) or _links(_carrier_of(run.trace)),
+                links=_links(run.context) or _links(_carrier_of(run._trace)),
             ):
                 yield
         finally:
             detach(token)
 
     def step(self, run: CurrentRun, name: str) -> AbstractContextManager[object]:
-        """Not for users: the app calls it."""
         # A step's own name may differ for each customer, and tools group spans by their names.
         work = current_step.get()
         function_name = (work and work.record.step) or name
@@ -94,7 +91,6 @@ class Tracing(Hooks):
 
     @contextmanager
     def handling(self, session: HeldSession) -> Iterator[None]:
-        """Not for users: the app calls it."""
         with trace.use_span(trace.INVALID_SPAN), _span(session) as span:
             try:
                 yield
@@ -103,7 +99,6 @@ class Tracing(Hooks):
 
     @contextmanager
     def handling_batch(self, sessions: Sequence[HeldSession]) -> Iterator[None]:
-        """Not for users: the app calls it."""
         with trace.use_span(trace.INVALID_SPAN), _batch_span(sessions) as span:
             try:
                 yield

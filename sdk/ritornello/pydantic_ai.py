@@ -150,7 +150,7 @@ class Durability(BaseDurabilityCapability[D]):
     a `response`. `models` names further models, which `agent.run(model=...)` can choose.
     """
 
-    engine_spec = _ENGINE  # Pydantic AI reads this. Not for users
+    engine_spec = _ENGINE  # Pydantic AI reads this
 
     def __init__(
         self,
@@ -167,7 +167,7 @@ class Durability(BaseDurabilityCapability[D]):
 
     @property
     def in_durable_context(self) -> bool:
-        """Whether a function calls the agent. Not for users."""
+        """Whether a function calls the agent."""
         branch = current.get()
         if branch is not None and not isinstance(branch.activation, TaskActivation):
             reason = "an agent with Durability needs an `async def` function: use @app.aio.function"
@@ -175,11 +175,11 @@ class Durability(BaseDurabilityCapability[D]):
         return branch is not None
 
     def get_durable_operation_backend(self) -> DurableOperationBackend[Any]:
-        """The object that makes the steps. Not for users."""
+        """The object that makes the steps."""
         return _Backend(self._app, self.name)
 
     def get_default_run_id(self) -> str | None:
-        """An id that is the same each time the function begins again. Not for users."""
+        """An id that is the same each time the function begins again."""
         task = current.get()
         if task is None:
             return None
@@ -191,11 +191,11 @@ class Durability(BaseDurabilityCapability[D]):
         return str(uuid5(NAMESPACE_OID, repr((*run, task.path, counts[task.path]))))
 
     def get_default_conversation_id(self, run_id: str) -> str | None:
-        """Likewise, for a new conversation. Not for users."""
+        """Likewise, for a new conversation."""
         return conversation_id_from_run_id(run_id) if self.in_durable_context else None
 
     async def for_run(self, ctx: RunContext[D]) -> AbstractCapability[D]:
-        """Add `_Outage` if the agent goes on after a failed request. Not for users.
+        """Add `_Outage` if the agent goes on after a failed request.
 
         In `for_agent`, a further capability would shift the tasks of open runs.
         """
@@ -207,7 +207,7 @@ class Durability(BaseDurabilityCapability[D]):
         return capability
 
     async def wrap_run(self, ctx: RunContext[D], *, handler: WrapRunHandler) -> AgentRunResult[Any]:
-        """Tell the run which errors are final. Not for users."""
+        """Tell the run which errors are final."""
         try:
             return await super().wrap_run(ctx, handler=handler)
         except Exception as error:
@@ -216,14 +216,14 @@ class Durability(BaseDurabilityCapability[D]):
             raise
 
     async def durable_sleep(self, seconds: float) -> None:
-        """Wait, as between two looks at a model's background job. Not for users."""
+        """Wait, as between two looks at a model's background job."""
         if self._app.patched("pydantic-ai-sleep"):  # a sleep shifts the numbers of later steps
             await self._app.sleep(max(seconds, 0))
         else:
             await super().durable_sleep(seconds)
 
     def get_wrapper_toolset(self, toolset: AbstractToolset[D]) -> AbstractToolset[D] | None:
-        """Refuse tools that cannot be steps. Not for users."""
+        """Refuse tools that cannot be steps."""
         wrapped = super().get_wrapper_toolset(toolset)
         if self.in_durable_context:
             # The visitor does not reach the toolsets whose calls have become steps.

@@ -46,7 +46,6 @@ class Reporting(Hooks):
     """
 
     def carry(self) -> Mapping[str, str]:
-        """Not for users: the app calls it."""
         if not sentry_sdk.is_initialized():
             return {}
         headers = zip(
@@ -56,9 +55,8 @@ class Reporting(Hooks):
 
     @contextmanager
     def attempt(self, run: CurrentRun) -> Iterator[None]:
-        """Not for users: the app calls it."""
         with _own_scope(run.function) as (scope, events):
-            if run.is_sealed:
+            if run._is_sealed:
                 _hide_variables()
                 # A step may call `sentry_sdk.init`, which replaces `before_send`.
                 scope.add_event_processor(_WithoutVariables(None))
@@ -84,13 +82,11 @@ class Reporting(Hooks):
 
     @contextmanager
     def handling(self, session: HeldSession) -> Iterator[None]:
-        """Not for users: the app calls it."""
         with _handler_scope((session,)):
             yield
 
     @contextmanager
     def handling_batch(self, sessions: Sequence[HeldSession]) -> Iterator[None]:
-        """Not for users: the app calls it."""
         with _handler_scope(sessions) as events:
             yield
             # A call sends one event at most, however many sessions it parks.
@@ -101,7 +97,6 @@ class Reporting(Hooks):
 
     @contextmanager
     def step(self, run: CurrentRun, name: str) -> Iterator[None]:  # noqa: ARG002
-        """Not for users: the app calls it."""
         try:
             yield
         except Exception as error:
@@ -110,7 +105,6 @@ class Reporting(Hooks):
 
     @contextmanager
     def worker(self) -> Iterator[None]:
-        """Not for users: the app calls it."""
         try:
             yield
         finally:
@@ -126,7 +120,7 @@ def _handler_scope(sessions: Sequence[HeldSession]) -> Iterator["_Events"]:
         except Exception as error:
             # A lost session, a late message or `Later` is no failure of the handler.
             is_lost = isinstance(error, LeaseLost) and any(session.is_lost for session in sessions)
-            is_overtaken = any(session.inbox.is_overtaken(error) for session in sessions)
+            is_overtaken = any(session._inbox.is_overtaken(error) for session in sessions)
             if not (is_lost or is_overtaken or is_only(error, Later)):
                 events.fail(error)
             raise

@@ -123,7 +123,7 @@ def pytest_runtest_makereport(
 
     if call.when == "call" and _SERVER in vars(item):
         try:
-            parked = vars(item).pop(_SERVER).unseen_parked()
+            parked = vars(item).pop(_SERVER)._unseen_parked()
         except Exception as error:  # noqa: BLE001 - a test's mocks must not end the whole session
             parked = [f"cannot list them: {error!r}"]
         sessions = [line for line in parked if line.startswith("session ")]

@@ -226,7 +226,7 @@ async def test_a_task_without_code_is_not_for_later(page, running, app):
     call = {"task": "shop.new", "args": [], "kwargs": {}, "backend": "default"}
     await queue.start(call, group="shop.new", after="1h")
     await queue.start(call, group="shop.new")
-    [held] = await (await app.opened()).acquire_many("tasks.default", 1)
+    [held] = await (await app._opened()).acquire_many("tasks.default", 1)  # noqa: SLF001
     await held.store(3600, reason="it waits for a worker whose code fits", cause="shutdown")
 
     await page.goto(f"{running.url}/#/functions")

@@ -46,7 +46,7 @@ async def test_a_question_has_buttons_and_output_is_live(
         await refund.send("order-1", "done")
         assert await run.result() == "Pay"
 
-        await (await app.opened()).set_policy("refund", max_active=5)
+        await (await app._opened()).set_policy("refund", max_active=5)  # noqa: SLF001
         await page.goto(f"{running.url}/#/themes/refund")
         await expect(page.get_by_text("set manually; the code has 25")).to_be_visible()
         await page.get_by_role("button", name="Undo").click()

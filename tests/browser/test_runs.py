@@ -164,7 +164,7 @@ async def test_a_run_with_10_000_steps_is_shown_in_pages(page: "Page", running: 
         async with http_client(running) as admin:
             await admin.patch("/v1/cluster/limits", json={"session_chunks": 20_000})
         run = await client.new("sync", '{"function": "sync"}', after="1d")
-        await client.ask_all([record(number) for number in range(1, 10_001)])
+        await client._ask_all([record(number) for number in range(1, 10_001)])  # noqa: SLF001
         await page.goto(f"{running.url}/#/runs/{run.id}")
         numbers = page.locator(".waterfall .number")
         await expect(numbers).to_have_text([str(one) for one in range(9901, 10_001)])
@@ -181,6 +181,6 @@ async def test_a_child_in_another_cluster_has_its_address(page: "Page", running:
     record = {"n": 1, "step": "pack.start", "cluster": "http://west:7601", "value": "1"}
     async with ritornello.Client(running.url) as client:
         run = await client.new("ship", '{"function": "ship"}', after="1d")
-        await client.ask_all([{"op": "append", "id": run.id, "text": json.dumps(record)}])
+        await client._ask_all([{"op": "append", "id": run.id, "text": json.dumps(record)}])  # noqa: SLF001
     await page.goto(f"{running.url}/#/runs/{run.id}")
     await expect(page.locator(".waterfall .what")).to_have_text(["pack.start in http://west:7601"])

@@ -58,7 +58,7 @@ async def durable(body: Body) -> int:
             activation.has_passed = True
             await app.sleep("1h")
 
-        async with await app.opened(), working(app):  # closes the client before the server
+        async with await app._opened(), working(app):  # closes the client before the server  # noqa: SLF001
             run = await function.start()
             await _expect("stored", app, run, activations)
             await asyncio.to_thread(server.clock.advance, "1h")

@@ -270,7 +270,7 @@ class Programs:
 
 async def main(urls: str, directory: str, command: str, *names: str) -> None:
     programs = Programs(urls, Path(directory), list(names))
-    async with await programs.app.opened() as programs.client:
+    async with programs.app.client() as programs.client:
         if command == "work":
             await programs.work()
         else:

@@ -95,7 +95,7 @@ async def record() -> dict[str, list[str]]:
         app = ritornello.App(server.url)
 
         async def ended(key: str) -> None:
-            view = await (await app.opened()).get((key, key))
+            view = await (await app._opened()).get((key, key))  # noqa: SLF001
             journals[key] = [chunk.decode() for chunk in view.chunks]
 
         functions = program(app, lambda *_: None, ended)

@@ -3,7 +3,7 @@
 .venv/bin/python -m tests.formats.runs tests/formats/$(git rev-parse --short HEAD)
 
 Each step returns its key, and each function returns the results of its steps. This module also
-works with earlier releases from `92784ea` on, and leaves out the functions that they cannot run.
+works with release 0.11.0, and leaves out the functions that a release cannot run.
 """
 
 import asyncio
@@ -95,7 +95,7 @@ class Shop:
         return self.work()
 
     async def key_of(self, id: str) -> str:
-        return ((await (await self.app.opened()).get(id)).key or "").partition("-")[2]
+        return ((await self.app.client().get(id)).key or "").partition("-")[2]
 
     # Functions
 

@@ -36,7 +36,7 @@ async def test_a_replay_leaves_the_key_to_a_child_that_undoes_its_steps(ritornel
     hold, change_seat = shop(app)
     async with ritornello_server.run(app):
         assert (await hold.start("14C", key="seat")).id == start["value"]
-        client = await app.opened()
+        client = await app._opened()  # noqa: SLF001
         run = await client.new("change_seat", json.dumps(call), key="a", after="1m")
         for record in (start, cancel):
             await client.append(run.id, json.dumps(record))

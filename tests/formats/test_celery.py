@@ -39,7 +39,7 @@ def test_format_1(ritornello_server, ritornello_sync_client, make_app):  # noqa:
 
         commands = []
         app.control.mailbox.Node("worker").listen(channel, lambda body, _: commands.append(body))
-        run(client.new(notice["theme"]).give(Finish(notice["data"], 600)))
+        run(client.new(notice["theme"])._give(Finish(notice["data"], 600)))  # noqa: SLF001
         connection.drain_events(timeout=PATIENCE_S)
         assert commands[0]["arguments"]["task_id"] == "saved"
 
@@ -67,7 +67,7 @@ def test_format_2(ritornello_server, ritornello_sync_client, make_app):  # noqa:
         held = client.new(notice["theme"])
         for name, value in notice["values"].items():
             fields = {"op": "publish", "epoch": held.epoch, "name": name, "data": expanded(*value)}
-            run(held.ask_about(fields))
-        run(held.give(Finish(notice["result"], 600)))
+            run(held._ask_about(fields))  # noqa: SLF001
+        run(held._give(Finish(notice["result"], 600)))  # noqa: SLF001
         connection.drain_events(timeout=PATIENCE_S)
         assert commands[0]["arguments"] == {"text": "x" * 900_000}

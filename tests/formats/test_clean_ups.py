@@ -28,7 +28,7 @@ async def test_a_saved_note_is_told_and_its_run_continues(ritornello_server, sho
     app = ritornello.App()
     hold = shop(app)
     async with ritornello_server.run(app):
-        client = await app.opened()
+        client = await app._opened()  # noqa: SLF001
         for key in ("cancelled", "paid"):
             run = await client.new("hold", json.dumps(call), key=key, after="1m")
             for record in records:

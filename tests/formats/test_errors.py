@@ -92,7 +92,7 @@ async def test_a_saved_error_is_replayed(ritornello_server, shown, case):
     caught = []
     app, pay, _ = shop(caught)
     async with ritornello_server.run(app):
-        client = await app.opened()
+        client = await app._opened()  # noqa: SLF001
         run = await client.new("pay", json.dumps(call), key="a", after="1m")
         await client.append(run.id, json.dumps(step))
         await (await pay.get("a")).result()

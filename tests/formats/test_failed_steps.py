@@ -29,7 +29,7 @@ async def test_a_run_with_a_saved_note_continues(ritornello_server, name, result
         return await app.step.options(name="fetch")(str, "loaded")
 
     async with ritornello_server.run(app):
-        client = await app.opened()
+        client = await app._opened()  # noqa: SLF001
         session = await client.new(name, json.dumps(call), key="a", after="1m")
         for record in records:
             await client.append(session.id, json.dumps(record))

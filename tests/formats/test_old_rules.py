@@ -31,7 +31,7 @@ async def restore(shop: Shop, file: str, length: int | None = None) -> ritornell
     name = json.loads(call)["function"]
     function = shop.define(name)
 
-    client = await shop.app.opened()
+    client = await shop.app._opened()  # noqa: SLF001
     run = await client.new(name, call, key="saved", after="3h")
     for record in records:
         await client.append(run.id, record)
@@ -72,7 +72,7 @@ async def test_a_run_continues_and_repeats_no_step(ritornello_server, shop, file
 @pytest.mark.parametrize("length", [3, 4], ids=["sent", "recorded"])
 async def test_a_choice_that_was_not_offered_is_asked_again(ritornello_server, shop, length):
     run = await restore(shop, "question-d4861e5.json", length)
-    client = await shop.app.opened()
+    client = await shop.app._opened()  # noqa: SLF001
     async with ritornello_server.run(shop.app) as running:
         await running.advance("3h")
         (again,) = await client.questions()
@@ -83,7 +83,7 @@ async def test_a_choice_that_was_not_offered_is_asked_again(ritornello_server, s
 
 async def test_a_restart_without_a_random_value_gets_new_keys(ritornello_server, shop):
     run = await restore(shop, "restart-1204ff5.json", length=1)
-    client = await shop.app.opened()
+    client = await shop.app._opened()  # noqa: SLF001
     # This run has the same creation time, and has not restarted. So it has the first round's keys.
     first = await client.new("restart", '{"function":"restart","args":[0]}', after=0)
     async with ritornello_server.run(shop.app) as running:
@@ -115,11 +115,11 @@ async def test_all_pages_of_kept_steps_are_read(ritornello_server, shop):
 
     saved = load(SAVED / "paged-2182d9a.json.xz")
     assert len(saved["pages"]) == 3
-    client = await shop.app.opened()
+    client = await shop.app._opened()  # noqa: SLF001
     for key, page in saved["pages"].items():
         session = await client.new("steps.paged", key=run.id + key.removeprefix(saved["id"]))
         held = {"id": session.id, "epoch": session.epoch}
-        await client.ask_all([{"op": "finish", **held, "data": page.encode(), "keep": 86_400}])
+        await client._ask_all([{"op": "finish", **held, "data": page.encode(), "keep": 86_400}])  # noqa: SLF001
 
     values = [step.value for step in await run.steps()]
     assert values == [make_filler(number) for number in range(PAGED_STEPS)]

@@ -37,7 +37,7 @@ async def test_a_run_continues_from_each_record_with_the_same_keys(
     app = ritornello.App(ritornello_server.url)
     shop = Shop(app)
     functions = {one.__name__: shop.define(one) for one in shop.calls}
-    client = await app.opened()
+    client = await app._opened()  # noqa: SLF001
     await create_children(client, saved["children"])
     runs: list[tuple[str, int, Any]] = []
     for name, run in saved["runs"].items():
@@ -53,7 +53,7 @@ async def test_a_run_continues_from_each_record_with_the_same_keys(
         await running.advance("1h")
         for name, _, made in runs:
             for message in MESSAGES.get(name, ()):
-                await (await app.opened()).send(made.id, *message)
+                await (await app._opened()).send(made.id, *message)  # noqa: SLF001
         for name, length, made in runs:
             run = saved["runs"][name]
             assert await made.result() == run["result"], made

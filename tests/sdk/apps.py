@@ -5,4 +5,4 @@ from ritornello.sessions.bridge import run
 
 def connections_of(app):
     """A client whose `close` or `with` block disconnects the app, unlike that of `app.client()`."""
-    return run(app.sync.opened())
+    return run(app.sync._opened())

@@ -105,7 +105,7 @@ class Program(Caller):
         self.runs = cluster.runs
         self.app = ritornello.App(guard=False)
         self.app.function(name=NAME, attempts=1000, keep=0.3)(self.walk)
-        (self.definition,) = self.app.definitions
+        (self.definition,) = self.app._definitions  # noqa: SLF001
         play(self.main())
 
     # The function

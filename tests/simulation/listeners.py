@@ -51,7 +51,7 @@ class Listener(Talker):
         self.runs = cluster.runs
         self.app = ritornello.App(guard=False)
         self.app.function(name=FUNCTION, attempts=1000, keep=0.5)(self.listen)
-        (self.definition,) = self.app.definitions
+        (self.definition,) = self.app._definitions  # noqa: SLF001
         super().__init__(cluster, name)
 
     async def listen(self, shape: list[str], before_restart: list[int]) -> None:

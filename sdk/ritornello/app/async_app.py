@@ -87,7 +87,7 @@ class App(AppBase):
     effects, and depend only on the arguments and step results.
     """
 
-    is_async = True  # Not for users
+    _is_async = True
 
     if TYPE_CHECKING:  # only the types differ between the styles
 
@@ -204,7 +204,7 @@ class App(AppBase):
         A yielded run's `result` method returns or raises immediately. Raises `DeadlineExceeded` if
         not all runs end within `timeout`.
         """
-        ends = Ends(self.parts, runs, timeout)
+        ends = Ends(self._parts, runs, timeout)
         while (run := await ends.next()) is not None:
             yield run
 
@@ -218,7 +218,7 @@ class App(AppBase):
         needs one record per 1,000 runs, so use it for large fan-outs.
         """
         task = current.get()
-        results = results_of(self.parts, [*runs], timeout)
+        results = results_of(self._parts, [*runs], timeout)
         return results if task is None else task.activation.awaitable(results, "app.results")
 
     async def runs(
@@ -284,7 +284,7 @@ class App(AppBase):
         changes = await change_runs(routes, query, fields, per_second, progress)
 
         if action == "cancel" and not (dry_run or force):
-            warn_canceller(self.parts, texts_of(changes.effects), operations.calling_line())
+            warn_canceller(self._parts, texts_of(changes.effects), operations.calling_line())
         return changes
 
     async def clean_large_values(self, keep: Seconds = "7d") -> Cleaned:
@@ -297,7 +297,7 @@ class App(AppBase):
         client = self._access.client
         counts = [
             await self._access.large_of(definition.name).clean(client, keep_s)
-            for definition in self.definitions
+            for definition in self._definitions
         ]
 
         # Add up each column. The row of zeros is for an app without functions.
@@ -310,7 +310,7 @@ class App(AppBase):
 
         It runs `async def` functions on the caller's event loop, and `def` functions in threads.
         """
-        return FunctionWorker(self, self.parts, concurrency, options)
+        return FunctionWorker(self, self._parts, concurrency, options)
 
     @asynccontextmanager
     async def working(
@@ -323,15 +323,15 @@ class App(AppBase):
         worker = self.worker(concurrency, background.options_for(prefetch))
 
         async def work() -> None:
-            if self.parts.test_environment is None:  # a test has its own worker
-                with background.watched(self.parts, self.parts.noun):
+            if self._parts.test_environment is None:  # a test has its own worker
+                with background.watched(self._parts, self._parts.noun):
                     await worker.run()
 
         task = asyncio.create_task(work())
         stop = partial(task.get_loop().call_soon_threadsafe, worker.stop)
         with sigterm.delayed(stop, task.done):
             try:
-                with reporting_ctrl_c(), expecting_runs(self.parts):
+                with reporting_ctrl_c(), expecting_runs(self._parts):
                     yield
             finally:
                 worker.stop()
@@ -344,10 +344,10 @@ class App(AppBase):
         needs no `close`, and a `with` block leaves the connections open. In a durable function,
         write with it only inside steps.
         """
-        return AppClient(self.parts)
+        return AppClient(self._parts)
 
-    async def opened(self) -> Client:
-        """Return the client that owns the app's connections. Not for users."""
+    async def _opened(self) -> Client:
+        """Return the client that owns the app's connections."""
         return self._access.client
 
     async def _pause(self, seconds: float) -> None:
@@ -431,7 +431,7 @@ class FunctionWorker(WorkerShell[App]):
             add_async_work(worker, self._parts)
         else:
             # `def` functions need threads, which only the worker of `app.sync` has.
-            worker = self._app.sync.worker(self._concurrency, self._options).mixed()
+            worker = self._app.sync.worker(self._concurrency, self._options)._mixed()
         await self._work(worker, handle_signals=handle_signals)
 
 

@@ -93,7 +93,7 @@ class _Call:
         if (test_environment := self._parts.test_environment) is not None:
             in_test.set(True)
             for session in self._sessions:
-                test_environment.begun(session)
+                test_environment._begun(session)
         if definition.timeout_s is not None:
             self._explain_hangs()
 
@@ -126,7 +126,7 @@ class _Call:
         thread = threading.get_ident()
         explain = cache(partial(explain_hang, self.definition, self._batch.label, task, thread))
         for session in self._sessions:
-            session.core_held.explain = explain
+            session._core_held.explain = explain
 
     def note(self, returned: object) -> None:
         """Assign the handler's verdicts to its sessions. Raises TypeError and ValueError."""
@@ -186,7 +186,7 @@ class _Call:
                 self._on_error(error)
         finally:
             for session in self._batch.sessions:
-                session.core_held.explain = None
+                session._core_held.explain = None
 
     def _on_error(self, error: BaseException) -> None:
         failure = _as_exception(error)
@@ -200,7 +200,7 @@ class _Call:
 
             self._batch.error = failure
             if failure is not error:
-                session.trouble = type(error).__qualname__
+                session._trouble = type(error).__qualname__
             if not isinstance(error, NotAVerdict):
                 self._recorder.record(failure, session, self.definition)
 
@@ -213,7 +213,7 @@ class _Call:
             return Store(0, KILLED, "shutdown")
         if unreachable := hand_back_for(error):
             return unreachable.verdict
-        return OVERTAKEN if session.inbox.is_overtaken(error) else store_for(error, session)
+        return OVERTAKEN if session._inbox.is_overtaken(error) else store_for(error, session)
 
 
 def _as_exception(error: BaseException) -> Exception:

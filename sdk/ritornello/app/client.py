@@ -36,7 +36,7 @@ class _AppCalls(Calls):
     def trace(self, given: Trace | None) -> Trace | None:
         trace = super().trace(given)
         for hooks in self._parts.hooks:
-            trace = trace or hooks._trace_for_new_session()  # noqa: SLF001 - hidden from subclasses
+            trace = trace or hooks._trace_for_new_session()
         return trace
 
     def once(self, fields: Fields, key: str | None, timeout: Seconds | None) -> Request:
@@ -55,7 +55,7 @@ class AppClientBase(ClientBase[S]):
         self._calls = _AppCalls(parts, self._on_write)
 
     @property
-    def addresses(self) -> str:
+    def _addresses(self) -> str:
         return self._parts.addresses
 
     @property
@@ -63,8 +63,8 @@ class AppClientBase(ClientBase[S]):
         return self._access.client.node
 
     @property
-    def bridge(self) -> Bridge:
-        return self._access.client.bridge
+    def _bridge(self) -> Bridge:
+        return self._access.client._bridge
 
     @property
     def _open_core(self) -> Core | None:

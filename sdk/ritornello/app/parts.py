@@ -15,9 +15,9 @@ D = TypeVar("D", Definition, HandlerDefinition)
 
 class _Worker(Protocol):
     @property
-    def is_running(self) -> bool: ...
+    def _is_running(self) -> bool: ...
 
-    def redefine(self, definition: AnyDefinition, before: AnyDefinition) -> None: ...
+    def _redefine(self, definition: AnyDefinition, before: AnyDefinition) -> None: ...
 
 
 class AppParts(AppBackend):
@@ -83,11 +83,13 @@ class AppParts(AppBackend):
     def _put(self, by_theme: dict[int, D], definition: D) -> None:
         before = by_theme.get(definition.theme)
         if before is not None:
-            definition.replace(before, has_worker=any(worker.is_running for worker in self.workers))
+            definition.replace(
+                before, has_worker=any(worker._is_running for worker in self.workers)
+            )
         by_theme[definition.theme] = definition
         if before is not None:
             for worker in self.workers:
-                worker.redefine(definition, before)
+                worker._redefine(definition, before)
 
 
 def _refuse_both(function: Definition, handler: HandlerDefinition) -> NoReturn:

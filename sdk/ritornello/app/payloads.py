@@ -145,11 +145,11 @@ def with_payload(call: Callable[..., Any], payload_type: PayloadType) -> Callabl
 
 def read_payload(session: HeldSession, payload_type: PayloadType) -> object:
     """Decode a session's payload. Raises `Park` if it is invalid."""
-    session.payload_type = payload_type
-    chunks = session.view.chunks
+    session._payload_type = payload_type
+    chunks = session._view.chunks
     try:
         return payload_type.read(chunks[0] if chunks else b"")
     except InvalidPayload as fault:
         reason = f"invalid payload: {fault}"
-        _log.error("parking %s: %s", session.log_label, reason, extra={"code": "payload_invalid"})
+        _log.error("parking %s: %s", session._log_label, reason, extra={"code": "payload_invalid"})
         raise Park(reason) from None

@@ -74,7 +74,7 @@ class App(AppBase):
     Threads can share an app, and you can use it after a fork.
     """
 
-    is_async = False  # Not for users
+    _is_async = False
 
     if TYPE_CHECKING:  # only the types differ between the styles
 
@@ -113,7 +113,7 @@ class App(AppBase):
         not all runs end within `timeout`.
         """
         check_style(current.get(), "app", "as_completed")
-        ends = Ends(self.parts, runs, timeout)
+        ends = Ends(self._parts, runs, timeout)
         while (ended := run(ends.next())) is not None:
             yield ended
 
@@ -127,7 +127,7 @@ class App(AppBase):
         needs one record per 1,000 runs, so use it for large fan-outs.
         """
         check_style(current.get(), "app", "results")
-        return run(results_of(self.parts, [*runs], timeout))
+        return run(results_of(self._parts, [*runs], timeout))
 
     def worker(
         self, concurrency: int | None = None, options: WorkerOptions | None = None
@@ -136,7 +136,7 @@ class App(AppBase):
 
         It runs `def` functions in threads, and `async def` functions on an event loop of its own.
         """
-        return FunctionWorker(self, self.parts, concurrency, options)
+        return FunctionWorker(self, self._parts, concurrency, options)
 
     @contextmanager
     def working(self, concurrency: int | None = None, *, prefetch: int = 0) -> Iterator[None]:
@@ -149,8 +149,8 @@ class App(AppBase):
 
         def work() -> None:
             try:
-                if self.parts.test_environment is None:  # a test has its own worker
-                    with background.watched(self.parts, self.parts.noun):
+                if self._parts.test_environment is None:  # a test has its own worker
+                    with background.watched(self._parts, self._parts.noun):
                         worker.run()
             except BaseException as error:  # noqa: BLE001 - raised in the caller
                 errors.append(error)
@@ -160,7 +160,7 @@ class App(AppBase):
         with sigterm.delayed(worker.stop, lambda: not thread.is_alive()):
             thread.start()
             try:
-                with reporting_ctrl_c(), expecting_runs(self.parts):
+                with reporting_ctrl_c(), expecting_runs(self._parts):
                     yield
             finally:
                 worker.stop()
@@ -176,11 +176,11 @@ class App(AppBase):
         needs no `close`, and a `with` block leaves the connections open. In a durable function,
         write with it only inside steps.
         """
-        return AppClient(self.parts)
+        return AppClient(self._parts)
 
-    async def opened(self) -> Client:
-        """Return the client that owns the app's connections. Not for users."""
-        return Client.beside(self.parts.client(is_async=False))
+    async def _opened(self) -> Client:
+        """Return the client that owns the app's connections."""
+        return Client._beside(self._parts.client(is_async=False))
 
 
 class FunctionWorker(WorkerShell[App]):
@@ -198,7 +198,7 @@ class FunctionWorker(WorkerShell[App]):
             asyncio.run(self._run_both(handle_signals=handle_signals))
             return
 
-        client = run(self._app.opened())
+        client = run(self._app._opened())
         worker = Worker(client, concurrency=self._concurrency, options=self._options)
         self._add_sync_work(worker, worker)
         try:
@@ -208,10 +208,10 @@ class FunctionWorker(WorkerShell[App]):
             run(self._leave())
 
     async def _run_both(self, *, handle_signals: bool) -> None:
-        await self._work(self.mixed(), handle_signals=handle_signals)
+        await self._work(self._mixed(), handle_signals=handle_signals)
 
-    def mixed(self) -> MixedWorker:
-        """Create a worker for both kinds of functions, on the current event loop. Not for users."""
+    def _mixed(self) -> MixedWorker:
+        """Create a worker for both kinds of functions, on the current event loop."""
         client = self._parts.aio.client
         worker = MixedWorker(client, concurrency=self._concurrency, options=self._options)
         add_async_work(worker, self._parts)

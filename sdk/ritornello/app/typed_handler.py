@@ -47,13 +47,13 @@ class TypedHandlerBase(TakesPayload[T]):
         themes: Sequence[Theme],
         payload_type: PayloadType,
     ) -> None:
-        """Not for users: `App.handler` makes it."""
+        """`App.handler` makes it."""
         self.__name__ = name_of(call)
         self.__doc__ = call.__doc__
         self.__wrapped__ = call
-        self.payload_type = payload_type  # Not for users
+        self._payload_type = payload_type
         self._parts = parts
-        self.themes = themes  # Not for users
+        self._themes = themes
         client_class = AppClient if self._is_async else _BlockingClient
         self._client = client_class(parts, writer=f"{self.__name__}.new()")
 
@@ -72,21 +72,21 @@ class TypedHandlerBase(TakesPayload[T]):
 
     def _in_style(self, *, is_async: bool) -> "TypedHandlerBase[T]":
         kind = KINDS[is_async, self._is_batch]
-        return kind(self._parts, self.__wrapped__, self.themes, self.payload_type)
+        return kind(self._parts, self.__wrapped__, self._themes, self._payload_type)
 
-    def theme_and_data(self, payload: T, on_conflict: OnConflict) -> tuple[Theme, bytes]:
-        """Check the arguments for a new session, and encode its payload. Not for users."""
-        if len(self.themes) > 1:
+    def _theme_and_data(self, payload: T, on_conflict: OnConflict) -> tuple[Theme, bytes]:
+        """Check the arguments for a new session, and encode its payload."""
+        if len(self._themes) > 1:
             raise TypeError(
                 f"{self.__name__} handles several themes, so name one: "
-                f"client.new({self.themes[0]!r}, payload, after=0)"
+                f"client.new({self._themes[0]!r}, payload, after=0)"
             )
         if on_conflict == "bring_forward":
             raise ValueError(
                 "bring_forward would append a second payload, which the handler never gets: use "
                 'on_conflict="return_existing", or send a message'
             )
-        return self.themes[0], self.payload_type.write(payload)
+        return self._themes[0], self._payload_type.write(payload)
 
     def _create(
         self,
@@ -95,7 +95,7 @@ class TypedHandlerBase(TakesPayload[T]):
         on_conflict: OnConflict,
         **options: Any,  # noqa: ANN401
     ) -> Coroutine[Any, Any, Created]:
-        theme, data = self.theme_and_data(payload, on_conflict)
+        theme, data = self._theme_and_data(payload, on_conflict)
         # With None, the client would hold the session, and no worker would get it.
         after = 0 if after is None else after
         return self._client.new(theme, data, after=after, on_conflict=on_conflict, **options)
@@ -111,8 +111,8 @@ class TypedHandlerBase(TakesPayload[T]):
 
     def _mark_payload(self, session: object) -> None:
         # Tests may pass a mock, or a session without data.
-        if isinstance(session, HeldSession) and session.payload_type is None and session.chunks:
-            session.payload_type = self.payload_type
+        if isinstance(session, HeldSession) and session._payload_type is None and session.chunks:
+            session._payload_type = self._payload_type
 
 
 class TypedHandler(TypedHandlerBase[T]):

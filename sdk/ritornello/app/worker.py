@@ -42,7 +42,7 @@ class WorkerShell(Generic[A]):
     def __init__(
         self, app: A, parts: AppParts, concurrency: int | None, options: WorkerOptions | None
     ) -> None:
-        """Not for users: `App.worker` makes it."""
+        """`App.worker` makes it."""
         self._app = app
         self._parts = parts
         self._concurrency = concurrency
@@ -54,7 +54,7 @@ class WorkerShell(Generic[A]):
         self._watching: Future[None] | None = None
         self._around: Around | None = None
         self._ctrl_c: CtrlC | None = None
-        self.prepare: Callable[[AnyWorker], object] | None = None  # before `run`. Not for users
+        self._prepare: Callable[[AnyWorker], object] | None = None  # before `run`
 
         # The caller's thread does this: SQLAlchemy's hooks must not change during its queries.
         if parts.has_guard:
@@ -85,19 +85,19 @@ class WorkerShell(Generic[A]):
         for need in needs:
             await need.wait(client, lambda: self._is_stopped, self._parts.noun)
             if self._is_stopped:
-                worker.is_held_back = True
+                worker._is_held_back = True
                 worker.stop()
                 return
 
         definitions = self._parts.served_functions
-        has_folder = folder_of(client.addresses) is not None
+        has_folder = folder_of(client._addresses) is not None
         handled = [work.theme for work in self._parts.served if not isinstance(work, Definition)]
         presence = Presence(
-            client.core, worker, definitions, names_files=has_folder, handled_themes=handled
+            client._core, worker, definitions, names_files=has_folder, handled_themes=handled
         )
         self._presence = presence
         self._parts.workers.add(self)
-        worker.join_app(presence.id, {definition.theme for definition in definitions})
+        worker._join_app(presence.id, {definition.theme for definition in definitions})
 
         if any(definition.is_async for definition in definitions):
             await check_python()
@@ -110,20 +110,20 @@ class WorkerShell(Generic[A]):
 
         is_declared = False
         while not is_declared and not self._is_stopped:
-            is_declared = await client.bridge.wait(presence.renew())
+            is_declared = await client._bridge.wait(presence.renew())
             # The server of a new folder is still starting, and its history needs the declaration.
             if not (has_folder or any(definition.newest.schedule for definition in definitions)):
                 break  # the worker can connect while its declaration is repeated
         # A run that ends before its function is declared would have no history.
-        worker.is_held_back = not is_declared
+        worker._is_held_back = not is_declared
 
         # In a test, only the test's clock counts.
         presence.keep(is_due=not is_declared, has_timer=self._parts.test_environment is None)
         if self._parts.test_environment is None:
-            self._ctrl_c = CtrlC(client.core, worker)
-            self._watching = client.core.run(partial(watch_limits, client, self._parts.served))
-        if self.prepare is not None:
-            self.prepare(worker)
+            self._ctrl_c = CtrlC(client._core, worker)
+            self._watching = client._core.run(partial(watch_limits, client, self._parts.served))
+        if self._prepare is not None:
+            self._prepare(worker)
         if self._is_stopped:
             worker.stop()
 
@@ -131,9 +131,9 @@ class WorkerShell(Generic[A]):
         for definition in self._parts.served:
             if not isinstance(definition, Definition) and definition.batching is not None:
                 handler = batch_handler_for(
-                    definition, definition.batching, self._parts, worker.name
+                    definition, definition.batching, self._parts, worker._name
                 )
-                worker.batch_workers.append(BatchWorker(worker, client.core, handler))
+                worker._batch_workers.append(BatchWorker(worker, client._core, handler))
 
     async def _leave(self) -> None:
         presence = self._presence
@@ -145,23 +145,23 @@ class WorkerShell(Generic[A]):
         try:
             if presence is not None:
                 with suppress(ClientClosed):
-                    await self._client.bridge.wait(presence.leave())
+                    await self._client._bridge.wait(presence.leave())
         finally:
             release_threads()
             if self._around is not None:
                 self._around.leave(None)
 
     @property
-    def is_running(self) -> bool:
-        """Whether the worker takes runs. Not for users."""
+    def _is_running(self) -> bool:
+        """Whether the worker takes runs."""
         return self._presence is not None and not self._is_stopped
 
-    def renew(self) -> "Future[bool] | None":
-        """Renew the worker's record now, if it runs. Not for users."""
+    def _renew(self) -> "Future[bool] | None":
+        """Renew the worker's record now, if it runs."""
         return None if self._presence is None else self._presence.renew()
 
-    def redefine(self, definition: AnyDefinition, before: AnyDefinition) -> None:
-        """Tell the cluster about a function or handler that was defined again. Not for users."""
+    def _redefine(self, definition: AnyDefinition, before: AnyDefinition) -> None:
+        """Tell the cluster about a function or handler that was defined again."""
         presence = self._presence
         if presence is None or self._is_stopped:
             return

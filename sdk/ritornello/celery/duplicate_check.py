@@ -71,7 +71,7 @@ def _try_to_remove(broker: Broker, id: str, epoch: int, wait_s: float) -> Outcom
 
 
 def _remove(broker: Broker, id: str, epoch: int, wait_s: float) -> None:
-    bridge = broker.client.bridge
+    bridge = broker.client._bridge
     fields = {"op": "remove", "id": id, "epoch": epoch, "remember_for": _DOUBT_S + REMEMBER_SLACK_S}
     run(bridge.ask(Calls(bridge.core.options).once(fields, f"begin-{id}.{epoch}", wait_s)))
 

@@ -50,12 +50,12 @@ _BYTES_MAX = 512 << 10
 def send(broker: Broker, exchange: str, envelope: Envelope) -> None:
     """Send a notice, and wait for its commit."""
     sending = partial(_send, broker, exchange, [json.dumps(envelope)])
-    broker.client.core.run(sending).result()
+    broker.client._core.run(sending).result()
 
 
 async def _send(broker: Broker, exchange: str, envelopes: list[str]) -> None:
     parts = large.split(f"[{','.join(envelopes)}]".encode())
-    async with Client.beside(broker.client).new(broker.notices_theme(exchange)) as session:
+    async with Client._beside(broker.client).new(broker.notices_theme(exchange)) as session:
         content = parts[0]
         if len(parts) > 1:
             content = json.dumps({"format": 2, "parts": len(parts)}).encode()
@@ -66,16 +66,16 @@ async def _send(broker: Broker, exchange: str, envelopes: list[str]) -> None:
                     "name": str(number),
                     "data": part,
                 }
-                await session.ask_about(fields)
-        await session.give(Finish(content, _KEEP_S))
+                await session._ask_about(fields)
+        await session._give(Finish(content, _KEEP_S))
 
 
 async def _envelopes_of(client: Client, id: str) -> list[Envelope]:
     content = json.loads((await client.get(id)).data)
     if isinstance(content, dict):
         names = map(str, range(content["parts"]))
-        answers = [await client.ask({"op": "get", "id": id, "value": name}) for name in names]
-        content = json.loads(b"".join(session_of(answer).value or b"" for answer in answers))
+        answers = [await client._ask({"op": "get", "id": id, "value": name}) for name in names]
+        content = json.loads(b"".join(session_of(answer)._value or b"" for answer in answers))
     return list(content)
 
 
@@ -128,7 +128,7 @@ _collectors: dict[tuple[Core, str], _Collector] = {}  # a fork has a new core
 
 def send_soon(broker: Broker, exchange: str, envelope: Envelope) -> None:
     """Send an event for monitors. Never waits, so that it holds up no task."""
-    core = broker.client.core
+    core = broker.client._core
     key = core, broker.notices_theme(exchange)
     collector = _collectors.setdefault(key, _Collector(broker, exchange))
     core.post(collector.add, json.dumps(envelope))
@@ -154,8 +154,8 @@ class Listener:
         self._exchange = exchange
         self._binding = binding
         self._inbox = inbox
-        self._client = Client.beside(broker.client)
-        core = broker.client.core
+        self._client = Client._beside(broker.client)
+        core = broker.client._core
         self._core = core
 
         self._lock = threading.Lock()

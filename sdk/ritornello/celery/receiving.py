@@ -113,9 +113,9 @@ class Delivery:
 
 def take(broker: Broker, queue: str) -> Delivery | None:
     """Take one ready message, without a consumer."""
-    core = broker.client.core
+    core = broker.client._core
     request = Calls(core.options).acquire(broker.queue_theme(queue), 1, 0, None)
-    run(broker.client.bridge.ask(request))
+    run(broker.client._bridge.ask(request))
     return next((Delivery(core, held, view) for held, view in request.given if view), None)
 
 
@@ -128,7 +128,7 @@ class Receiver:
         self._broker = broker
         self._inbox = inbox
         self._deliver = deliver
-        self._core = broker.client.core
+        self._core = broker.client._core
         self._queues: dict[int, str] = {}  # by theme; cancelled queues stay
         self._is_over = False
         self._intake = self._core.intake(self._on_arrival, self._on_refusal)

@@ -52,14 +52,14 @@ class Transport(virtual.Transport):
         self.broker = broker_of(self.client, is_secure=self._is_secure)
         client = self.broker.client
 
-        timeout_s = self.client.connect_timeout or client.core.options.connect_s
+        timeout_s = self.client.connect_timeout or client._core.options.connect_s
         # Wait longer inside a task: a failure to connect would lose the task's retry, or the rest
         # of its chain.
         if internals.is_in_task():
-            timeout_s = max(timeout_s, client.core.options.timeout_s)
+            timeout_s = max(timeout_s, client._core.options.timeout_s)
 
         # Without a request, a health check would pass while the cluster is down.
-        run(client.ask({"op": "heartbeat"}, timeout_s=timeout_s))
+        run(client._ask({"op": "heartbeat"}, timeout_s=timeout_s))
         return self
 
     def close_connection(self, connection: Self) -> None:

@@ -72,7 +72,7 @@ def find(name: str) -> tuple[str, AppBase]:
         raise NoAppError(
             f"{module_name}:{path} is a {kind}, not a ritornello.App{_advice_for_workers([app])}"
         )
-    if not app.parts.work:
+    if not app._parts.work:
         raise NoAppError(
             f"{module_name}:{path} has no functions: define one with @{path}.function. If they are "
             f"in other modules, import these in {module_name}. The same holds for @{path}.handler"

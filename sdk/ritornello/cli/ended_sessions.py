@@ -42,7 +42,7 @@ def tell_ends(client: Client, key: str) -> None:
 
 def _routes_of(client: Client) -> Routes:
     # Warnings about gaps would only confuse where a theme keeps no history, which is the default.
-    return Routes(LoopClient.beside(client, blocks=True), tell=lambda _: None)
+    return Routes(LoopClient._beside(client, blocks=True), tell=lambda _: None)
 
 
 def _tell(ended: Answer) -> None:

@@ -95,7 +95,7 @@ class GlobalOptions:
 
     def async_client(self, prefer: Preference = "any") -> AsyncClient:
         """An asyncio client for the selected cluster. Raises ValueError."""
-        return AsyncClient.beside(self.client(prefer))
+        return AsyncClient._beside(self.client(prefer))
 
     def client(self, prefer: Preference = "any") -> Client:
         """A client for the selected cluster. Raises ValueError."""

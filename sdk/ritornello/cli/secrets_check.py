@@ -53,9 +53,9 @@ class SecretsCheck:
 
     def __init__(self, app: AppBase, client: sync.Client) -> None:
         self._app = app
-        self._definitions = {definition.name: definition for definition in app.definitions}
+        self._definitions = {definition.name: definition for definition in app._definitions}
         self._client = client
-        self._reader = Client.beside(client, blocks=True)
+        self._reader = Client._beside(client, blocks=True)
 
     def search(self, functions: Sequence[str]) -> Iterator[Searched]:
         """Search these functions. Without any, search all themes that the token can read."""
@@ -120,7 +120,9 @@ class SecretsCheck:
     ) -> Problem | None:
         """Check the secrets of a run's messages and values, and of `chunks`."""
         # Kept steps may refer to large values, but those are never read.
-        large = None if function.startswith(KEPT_STEPS) else self._app.parts.sync.large_of(function)
+        large = (
+            None if function.startswith(KEPT_STEPS) else self._app._parts.sync.large_of(function)
+        )
         try:
             parts = [*chunks, *await mail_and_values(self._reader, view)]
             why = self._describe_missing(await needed_for(parts, large))
@@ -131,7 +133,7 @@ class SecretsCheck:
         return Problem(id=view.id, key=view.key, is_certain=True, why=why) if why else None
 
     def _describe_missing(self, needed: set[str]) -> str:
-        available = [secret.id for secret in self._app.parts.secrets.all]
+        available = [secret.id for secret in self._app._parts.secrets.all]
         missing = " and ".join(sorted(needed.difference(available)))
         if not missing:
             return ""

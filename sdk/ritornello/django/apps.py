@@ -46,7 +46,7 @@ def _add_hooks() -> None:
     watch_tests(app)
     if has_default_database():
         need = Need("Django's default database", ask_default_database, is_outage)
-        app.parts.needs.append(need)
+        app._parts.needs.append(need)
         app.add_hooks(need)
     for alias in aliases():
         app.add_hooks(relay_scheduler_of(alias))

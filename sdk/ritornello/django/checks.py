@@ -24,10 +24,14 @@ def _other_apps() -> Iterator[Doubt]:
     for module in [*(f"{config.name}.{MODULE}" for config in apps.get_app_configs()), *imports()]:
         for name, value in getattr(sys.modules.get(module), "__dict__", {}).items():
             # `isinstance` would evaluate lazy objects.
-            if issubclass(type(value), AppBase) and value.sync is not main_app and value.parts.work:
+            if (
+                issubclass(type(value), AppBase)
+                and value.sync is not main_app
+                and value._parts.work
+            ):
                 yield Doubt(
                     f"{module}.{name} is not the project's app, so `manage.py ritornello run` does "
-                    f"not run its {'functions' if value.definitions else 'handlers'}.",
+                    f"not run its {'functions' if value._definitions else 'handlers'}.",
                     hint="Use `from ritornello.django import app`, or set "
                     f'RITORNELLO = {{"APP": "{module}.{name}"}}.',
                     id="ritornello.W001",

@@ -92,7 +92,7 @@ class Connections(Hooks):
             alias = _in_transaction() if thread is None else thread.in_transaction
             if alias:
                 reason = _LEFT_OPEN_BY_HANDLER.format(alias=alias)
-                label = sessions[0].log_label if len(sessions) == 1 else logs.label()
+                label = sessions[0]._log_label if len(sessions) == 1 else logs._label()
                 log.error("%s: %s", label, reason, extra={"code": "transaction_left_open"})
                 raise NotDone(reason)
 

@@ -27,12 +27,12 @@ def count_program_blocks(connection: BaseDatabaseWrapper) -> int:
 def shared_pools() -> dict[str, object]:
     """Django's pools for PostgreSQL, by alias."""
     backend = sys.modules.get("django.db.backends.postgresql.base")
-    return {} if backend is None else backend.DatabaseWrapper._connection_pools  # noqa: SLF001
+    return {} if backend is None else backend.DatabaseWrapper._connection_pools
 
 
 def hide_shared_pools(connection: BaseDatabaseWrapper) -> None:
     """Make a connection to PostgreSQL open a pool of its own."""
-    connection._connection_pools = {}  # noqa: SLF001
+    connection._connection_pools = {}
 
 
 def set_return_value(task_result: object, value: object) -> None:

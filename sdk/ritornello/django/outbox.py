@@ -48,7 +48,7 @@ def start_on_commit(function: Startable[P], /, *args: P.args, **kwargs: P.kwargs
     others = [other for other in connections.all(initialized_only=True) if other.alias != alias]
     blocks = [other for other in others if _has_own_block(other)]
     if blocks and connections[alias].in_atomic_block:
-        follow(connections[alias], uid, blocks, Outbox(alias).relay)
+        follow(connections[alias], uid, blocks, Outbox(alias)._relay)
     else:
         _relay_on_commit(alias)
 
@@ -62,15 +62,15 @@ class Outbox:
     def start_on_commit(self, function: Startable[P], /, *args: P.args, **kwargs: P.kwargs) -> None:
         """Start a run if and only if the transaction of this database commits."""
         check_place()
-        self.add(function, *args, **kwargs)
+        self._add(function, *args, **kwargs)
 
-    def add(self, function: Startable[P], /, *args: P.args, **kwargs: P.kwargs) -> None:
-        """Like `start_on_commit`, but also between steps. Not for users."""
+    def _add(self, function: Startable[P], /, *args: P.args, **kwargs: P.kwargs) -> None:
+        """Like `start_on_commit`, but also between steps."""
         _write(self._alias, function, args, kwargs)
         _relay_on_commit(self._alias)
 
-    def relay(self) -> None:
-        """Start the runs of committed rows soon, or in a test at once. Not for users."""
+    def _relay(self) -> None:
+        """Start the runs of committed rows soon, or in a test at once."""
         relay_scheduler = relay_scheduler_of(self._alias)
         if relay_scheduler.is_test:
             drop_rolled_back(connections[self._alias])  # a `TestCase` never commits
@@ -102,7 +102,7 @@ def _relay_on_commit(alias: str) -> None:
     connection = connections[alias]
     # Django has no callback for a manual commit. A worker finds such rows within a second.
     if connection.in_atomic_block or connection.get_autocommit():
-        connection.on_commit(Outbox(alias).relay)
+        connection.on_commit(Outbox(alias)._relay)
 
 
 def aliases() -> Sequence[str]:

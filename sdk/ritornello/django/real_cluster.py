@@ -14,15 +14,15 @@ from ritornello.transport.nodes import node_urls
 
 def watch_tests(app: App) -> None:
     """Call this when Django starts. If a test names another cluster later, that is its own."""
-    configured = app.parts.urls or os.environ.get("RITORNELLO_URL") or DEFAULT_URL
+    configured = app._parts.urls or os.environ.get("RITORNELLO_URL") or DEFAULT_URL
 
     def is_real_in_test() -> bool:
         if not is_testing():
             return False
-        used = {*app.parts.addresses.split(",")}
+        used = {*app._parts.addresses.split(",")}
         try:
             return used == {*node_urls(configured)} and not used <= kit_urls
         except ValueError:  # the configured URL is invalid, so the test has replaced it
             return False
 
-    app.parts.is_real_in_test = is_real_in_test
+    app._parts.is_real_in_test = is_real_in_test

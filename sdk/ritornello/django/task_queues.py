@@ -37,8 +37,8 @@ def _define(setting: str, **_: object) -> None:
     for alias, params in getattr(settings, "TASKS", {}).items():
         if _is_ours(params.get("BACKEND", "")):
             backend = import_module(f"{_PACKAGE}.library").task_backends[alias]
-            backend.define()
-            backend.define_schedules()
+            backend._define()
+            backend._define_schedules()
 
 
 def _is_ours(path: str) -> bool:

@@ -71,7 +71,7 @@ class Need(Hooks):
             (_WAIT_S, "this worker takes %ss, but hands back those that cannot connect: %s"),
         ):
             while time.monotonic() < begun_s + after_s:
-                await client.bridge.wait(client.core.run(lambda: asyncio.sleep(_POLL_S)))
+                await client._bridge.wait(client._core.run(lambda: asyncio.sleep(_POLL_S)))
                 if not self.trouble or is_stopped():
                     return
             log.warning(text, noun, self.trouble, extra={"code": "dependency_unavailable"})

@@ -68,7 +68,7 @@ class StepBase:
     """The base of `App.step`, with and without an event loop."""
 
     def __init__(self, name: str | None = None, tries: Tries = ONCE) -> None:
-        """Not for users: `options` makes it."""
+        """`options` makes it."""
         self._name = name
         self._tries = tries
 

@@ -79,7 +79,7 @@ class Relay:
     def __init__(self, app: AppBase, table: Table) -> None:
         self._app = app
         self._table = table
-        self._marker = Marker(table, is_test=app.parts.test_environment is not None)
+        self._marker = Marker(table, is_test=app._parts.test_environment is not None)
         self._just_deleted: set[str] = set()  # the last page that this drain has started
         self._place = "@" + sha256(f"{gethostname()} {table.place}".encode()).hexdigest()[:16]
         self._paused: dict[str, float] = {}  # when the pause of each function ends
@@ -93,7 +93,7 @@ class Relay:
         self._just_deleted = set()
         self._end_pauses()
         while self._due(1):
-            client = run(self._app.sync.opened())
+            client = run(self._app.sync._opened())
             cluster = _cluster_of(client)
             receipt = self._receipt(client)
             if _cluster_of(client) != cluster:
@@ -126,7 +126,7 @@ class Relay:
 
     def look_for_strangers(self) -> None:
         """Warn about old rows that this app cannot start, such as those of a renamed function."""
-        functions = ["", *(definition.name for definition in self._app.definitions)]
+        functions = ["", *(definition.name for definition in self._app._definitions)]
         function = self._table.stranger(functions, wall_ms() - _STRANDED_MS)
         if function is not None:
             _log.warning(
@@ -170,7 +170,7 @@ class Relay:
         self._paused = {name: end_s for name, end_s in self._paused.items() if end_s > now}
 
     def _due(self, count: int) -> list[Row]:
-        names = [definition.name for definition in self._app.definitions]
+        names = [definition.name for definition in self._app._definitions]
         ready = [name for name in names if name not in self._paused]
         return self._table.due(ready, self._due_ms, count)
 
@@ -240,16 +240,16 @@ class Relay:
 
     def _operation(self, row: Row) -> Fields:
         (definition,) = (
-            candidate for candidate in self._app.definitions if candidate.name == row.function
+            candidate for candidate in self._app._definitions if candidate.name == row.function
         )
         start = start_in(row.start)
         chunk = bytes(start.call)
         if len(chunk) > LARGE_BYTES:
-            large = self._app.parts.sync.large_of(definition.name)
+            large = self._app._parts.sync.large_of(definition.name)
             call = msgspec.json.decode(chunk, type=Call)
             seal = None
             if is_sealed(call.args):
-                secrets = self._app.parts.secrets
+                secrets = self._app._parts.secrets
                 seal = Seal(secrets.of(call.function, str(call.args)), call.function)
                 call = opened_call(secrets, call)
             chunk = run(large.chunk_of(call, seal))
@@ -287,7 +287,7 @@ class Relay:
 
         try:
             request = Request(fields, deadline_s, is_unsafe_to_retry=True, waits_for_room=False)
-            run(client.bridge.ask(request))
+            run(client._bridge.ask(request))
         except TxnAborted as error:
             cause = error.cause or error
             position = error.position
@@ -347,7 +347,7 @@ class Relay:
 
 def _cluster_of(client: Client) -> str:
     """The id of the cluster that the client has last connected to."""
-    return client.bridge.core.cluster or UNKNOWN
+    return client._bridge.core.cluster or UNKNOWN
 
 
 def _foreign_entries(entries: list[str], own_place: str) -> list[str]:

@@ -41,7 +41,7 @@ class RelayScheduler(Hooks):
         self._workers = 0
         self.forget_thread()
         _relay_schedulers.add(self)
-        app.parts.outbox_hint = lambda: f"{_WAITS}. {test_advice}" if self.is_test else _WAITS
+        app._parts.outbox_hint = lambda: f"{_WAITS}. {test_advice}" if self.is_test else _WAITS
 
     def forget_thread(self) -> None:
         """Begin without a thread, as after a fork."""
@@ -54,7 +54,7 @@ class RelayScheduler(Hooks):
     @property
     def is_test(self) -> bool:
         """Whether the test kit runs the app. Then use `relay_now`, so that tests need not wait."""
-        return self._app.parts.test_environment is not None
+        return self._app._parts.test_environment is not None
 
     def relay_now(self, table: Table) -> None:
         """Relay in the caller's thread. The commit is over, so errors are only logged."""

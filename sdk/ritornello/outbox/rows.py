@@ -108,15 +108,15 @@ def row_of(
     app: AppBase, function: Startable[...], args: tuple[Any, ...], kwargs: dict[str, Any]
 ) -> Row:
     """Encode a start. Raises TypeError or ValueError if no relay of this app could start it."""
-    if not hasattr(function, "prepare"):
+    if not hasattr(function, "_prepare"):
         raise TypeError(
             f"start_on_commit needs a durable function, not {type(function).__name__}: pass `ship` "
             "or `ship.options(...)`, and then its arguments"
         )
 
-    start = function.prepare(*args, **kwargs)
+    start = function._prepare(*args, **kwargs)
     definition = start.definition
-    if definition.newest not in app.definitions:
+    if definition.newest not in app._definitions:
         raise ValueError(
             f"{definition.name} belongs to another app than the outbox, so no worker would start "
             "it: define it with the outbox's app"
@@ -130,7 +130,7 @@ def row_of(
         )
 
     due_ms = definition.now_ms + round(start.after_s * 1000) if start.after_s else None
-    current_trace = app.parts.options.trace
+    current_trace = app._parts.options.trace
     trace = None if current_trace is None else current_trace()
     format_number = _SEALED_FORMAT if definition.newest.is_sealed else _FORMAT
     written = Start(

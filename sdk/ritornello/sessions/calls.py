@@ -12,7 +12,7 @@ from ritornello.errors import (
     ProtocolError,
     RitornelloError,
     SessionNotFound,
-    request_error,
+    _request_error,
 )
 from ritornello.fields import Fields, OnConflict, Seconds, Target, Theme, Value
 from ritornello.limits import Options
@@ -30,8 +30,8 @@ class TakesPayload(Generic[T]):
     """What a transaction needs of a `TypedHandler`, which is in a higher layer."""
 
     @abstractmethod
-    def theme_and_data(self, payload: T, on_conflict: OnConflict) -> tuple[Theme, bytes]:
-        """Check the arguments for a new session, and encode its payload. Not for users."""
+    def _theme_and_data(self, payload: T, on_conflict: OnConflict) -> tuple[Theme, bytes]:
+        """Check the arguments for a new session, and encode its payload."""
 
 
 class Calls:
@@ -171,7 +171,7 @@ def resumed(request: Request) -> Held:
     """The session that was resumed. Raises `RequestError`."""
     for answer in request.results:
         if answer.error is not None:
-            raise request_error(answer.error)
+            raise _request_error(answer.error)
     [(held, _)] = request.given
     return held
 
@@ -187,12 +187,12 @@ class Operations(LazyBase):
     """Collects the operations of a transaction."""
 
     _name = "txn"
-    waits_for_room = True  # see `Request.waits_for_room`. Not for users
+    _waits_for_room = True  # see `Request.waits_for_room`
 
     def __init__(
         self, bridge: Callable[[], Bridge], calls: Calls, key: str | None, timeout: Seconds | None
     ) -> None:
-        """Not for users: call `Client.txn` instead."""
+        """Call `Client.txn` instead."""
         self._bridge = bridge
         self._calls = calls
         self._key = key
@@ -200,8 +200,8 @@ class Operations(LazyBase):
         self._fields: list[Fields] = []
         self._sessions: list[HeldSession] = []
         self.results: tuple[Created | Stored | int, ...] = ()
-        self.own: set[str] = set()  # sessions that the parent of `link` has created. Not for users
-        self.cancelled: set[str] = set()  # cancelled runs that `new` has found. Not for users
+        self._own: set[str] = set()  # sessions that the parent of `link` has created
+        self._cancelled: set[str] = set()  # cancelled runs that `new` has found
         self._is_committed = False
 
     async def _commit(self) -> tuple[Created | Stored | int, ...]:
@@ -221,14 +221,14 @@ class Operations(LazyBase):
             # The transaction can be committed again, unless it may have been done.
             self._is_committed = error.outcome is Outcome.UNKNOWN
             for session in self._sessions:
-                session.catch_up(request)
+                session._catch_up(request)
             raise
 
         self.results = tuple(map(_result, self._fields, request.results))
-        self.own = {linked.id for linked in request.results[-1].linked if linked.own}
-        self.cancelled = {result.id for result in request.results if result.cancelled}
+        self._own = {linked.id for linked in request.results[-1].linked if linked.own}
+        self._cancelled = {result.id for result in request.results if result.cancelled}
         for session in dict.fromkeys(self._sessions):
-            session.keep_up(self._fields, request.results)
+            session._keep_up(self._fields, request.results)
         return self.results
 
     def _check_open(self) -> None:
@@ -238,7 +238,7 @@ class Operations(LazyBase):
     def _request(self) -> Request:
         if not self._fields:
             raise ValueError("a transaction needs at least one operation")
-        inboxes = {session.id: session.inbox for session in self._sessions}
+        inboxes = {session.id: session._inbox for session in self._sessions}
         for operation in self._fields:
             if "epoch" in operation:
                 inboxes[operation["id"]].cover(operation)
@@ -248,11 +248,11 @@ class Operations(LazyBase):
 
         seen_failures: dict[Held, int] = {}
         for session in self._sessions:
-            held = session.core_held
-            seen_failures[held] = max(seen_failures.get(held, 0), session.seen_failures)
+            held = session._core_held
+            seen_failures[held] = max(seen_failures.get(held, 0), session._seen_failures)
         request.held = tuple(seen_failures)
         request.seen_failures = tuple(seen_failures.values())
-        request.waits_for_room = self.waits_for_room
+        request.waits_for_room = self._waits_for_room
         return request
 
     async def _check_cluster(self) -> None:
@@ -265,10 +265,10 @@ class Operations(LazyBase):
             return
         session = self._sessions[0]
         bridge = self._bridge()
-        if not set(bridge.core.urls).isdisjoint(session.bridge.core.urls):
+        if not set(bridge.core.urls).isdisjoint(session._bridge.core.urls):
             return
 
-        identity = await self._identify(session.bridge, session.id)
+        identity = await self._identify(session._bridge, session.id)
         if identity is not None and identity != await self._identify(bridge, session.id):
             raise ValueError(
                 "the sessions are in another cluster, not in this client's: begin the "
@@ -330,7 +330,7 @@ class Operations(LazyBase):
         """
         self._check_open()
         if isinstance(theme, TakesPayload):
-            theme, data = theme.theme_and_data(data, on_conflict)
+            theme, data = theme._theme_and_data(data, on_conflict)
         self._fields.append(
             build.new(
                 theme,
@@ -344,8 +344,8 @@ class Operations(LazyBase):
             )
         )
 
-    def link(self, parent: str) -> None:
-        """Keep the results of all new sessions while `parent` is open. Not for users."""
+    def _link(self, parent: str) -> None:
+        """Keep the results of all new sessions while `parent` is open."""
         children = [
             {"theme": operation["theme"], "key": operation["key"]} for operation in self._fields
         ]
@@ -353,12 +353,12 @@ class Operations(LazyBase):
 
     def append(self, session: HeldSession | Target, data: Value) -> None:
         """Add a chunk."""
-        encode = session.chunk_of if isinstance(session, HeldSession) else build.data_of
+        encode = session._chunk_of if isinstance(session, HeldSession) else build.data_of
         self._add("append", session, {"data": encode(data)})
 
     def replace(self, session: HeldSession | Target, data: Value) -> None:
         """Replace all chunks with a single chunk."""
-        encode = session.replacement_of if isinstance(session, HeldSession) else build.data_of
+        encode = session._replacement_of if isinstance(session, HeldSession) else build.data_of
         self._add("replace", session, {"data": encode(data)})
 
     def touch(self, session: HeldSession) -> None:

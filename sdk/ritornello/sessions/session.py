@@ -38,7 +38,7 @@ class Session(HeldSession):
     )
 
     def __init__(self, bridge: Bridge, held: Held, view: SessionView) -> None:
-        """Not for users: a `Client` or a `Worker` makes it."""
+        """A `Client` or a `Worker` makes it."""
         super().__init__(bridge, held, view)
         assert isinstance(bridge, LoopBridge)  # noqa: S101 - mypy needs the type
         self._watch = bridge.watch
@@ -50,7 +50,7 @@ class Session(HeldSession):
 
     async def append(self, data: Value, *, timeout: Seconds | None = None) -> int:
         """Add a chunk, and renew the lease. Returns the new revision."""
-        return await self.change("append", self.chunk_of(data), timeout)
+        return await self._change("append", self._chunk_of(data), timeout)
 
     async def replace(self, data: Value, *, timeout: Seconds | None = None) -> int:
         """Replace all chunks with a single chunk, and renew the lease. Returns the new revision.
@@ -58,7 +58,7 @@ class Session(HeldSession):
         In a handler with a payload, the chunk is the next payload. TypeError is raised if it does
         not fit.
         """
-        return await self.change("replace", self.replacement_of(data), timeout)
+        return await self._change("replace", self._replacement_of(data), timeout)
 
     async def touch(self, *, timeout: Seconds | None = None) -> None:
         """Report progress, and renew the lease."""
@@ -114,7 +114,7 @@ class Session(HeldSession):
         self._task = task
         self._cancelling = task.cancelling()
         self._was_cancelled = False
-        self._watcher = self._watch(self.core_held, self._lost)
+        self._watcher = self._watch(self._core_held, self._lost)
         return self
 
     def _lost(self, _loss: LeaseLost) -> None:
@@ -126,14 +126,14 @@ class Session(HeldSession):
     async def __aexit__(self, kind: object, error: BaseException | None, trace: object) -> None:
         task, self._task = self._task, None
         if self._watcher is not None:
-            self.core_held.unwatch(self._watcher)
+            self._core_held.unwatch(self._watcher)
             self._watcher = None  # the watcher refers to this object
 
         # If the loss of the session has cancelled the block, the caller gets `LeaseLost`.
         if self._was_cancelled and task is not None and await self._undo_cancel(task, error):
             return  # the task was also cancelled for another reason
         if self._was_cancelled and isinstance(error, asyncio.CancelledError):
-            raise self.core_held.over() from None  # even if the loss interrupted a verdict
+            raise self._core_held.over() from None  # even if the loss interrupted a verdict
 
         # Only `task.cancel()` on this task is a request to stop. Any other CancelledError, such as
         # that of a future, is a failure.
@@ -162,7 +162,7 @@ class Opening(LazyBase, Generic[S]):
     """A session that will be opened: use it with `async with`, or get it with `await`."""
 
     def __init__(self, name: str, begin: Callable[[], Coroutine[Any, Any, S]]) -> None:
-        """Not for users: a `Client` makes it."""
+        """A `Client` makes it."""
         self._name = name
         self._begin = begin
         self._session: S | None = None

@@ -47,7 +47,7 @@ class Fault:
         of: str | Iterable[str] | None,
         seconds: float = 0.0,
     ) -> None:
-        """Not for users: `Faults` makes them."""
+        """`Faults` makes them."""
         if answers is not None and answers < 1:
             raise ValueError(f"answers is {answers}; it must be 1 or more")
         if not seconds >= 0:
@@ -69,18 +69,15 @@ class Fault:
 
     def end(self) -> None:
         """End this fault."""
-        self._faults._end(self)  # noqa: SLF001 - both classes belong together
+        self._faults._end(self)
 
     @property
     def is_over(self) -> bool:
         """Whether the fault has ended."""
         return self._answers is not None and self.happened >= self._answers
 
-    def is_of(self, operation: str, *, is_push: bool) -> bool:
-        """Whether the fault affects the answers to this operation, or the pushes with this name.
-
-        Not for users.
-        """
+    def _is_of(self, operation: str, *, is_push: bool) -> bool:
+        """Whether the fault affects the answers to this operation, or the pushes with this name."""
         if self._of is not None:
             return operation in self._of
         return not is_push and operation not in _OWN
@@ -107,7 +104,7 @@ class Faults:
     """
 
     def __init__(self, cut: Callable[[], object]) -> None:
-        """`cut` breaks all connections. Not for users: use a server's `faults`."""
+        """`cut` breaks all connections. Use a server's `faults`."""
         self._cut = cut
         self._lock = threading.Lock()
         self._standing: list[Fault] = []
@@ -134,7 +131,7 @@ class Faults:
         Raises ValueError if `of` names a push.
         """
         fault = Fault(self, DUPLICATE, answers=answers, of=of)
-        if any(fault.is_of(push, is_push=True) for push in _PUSHES):
+        if any(fault._is_of(push, is_push=True) for push in _PUSHES):
             raise ValueError("pushes cannot be duplicated: name an operation")
         return self._begin(fault)
 
@@ -180,12 +177,12 @@ class Faults:
     # For the proxy
 
     @property
-    def is_any(self) -> bool:
-        """Whether there are any faults. Not for users."""
+    def _is_any(self) -> bool:
+        """Whether there are any faults."""
         return bool(self._standing)
 
-    def refuses(self) -> bool:
-        """Whether to break a new connection. Not for users."""
+    def _refuses(self) -> bool:
+        """Whether to break a new connection."""
         with self._lock:
             for fault in self._standing:
                 if fault.kind == REFUSE:
@@ -193,17 +190,17 @@ class Faults:
                     return True
             return False
 
-    def apply(self, *names: str, is_push: bool = False) -> list[Fault]:
+    def _apply(self, *names: str, is_push: bool = False) -> list[Fault]:
         """Return the faults that affect an answer, and count the answer for each of them.
 
-        `names` are all names that select the answer. Not for users.
+        `names` are all names that select the answer.
         """
         with self._lock:
             applied = [
                 fault
                 for fault in self._standing
                 if fault.kind != REFUSE
-                and any(fault.is_of(name, is_push=is_push) for name in names)
+                and any(fault._is_of(name, is_push=is_push) for name in names)
             ]
             for fault in applied:
                 fault.happened += 1

@@ -25,19 +25,19 @@ class HandlerKiller:
         """Intercept the changes of a session whose handler is about to begin."""
         if not session.history or session.history[-1].reason != KILLED:
             self._fatal_changes.pop(session.id, None)
-        change = session.change
+        change = session._change
 
         async def change_and_die(op: str, chunk: bytes, *args: Any, **kwargs: Any) -> int:  # noqa: ANN401 - passed on
             revision = await change(op, chunk, *args, **kwargs)
             if self._kills(session.id, op, chunk):
                 # The verdict comes first, so that a `finally` block cannot change the session.
                 if session.is_held:
-                    await session.give(_VERDICT)
+                    await session._give(_VERDICT)
                 raise Killed
             return revision
 
         # Only this object is changed, so that sessions outside of tests need no check.
-        vars(session)["change"] = change_and_die
+        vars(session)["_change"] = change_and_die
 
     def _kills(self, id: str, op: str, chunk: bytes) -> bool:
         if not self.is_on:

@@ -52,7 +52,7 @@ class Clock:
     def __init__(
         self, server: MemoryServer, run: Callable[[Callable[[], Awaitable[None]]], object]
     ) -> None:
-        """Not for users: use a server's `clock`."""
+        """Use a server's `clock`."""
         self._server = server
         self._run = run
 
@@ -102,7 +102,7 @@ class LocalServer:
         self._server: MemoryServer | None = None
         self._proxy: Proxy | None = None
         self._clock: Clock | None = None
-        self._clock_driver: ClockDriver | None = None
+        self._started_driver: ClockDriver | None = None
         self._is_stopped = False
         self.faults = Faults(self._cut)
         """Faults between the server and its clients."""
@@ -134,7 +134,7 @@ class LocalServer:
         self._proxy = Proxy(server.url, self.faults)
         await self._proxy.start()
         self._clock = Clock(server, self._ask)
-        self._clock_driver = ClockDriver(server)
+        self._started_driver = ClockDriver(server)
 
     def stop(self) -> None:
         """Stop the server, and drop its data."""
@@ -153,7 +153,7 @@ class LocalServer:
             await self._server.stop()
 
     def _run(self, work: Callable[[], Awaitable[T]]) -> T:
-        return self.submit(work).result(_TIMEOUT_S)
+        return self._submit(work).result(_TIMEOUT_S)
 
     def _ask(self, work: Callable[[], Awaitable[T]]) -> T:
         """Await a call in the server's thread. Raises RuntimeError if the server is stopped."""
@@ -161,8 +161,8 @@ class LocalServer:
             raise RuntimeError("the server is stopped")
         return self._run(work)
 
-    def submit(self, work: Callable[[], Awaitable[T]]) -> Future[T]:
-        """Start a call in the server's thread. Not for users."""
+    def _submit(self, work: Callable[[], Awaitable[T]]) -> Future[T]:
+        """Start a call in the server's thread."""
         return _started(self._thread).run(work)
 
     def _cut(self) -> None:
@@ -180,9 +180,9 @@ class LocalServer:
         return _started(self._clock)
 
     @property
-    def clock_driver(self) -> ClockDriver:
-        """Advances the clock for functions. Not for users."""
-        return _started(self._clock_driver)
+    def _clock_driver(self) -> ClockDriver:
+        """Advances the clock for functions."""
+        return _started(self._started_driver)
 
     @overload
     def run(
@@ -219,9 +219,9 @@ class LocalServer:
             return RunningApp(app, self, schedules=schedules, concurrency=concurrency)
         return RunningSyncApp(app, self, schedules=schedules, concurrency=concurrency)
 
-    def unseen_parked(self) -> list[str]:
-        """A line for each parked run that no client has read since it was parked. Not for users."""
-        driver = self._clock_driver
+    def _unseen_parked(self) -> list[str]:
+        """A line for each parked run that no client has read since it was parked."""
+        driver = self._started_driver
         proxy = self._proxy
         if driver is None or proxy is None or not driver.nouns or self._is_stopped:
             return []

@@ -104,7 +104,7 @@ class Proxy:
         await self._client.close()
 
     def _protocol(self) -> asyncio.Protocol:
-        return _Refusal() if self._faults.refuses() else self._web()
+        return _Refusal() if self._faults._refuses() else self._web()
 
     async def _serve(self, request: web.BaseRequest) -> web.StreamResponse:
         is_upgrade = request.headers.get("Upgrade", "").lower() == "websocket"
@@ -133,7 +133,7 @@ class Proxy:
             data = await answer.read()
             self.seen.note_body(data, answer.content_type)
 
-            applied = self._faults.apply(_http_operation(request)) if self._faults.is_any else []
+            applied = self._faults._apply(_http_operation(request)) if self._faults._is_any else []
             await _until(now_s() + _late_s(applied))
             if _has(applied, DROP):
                 raise _break_connection(request)
@@ -307,7 +307,7 @@ class _Conversation:
             self._seen.note(answer)
             push = answer.get("push")
             names = self._pending.pop(answer.get("seq", 0), ("",)) if push is None else (str(push),)
-            faults = self._faults.apply(*names, is_push=push is not None)
+            faults = self._faults._apply(*names, is_push=push is not None)
             applied += faults
 
             if not _has(faults, WITHHOLD):

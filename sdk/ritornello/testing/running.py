@@ -96,13 +96,13 @@ class ClockDriver:
         loop = asyncio.get_running_loop()
         end_s = loop.time() + _BUSY_MAX_S
         while True:
-            themes = {definition.theme for app in self.apps for definition in app.work}
+            themes = {definition.theme for app in self.apps for definition in app._work}
             next_ms = self.server.next_ms(themes, besides)
             if next_ms is None or next_ms > self.server.now_ms:
                 return next_ms
             if loop.time() > end_s:
                 busy = ", ".join(await self._busy(themes))
-                noun = "run" if any(app.definitions for app in self.apps) else "session"
+                noun = "run" if any(app._definitions for app in self.apps) else "session"
                 raise TimeoutError(f"after {_BUSY_MAX_S:.0f} s, {noun}s are still busy: {busy}")
             await asyncio.sleep(_POLL_S)
 
@@ -112,7 +112,7 @@ class ClockDriver:
     async def _busy(self, themes: set[int]) -> list[str]:
         """Describe the runs that keep the clock from advancing."""
         active = await sessions_in(self.server.url, "active", themes)
-        held_ids = {id for app in self.apps for id in app.begun_ids}
+        held_ids = {id for app in self.apps for id in app._begun_ids}
         descriptions = [
             self.name_of(view) + ("" if view.id in held_ids else " (held outside of this block)")
             for view in active
@@ -163,7 +163,7 @@ class RunningBase(Generic[A]):
         schedules: bool | Iterable[object],
         concurrency: int | None = None,
     ) -> None:
-        """Not for users: `LocalServer.run` makes it."""
+        """`LocalServer.run` makes it."""
         self._app = app
         self._server = server
         self._schedules = names_of(app, schedules=schedules)
@@ -174,7 +174,7 @@ class RunningBase(Generic[A]):
         self._client: ClientBase[Any]
         self._shell: WorkerShell[A] | None = None
         self._renewed_ms = 0
-        self._clock_driver = server.clock_driver
+        self._clock_driver = server._clock_driver
         self._sessions: WeakSet[HeldSession] = WeakSet()
         self._adding = threading.Lock()
 
@@ -202,7 +202,7 @@ class RunningBase(Generic[A]):
         each `session.append` and `session.replace`. The session is redelivered immediately, without
         a failure.
         """
-        if self._app.parts.noun == "run" and not handlers:
+        if self._app._parts.noun == "run" and not handlers:
             self._deaths.setdefault(after, 0)
         elif after is None:
             self._handler_killer.is_on = True
@@ -215,42 +215,42 @@ class RunningBase(Generic[A]):
     # Used by the functions
 
     @property
-    def definitions(self) -> list[Definition]:
-        """The functions of the app. Not for users."""
-        return self._app.definitions
+    def _definitions(self) -> list[Definition]:
+        """The functions of the app."""
+        return self._app._definitions
 
     @property
-    def work(self) -> list[AnyDefinition]:
-        """The functions and handlers of the app. Not for users."""
-        return self._app.parts.work
+    def _work(self) -> list[AnyDefinition]:
+        """The functions and handlers of the app."""
+        return self._app._parts.work
 
     @property
-    def begun_ids(self) -> list[str]:
-        """The ids of the runs that the app's worker holds. Not for users."""
+    def _begun_ids(self) -> list[str]:
+        """The ids of the runs that the app's worker holds."""
         with self._adding:
             return [session.id for session in self._sessions if session.is_held]
 
     @property
-    def now_ms(self) -> int:
-        """The time of the server's clock, in milliseconds since 1970. Not for users."""
+    def _now_ms(self) -> int:
+        """The time of the server's clock, in milliseconds since 1970."""
         return self._clock_driver.server.now_ms
 
-    def begun(self, session: HeldSession) -> None:
-        """Register a run that a worker has taken. Not for users."""
+    def _begun(self, session: HeldSession) -> None:
+        """Register a run that a worker has taken."""
         with self._adding:
             self._sessions.add(session)
         self._last = session.theme
-        if not session.has_handler:
+        if not session._has_handler:
             self._clock_driver.rounds.count(session)
         else:
             self._handler_killer.watch(session)
 
-    def follows_schedule(self, function: str) -> bool:
-        """Whether a function keeps its schedule in this test. Not for users."""
+    def _follows_schedule(self, function: str) -> bool:
+        """Whether a function keeps its schedule in this test."""
         return self._schedules is None or function in self._schedules
 
-    def kills(self, record: Record) -> bool:
-        """Whether to kill the function after this record. Not for users."""
+    def _kills(self, record: Record) -> bool:
+        """Whether to kill the function after this record."""
         if record.step is not None:
             self._steps.add(record.step)
         matches = {None, record.step} & self._deaths.keys()
@@ -258,20 +258,20 @@ class RunningBase(Generic[A]):
             self._deaths[step] += 1
         return bool(matches) or self._server.kill_functions
 
-    async def settle(self) -> None:
-        """Wait until no run is due. Not for users."""
+    async def _settle(self) -> None:
+        """Wait until no run is due."""
         self._waits_since_s = now_s()
         self._wake_ups = 0
         await self._wait(self._clock_driver.settle)
 
-    async def advance_to_next(self, until_ms: int | None) -> bool:
-        """Advance the clock until the next run is due, except scheduled runs. Not for users."""
+    async def _advance_to_next(self, until_ms: int | None) -> bool:
+        """Advance the clock until the next run is due, except scheduled runs."""
         self._wake_ups += 1
         is_long = self._wake_ups > _WAKE_UPS_MAX and now_s() - self._waits_since_s > _BUSY_MAX_S
         if is_long and until_ms is None:
             last = "".join(
                 f" of {definition.name}"
-                for definition in self.work
+                for definition in self._work
                 if definition.theme == self._last
             )
             noun = self._clock_driver.nouns.get(self._last, "run")
@@ -285,41 +285,41 @@ class RunningBase(Generic[A]):
     def _bridge(self) -> Bridge:
         """How the caller waits. An `async def` test may call `def` code in a thread."""
         has_loop = running_loop() is not None
-        return self._client.bridge if has_loop else ThreadBridge(self._client.core)
+        return self._client._bridge if has_loop else ThreadBridge(self._client._core)
 
     async def _wait(self, work: Callable[[], Awaitable[T]]) -> T:
-        return await self._bridge.wait(self._server.submit(work))
+        return await self._bridge.wait(self._server._submit(work))
 
     async def _advance(self, time: Seconds | None) -> None:
-        await self.settle()
+        await self._settle()
         if time is None:
             await self._wait(partial(self._clock_driver.advance_to_next, None))
         else:
-            now_ms = self.now_ms
+            now_ms = self._now_ms
             end_ms = now_ms + ahead_ms(time, "time", now_ms)
             rounds = self._clock_driver.rounds
             rounds.begin()
             while await self._wait(partial(self._clock_driver.advance_to_next, end_ms)):
                 rounds.warn_of_many()
-        if self.now_ms - self._renewed_ms >= _RENEW_MS:
-            await self._renew()
+        if self._now_ms - self._renewed_ms >= _RENEW_MS:
+            await self._renew_all()
 
-    def renew(self) -> Future[bool] | None:
-        """Renew the record of this app's worker, if it runs. Not for users."""
-        return None if self._shell is None else self._shell.renew()
+    def _renew(self) -> Future[bool] | None:
+        """Renew the record of this app's worker, if it runs."""
+        return None if self._shell is None else self._shell._renew()
 
-    async def _renew(self) -> None:
+    async def _renew_all(self) -> None:
         """Renew the records of all workers. They have no timer, because the clock jumps."""
-        self._renewed_ms = self.now_ms
+        self._renewed_ms = self._now_ms
         for app in [*self._clock_driver.apps]:
-            if (renewal := app.renew()) is not None:
-                await self._client.bridge.wait(renewal)
+            if (renewal := app._renew()) is not None:
+                await self._client._bridge.wait(renewal)
 
     async def _meet_others(self) -> None:
         """Let the workers of all open `with` blocks learn which other workers are alive."""
         if self._clock_driver.apps != [self]:
-            await self._renew()  # an expired worker plans only at its second renewal
-            await self._renew()
+            await self._renew_all()  # an expired worker plans only at its second renewal
+            await self._renew_all()
 
     async def _unplan(self, client: Client) -> None:
         """Remove rounds that an earlier block has planned for the schedules that are off.
@@ -327,8 +327,8 @@ class RunningBase(Generic[A]):
         Otherwise, the worker would hand each of them back for ten minutes.
         """
         others = [app for app in self._clock_driver.apps if app is not self]
-        shared = {definition.theme for app in others for definition in app.definitions}
-        for definition in self.definitions:
+        shared = {definition.theme for app in others for definition in app._definitions}
+        for definition in self._definitions:
             is_switched_off = definition.own_schedule is not None and definition.schedule is None
             if is_switched_off and definition.theme not in shared:
                 with suppress(SessionNotFound):
@@ -340,15 +340,15 @@ class RunningBase(Generic[A]):
 
     def _begin(self, client: ClientBase[Any]) -> None:
         self._client = client
-        client._calls = _TestCalls(self._clock_driver.server)  # noqa: SLF001 - made for this block
+        client._calls = _TestCalls(self._clock_driver.server)
         self._server.clock.freeze()
-        self._renewed_ms = self.now_ms
-        self._app_overrides.enter_context(self._app.parts.under_test(client, self))
+        self._renewed_ms = self._now_ms
+        self._app_overrides.enter_context(self._app._parts.under_test(client, self))
         self._clock_driver.apps.append(self)
         self._note_themes()
 
     def _note_themes(self) -> None:
-        parts = self._app.parts
+        parts = self._app._parts
         self._clock_driver.nouns |= dict.fromkeys(parts.by_theme, "run")
         self._clock_driver.nouns |= dict.fromkeys(parts.handlers, "session")
 
@@ -373,7 +373,7 @@ class RunningBase(Generic[A]):
             if not times:
                 step_names = ", ".join(sorted(self._steps)) or "none"
                 after = "any step" if step is None else f"the step {step}"
-                advice = _KILL_HANDLERS if self._app.parts.handlers else ""
+                advice = _KILL_HANDLERS if self._app._parts.handlers else ""
                 raise AssertionError(
                     f"no function was killed after {after}; steps were: {step_names}{advice}"
                 )
@@ -392,13 +392,13 @@ class RunningApp(RunningBase[App]):
     async def __aenter__(self) -> Self:
         self._own = self._server.client()
         self._begin(self._own)
-        await self._unplan(self._app.parts.aio.client)
+        await self._unplan(self._app._parts.aio.client)
         await self._meet_others()
 
         begun = asyncio.get_running_loop().create_future()
         self._worker = self._app.worker(options=self._options)
         self._shell = self._worker
-        self._worker.prepare = lambda _: begun.set_result(None)
+        self._worker._prepare = lambda _: begun.set_result(None)
         self._task = asyncio.ensure_future(self._worker.run())
 
         try:
@@ -449,13 +449,13 @@ class RunningSyncApp(RunningBase[ritornello.sync.App]):
     def __enter__(self) -> Self:
         self._own = self._server.sync_client()
         self._begin(self._own)
-        run(self._unplan(self._app.parts.sync.client))
+        run(self._unplan(self._app._parts.sync.client))
         run(self._meet_others())
 
         begun = threading.Event()
         self._worker = self._app.worker(options=self._options)
         self._shell = self._worker
-        self._worker.prepare = lambda _: begun.set()
+        self._worker._prepare = lambda _: begun.set()
         self._task: Future[None] = Future()
 
         def work() -> None:

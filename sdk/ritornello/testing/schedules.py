@@ -27,7 +27,7 @@ def names_of(app: AppBase, *, schedules: bool | Iterable[object]) -> set[str] | 
         raise TypeError(_WRONG.format(schedules))
 
     scheduled = {
-        definition.name for definition in app.definitions if definition.own_schedule is not None
+        definition.name for definition in app._definitions if definition.own_schedule is not None
     }
     names = set()
     for function in schedules:
@@ -46,7 +46,7 @@ def _name_of(chosen: Any) -> str:  # noqa: ANN401 - the value is not validated y
     if not hasattr(chosen, "get_backend"):  # Django may not be installed
         raise TypeError(_WRONG.format(chosen))
     backend = chosen.get_backend()
-    return str(backend.schedule_name(chosen)) if hasattr(backend, "schedule_name") else ""
+    return str(backend._schedule_name(chosen)) if hasattr(backend, "_schedule_name") else ""
 
 
 class Rounds:

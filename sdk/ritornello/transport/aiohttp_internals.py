@@ -9,11 +9,11 @@ from aiohttp.client_proto import ResponseHandler
 
 
 def handshake_headers(ws: aiohttp.ClientWebSocketResponse) -> Mapping[str, str]:
-    return ws._response.headers  # noqa: SLF001
+    return ws._response.headers
 
 
 def transport_of(ws: aiohttp.ClientWebSocketResponse) -> asyncio.Transport:
-    return ws._writer.transport  # noqa: SLF001
+    return ws._writer.transport
 
 
 class SocketConnector(aiohttp.BaseConnector):

@@ -14,8 +14,8 @@ from ritornello.errors import (
     Outcome,
     RequestError,
     RitornelloError,
-    request_error,
-    with_unknown_outcome,
+    _request_error,
+    _with_unknown_outcome,
 )
 from ritornello.models import SessionView
 from ritornello.transport.frames import Message, Result
@@ -132,7 +132,7 @@ class Request:
         """The error for the caller. The outcome is unknown if an earlier copy may be applied."""
         if not self.unanswered_copies or error.outcome is Outcome.UNKNOWN or self.op in _HARMLESS:
             return error
-        return with_unknown_outcome(error)
+        return _with_unknown_outcome(error)
 
 
 class Stage(Enum):
@@ -321,7 +321,7 @@ class Held:
 def own_error(code: str, detail: str, **more: object) -> RequestError:
     """Create an error in the form of the cluster's. By default, it is final and without effect."""
     fields = {"code": code, "outcome": "not_applied", "retryable": False, "detail": detail}
-    return request_error(fields | more)
+    return _request_error(fields | more)
 
 
 class _Keys:

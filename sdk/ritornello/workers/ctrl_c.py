@@ -51,12 +51,12 @@ class CtrlC:
         self._watching.cancel()
         if self._has_met_runs and _ended_children() != self._earlier_children:
             _log.warning(
-                _OF_STEPS if self._worker.run_themes else _OF_HANDLERS,
+                _OF_STEPS if self._worker._run_themes else _OF_HANDLERS,
                 extra={"code": "subprocess_interrupted"},
             )
 
     def _on_ctrl_c(self) -> None:
-        self._has_met_runs |= self._worker.load[0] > 0
+        self._has_met_runs |= self._worker._load[0] > 0
 
     async def _watch_children(self) -> None:
         """Poll for ended subprocesses until a Ctrl-C arrives while runs are active.

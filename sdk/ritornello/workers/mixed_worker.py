@@ -32,33 +32,33 @@ class MixedWorker(LoopWorker):
     ) -> None:
         """Call this in the event loop."""
         super().__init__(client, concurrency=concurrency, options=options)
-        self.threads = _Threads(self, Client.beside(client), self._options)
+        self.threads = _Threads(self, Client._beside(client), self._options)
         self._loop = asyncio.get_running_loop()
         self._serving: asyncio.Task[None]
 
     def stop(self) -> None:
         """Stop accepting sessions, and exit when the current ones are done. Thread-safe."""
-        self.is_stopping = True
-        self.threads.is_stopping = True
+        self._is_stopping = True
+        self.threads._is_stopping = True
         with suppress(RuntimeError):  # the loop is closed
             self._loop.call_soon_threadsafe(super().stop)
 
     @property
-    def slot_load(self) -> tuple[int, int]:
-        active, slots = super().slot_load
-        return active + self.threads._active, slots  # noqa: SLF001
+    def _slot_load(self) -> tuple[int, int]:
+        active, slots = super()._slot_load
+        return active + self.threads._active, slots
 
     @property
     def _themes(self) -> list[int]:
-        return [*super()._themes, *self.threads._themes]  # noqa: SLF001
+        return [*super()._themes, *self.threads._themes]
 
-    def join_app(self, worker_id: str, run_themes: Collection[int]) -> None:
-        super().join_app(worker_id, run_themes)
-        self.threads.join_app(worker_id, run_themes)
+    def _join_app(self, worker_id: str, run_themes: Collection[int]) -> None:
+        super()._join_app(worker_id, run_themes)
+        self.threads._join_app(worker_id, run_themes)
 
-    def skip_grace(self) -> None:
-        super().skip_grace()
-        self.threads.skip_grace()
+    def _skip_grace(self) -> None:
+        super()._skip_grace()
+        self.threads._skip_grace()
 
     def _prepare(self, slots: int) -> None:
         self.threads.grow(slots)
@@ -85,8 +85,8 @@ class _Threads(Worker):
     def __init__(self, owner: MixedWorker, client: Client, options: WorkerOptions) -> None:
         super().__init__(client, options=options)
         self._owner = owner
-        self.hung = owner.hung
-        self._count_lock = owner._count_lock  # noqa: SLF001
+        self._hung = owner._hung
+        self._count_lock = owner._count_lock
 
     def begin(self, connect: Callable[[OnSession], Intake], others: OnSession) -> Intake:
         """Connect the worker. Sessions of other themes go to `others`."""
@@ -96,8 +96,8 @@ class _Threads(Worker):
         def on_session(held: Held, view: SessionView) -> None:
             (self._queue_session if view.theme in self._by_theme else others)(held, view)
 
-        self.intake = connect(on_session)
-        return self.intake
+        self._intake = connect(on_session)
+        return self._intake
 
     def grow(self, slots: int) -> None:
         """Have a thread for each of the worker's slots."""
@@ -108,9 +108,9 @@ class _Threads(Worker):
     def serve(self) -> None:
         """Watch the threads until `finish`, and then wait for them."""
         self._watch()
-        if self.intake is not None:
+        if self._intake is not None:
             with suppress(RitornelloError):
-                self.intake.end().result()  # after this, no session is added to the queue
+                self._intake.end().result()  # after this, no session is added to the queue
         self._finish()
 
     def finish(self) -> None:
@@ -125,8 +125,8 @@ class _Threads(Worker):
     def stop(self) -> None:
         self._owner.stop()
 
-    def count_outcome(self, session: HeldSession, failure: str | None) -> None:
-        self._owner.count_outcome(session, failure)  # over both kinds of handlers
+    def _count_outcome(self, session: HeldSession, failure: str | None) -> None:
+        self._owner._count_outcome(session, failure)  # over both kinds of handlers
 
     def _give_up(self, error: RitornelloError) -> None:
-        self._owner._give_up(error)  # noqa: SLF001
+        self._owner._give_up(error)

@@ -25,12 +25,12 @@ _NO_GROUP = (
 def store_for(error: BaseException | None, session: HeldSession) -> Store | None:
     """The verdict if the handler has raised nothing but `Later`, and still has its session."""
     later = only_in(error, LaterBase)
-    if later is None or not session.has_handler or not session.is_held:
+    if later is None or not session._has_handler or not session.is_held:
         return None
 
     after_s = max(delay_of(later), _DELAY_MIN_S)
     if after_s > _USUAL_MAX_S:
-        session.inbox.warn_once(_TOO_LONG, code="delay_too_long")
+        session._inbox.warn_once(_TOO_LONG, code="delay_too_long")
 
     reason = f"{CONTINUES_LATER}: {later.reason}" if later.reason else CONTINUES_LATER
     if later.group:
@@ -47,4 +47,4 @@ def check_group_pause(verdict: Verdict | None, session: HeldSession) -> None:
 
 
 def _warn_of_no_group(session: HeldSession) -> None:
-    session.inbox.warn_once(_NO_GROUP, code="group_not_paused")
+    session._inbox.warn_once(_NO_GROUP, code="group_not_paused")

@@ -172,7 +172,7 @@ def check(kinds: list[Any], values: list[Any], by_place: int) -> bool:
     bill.__annotations__ = dict(zip("ab", kinds, strict=False))
     app = ritornello.sync.App()
     app.function(bill)
-    (definition,) = app.definitions
+    (definition,) = app._definitions  # noqa: SLF001
     body = encoded("bill", msgspec.convert(declaration_of(definition), Declaration))
 
     def split(given: list[Any]) -> tuple[Any, dict[str, Any]]:

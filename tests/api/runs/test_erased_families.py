@@ -121,7 +121,7 @@ async def deployed(place: Place) -> AsyncIterator[tuple[Client, Shop]]:
                 yield http, shop
         finally:
             for app in (shop.app, shop.later):
-                await (await app.opened()).close()
+                await (await app._opened()).close()  # noqa: SLF001
 
 
 async def until_idle(http: Client, function: str) -> None:

@@ -44,7 +44,7 @@ def test_failures_are_retried_by_the_tests_clock_and_then_parked(kind, app, rito
         good = start(client, "good")
         running.advance(0)
         assert client.get(good).phase == "done"
-        (parked,) = ritornello_server.unseen_parked()
+        (parked,) = ritornello_server._unseen_parked()
         assert parked.startswith(f"{kind.noun} bad of job is parked")
         assert client.get((THEME, "bad")).phase == "parked"
     first, second, third = times_ms

@@ -30,7 +30,7 @@ def handle_all(app):
 def test_logs_name_a_session_only_if_it_is_alone(app, define, count):
     seen = []
     define(
-        lambda *_: seen.extend((logs.label(), logs.fields())) or Remove(), batch=count, linger=60
+        lambda *_: seen.extend((logs._label(), logs.fields())) or Remove(), batch=count, linger=60
     )
     fill(app, count)
     handle_all(app)

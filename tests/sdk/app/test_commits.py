@@ -66,7 +66,7 @@ async def working(node, kind, handle=lambda _: Remove(), *, concurrency=1, prepa
         if kind == "async worker":
             owner = ritornello.Worker(client, concurrency=concurrency)
         elif kind == "sync worker":
-            sync_client = ritornello.sync.Client.beside(client)
+            sync_client = ritornello.sync.Client._beside(client)
             owner = ritornello.sync.Worker(sync_client, concurrency=concurrency)
         else:
             owner = app.aio if is_async else app.sync
@@ -247,7 +247,7 @@ async def test_a_thread_with_a_running_loop_passes_its_slot_to_an_async_handler(
 
     def handle(session):
         if isinstance(session, ritornello.sync.Session):
-            asyncio._set_running_loop(foreign)  # noqa: SLF001 - as libraries with greenlets do
+            asyncio._set_running_loop(foreign)
         return Remove()
 
     with closing(asyncio.new_event_loop()) as foreign:

@@ -40,13 +40,13 @@ def test_handlers_leave_threads_and_pools_alone(ritornello_server, has_function)
 
 def test_threads_that_first_use_an_app_together_share_its_client(ritornello_server, monkeypatch):
     app = ritornello.sync.App(ritornello_server.url)
-    new_client = app.parts.new_client
+    new_client = app._parts.new_client
     clients = []
 
     def overtaken():
         monkeypatch.undo()
-        clients.append(app.parts.sync.client)  # as the thread of `working()` may do
+        clients.append(app._parts.sync.client)  # as the thread of `working()` may do
         return new_client()
 
-    monkeypatch.setattr(app.parts, "new_client", overtaken)
-    assert [app.parts.sync.client] == clients
+    monkeypatch.setattr(app._parts, "new_client", overtaken)
+    assert [app._parts.sync.client] == clients

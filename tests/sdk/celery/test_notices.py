@@ -51,7 +51,7 @@ def test_an_ending_process_sends_its_events_and_counts_the_dropped(app, monkeypa
         broker = connection.connection.broker
 
     all_are_queued = threading.Event()
-    broker.client.core.post(all_are_queued.wait, PATIENCE_S)
+    broker.client._core.post(all_are_queued.wait, PATIENCE_S)
     for _ in range(3):
         notices.send_soon(broker, "celeryev", {})
     all_are_queued.set()

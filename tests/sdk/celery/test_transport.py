@@ -277,7 +277,7 @@ def test_a_consumer_that_is_refused_does_not_wait_in_silence(tmp_path, make_app,
         app = make_app(broker_url(node.url).replace("//", f"//:{token}@"))
         with app.connection() as connection:
             # As if the token had lost its right just after the queue got its defaults.
-            monkeypatch.setattr(connection.connection.broker.client.core, "rest", Mock())
+            monkeypatch.setattr(connection.connection.broker.client._core, "rest", Mock())
             Queue("forbidden")(connection).consume(callback=pytest.fail)
             with pytest.raises(OperationalError, match="hands out no tasks"):
                 connection.drain_events(timeout=PATIENCE_S)
@@ -299,7 +299,7 @@ def test_a_sender_waits_only_with_tasks_that_it_has_just_revoked(app, monkeypatc
 
     pauses = []
     monkeypatch.setattr(queues, "_HEAD_START_S", 3600)
-    monkeypatch.setattr(queues, "_revocations", queues._Revocations())  # noqa: SLF001
+    monkeypatch.setattr(queues, "_revocations", queues._Revocations())
     monkeypatch.setattr(queues, "time", SimpleNamespace(sleep=pauses.append))
     app.control.revoke_by_stamped_headers({"order": "7"})
     app.send_task("a", stamped_headers=["order"], order="7")

@@ -26,7 +26,7 @@ def test_an_app_is_found_by_module_and_attribute() -> None:
     for name in ("a_shop.tasks:app", "a_shop.tasks"):
         found, app = find(name)
         assert found == "a_shop.tasks:app"
-        assert [one.name for one in app.definitions] == ["ship"]
+        assert [one.name for one in app._definitions] == ["ship"]
 
 
 @pytest.mark.parametrize(

@@ -45,7 +45,7 @@ HANDLERS["blocking"] = HANDLERS["async"].replace("await asyncio.sleep", "time.sl
 SINGLE = """
 @app.handler("mail")
 async def mail(session):
-    logging.info("begun with %d spare", session.core_held.consumer.prefetch is not None)
+    logging.info("begun with %d spare", session._core_held.consumer.prefetch is not None)
     logging.info("threshold %d", gc.get_threshold()[0])
     await asyncio.sleep(float(session.key))
     return Remove()

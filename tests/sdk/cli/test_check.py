@@ -84,7 +84,7 @@ class Shop:
         names = {"__name__": "__main__"}
         exec(compile(self.source(body), "<earlier>", "exec"), names)  # noqa: S102 - our own code
         app = names["app"]
-        app.join((self._shell.url,), None, None)
+        app._join((self._shell.url,), None, None)
         for number in range(1, count + 1):
             self.start(number)
         if self._is_sync:

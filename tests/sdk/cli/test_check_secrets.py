@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from ritornello.errors import SecretMissing, request_error
+from ritornello.errors import SecretMissing, _request_error
 from ritornello.functions.backend import large_values
 from ritornello.functions.backend.routes import Routes
 from ritornello.functions.values.secrets import Secrets
@@ -36,7 +36,7 @@ def deployed(server, *secrets, **options):
     shop = Shop(*secrets, **options)
     with server.run(shop.app) as running:
         shop.advance = running.advance
-        shop.renew = running.renew
+        shop.renew = running._renew
         yield shop
         running.advance(0)
 
@@ -162,7 +162,7 @@ def test_a_value_from_before_a_restart_needs_its_secret(ritornello_server, monke
     assert result.out == f"order: 1 read, 1 needs a missing secret\n  a  {LACK}\n"
 
     async def like_an_earlier_server(*_):
-        raise request_error({"code": "not_found", "outcome": "not_applied", "detail": "no route"})
+        raise _request_error({"code": "not_found", "outcome": "not_applied", "detail": "no route"})
 
     monkeypatch.setattr(Routes, "get", like_an_earlier_server)
     for words, status in (((), 0), (("--secrets",), 1)):
@@ -228,7 +228,7 @@ def test_a_schedule_that_the_cluster_has_put_aside_is_not_approved(ritornello_se
         result = check(ritornello_server, "--secrets", has_schedule=has_schedule)
         assert result.status == 1
         assert "schedule  unknown: it has no worker" in result.out
-    assert secrets_in_state(ritornello_server.clock_driver.server._gateway.state)  # noqa: SLF001
+    assert secrets_in_state(ritornello_server._clock_driver.server._gateway.state)
 
 
 def test_all_rows_of_an_outbox_count(ritornello_server):

@@ -95,8 +95,8 @@ def test_sessions_of_living_processes_are_left_alone(
 def test_after_a_refusal_the_sessions_wait_until_their_leases_expire(
     node: Running, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
-    others = tuple(one for one in listing._OPTIONS if one != "consumer")  # noqa: SLF001
+    others = tuple(one for one in listing._OPTIONS if one != "consumer")
     monkeypatch.setattr(listing, "_OPTIONS", others)
     with caplog.at_level(logging.WARNING, "ritornello"):
-        take_over(ritornello.sync.App(node.url).parts, Loss([f"node-1/1/1 {node.url}"], KILLED))
+        take_over(ritornello.sync.App(node.url)._parts, Loss([f"node-1/1/1 {node.url}"], KILLED))
     assert "wait until their leases expire: bad_request" in caplog.text

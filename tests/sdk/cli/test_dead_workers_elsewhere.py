@@ -27,7 +27,7 @@ def test_a_connection_to_another_cluster_with_the_same_name_is_ignored(
         assert addresses == ritornello_server.url
         app = ritornello.sync.App(ritornello_server.url)
         with ritornello_server.sync_client() as reader:
-            take_over(app.parts, Loss([f"{name} http://127.0.0.1:9"], "the worker was killed"))
+            take_over(app._parts, Loss([f"{name} http://127.0.0.1:9"], "the worker was killed"))
             assert reader.get(session.id).phase == "active"
-            take_over(app.parts, Loss([f"{name} {addresses}"], "the worker was killed"))
+            take_over(app._parts, Loss([f"{name} {addresses}"], "the worker was killed"))
             assert reader.get(session.id).phase == "ready"

@@ -200,7 +200,7 @@ from subprocess import PIPE, Popen
 
 def begin():
     print("begun", flush=True)
-    while any(worker.is_running for worker in app.parts.workers):
+    while any(worker._is_running for worker in app._parts.workers):
         time.sleep(0.1)
 
 def sleep(seconds):

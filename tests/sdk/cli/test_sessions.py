@@ -292,7 +292,7 @@ def test_ctrl_c_finishes_only_the_current_changes(
         with client.new(theme) as session:
             session.park()
     monkeypatch.setattr("ritornello.sessions.bulk._BATCH", 10)
-    change, pages = Client.ask_all, itertools.count(1)
+    change, pages = Client._ask_all, itertools.count(1)
 
     def interrupted(self: Client, changes: Any) -> Any:
         if next(pages) == 2:
@@ -301,7 +301,7 @@ def test_ctrl_c_finishes_only_the_current_changes(
             is_interrupted.wait(10)
         return change(self, changes)
 
-    monkeypatch.setattr(Client, "ask_all", interrupted)
+    monkeypatch.setattr(Client, "_ask_all", interrupted)
     result = shell("sessions", "unpark", "--parked", theme)
     left = len(list(client.list(theme, phase="parked")))
     assert 0 < left < 40
@@ -312,13 +312,13 @@ def test_ctrl_c_finishes_only_the_current_changes(
 def test_a_count_that_may_be_too_low_is_noted(shell, client, theme, monkeypatch):
     with client.new(theme) as session:
         session.park()
-    change = Client.ask_all
+    change = Client._ask_all
 
     async def without_responses(self: Client, changes: Any) -> Any:
         responses = await change(self, changes)
         return [DeadlineExceeded("no answer in time", outcome=Outcome.UNKNOWN) for _ in responses]
 
-    monkeypatch.setattr(Client, "ask_all", without_responses)
+    monkeypatch.setattr(Client, "_ask_all", without_responses)
     result = shell("sessions", "unpark", "--parked", theme)
     assert client.theme(theme).parked == 0
     assert result.out == f"0 of 1 parked session of theme {theme} unparked\n"

@@ -77,7 +77,7 @@ def rows(sessions):
 
 @app.handler("mail")
 def mail(session):
-    return Finish(str(session.core_held.consumer.prefetch is not None), keep="1h")
+    return Finish(str(session._core_held.consumer.prefetch is not None), keep="1h")
 """
 
 

@@ -38,8 +38,8 @@ def app_of(shop):  # noqa: ARG001 - it starts Django
 def test_the_setting_gives_the_app_its_cluster_and_hooks(app_of):
     setting = {"URL": "a:1, b:2", "TOKEN": None, "OPTIONS": {"close_s": 7}}
     app = app_of({**setting, "HOOKS": ["ritornello.Hooks"]})
-    assert app.parts.join((), None, None) == ("http://a:1", "http://b:2")
-    assert (app.parts.options.close_s, [type(one) for one in app.hooks]) == (7, [ritornello.Hooks])
+    assert app._parts.join((), None, None) == ("http://a:1", "http://b:2")
+    assert (app._parts.options.close_s, [type(one) for one in app.hooks]) == (7, [ritornello.Hooks])
     assert app_of({"APP": f"{__name__}.OWN"}) is OWN.sync
 
 

@@ -44,7 +44,7 @@ def with_options(**options):
 @pytest.fixture
 def tasks(shop):
     """The module with the tasks, and our backend in `TASKS`."""
-    definitions = shop.app.parts.by_theme  # other tests share the app
+    definitions = shop.app._parts.by_theme  # other tests share the app
     before = dict(definitions)
     with overridden(TASKS=backend()):
         from tests.sdk.django.project.shop import tasks
@@ -93,7 +93,7 @@ def unpark(server, theme="tasks.default"):
 
 
 def soon(server, **time):
-    now = datetime.fromtimestamp(server.clock_driver.server.now_ms / 1000, UTC)
+    now = datetime.fromtimestamp(server._clock_driver.server.now_ms / 1000, UTC)
     return now + timedelta(**time)
 
 
@@ -147,7 +147,7 @@ def test_a_task_runs_only_if_its_transaction_commits(tasks, worker, ritornello_s
 def test_tasks_can_be_sealed(shop, tasks, ritornello_server, monkeypatch):
     from django.db import transaction
 
-    monkeypatch.setattr(shop.app.parts, "secrets", App(secrets="ab" * 32).parts.secrets)
+    monkeypatch.setattr(shop.app._parts, "secrets", App(secrets="ab" * 32)._parts.secrets)
     with with_options(sealed=True), ritornello_server.run(shop.app) as worker:
         with transaction.atomic():
             result = tasks.echo.using(run_after=soon(ritornello_server, hours=1)).enqueue("card-41")
@@ -163,10 +163,10 @@ def test_tasks_can_be_sealed(shop, tasks, ritornello_server, monkeypatch):
 def test_a_sealed_task_does_not_begin_on_a_worker_without_the_seal(
     shop, tasks, ritornello_server, monkeypatch
 ):
-    monkeypatch.setattr(shop.app.parts, "secrets", App(secrets="ab" * 32).parts.secrets)
+    monkeypatch.setattr(shop.app._parts, "secrets", App(secrets="ab" * 32)._parts.secrets)
     with ritornello_server.run(shop.app) as worker:
         with monkeypatch.context() as website:  # it is deployed first
-            for one in shop.app.definitions:
+            for one in shop.app._definitions:
                 website.setattr(one, "is_sealed", True)
             result = tasks.chain.using(run_after=soon(ritornello_server, hours=1)).enqueue()
         tasks.record.enqueue("plain")
@@ -175,10 +175,10 @@ def test_a_sealed_task_does_not_begin_on_a_worker_without_the_seal(
 
 
 def test_the_setting_seals_functions_and_tasks():
-    shown = "print({one.is_sealed for one in app.definitions}, 'tasks.default' in str(names))"
+    shown = "print({one.is_sealed for one in app._definitions}, 'tasks.default' in str(names))"
     code = (
-        "from django.tasks import default_task_backend as backend; backend.define();"
-        "from ritornello.django import app; names = [one.name for one in app.definitions];"
+        "from django.tasks import default_task_backend as backend; backend._define();"
+        "from ritornello.django import app; names = [one.name for one in app._definitions];"
     )
     done = manage("shell", "-v0", "-c", code + shown, RITORNELLO={"SEALED": True}, TASKS=backend())
     assert done.stdout == "{True} True\n", done.stderr
@@ -203,14 +203,14 @@ def test_large_arguments_and_results(shop, tasks, ritornello_server, tmp_path):
     from ritornello.functions.backend.stores import store_at
 
     text = "x" * 1_100_000
-    shop.app.parts.store = store_at(tmp_path)  # the shared app has no store
+    shop.app._parts.store = store_at(tmp_path)  # the shared app has no store
     try:
         with ritornello_server.run(shop.app) as worker:
             result = tasks.record.using(run_after=soon(ritornello_server, seconds=1)).enqueue(text)
             assert tasks.record.get_result(result.id) == result
             assert after(worker, result, "1m").return_value == text
     finally:
-        shop.app.parts.store = None
+        shop.app._parts.store = None
 
 
 def test_higher_priorities_go_first_among_all_tasks_of_a_queue(
@@ -693,7 +693,7 @@ def test_a_check_of_open_runs_causes_no_effects(shop, tasks, worker, ritornello_
 
     plain = tasks.record.using(run_after=soon(ritornello_server, hours=1)).enqueue("tea")
     asleep = after(worker, tasks.with_steps.enqueue())
-    (definition,) = [one for one in shop.app.definitions if one.name == "tasks.default"]
+    (definition,) = [one for one in shop.app._definitions if one.name == "tasks.default"]
     with ritornello_server.sync_client() as client:
         runs = [client.get(("tasks.default", one.id)) for one in (plain, asleep)]
     assert Checker(definition).check(runs) == [None, None]

@@ -70,9 +70,9 @@ def test_only_the_cluster_of_the_settings_is_real(server, ritornello_server, mon
     if server == "named later":
         monkeypatch.setenv("RITORNELLO_URL", unknown_to_the_kit)
 
-    assert not app.parts.is_real_in_test()
+    assert not app._parts.is_real_in_test()
     setup_test_environment()
     try:
-        assert app.parts.is_real_in_test() == (server == "configured")
+        assert app._parts.is_real_in_test() == (server == "configured")
     finally:
         teardown_test_environment()

@@ -25,15 +25,15 @@ pytestmark = pytest.mark.live
 
 def connection_count(client: Client) -> int:
     """The number of connections so far."""
-    main = client.core._main  # noqa: SLF001
+    main = client._core._main
     assert main is not None
-    return main.consumer._connections  # noqa: SLF001
+    return main.consumer._connections
 
 
 def try_first(client: Client, url: str) -> None:
-    main = client.core._main  # noqa: SLF001
+    main = client._core._main
     assert main is not None
-    main._nodes.favour(url)  # noqa: SLF001
+    main._nodes.favour(url)
 
 
 async def overfill_buffers(client: Client, theme: int) -> None:
@@ -156,9 +156,9 @@ def test_a_client_closes_while_its_token_arrives(local: LocalServer, turns: int)
         with pytest.raises(DeadlineExceeded):
             client.get((7, "x"), timeout=0.01)
         assert is_asked.wait(60)
-        main = client.core._main  # noqa: SLF001
+        main = client._core._main
         assert main is not None
-        client.core.run(lambda: close(main)).result(60)
+        client._core.run(lambda: close(main)).result(60)
 
 
 async def test_a_client_closes_even_if_its_token_function_swallows_the_cancellation(
@@ -173,9 +173,9 @@ async def test_a_client_closes_even_if_its_token_function_swallows_the_cancellat
         return {}
 
     async with local.client(Options(close_s=0.1)) as client:
-        main = client.core._main  # noqa: SLF001
+        main = client._core._main
         assert main is not None
-        client.core._rest.credentials = credentials  # noqa: SLF001
+        client._core._rest.credentials = credentials
         with pytest.raises(DeadlineExceeded):
             await client.get((7, "x"), timeout=0.01)
         assert await asyncio.to_thread(is_asked.wait, 20)

@@ -475,7 +475,7 @@ def test_the_concurrency_is_an_argument_or_an_option(local: LocalServer) -> None
         (ritornello.Worker(client, concurrency=20, options=WorkerOptions(grace_s=1)), 20),
         (ritornello.Worker(client, options=WorkerOptions(concurrency=3)), 3),
     ):
-        assert worker._options.concurrency == wanted  # noqa: SLF001 - hard to observe
+        assert worker._options.concurrency == wanted
 
 
 # Clients

@@ -70,7 +70,7 @@ def client_of_both(hung: HungNode, local: LocalServer, silence_s: float) -> Clie
 
 
 def try_first(client: Client, url: str) -> None:
-    rest = client.core._rest  # noqa: SLF001
+    rest = client._core._rest
     assert rest is not None
     rest.nodes.favour(url)
 

@@ -234,7 +234,7 @@ async def _opened(opening: Opening[Session]) -> Session:
 def test_a_verdict_is_done_even_if_its_call_is_interrupted(
     sync_client: ritornello.sync.Client, monkeypatch: pytest.MonkeyPatch, *, is_posted: bool
 ) -> None:
-    core = sync_client.core
+    core = sync_client._core
     ask = core.ask
 
     def interrupted(request: Request, consumer: Consumer | None = None) -> None:
@@ -421,10 +421,10 @@ async def test_the_body_is_cancelled_if_its_verdict_fails_as_the_session_is_lost
                 await session.remove(timeout=60)
             except DeadlineExceeded as error:
                 seen.append(error.outcome)
-            loss = session.core_held.loss
+            loss = session._core_held.loss
             assert loss is not None
             if is_notified_again:
-                session._lost(loss)  # noqa: SLF001 - the notification may come this late
+                session._lost(loss)
             try:
                 await (session.store() if gives_another else asyncio.sleep(10))
             finally:
@@ -436,7 +436,7 @@ async def test_the_body_is_cancelled_if_its_verdict_fails_as_the_session_is_lost
         assert isinstance(consumer, Consumer)
         past_s = time.monotonic() - 1
         held.waiting[0].deadline_s = held.expires_s = past_s
-        consumer._soonest_s = consumer._expiring_s = past_s  # noqa: SLF001 - saves waiting for the lease
+        consumer._soonest_s = consumer._expiring_s = past_s
         consumer.tick()
 
     sessions: list[Session] = []
@@ -444,7 +444,7 @@ async def test_the_body_is_cancelled_if_its_verdict_fails_as_the_session_is_lost
         task = asyncio.ensure_future(body())
         await opened.wait()
         await asyncio.sleep(0.1)
-        client.core.post(suspend, sessions[0].core_held)
+        client._core.post(suspend, sessions[0]._core_held)
         async with asyncio.timeout(60):
             with pytest.raises(LeaseLost):
                 await task
@@ -473,11 +473,11 @@ async def test_a_worker_that_is_cancelled_while_it_stops_closes_its_connection(
         await asyncio.sleep(60)
 
     await client.new(9, key="x", after=0)
-    links = len(client.core._links)  # noqa: SLF001 - its connections
+    links = len(client._core._links)
     running = asyncio.ensure_future(worker.run())
     await begun.wait()
     worker.stop()
     await asyncio.sleep(0.1)
     running.cancel()
     await asyncio.wait([running])
-    assert len(client.core._links) == links  # noqa: SLF001
+    assert len(client._core._links) == links

@@ -170,7 +170,7 @@ async def test_max_active_neither_counts_it_nor_lets_it_pass(app: ritornello.App
 
 
 async def test_a_rewind_is_not_missed(chat: Chat) -> None:
-    client = await chat.app.opened()
+    client = await chat.app._opened()
     async with working(chat.app):
         run = await chat.start("a", "hi")
         await client.pause_theme("chat")  # so that the run comes back with a message
@@ -318,7 +318,7 @@ async def test_questions_and_output_of_a_sealed_run(ritornello_server: LocalServ
         return await app.ask("second?", choices=["yes"])
 
     async with working(app):
-        client, run = await app.opened(), await one.start(key="a")
+        client, run = await app._opened(), await one.start(key="a")
         await stored(app, run)
         await one.send("a", "word", "after")
         await stored(app, run)

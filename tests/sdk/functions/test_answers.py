@@ -29,7 +29,7 @@ Replayed = Callable[[Any], Awaitable[Any]]
 async def app(ritornello_server: LocalServer) -> AsyncIterator[ritornello.App]:
     app = ritornello.App(ritornello_server.url)
     yield app
-    await (await app.opened()).close()
+    await (await app._opened()).close()
 
 
 @pytest.fixture
@@ -110,7 +110,7 @@ async def test_swapped_steps_do_not_get_each_others_results(
         view = await parked(app, run)
         assert "another value of argument 1" in view.history[-1].reason
         currencies.reverse()
-        await (await app.opened()).unpark(run.id)
+        await (await app._opened()).unpark(run.id)
         assert await run.result(timeout=60) == ["rate of EUR", "rate of USD"]
 
 
@@ -137,7 +137,7 @@ async def test_a_step_that_moves_to_another_task_is_not_done_again(
         view = await parked(app, run)
         assert "Diverged: operation 1" in view.history[-1].reason
         is_new = False
-        await (await app.opened()).unpark(run.id)
+        await (await app._opened()).unpark(run.id)
         await run.result(timeout=60)
     assert charged == ["anna"]
 
@@ -218,13 +218,13 @@ async def test_a_step_with_a_wrong_annotation_is_not_repeated(app: ritornello.Ap
         run = await quote.start()
         view = await parked(app, run)
         assert "at $.eur: Decimal comes back as text" in view.history[-1].reason
-        await (await app.opened()).unpark(run.id)
+        await (await app._opened()).unpark(run.id)
         await parked(app, run)
 
         def price() -> dict[str, Decimal]:
             raise NotImplementedError
 
-        await (await app.opened()).unpark(run.id)
+        await (await app._opened()).unpark(run.id)
         assert await run.result(timeout=60) == "Decimal('1.10')"
     assert done == ["price"]
 
@@ -248,7 +248,7 @@ async def test_a_loop_over_a_set_does_not_mix_up_its_runs_and_steps(
             if len(orders) == 2 and len(done) == 2:
                 raise ConnectionError
 
-    client = await app.opened()
+    client = await app._opened()
     async with working(app):
         run = await bill_all.start()
         while orders:
@@ -356,7 +356,7 @@ async def test_code_that_does_not_fit_a_run_leaves_it_unchanged(
         ritornello_server.clock.advance("1h")
         await parked(app, run)
         is_new = False
-        await (await app.opened()).unpark(run.id)
+        await (await app._opened()).unpark(run.id)
         assert await run.result(timeout=60) == "packed"
 
 
@@ -384,7 +384,7 @@ async def test_start_many_with_other_arguments_does_not_fit_the_run(
         view = await parked(app, run)
         assert f"another value of {what}" in view.history[-1].reason
         customers = ["anna", "bert"]
-        await (await app.opened()).unpark(run.id)
+        await (await app._opened()).unpark(run.id)
         assert await run.result(timeout=60) == ["anna", "bert"]
 
 
@@ -410,7 +410,7 @@ async def test_a_named_step_of_code_that_does_not_fit_does_no_harm(
         ritornello_server.clock.advance("1h")
         await parked(app, run)
         is_new = False
-        await (await app.opened()).unpark(run.id)
+        await (await app._opened()).unpark(run.id)
         assert await run.result(timeout=60) == "shipped"
 
 
@@ -489,7 +489,7 @@ async def test_a_message_is_not_lost_when_its_receiver_is_cancelled(app: ritorne
     for run in runs:
         await collect.send(run.key or "", "paid", 999)
     async with working(app):
-        client = await app.opened()
+        client = await app._opened()
         for run in runs:
             await client.store(run.id, 0)
         assert [await run.result(timeout=60) for run in runs] == [999] * 20
@@ -546,13 +546,13 @@ async def test_a_run_starts_other_runs_and_sends_messages_once(
     with ritornello_server.faults.withhold(of=lost) as fault:
         worker = asyncio.ensure_future(dying.worker().run())
         await waiting.until(lambda: fault.happened)
-        (await dying.opened()).core.stop()  # like a killed process
+        (await dying._opened())._core.stop()  # like a killed process
         worker.cancel()
     ritornello_server.clock.advance(60, heartbeats=False)
     ritornello_server.clock.advance("1m")
     app, ship = app_with()
     async with working(app):
-        client = await app.opened()
+        client = await app._opened()
         view = await until(app, run, lambda one: one is not None and one.phase == "done")
         assert view is not None
         assert json.loads(view.data) == ["order-1", "order-2", ["order-1", None]]
@@ -570,7 +570,7 @@ async def test_runs_that_wait_for_runs_of_the_same_function_make_room(
         runs = [await count.start(depth - 1) for _ in range(2)]
         return 1 + sum([await one.result() for one in runs])
 
-    client = await app.opened()
+    client = await app._opened()
     await client.set_policy("count", max_active=2)
     ritornello_server.clock.freeze()  # so that a delay until a place is free would never end
     async with working(app):
@@ -715,7 +715,7 @@ async def test_a_step_is_not_done_if_the_run_has_no_room_for_its_result(
         for number in range(10_000):
             await app.step(done.append, number)
 
-    client = await app.opened()
+    client = await app._opened()
     run = await count.start(after="1d")
     for first in range(1, 9_996, 100):
         async with client.txn() as txn:

@@ -123,7 +123,7 @@ async def test_failed_runs_are_retried_as_the_policy_says(app: ritornello.App) -
         raise ConnectionError
 
     policy = {"repeat_ms": 60_000, "jitter_permille": 0}
-    await (await app.opened()).set_policy("pay", **policy)  # type: ignore[arg-type]
+    await (await app._opened()).set_policy("pay", **policy)  # type: ignore[arg-type]
     async with working(app):
         view = await stored(app, await pay.start())
         assert view.due_ms == view.history[-1].last_ms + 60_000
@@ -169,7 +169,7 @@ async def test_a_run_with_a_missing_await_is_parked_and_can_continue(app: ritorn
         view = await parked(app, run)
         assert "`await` is missing before app.step" in view.history[-1].reason
         is_mended = True
-        await (await app.opened()).unpark(run.id)
+        await (await app._opened()).unpark(run.id)
         await run.result(timeout=60)
     assert done == ["shipped", "charged"]
 
@@ -254,7 +254,7 @@ async def test_a_run_behind_another_waits_for_its_group(app, monkeypatch, caplog
 
     monkeypatch.setattr("ritornello.functions.calling.run.WAIT_S", 0.01)
     monkeypatch.setattr("ritornello.functions.calling.run._LATE_S", 60)
-    await (await app.opened()).set_policy("ship", in_order=1)  # as a worker would
+    await (await app._opened()).set_policy("ship", in_order=1)  # as a worker would
     await ship.start(group="ann", after="1h")
     behind = await ship.start(group="ann")
     result = asyncio.ensure_future(behind.result())
@@ -272,7 +272,7 @@ async def test_a_run_says_that_its_function_is_paused(app, monkeypatch, caplog):
     async def ship() -> None: ...
 
     monkeypatch.setattr("ritornello.functions.calling.run.WAIT_S", 0.01)
-    await (await app.opened()).pause_theme("ship")
+    await (await app._opened()).pause_theme("ship")
     run = await ship.start()
     status = await run.status()
     assert (status.held_back, status.summary) == ("paused", "its function is paused")
@@ -308,7 +308,7 @@ async def test_a_run_that_crashes_its_workers_is_parked(
         done.append("crashed")
 
     run = await crash.start()
-    client = await app.opened()
+    client = await app._opened()
     for _ in range(2):
         held = await client.acquire("crash", wait=5)
         ritornello_server.clock.advance(31, heartbeats=False)
@@ -721,7 +721,7 @@ async def test_plain_text_is_a_message_too(app: ritornello.App) -> None:
         return await app.receive("said")
 
     run = await note.start(key="a")
-    client = await app.opened()
+    client = await app._opened()
     await client.send(("note", "a"), "said", "thank you")  # as `curl -d 'thank you'` does
     async with working(app):
         assert await run.result(timeout=60) == "thank you"

@@ -65,7 +65,7 @@ async def test_no_client_can_send_an_answer(ritornello_server: LocalServer) -> N
             with pytest.raises(BadRequest, match="only the server"):
                 await client.send(("refund", "new"), name, text, start="{}")
             send = {"op": "send", "id": run.id, "name": name, "data": text.encode()}
-            (refused,) = await client.ask_all([{"op": "txn", "operations": [send]}])
+            (refused,) = await client._ask_all([{"op": "txn", "operations": [send]}])
             assert "only the server" in str(refused)
             fields = {"name": name, "text": text}
             for path, body in (
@@ -97,7 +97,7 @@ async def test_the_audit_log_says_who_has_repaired_a_run(
         ClientSession(node.url, headers={"Authorization": f"Bearer {ben}"}) as http,
     ):
         app, bens = (ritornello.App(node.url, token=one) for one in (worker, ben))
-        client, refund = await bens.opened(), refunds(bens)
+        client, refund = await bens._opened(), refunds(bens)
         refunds(app)
         async with working(app):
             run = await refund.start()
@@ -112,7 +112,7 @@ async def test_the_audit_log_says_who_has_repaired_a_run(
         await http.post(f"/v1/sessions/{run.id}/append", data='{"\\u0066orget": 1}')
         await client.append(run.id, '{"forget": 1}')
         call = {"text": '{"function": "refund"}', "taken": [1]}
-        await client.ask_all([{"op": "replace", "id": run.id, **call}])
+        await client._ask_all([{"op": "replace", "id": run.id, **call}])
         assert [*lines()] == [forgotten, forgotten, replaced, forgotten]
 
         other = await client.new("other", "no run", after=0)
@@ -161,7 +161,7 @@ async def test_the_token_of_a_function_is_enough_for_its_runs(
             await app.publish("state", "asking")
             return await app.ask("Pay?")
 
-        client = await app.opened()
+        client = await app._opened()
         async with working(app):
             run = await pay.start(2, key="a")
             assert await run.value("state") == "asking"

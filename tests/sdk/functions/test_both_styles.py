@@ -114,7 +114,7 @@ def test_both_kinds_share_the_concurrency_and_the_record_of_their_worker(
         assert begun.acquire(timeout=30)
         runs += [in_thread.start(), on_loop.sync.start()]
         assert [one.status().phase for one in runs] == ["running", "running", "ready", "ready"]
-        worker.renew().result(30)
+        worker._renew().result(30)
         with urlopen(f"{ritornello_server.url}/v1/workers") as answer:  # noqa: S310
             (record,) = json.load(answer)["workers"]
         assert (record["active"], record["slots"]) == (2, 2)

@@ -157,7 +157,7 @@ async def test_a_refusal_that_can_be_caught_warns(app, ritornello_server, shown)
         return fallback
 
     run = await mail.start(after="1m")
-    await (await app.opened()).append(run.id, '{"n":1,"step":"str","value":"letter"}')
+    await (await app._opened()).append(run.id, '{"n":1,"step":"str","value":"letter"}')
     async with ritornello_server.run(app):
         assert await run.result() == "letter"
     in_replay, of_option = (str(warning.message) for warning in shown)

@@ -47,7 +47,7 @@ def test_each_way_to_start_carries_the_context_once(ritornello_server):
         assert [one.result() for one in child.start_many([(), ()])] == ["3", "3"]
         child.send("a", "hello", start=())
         assert child.get("a").result() == "4"
-    assert child.prepare().call.context == {"request": "5"}
+    assert child._prepare().call.context == {"request": "5"}
 
 
 async def test_the_context_outlasts_large_arguments_restarts_and_rewinds(

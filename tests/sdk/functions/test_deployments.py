@@ -70,7 +70,7 @@ def test_code_without_the_schedule_is_checked_against_a_run_that_has_begun(
     app.function(name="report")(lambda: app.receive("other"))
     for time_s, is_obstacle in ((0, True), (61, False)):
         work_for(ritornello_server, release("old", [], "1m", every="1h"), time_s)
-        (obstacle,) = Checker(app.definitions[0]).check([view_of(ritornello_server)])
+        (obstacle,) = Checker(app._definitions[0]).check([view_of(ritornello_server)])
         assert (obstacle is not None) == is_obstacle
 
 
@@ -222,16 +222,16 @@ def test_a_worker_gets_its_round_after_another_has_handed_it_back_or_removed_it(
         running.advance(0)
         client.pause_theme("report")
         clock.advance(60)
-        running.renew().result()
+        running._renew().result()
         with client.take(("report", "schedule")) as session:
             if way == "removes":
                 session.remove()
             else:
                 session.store(1, reason=HANDED_BACK)
-                running.renew().result()
+                running._renew().result()
                 assert view_of(ritornello_server).epoch == session.epoch  # it is paused
         client.resume_theme("report")
-        running.renew().result()
+        running._renew().result()
         until_sync(lambda: len(runs) >= 2)  # the clock stands still, so the run does not become due
     assert runs == [runs[0], runs[0] + timedelta(minutes=1)]
 

@@ -76,11 +76,11 @@ class Stage(ritornello.Hooks):
             """`style` is the app for `async def`, or the app for `def`."""
 
             async def do(found: Any) -> None:
-                if style.is_async:
+                if style._is_async:
                     await found
 
             def view(function: Any) -> Any:
-                return function.aio if style.is_async else function.sync
+                return function.aio if style._is_async else function.sync
 
             try:
                 if node.then != "restarted":
@@ -213,5 +213,5 @@ def test_a_check_passes_no_cancellation_on(ritornello_server: LocalServer) -> No
         running.advance(0)
     tour.get("root").cancel()
     with ritornello_server.sync_client() as client:
-        assert Checker(app.definitions[0]).check([client.get(("tour", "root"))]) == [None]
+        assert Checker(app._definitions[0]).check([client.get(("tour", "root"))]) == [None]
         assert not client.get(("tour", "child")).messages

@@ -39,7 +39,7 @@ async def test_start_many_gives_each_run_its_group(app: ritornello.App) -> None:
 
     calls = [("Ada", 1), ("Bob", 2), ("Ada", 3)]
     runs = await ship.start_many(calls, group=lambda customer, _: customer)
-    client = await app.opened()
+    client = await app._opened()
     groups = [(await client.get(run.id)).group for run in runs]
     assert groups == ["Ada", "Bob", "Ada"]
 
@@ -67,7 +67,7 @@ async def test_a_worker_can_stop_while_its_run_waits_for_another(app: ritornello
         async with working(app):
             run = await ship.start()
             await until(app, run, lambda found: found is not None and len(found.chunks) > 1)
-    view = await (await app.opened()).get(run.id)
+    view = await (await app._opened()).get(run.id)
     assert [one.cause for one in view.history] == ["requested"]
 
 
@@ -82,7 +82,7 @@ async def test_each_group_has_its_own_limit(app: ritornello.App) -> None:
         await asyncio.sleep(0.05)
         busy.remove(customer)
 
-    await (await app.opened()).set_policy("serve", max_active_per_group=1)
+    await (await app._opened()).set_policy("serve", max_active_per_group=1)
     runs = await serve.start_many([("ann",)] * 3, group="ann")
     runs.append(await serve.start("bob", group="bob"))
     async with working(app):

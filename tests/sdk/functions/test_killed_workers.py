@@ -27,7 +27,7 @@ async def test_the_status_has_the_last_failure_not_an_earlier_error(
     assert status.summary.startswith("it failed with ValueError: no such street, and will be")
 
     ritornello_server.clock.advance(20)
-    client = await app.opened()
+    client = await app._opened()
     async with client.acquire("ship", wait=5) as session:
         await session.store(cause="failed", reason=KILLED)
     status = await run.status()

@@ -133,7 +133,7 @@ async def test_a_clean_up_that_is_done_is_not_named(ritornello_server, app, show
         await rewound.send("done")
         await in_second_round.send("done")
         await running.advance(1)
-        await (await app.opened()).pause_theme("rent")
+        await (await app._opened()).pause_theme("rent")
         await rewound.rewind(2)
         await rewound.cancel()
         assert not shown
@@ -168,7 +168,7 @@ async def test_a_failed_look_up_hides_no_clean_up(ritornello_server, app, shown,
     async with ritornello_server.run(app) as running:
         run = await order.start(1)
         await running.advance(1)
-        monkeypatch.setattr(ritornello.Client, "when_ended", fail)
+        monkeypatch.setattr(ritornello.Client, "_when_ended", fail)
         await run.cancel()
     (skipped,) = texts(shown)
     assert skipped.startswith(SKIPPED)

@@ -34,7 +34,7 @@ async def deploy(server: LocalServer, **options: Any) -> ritornello.ThemeView:
     """Start a worker with these options, and return the theme when the cluster has them."""
     app = app_with(**options)
     async with server.run(app), server.client() as client, asyncio.timeout(30):
-        (definition,) = app.definitions
+        (definition,) = app._definitions
         while (theme := await client.theme("ship")).defaults != definition.defaults:  # noqa: ASYNC110 - there is no event
             await asyncio.sleep(0.01)
         return theme

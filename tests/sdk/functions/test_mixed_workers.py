@@ -62,9 +62,9 @@ async def absent(server: LocalServer) -> AsyncIterator[None]:
     declaration = {"parameters": [], "attempts": 1, "keep_ms": 0}
     async with server.client() as client:
         ask = Ask("PUT", "/v1/workers/full", fields={"functions": {"refund": declaration}})
-        await asyncio.wrap_future(client.core.rest(ask, dict, 10))
+        await asyncio.wrap_future(client._core.rest(ask, dict, 10))
         yield
-        await asyncio.wrap_future(client.core.rest(rest_calls.remove_worker("full"), dict, 10))
+        await asyncio.wrap_future(client._core.rest(rest_calls.remove_worker("full"), dict, 10))
 
 
 async def test_a_canary_on_a_follower_gets_its_runs_and_none_fails(nodes: list[Running]) -> None:
@@ -148,7 +148,7 @@ async def test_a_run_that_the_code_cannot_begin_is_handed_back(
         async with absent(ritornello_server):
             id = (await client.new("refund", chunks[0], after=1)).id
             for one in chunks[1:]:
-                await client.ask_all([{"op": "append", "id": id, "data": one.encode()}])
+                await client._ask_all([{"op": "append", "id": id, "data": one.encode()}])
             await running.advance(1)
             assert (await (await refund.get(id=id)).status()).summary == WAITS
         await running.advance(5)
@@ -259,7 +259,7 @@ async def test_an_unknown_patch_or_named_step_waits_for_other_workers_before_any
         async def start(order: str) -> str:
             call = f'{{"function":"refund","args":["{order}"]}}'
             id: str = (await client.new("refund", call, after=1)).id
-            await client.ask_all([{"op": "append", "id": id, "data": unknown.encode()}])
+            await client._ask_all([{"op": "append", "id": id, "data": unknown.encode()}])
             await running.advance(1)
             return id
 

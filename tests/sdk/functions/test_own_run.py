@@ -112,7 +112,7 @@ async def test_a_run_is_not_removed_with_its_deadline(ritornello_server: LocalSe
     async with ritornello_server.run(app) as running, ritornello_server.client() as client:
         run = await function.start(key="a")
         await running.advance("2h")
-        app.definitions[0].deadline_s = None  # as after a deployment
+        app._definitions[0].deadline_s = None  # as after a deployment
         await client.unpark(run.id)
         with pytest.raises(RunParked, match="at an earlier deadline: rewind it"):
             await run.result()

@@ -21,7 +21,7 @@ async def continued(
 ) -> ritornello.Run[Any]:
     """Create a run that has these records already."""
     run: ritornello.Run[Any] = await function.start(key="old")
-    client = await app.opened()
+    client = await app._opened()
     for one in records:
         await client.append(run.id, json.dumps(one))
     return run

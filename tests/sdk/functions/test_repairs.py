@@ -105,7 +105,7 @@ async def test_a_parked_run_can_be_rewound_to_an_earlier_step(app: ritornello.Ap
         rates["EUR"] = 5
         await run.rewind(to=1)
         assert await run.result(timeout=60) == 20
-        client = await app.opened()
+        client = await app._opened()
         assert len([one async for one in client.list("child")]) == 1
     assert done == ["begin", "rate", "rate"]
 
@@ -207,7 +207,7 @@ async def test_a_full_run_can_only_be_rewound_to_its_start(app: ritornello.App) 
             await app.step(abs, number)
         return found
 
-    client = await app.opened()
+    client = await app._opened()
     run = await read.start(key="book-1", after="1d")
     await read.send("book-1", "go", "wrong")
     await run.forget(0)
@@ -253,7 +253,7 @@ async def test_steps_are_kept_as_long_as_the_result(
         await app.sleep(0.01)
         return label
 
-    client = await app.opened()
+    client = await app._opened()
     run = await ship.start("berlin")
     # As if the worker of an earlier attempt had died while it wrote the steps.
     await client.new("steps.ship", key=run.id, after=0)
@@ -298,7 +298,7 @@ async def test_runs_of_earlier_releases_can_be_read(app: ritornello.App) -> None
     async def ship() -> None: ...
 
     run = await ship.start(key="order-1", after="1h")
-    client = await app.opened()
+    client = await app._opened()
     for record in (
         '{"n":1,"step":"label_for","value":"L-17"}',
         '{"n":2,"step":"charge","error":{"types":["bank.Declined"],"text":"no funds\\nat all"}}',
@@ -324,7 +324,7 @@ async def test_step_keys_stay_the_same_when_a_run_of_an_earlier_release_is_rewou
         if len(keys) == 1:
             raise ConnectionError
 
-    client = await app.opened()
+    client = await app._opened()
     call = '{"function":"pay","restarted":true}'
     async with working(app):
         await client.new("pay", call, key="order-1", after=0)

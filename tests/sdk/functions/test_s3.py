@@ -135,7 +135,7 @@ def test_clean_ups_at_once_all_succeed(shop) -> None:
     hashes = [f"{one:064x}" for one in range(10)]
     for one in hashes:
         shop.put(f"export/{one}")
-    with closing(asyncio.run(app.opened())), ThreadPoolExecutor() as threads:
+    with closing(asyncio.run(app._opened())), ThreadPoolExecutor() as threads:
         list(threads.map(app.clean_large_values, ["7d"] * 3))
         assert shop.names() == {f"export/unused/{one}" for one in hashes}
         list(threads.map(app.clean_large_values, [0] * 3))
@@ -182,7 +182,7 @@ async def test_a_bucket_with_versions_keeps_only_what_the_rule_deletes(shop, adm
     assert await app.clean_large_values(keep=0) == Cleaned(used=1, unused=0, deleted=0)
     assert await run.result() == LARGE
 
-    await (await app.opened()).remove(run.id)
+    await (await app._opened()).remove(run.id)
     assert await app.clean_large_values(keep=0) == Cleaned(used=0, unused=1, deleted=0)
     assert await app.clean_large_values(keep=0) == Cleaned(used=0, unused=0, deleted=1)
     assert await app.clean_large_values(keep=0) == Cleaned(used=0, unused=0, deleted=0)

@@ -97,7 +97,7 @@ async def test_a_schedule_continues_after_a_failed_run(
 
     async def planned(count: int) -> int:
         """Wait until there were `count` runs, and return the time of the next one."""
-        client = await app.opened()
+        client = await app._opened()
         async with asyncio.timeout(60):
             while True:
                 found = [one async for one in client.list("report")]
@@ -199,7 +199,7 @@ async def test_a_parked_schedule_is_logged(
     @app.function(every="10m")
     async def report() -> None: ...
 
-    client = await app.opened()
+    client = await app._opened()
     await client.new("report", '{"function": "report"}', key="schedule", after=0)
     async with client.acquire("report", wait=5) as session:
         await session.park("no\nprinter")
@@ -214,7 +214,7 @@ async def test_a_run_that_has_the_key_of_the_schedule_is_logged(
     @app.function(every="10m")
     async def report() -> None: ...
 
-    await (await app.opened()).new("report", '{"function": "report"}', key="schedule", after="1d")
+    await (await app._opened()).new("report", '{"function": "report"}', key="schedule", after="1d")
     async with working(app):
         await until(lambda: "another run has the key schedule" in caplog.text)
 
@@ -236,7 +236,7 @@ async def test_a_schedule_stays_consistent_when_a_worker_dies(
                 await until(lambda fault=fault: fault.happened)
             task.cancel()
             await asyncio.wait([task])
-        async with await app.opened() as client:
+        async with await app._opened() as client:
             view = await client.get(("report", "schedule"))
     assert view.json()[0]["at"] == pytest.approx(view.due_ms, abs=5_000)
 
@@ -251,7 +251,7 @@ async def test_a_new_schedule_replaces_the_old_one(
         async def report() -> None: ...
 
         async with working(app), asyncio.timeout(60):
-            client = await app.opened()
+            client = await app._opened()
             found: list[int] = []
             while found != [month]:
                 dues = [one.due_ms async for one in client.list("report") if one.due_ms]
@@ -274,7 +274,7 @@ async def test_programs_can_start_runs_without_time_zone_data(app: ritornello.Ap
     @app.function(cron="0 6 * * *", zone="Europe/Berlin")
     async def report() -> None: ...
 
-    async with await app.opened():
+    async with await app._opened():
         await report.start()
         with pytest.raises(ValueError, match=r"schedule in Europe/Berlin needs: .* tzdata"):
             await app.worker().run()
@@ -302,7 +302,7 @@ async def test_programs_can_start_runs_without_cronsim(
     @app.function(cron="0 6 * * *")
     async def report() -> None: ...
 
-    async with await app.opened():
+    async with await app._opened():
         await report.start()
         with pytest.raises(ValueError, match="install it where workers run"):
             await app.worker().run()

@@ -86,7 +86,7 @@ def start(server, card, way, after=1, **options):
     """Start a sealed run without a worker."""
     shop = Shop(sealed=True, **options)
     with server.sync_client() as client:
-        call = shop.checkout.prepare(card, way)
+        call = shop.checkout._prepare(card, way)
         chunk = msgspec.json.encode(call.definition.as_stored(call.call))
         return client.new("checkout", chunk, key="a", after=after).id
 
@@ -122,11 +122,11 @@ def test_a_run_waits_while_new_code_is_live_and_goes_on_after_a_rollback(ritorne
         ritornello_server.sync_client() as client,
     ):
         ask = Ask("PUT", "/v1/workers/busy", fields={"functions": {"checkout": declaration}})
-        client.core.rest(ask, dict, 10).result()
+        client._core.rest(ask, dict, 10).result()
         start(ritornello_server, "visa", "start")
         shop.advance("70s")
         assert not [*shop.pay.runs()]
-        client.core.rest(remove_worker("busy"), dict, 10).result()
+        client._core.rest(remove_worker("busy"), dict, 10).result()
         assert "in clear" not in caplog.text
         shop.checkout.get("a").result()
     assert "a sealed run of checkout gives data to pay, which stores it in clear" in caplog.text
@@ -138,8 +138,8 @@ def test_a_run_goes_on_when_the_cluster_has_forgotten_the_seal(ritornello_server
         for number in range(10):
             declared = {"parameters": [], "attempts": 1, "keep_ms": number, "sealed": not number}
             ask = Ask("PUT", "/v1/workers/gone", fields={"functions": {"checkout": declared}})
-            client.core.rest(ask, dict, 10).result()
-            client.core.rest(remove_worker("gone"), dict, 10).result()
+            client._core.rest(ask, dict, 10).result()
+            client._core.rest(remove_worker("gone"), dict, 10).result()
     with deployed(ritornello_server, sealed=False) as shop:
         shop.advance(86_400 - 10)
         assert shop.checkout.get("a").status().summary == WAITS

@@ -58,10 +58,10 @@ async def test_a_start_is_refused_without_a_cluster() -> None:
     with pytest.raises(TypeError, match=r"missing .* invite\.options\(\)\.start\(group=\.\.\.\)"):
         await invite.start(group="admins")
     with pytest.raises(TypeError, match=r"unexpected .* invite\.options\(key=\.\.\.\)"):
-        invite.prepare("admins", key="k")
+        invite._prepare("admins", key="k")
     for name, value in {"key": "", "group": "", "priority": -1, "after": "2h"}.items():
         with pytest.raises(ValueError, match=name):
-            invite.options(**{name: value}).prepare("admins")
+            invite.options(**{name: value})._prepare("admins")
 
 
 @pytest.mark.live

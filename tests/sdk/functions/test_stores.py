@@ -43,7 +43,7 @@ def shop(ritornello_server, place):
         pass
 
     yield app, export
-    asyncio.run(app.opened()).close()
+    asyncio.run(app._opened()).close()
 
 
 @pytest.mark.parametrize(

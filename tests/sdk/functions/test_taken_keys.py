@@ -93,12 +93,12 @@ async def test_a_cancelled_run_ends_in_the_same_batch_as_a_start(app, ritornello
         pass  # declares the function
     run = await hold.start(key="14C")
     await run.cancel()
-    client = await app.opened()
+    client = await app._opened()
     txn = client.txn()
     txn.new("hold", key="14C", on_conflict="return_existing")
     txn.remove(await client.take(run.id))
     await txn.commit()
-    assert txn.cancelled == {run.id}
+    assert txn._cancelled == {run.id}
 
 
 @pytest.mark.parametrize("how", ["loop", "gather", "start_many"])

@@ -19,7 +19,7 @@ pytestmark = pytest.mark.live
 @pytest.fixture
 async def app(ritornello_server):
     made = ritornello.App(ritornello_server.url, thread_steps=True)
-    async with await made.opened():
+    async with await made._opened():
         yield made
 
 

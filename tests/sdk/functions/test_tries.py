@@ -283,8 +283,8 @@ async def test_a_warning_precedes_a_step_that_a_kill_may_have_cut_off(
         return [await app.step.options(attempts=1)(warnings) for _ in range(2)]
 
     run = await pay.start()
-    session = await (await app.opened()).take(run.id)
-    await session.give(ritornello.Store(0, "the worker was killed", "failed"))
+    session = await (await app._opened()).take(run.id)
+    await session._give(ritornello.Store(0, "the worker was killed", "failed"))
     async with ritornello_server.run(app):
         assert await run.result() == [1, 1]
 
@@ -300,6 +300,6 @@ async def test_failures_before_later_do_not_fill_the_journal(app, ritornello_ser
     async with ritornello_server.run(app) as running:
         run = await pay.start()
         await running.advance("6h")
-        session = await (await app.opened()).get(run.id)
+        session = await (await app._opened()).get(run.id)
         assert sum(b'"tried"' in chunk for chunk in session.chunks) == 4
         assert await run.result() == 999

@@ -52,7 +52,7 @@ async def until(
     app: App, run: Run, condition: Callable[[SessionView | None], bool], timeout_s: float = 60
 ) -> SessionView | None:
     """Wait until the condition holds. The condition gets None if the run no longer exists."""
-    client = await app.opened()
+    client = await app._opened()
     async with asyncio.timeout(timeout_s):
         while True:
             try:

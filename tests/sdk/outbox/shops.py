@@ -58,7 +58,7 @@ class Shop:
 
     def table(self):
         """The table as a relay sees it."""
-        return self.app.hooks[0]._table()  # noqa: SLF001
+        return self.app.hooks[0]._table()
 
     def receipts(self):
         return [*self.client.list(OUTBOX_THEME)]

@@ -103,7 +103,7 @@ def test_a_parked_receipt_is_reported_with_the_cure(shop, caplog):
 
 
 def test_a_late_relay_starts_nothing_again(shop, monkeypatch):
-    page, calls = relay.Relay._page, count()  # noqa: SLF001
+    page, calls = relay.Relay._page, count()
     is_late = threading.Event()
 
     def overtaken(self, rows):

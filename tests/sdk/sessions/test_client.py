@@ -505,7 +505,7 @@ async def test_decoding_all_chunks_as_one_json_value_adds_a_hint(client: Client)
 
 async def test_a_call_that_is_cancelled_at_once_leaves_no_warning(client: Client) -> None:
     is_cancelled = threading.Event()
-    client.core.post(lambda _: is_cancelled.wait(60), None)  # the client's thread is busy
+    client._core.post(lambda _: is_cancelled.wait(60), None)  # the client's thread is busy
     reading = asyncio.ensure_future(client.cluster())
     await asyncio.sleep(0)
     reading.cancel()

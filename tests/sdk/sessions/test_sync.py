@@ -214,7 +214,7 @@ def test_a_second_interrupt_returns_unfinished_sessions(
 ) -> None:
     created = client.new(THEME, b"x", after=0)
     begun, finishing, go_on = threading.Event(), threading.Event(), threading.Event()
-    finish = Worker._finish  # noqa: SLF001
+    finish = Worker._finish
 
     def finish_after_signal(worker: Worker) -> None:
         finishing.set()

@@ -33,24 +33,24 @@ def faults() -> Faults:
 
 def test_a_fault_happens_as_often_as_it_should(faults: Faults) -> None:
     fault = faults.drop(2)
-    assert [len(faults.apply("append")) for _ in range(3)] == [1, 1, 0]
+    assert [len(faults._apply("append")) for _ in range(3)] == [1, 1, 0]
     assert (fault.happened, fault.is_over) == (2, True)
-    assert not faults.is_any
+    assert not faults._is_any
 
 
 def test_a_fault_affects_only_the_operations_that_it_names(faults: Faults) -> None:
     with faults.delay(1, 9, of=("append", "session")) as fault:
-        assert faults.apply("remove") == []
-        assert faults.apply("append") == [fault]
-        assert faults.apply("session", is_push=True) == [fault]
-    assert faults.apply("append") == []
+        assert faults._apply("remove") == []
+        assert faults._apply("append") == [fault]
+        assert faults._apply("session", is_push=True) == [fault]
+    assert faults._apply("append") == []
 
 
 def test_pushes_cannot_be_duplicated(faults: Faults) -> None:
     with pytest.raises(ValueError, match="push"):
         faults.duplicate(of=("append", "session"))
     with faults.duplicate():
-        assert faults.apply("session", is_push=True) == []
+        assert faults._apply("session", is_push=True) == []
 
 
 @pytest.mark.parametrize("operation", ["heartbeat", "resume", "credit"])
@@ -58,18 +58,18 @@ def test_internal_requests_are_only_affected_if_they_are_named(
     faults: Faults, operation: str
 ) -> None:
     with faults.delay(1):
-        assert faults.apply(operation) == []
-        assert faults.apply("lease_lost", is_push=True) == []
+        assert faults._apply(operation) == []
+        assert faults._apply("lease_lost", is_push=True) == []
     with faults.delay(1, of=operation) as fault:
-        assert faults.apply(operation) == [fault]
+        assert faults._apply(operation) == [fault]
 
 
 def test_several_faults_can_be_active(faults: Faults) -> None:
     one, two = faults.delay(1), faults.drop()
-    assert faults.apply("get") == [one, two]
-    assert faults.apply("get") == [one]
+    assert faults._apply("get") == [one, two]
+    assert faults._apply("get") == [one]
     faults.clear()
-    assert faults.apply("get") == []
+    assert faults._apply("get") == []
     two.end()
     assert repr(one) == "<delay: 2 times>"
 
@@ -81,10 +81,10 @@ def test_connections_with_a_withheld_answer_break_when_the_fault_ends() -> None:
         pass
     assert cuts == []  # no answer was withheld
     with faults.withhold():
-        faults.apply("get")
+        faults._apply("get")
     assert cuts == [1]
     faults.withhold()
-    faults.apply("get")
+    faults._apply("get")
     faults.clear()
     assert cuts == [1, 1]
 

@@ -126,9 +126,9 @@ async def test_a_fleet_survives_dropped_connections(cluster: LocalCluster) -> No
 
 def cut_off(node: Running, monkeypatch: pytest.MonkeyPatch) -> None:
     """Drop all traffic between this node and the other members."""
-    inside = node.front.gateway._node  # noqa: SLF001 - the only way to its network
+    inside = node.front.gateway._node
     monkeypatch.setattr(inside, "on_payload", lambda *_: None)
-    monkeypatch.setattr(inside._transport, "send", lambda *_: True)  # noqa: SLF001
+    monkeypatch.setattr(inside._transport, "send", lambda *_: True)
 
 
 async def test_clients_leave_an_isolated_node_if_they_know_another(

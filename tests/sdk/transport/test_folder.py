@@ -276,7 +276,7 @@ async def test_a_server_says_why_it_cannot_start_and_ends_with_its_folder() -> N
     with pytest.raises(FolderError, match=r"server\.log says: .*did you mean http\.bind"):
         await app.count_runs()
     (DATA / "server.toml").unlink()
-    async with await app.opened():
+    async with await app._opened():
         async with app.working():
             assert await (await greet.start()).result() == "hello"
         started = server()

@@ -40,7 +40,7 @@ async def test_the_leader_is_the_default_unless_it_refuses(nodes, monkeypatch) -
     async with asyncio.timeout(60):
         while await node_of(urls, Options(prefer="any")) == leader.node_id:
             pass
-    connect = connection.Connection._connect  # noqa: SLF001 - the leader must still answer over HTTP
+    connect = connection.Connection._connect
 
     async def refuse(self: connection.Connection, url: str) -> connection.Socket:
         if url == leader.url:
@@ -83,7 +83,7 @@ async def test_a_silent_leader_holds_up_no_client(nodes, monkeypatch) -> None:
 
 async def test_the_leader_learns_which_followers_have_clients(nodes) -> None:
     leader, follower, _ = nodes
-    replica = leader.front.gateway._node.replica  # noqa: SLF001 - clients only notice a delay
+    replica = leader.front.gateway._node.replica
     progress = replica.member.replication.progress[follower.node_id]
     async with Client(follower.url) as client:
         await client.new(7, after=60)

@@ -113,9 +113,9 @@ async def test_a_verdict_is_not_overtaken_by_the_end_of_its_connection(
         for _ in range(2):
             await client.new(7, after=0)
         given = SimpleQueue[tuple[Held, SessionView]]()
-        intake = client.core.intake(lambda *pushed: given.put(pushed), Mock())
+        intake = client._core.intake(lambda *pushed: given.put(pushed), Mock())
         intake.subscribe([7], 2)
-        sessions = [ritornello.Session(client.bridge, *given.get(timeout=60)) for _ in range(2)]
+        sessions = [ritornello.Session(client._bridge, *given.get(timeout=60)) for _ in range(2)]
         await client.themes()  # until the client's thread has finished its turn
         removing = asyncio.gather(*(one.remove() for one in sessions))
         await asyncio.sleep(0)

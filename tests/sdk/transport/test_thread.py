@@ -52,13 +52,13 @@ def test_waiting_callers_fail_when_the_thread_ends_unexpectedly() -> None:
         session = client.new(7)
         threading.Thread(target=ask, daemon=True).start()
         with local.faults.withhold(of="append"):
-            thread = client.core._thread  # noqa: SLF001
+            thread = client._core._thread
             thread.loop.call_soon_threadsafe(_end_the_program)
             assert isinstance(found.result(60), ClientClosed)
         for call in (session.touch, client.themes, lambda: client.get("1")):
             with pytest.raises(RitornelloError):
                 call()
-        assert not client.core.is_open
+        assert not client._core.is_open
 
 
 @pytest.mark.parametrize("ends_unexpectedly", [False, True])
@@ -94,7 +94,7 @@ def test_no_caller_waits_for_a_thread_that_has_ended(
     thread.loop.call_soon_threadsafe(end)
     with pytest.raises(CancelledError):
         waiting.result(60)
-    thread._thread.join(60)  # noqa: SLF001
+    thread._thread.join(60)
     assert lasts == ["last", "refused", "posted"]
     with pytest.raises(ClientClosed):
         late[0].result(60)
@@ -131,12 +131,12 @@ async def test_a_cancelled_close_logs_nothing(caplog: pytest.LogCaptureFixture) 
     gc.collect()  # what other tests have left
     caplog.clear()
     client = ritornello.Client("http://127.0.0.1:9")
-    client.core.post(time.sleep, 0.2)  # so that the thread is stopped before it begins to close
+    client._core.post(time.sleep, 0.2)  # so that the thread is stopped before it begins to close
     closing = asyncio.create_task(client.close())
     await asyncio.sleep(0)
     closing.cancel()
     await asyncio.wait([closing])
-    assert not client.core.is_open
+    assert not client._core.is_open
     del client, closing  # asyncio logs an error when its future is freed
     await asyncio.sleep(0.01)
     gc.collect()

@@ -53,7 +53,7 @@ async def working(node, is_async, handle, *, concurrency=1, prepare=None, **opti
         if is_async:
             worker = ritornello.Worker(client, options=options)
         else:
-            worker = ritornello.sync.Worker(ritornello.sync.Client.beside(client), options=options)
+            worker = ritornello.sync.Worker(ritornello.sync.Client._beside(client), options=options)
         worker.handler("job")(handle_async if is_async else handle_sync)
         if prepare is not None:
             prepare(worker)
@@ -147,7 +147,7 @@ async def test_unstarted_sessions_go_back_in_their_order(node, client, is_async,
         if way == "stop":
             worker.stop()
         else:
-            worker.intake.consumer.slots.wait_max_s = 0
+            worker._intake.consumer.slots.wait_max_s = 0
         await until(lambda: theme_in(node).active == 1)
 
         sessions = await client.acquire_many("job", 100)

@@ -44,4 +44,4 @@ def log_long_times(client: Client, definitions: list[Definition]) -> None:
                     )
 
     request = Ask("GET", "/v1/cluster/limits")
-    client.core.rest(request, _Limits, _TIMEOUT_S).add_done_callback(on_answer)
+    client._core.rest(request, _Limits, _TIMEOUT_S).add_done_callback(on_answer)

@@ -59,4 +59,4 @@ def log_unserved_runs(client: Client, parts: AppParts) -> None:
                 extra={"code": "no_workers"},
             )
 
-    client.core.rest(rest_calls.THEMES, ThemePage, _TIMEOUT_S).add_done_callback(on_answer)
+    client._core.rest(rest_calls.THEMES, ThemePage, _TIMEOUT_S).add_done_callback(on_answer)

@@ -99,7 +99,7 @@ def check(
             tell(error.story.rstrip())
             raise
 
-    definitions = {definition.name: definition for definition in app.definitions}
+    definitions = {definition.name: definition for definition in app._definitions}
     _check_names(name, app, functions)
     if functions:
         functions = tuple(function for function in functions if function in definitions)
@@ -109,7 +109,7 @@ def check(
     with _client(app, global_options) as client:
         secrets = SecretsCheck(app, client)
         if only_secrets:
-            secret_ids = ", ".join(secret.id for secret in app.parts.secrets.all)
+            secret_ids = ", ".join(secret.id for secret in app._parts.secrets.all)
             output.note(f"the ids of this app's secrets, in their order: {secret_ids or 'none'}")
             return _check_secrets(secrets, functions, is_json=global_options.is_json)
 
@@ -130,12 +130,12 @@ def check(
 
 def _check_names(name: str, app: AppBase, chosen: Sequence[str]) -> None:
     """Refuse unknown names, and say which of the chosen ones are handlers."""
-    known = [definition.name for definition in app.parts.work]
+    known = [definition.name for definition in app._parts.work]
     for function in chosen:
         if function not in known:
             raise click.UsageError(f"{name} has no function {function}; it has {', '.join(known)}")
 
-    handled = [handler.name for handler in app.parts.handlers.values()]
+    handled = [handler.name for handler in app._parts.handlers.values()]
     if themes := ", ".join(theme for theme in handled if not chosen or theme in chosen):
         output.note(f"handlers are not checked, because they have no replay: {themes}")
 
@@ -160,11 +160,11 @@ def _check_functions(
 def _client(app: AppBase, global_options: GlobalOptions) -> sync.Client:
     """A client for the cluster that the app uses."""
     cluster = global_options.cluster()
-    urls = app.join(cluster.urls, global_options.token(cluster), cluster.tls())
+    urls = app._join(cluster.urls, global_options.token(cluster), cluster.tls())
     global_options.warn_if_ignored(urls)
     warn_if_unreachable(urls, global_options.timeout_s)
-    options = replace(app.parts.options, timeout_s=global_options.timeout_s)
-    return sync.Client(urls, token=app.parts.token, tls=app.parts.tls, options=options)
+    options = replace(app._parts.options, timeout_s=global_options.timeout_s)
+    return sync.Client(urls, token=app._parts.token, tls=app._parts.tls, options=options)
 
 
 def _check_secrets(secrets: SecretsCheck, functions: Sequence[str], *, is_json: bool) -> int:
@@ -295,7 +295,7 @@ def _newest(entries: Iterable[_RunEntry], most: int) -> list[_RunEntry]:
 
 def _read(client: sync.Client, ids: Sequence[str]) -> list[SessionView]:
     """Read runs concurrently. Those that have ended meanwhile are left out."""
-    reader = Client.beside(client, blocks=True)
+    reader = Client._beside(client, blocks=True)
     views = run(read_all([(reader, id) for id in ids]))
     return [view for view in views if view is not None and view.phase != "done"]
 

@@ -23,7 +23,7 @@ def console(client: Client, *, is_json: bool) -> None:
     Example:
       ritornello --folder runs console
     """
-    if (folder := folder_of(client.addresses)) is None:
+    if (folder := folder_of(client._addresses)) is None:
         raise click.UsageError("name a --folder; for a cluster, open a node's URL in a browser")
 
     shown = None

@@ -62,7 +62,7 @@ def _show(urls: list[str]) -> None:
     source = inspect.getsource(demo_shop.ship.__wrapped__)
     output.say(f"They run this function:\n\n{indent(source, '  ')}")
 
-    demo_shop.app.join(tuple(urls), None, None)
+    demo_shop.app._join(tuple(urls), None, None)
     output.say("$ python -c 'from shop import ship; ship.start(\"1 Main Street\")'")
 
     run = demo_shop.ship.start("1 Main Street", key="order-1")

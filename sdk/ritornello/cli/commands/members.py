@@ -153,8 +153,8 @@ def _is_removed(nodes: list[Client], node_id: str) -> bool:
     """
     for node in nodes:
         with contextlib.suppress(RitornelloError):
-            response = node.core.rest(_CURRENT_LIST, MemberList, _CURRENT_LIST_TIMEOUT_S)
-            current = run(node.bridge.wait(response))
+            response = node._core.rest(_CURRENT_LIST, MemberList, _CURRENT_LIST_TIMEOUT_S)
+            current = run(node._bridge.wait(response))
             return all(member.id != node_id for member in current.members)
     return False
 

@@ -89,13 +89,13 @@ class Watch:
             self._moving_s = now_s
         not_live = stuck if now_s - self._moving_s >= STUCK_S else ""
 
-        if self.worker is None or self.worker.intake is None:
+        if self.worker is None or self.worker._intake is None:
             return Health(not_live, self.why_waiting() or self.stage)
-        if self.worker.is_stopping:  # after an error
+        if self.worker._is_stopping:  # after an error
             return Health(not_live, STOPPING.not_ready)
 
         # A ready worker stays ready during an election, or a move to another node.
-        trouble = next(filter(None, (intake.trouble for intake in self.worker.intakes)), "")
+        trouble = next(filter(None, (intake.trouble for intake in self.worker._intakes)), "")
         problem = stuck or self.why_useless or self.why_waiting() or one_line(trouble)
         if not problem:
             self._ready_s = now_s
@@ -103,11 +103,11 @@ class Watch:
         return Health(not_live, not_ready, is_working=True)
 
     def _why_client_is_stuck(self) -> str:
-        if self.worker is None or self.worker.intake is None or self.worker.is_stopping:
+        if self.worker is None or self.worker._intake is None or self.worker._is_stopping:
             return ""
-        if self.worker.intake.silent_s > _SILENT_S:
+        if self.worker._intake.silent_s > _SILENT_S:
             return "the client's thread hangs"
-        return one_line(self.worker.intake.folder_loss)
+        return one_line(self.worker._intake.folder_loss)
 
 
 class Team:

@@ -86,9 +86,9 @@ class Isolation:
         with self._lock:
             is_alone = self._run is None
             if is_alone:
-                self._run = (session, session.log_label, limits)
+                self._run = (session, session._log_label, limits)
                 self._suspended_s = suspended_s()
-                session.limiter = partial(self._limit, limits)
+                session._limiter = partial(self._limit, limits)
                 self._report()
 
         try:
@@ -122,7 +122,7 @@ class Isolation:
     def _watch(self, worker: AnyWorker) -> None:
         while True:
             time.sleep(POLL_S)
-            if worker.is_stopping:
+            if worker._is_stopping:
                 self.stop_s = min(self.stop_s, now_s() + self._grace_s)
             with self._lock:
                 self._report()
@@ -133,7 +133,7 @@ class Isolation:
             return
 
         session, label, limits = self._run
-        held = session.core_held
+        held = session._core_held
         if held.loss is not None:
             kill = CANCELLED if held.loss.cause == "removed" else Kill(0, _LEASE_ENDS)
         elif held.stage is Stage.HELD:

@@ -34,7 +34,7 @@ class _AsText(logging.Formatter):
         self._shows_codes = shows_codes  # only on a terminal, because scripts may parse the lines
 
     def formatMessage(self, record: logging.LogRecord) -> str:  # noqa: N802 - overrides `logging`
-        run = logs.label()
+        run = logs._label()
         session_id = logs.fields().get("session_id")
         is_named = run in record.message or f"session {session_id} of" in record.message
         names_run = str(record.name).startswith("ritornello.") and is_named

@@ -40,7 +40,7 @@ class MainThread:
         """
         self._worker = worker
         if isinstance(worker, sync.Worker):
-            self._wake = partial(worker._call_soon, self.do_jobs)  # noqa: SLF001
+            self._wake = partial(worker._call_soon, self.do_jobs)
         else:
             loop = asyncio.get_running_loop()
             self._wake = partial(soon, loop, loop.stop)
@@ -53,7 +53,7 @@ class MainThread:
 
         while not wait([job], POLL_S).done:
             # While the worker stops, the main thread may be waiting for this thread.
-            if self._worker.is_stopping and job.cancel():
+            if self._worker._is_stopping and job.cancel():
                 return Store(0, UNSTARTED, "shutdown")
 
         verdict, error = job.result()

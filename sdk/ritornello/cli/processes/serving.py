@@ -64,7 +64,7 @@ class Runs:
     ) -> None:
         """`name` is a prefix for all messages."""
         self._isolation = isolation
-        self._names = {definition.theme: definition.name for definition in app.parts.work}
+        self._names = {definition.theme: definition.name for definition in app._parts.work}
         self._grace_s = options.grace_s
         self._name = name
         self._watch = watch
@@ -87,24 +87,24 @@ class Runs:
         # An isolated run must be killed before it is returned, so leave time for the kill.
         if isolation is not None:
             options = replace(options, grace_s=options.grace_s + 2 * SPARE_S)
-        has_loop = any(definition.is_async for definition in app.parts.served)
+        has_loop = any(definition.is_async for definition in app._parts.served)
         self._worker = (app.aio if has_loop else app.sync).worker(options=options)
         self._finish: Callable[[], object] = self._worker.stop
         self._cancel: Callable[[], object] = _interrupt
 
-        self._shutdown_deadline = ShutdownDeadline(app.parts.options.close_s, self._leave)
+        self._shutdown_deadline = ShutdownDeadline(app._parts.options.close_s, self._leave)
         # This callback runs before an exit that skips `atexit`.
         self.before_exit: Callable[[], object] = _nothing
         self._status: int | None = None
 
         watch.why_stuck = self._why_stuck
-        if len(app.parts.without_secret) == len(app.parts.served):
+        if len(app._parts.without_secret) == len(app._parts.served):
             watch.why_useless = "all its functions are sealed, and it has no secret"
 
     def work(self, make_loop: Callable[[], asyncio.AbstractEventLoop] = new_loop) -> int:
         """Run functions until `end` is called. Returns the exit status."""
         if isinstance(self._worker, sync.FunctionWorker):
-            self._worker.prepare = self._prepare
+            self._worker._prepare = self._prepare
             with suppress(KeyboardInterrupt), self._exit_on_error():
                 self._worker.run()
         else:
@@ -126,10 +126,10 @@ class Runs:
         return self._blocked_process == os.getpid() and not self._stop_count
 
     def _stop_when_blocked(self, worker: AnyWorker) -> None:
-        while worker.hung.blocked_s < BLOCKED_S or self._has_long_run():
+        while worker._hung.blocked_s < BLOCKED_S or self._has_long_run():
             time.sleep(_POLL_S)
 
-        if not worker.is_stopping:
+        if not worker._is_stopping:
             self._blocked_process = os.getpid()
             self._shutdown_deadline.stop_within(self._grace_s)
             self._finish()
@@ -137,7 +137,7 @@ class Runs:
                 "this worker %s after its current %s, to end %d threads that hang%s",
                 "exits" if sys.platform == "win32" else "restarts",
                 wording.runs,
-                len(worker.hung),
+                len(worker._hung),
                 "" if sys.platform == "win32" else ". The restart kills its subprocesses",
                 extra={"code": "worker_restarting"},
             )
@@ -152,7 +152,7 @@ class Runs:
             if begun_s < since_s and not batch.is_overdue:
                 return True
         long_runs = (session for session, begun_s in self._busy.copy().items() if begun_s < since_s)
-        return any(not session.is_lost and session.core_held.stay is None for session in long_runs)
+        return any(not session.is_lost and session._core_held.stay is None for session in long_runs)
 
     def _hurry_if_blocked(self) -> None:
         """Force a needed restart, because Python would wait for the hung threads at exit.
@@ -198,7 +198,7 @@ class Runs:
         assert task is not None  # noqa: S101 - narrows the type
         self._finish = partial(soon, loop, worker.stop)
         self._cancel = partial(soon, loop, task.cancel)
-        worker.prepare = self._prepare
+        worker._prepare = self._prepare
         await worker.run()
         self._hurry_if_blocked()
 
@@ -215,7 +215,7 @@ class Runs:
         """Why this process is stuck; empty if it is not. Called in another thread."""
         # Only runs on the event loop count, because the worker replaces threads that hang.
         busy = [session for session in self._busy.copy() if not isinstance(session, sync.Session)]
-        busy = [session for session in busy if session.core_held.stay is None]
+        busy = [session for session in busy if session._core_held.stay is None]
         batches = [
             batch for batch in self._batches.copy() if isinstance(batch.sessions[0], Session)
         ]
@@ -232,8 +232,8 @@ class Runs:
             _add_middleware(worker, self._isolate_async, self._isolate_sync)
         _add_middleware(worker, self._track_async, self._track_sync)
         around_batch.set(self._track_batch)
-        self._batch_workers = worker.batch_workers
-        self._skip_grace = worker.skip_grace
+        self._batch_workers = worker._batch_workers
+        self._skip_grace = worker._skip_grace
         self._watch.worker = worker
         self._shutdown_deadline.worker = worker
 
@@ -244,7 +244,7 @@ class Runs:
                 self._main_thread.serve(worker)
                 threads.middleware(self._main_thread.middleware)
 
-        worker.hung.will_restart = True
+        worker._hung.will_restart = True
         threading.Thread(target=self._stop_when_blocked, args=(worker,), daemon=True).start()
 
     def end(self, times: int) -> None:
@@ -263,7 +263,7 @@ class Runs:
                 self._shutdown_deadline.stop_within(self._grace_s)
                 self._finish()  # this comes first, because a second signal may interrupt `tell`
                 busy = self._busy.copy()
-                if self._batches or any(session.core_held.stay is None for session in busy):
+                if self._batches or any(session._core_held.stay is None for session in busy):
                     tell(
                         f"{self._name}waiting up to {self._grace_s:g} s for {self._describe_runs()}"
                     )
@@ -328,14 +328,14 @@ class Runs:
 
     def _on_begin(self, session: HeldSession) -> None:
         now_s = time.monotonic()
-        if not session.has_handler or now_s - self._restored_s >= self._together_s:
+        if not session._has_handler or now_s - self._restored_s >= self._together_s:
             self._restored_s = now_s
             self._surroundings.restore(self._busy, self._batches)
         self._busy[session] = now_s
 
     def _on_error(self, session: HeldSession, error: BaseException) -> None:
         if isinstance(error, KeyboardInterrupt):  # not Ctrl-C, which the command handles itself
-            caller = "handler" if session.has_handler else "function"
+            caller = "handler" if session._has_handler else "function"
             raise RuntimeError(f"a {caller} must not raise KeyboardInterrupt") from error  # noqa: TRY004
         if isinstance(error, Exception):
             self._memory.release_soon()

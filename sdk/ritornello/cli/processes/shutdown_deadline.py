@@ -43,12 +43,12 @@ class ShutdownDeadline:
     def stop_within(self, grace_s: float) -> None:
         """Begin the grace period, or shorten it. For signal handlers."""
         if self.worker is not None:
-            self.worker.is_stopping = True  # set here, because the event loop may be blocked
+            self.worker._is_stopping = True  # set here, because the event loop may be blocked
         self._ends_s.put(time.monotonic() + grace_s + self._close_s)
 
     @property
     def _intakes(self) -> list[Intake]:
-        return [] if self.worker is None else self.worker.intakes
+        return [] if self.worker is None else self.worker._intakes
 
     def _watch(self) -> None:
         end_s = self._ends_s.get()

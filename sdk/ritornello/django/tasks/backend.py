@@ -124,7 +124,7 @@ class Backend(BaseTaskBackend):
         """Read the state of a task. Raises `TaskResultDoesNotExist`."""
         id = str(result_id)
         match = _ID.fullmatch(id)
-        definition = match and self.define().get(int(match["theme"], 16))
+        definition = match and self._define().get(int(match["theme"], 16))
         if definition:
             with outside_of_run(), suppress(SessionNotFound):
                 return read_task(definition, id)
@@ -142,8 +142,8 @@ class Backend(BaseTaskBackend):
                 warnings.append(checks.Warning(f"{self._place}: {error}", id="ritornello.W100"))
         return warnings
 
-    def define_schedules(self) -> None:
-        """Add a function for each task with a schedule. Not for users."""
+    def _define_schedules(self) -> None:
+        """Add a function for each task with a schedule."""
         for module in modules_with_schedules():
             import_module(module)
         with _about(self._place):
@@ -155,8 +155,8 @@ class Backend(BaseTaskBackend):
             if task is not None:
                 self._schedule(task)
 
-    def schedule_name(self, task: Task) -> str:
-        """The name of the function that enqueues a task on its schedule. Not for users."""
+    def _schedule_name(self, task: Task) -> str:
+        """The name of the function that enqueues a task on its schedule."""
         name = f"schedule.{task.module_path}"
         is_fit = name.isascii() and len(name) <= _NAME_CHARS
         return name if is_fit else f"schedule.{_plain(task.module_path)}"
@@ -168,27 +168,27 @@ class Backend(BaseTaskBackend):
             """Enqueue a task on its schedule."""
             return str(task.enqueue().id)
 
-        name = self.schedule_name(task)
+        name = self._schedule_name(task)
         with _about(task.module_path):
             if times := schedule_in(own_options(task, self.options)):
                 with _about(f"{task.module_path} has a schedule, so its arguments need defaults"):
                     check_arguments(task, [], {})
                 _add(name, enqueue, times | {"sealed": self.options.get("sealed")})
                 queue = task.queue_name if self.queues else "default"
-                project_app().parts.queues.setdefault(queue, set()).add(name)
+                project_app()._parts.queues.setdefault(queue, set()).add(name)
 
     @property
     def _place(self) -> str:
         return f"TASKS[{self.alias!r}]['OPTIONS']"
 
-    def define(self) -> dict[int, Definition]:
-        """Add the functions of all queues to the app, and return them by theme. Not for users."""
+    def _define(self) -> dict[int, Definition]:
+        """Add the functions of all queues to the app, and return them by theme."""
         by_theme = {}
         for queue in sorted(self.queues or ["default"]):
             for is_async in (False, True):
                 definition = self._definition(queue, is_async=is_async)
                 by_theme[definition.theme] = definition
-                project_app().parts.queues.setdefault(queue, set()).add(definition.name)
+                project_app()._parts.queues.setdefault(queue, set()).add(definition.name)
         return by_theme
 
     def _definition(self, queue: str, *, is_async: bool) -> Definition:
@@ -256,7 +256,7 @@ class Backend(BaseTaskBackend):
             group=enqueued.task[-_NAME_CHARS:].lstrip("."),
         )
         if alias := alias_for_task(enqueued.task):
-            Outbox(alias).add(starter, enqueued)
+            Outbox(alias)._add(starter, enqueued)
         else:
             starter.start(enqueued)
 
@@ -289,7 +289,7 @@ def _add(name: str, call: Callable[..., Any], options: Mapping[str, Any]) -> Def
 
 def _function_named(name: str) -> Definition | None:
     return next(
-        (definition for definition in project_app().definitions if definition.name == name), None
+        (definition for definition in project_app()._definitions if definition.name == name), None
     )
 
 

@@ -52,7 +52,7 @@ async def give_up(
         call = handler.call_with((cause,), {})
         call = msgspec.structs.replace(call, parent=view.id, outlives=view.id, context=context)
         async with definition.access.client.txn() as txn:
-            txn.waits_for_room = False
+            txn._waits_for_room = False
             if isinstance(change, Park):
                 txn.park(run_backend.session, run_backend.readable(change.reason))
             elif isinstance(change, Remove):

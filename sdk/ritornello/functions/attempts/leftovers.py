@@ -86,7 +86,7 @@ async def _warn_of_children(activation: Activation) -> None:
     with never_failing():
         parent = activation.run_backend.view.id
         children = activation.children
-        ids = [run.id for run in reversed(children.started) if not children.cluster_of(run.access)]
+        ids = [run.id for run in reversed(children.started) if not children.cluster_of(run._access)]
         effects = await children_left(definition.access.client, parent, ids)
         for text in texts_of(effects, parent).values():
             subject = f"children of {definition.name}"

@@ -69,4 +69,4 @@ async def _send(activation: Activation, name: str, data: object, key: str) -> No
     client = activation.definition.access.client
     fields = build.send(activation.run_backend.view.id, name, msgspec.json.encode(data), None)
     with suppress(IdempotencyMismatch):  # another message with this key came first
-        await client.once({**fields, "remember_for": _REMEMBER_S}, key)
+        await client._once({**fields, "remember_for": _REMEMBER_S}, key)

@@ -60,7 +60,7 @@ class AppBackend:
     @cached_property
     def _own_clients(self) -> dict[bool, Client]:
         client = self.new_client()
-        clients = {True: client, False: Client.beside(client, blocks=True)}
+        clients = {True: client, False: Client._beside(client, blocks=True)}
         # From Python 3.12 on, two threads can get here. A replaced client would close while in use.
         first: dict[bool, Client] = vars(self).setdefault("_own_clients", clients)
         return first
@@ -72,7 +72,7 @@ class AppBackend:
     @property
     def addresses(self) -> str:
         """The addresses of the nodes, as a name for the cluster."""
-        return self.client(is_async=True).addresses
+        return self.client(is_async=True)._addresses
 
     @property
     def now_ms(self) -> int:
@@ -80,7 +80,7 @@ class AppBackend:
         return (
             round(time.time() * 1000)
             if self.test_environment is None
-            else self.test_environment.now_ms
+            else self.test_environment._now_ms
         )
 
     @property
@@ -94,8 +94,8 @@ class AppBackend:
     ) -> Iterator[None]:
         """Let a test run the app with another client and store."""
         before = self._stand_ins, self.store, self.test_environment
-        self._stand_ins = {True: Client.beside(client), False: Client.beside(client, blocks=True)}
-        self.store = stand_in_for(self.store, client.addresses)
+        self._stand_ins = {True: Client._beside(client), False: Client._beside(client, blocks=True)}
+        self.store = stand_in_for(self.store, client._addresses)
         self.test_environment = test_environment
         try:
             yield
@@ -117,7 +117,7 @@ class Access:
     def client(self) -> Client:
         client = self.backend.client(is_async=self.is_async)
         if in_test.get():
-            warn_unless_local(client.addresses)
+            warn_unless_local(client._addresses)
         return client
 
     def large_of(self, function: str) -> LargeValues:
@@ -129,22 +129,22 @@ class OtherRun(Protocol):
     """A run that a function has started, or waits for. It may be in any cluster."""
 
     id: str
-    access: Access
+    _access: Access
 
-    async def read_in(self, state: Linked, *, is_value: bool = False) -> object:
+    async def _read_in(self, state: Linked, *, is_value: bool = False) -> object:
         """Return the result or value of a run that has one, or raise its error."""
 
 
 async def state_of(runs: Sequence[OtherRun], value: str = "") -> list[Linked]:
     """Read the state of runs as `link` does, in any cluster."""
-    targets = [(run.access.client, run.id) for run in runs]
+    targets = [(run._access.client, run.id) for run in runs]
     if not value:
         views = await read_all(targets)
     else:
         views = []
         for client, id in targets:
             try:
-                views.append((await client.ask({"op": "get", "id": id, "value": value})).session)
+                views.append((await client._ask({"op": "get", "id": id, "value": value})).session)
             except SessionNotFound:
                 views.append(None)
     return [linked_of(id, view) for (_, id), view in zip(targets, views, strict=True)]

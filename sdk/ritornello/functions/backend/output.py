@@ -83,7 +83,7 @@ class Emitter:
             self._flushed.set_running_or_notify_cancel()  # so that it cannot be cancelled
             if not self._is_sending:
                 self._send()
-        await self._session.bridge.wait(self._flushed)
+        await self._session._bridge.wait(self._flushed)
 
     def _take(self) -> Any:  # noqa: ANN401 - any JSON
         value, size_bytes = self._waiting.popleft()
@@ -103,7 +103,7 @@ class Emitter:
         has_more = not self._is_closed or bool(self._waiting)
         self._has_more = has_more
         fields = {"op": "emit", "id": session.id, "epoch": session.epoch, "number": number}
-        core = session.bridge.core
+        core = session._bridge.core
         request = Request(
             {**fields, "output": chunks, "more": has_more},
             core.now_s() + _TIMEOUT_S,
@@ -112,7 +112,7 @@ class Emitter:
 
         self._is_sending = True
         try:
-            core.ask(request, session.core_held.consumer)
+            core.ask(request, session._core_held.consumer)
         except ClientClosed as error:
             self._on_answer(error)
 

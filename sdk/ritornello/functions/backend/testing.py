@@ -31,22 +31,22 @@ class VirtualTimeTest(Protocol):
     """A test that runs an app's functions, and controls the clock."""
 
     @property
-    def now_ms(self) -> int:
+    def _now_ms(self) -> int:
         """The time of the test, in ms since 1970."""
 
-    def begun(self, session: HeldSession) -> None:
+    def _begun(self, session: HeldSession) -> None:
         """Register a run that a worker has taken."""
 
-    def follows_schedule(self, function: str) -> bool:
+    def _follows_schedule(self, function: str) -> bool:
         """Whether a function keeps its schedule in this test."""
 
-    def kills(self, record: Record) -> bool:
+    def _kills(self, record: Record) -> bool:
         """Whether to kill the function after this record."""
 
-    async def settle(self) -> None:
+    async def _settle(self) -> None:
         """Wait until no run is due."""
 
-    async def advance_to_next(self, until_ms: int | None) -> bool:
+    async def _advance_to_next(self, until_ms: int | None) -> bool:
         """Advance the clock until the next run is due, and wait for it.
 
         Returns False if no run is due until `until_ms`. The clock does not stop for scheduled runs,
@@ -76,12 +76,12 @@ class VirtualTimeBackend(ClusterBackend):
         super().__init__(session, worker)
         self._test_environment = test_environment
         self._begun_s = now_s()
-        test_environment.begun(session)
+        test_environment._begun(session)
         in_test.set(True)
 
     @property
     def now_ms(self) -> int:
-        return self._test_environment.now_ms
+        return self._test_environment._now_ms
 
     @property
     def ahead_ms(self) -> int:
@@ -91,7 +91,7 @@ class VirtualTimeBackend(ClusterBackend):
         refusal = await super().append(records)
         operations = [record for record in records if record.n or record.step is not None]
         if refusal is None and [
-            record for record in operations if self._test_environment.kills(record)
+            record for record in operations if self._test_environment._kills(record)
         ]:
             raise Interrupted(Store(0, KILLED))
         return refusal

@@ -22,9 +22,9 @@ class TimeLimit:
         self, session: HeldSession, seconds: float, progress_s: float | None = None
     ) -> None:
         self._session = session
-        self._held = session.core_held
-        if session.limiter is not None:
-            session.limiter(None, seconds, f"not done within {seconds:g} s")
+        self._held = session._core_held
+        if session._limiter is not None:
+            session._limiter(None, seconds, f"not done within {seconds:g} s")
         else:
             session.bound(progress=progress_s, total=seconds)
             # Add the watcher directly, because `watch` might call it in this thread.
@@ -48,8 +48,8 @@ class TimeLimit:
             session = self._session
             log.warning(
                 _UNSTOPPED,
-                session.log_label,
-                "handlers" if session.has_handler else "runs",
+                session._log_label,
+                "handlers" if session._has_handler else "runs",
                 extra={"code": "timeout_not_enforced"},
             )
 

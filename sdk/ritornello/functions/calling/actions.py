@@ -64,4 +64,4 @@ async def change_runs(
         query["cursor"] = page.cursor
         if per_second:
             pause_s = begin_s + page.count / per_second - time.monotonic()
-            await client.bridge.wait(client.core.run(partial(asyncio.sleep, pause_s)))
+            await client._bridge.wait(client._core.run(partial(asyncio.sleep, pause_s)))

@@ -186,7 +186,7 @@ class Start:
         if self._cancelled and self.is_one:
             fields = {"op": "get", "id": self._cancelled.pop()}
             with suppress(RitornelloError):  # above all, the run is gone
-                await self._access.client.ask(fields, _UNDO_S, _UNDO_S + _LATE_S)
+                await self._access.client._ask(fields, _UNDO_S, _UNDO_S + _LATE_S)
             created = await self._create(firsts)
         self._warn_of_cancelled()
 
@@ -261,9 +261,9 @@ class Start:
                 ((first, chunk),) = page
                 options = self._options_for(first)
                 fields = build.new(
-                    self._definition.theme, chunk, trace=client.current_trace(), **options
+                    self._definition.theme, chunk, trace=client._current_trace(), **options
                 )
-                answer = await client.once(fields, None)
+                answer = await client._once(fields, None)
                 if answer.cancelled:
                     self._cancelled.add(answer.id)
                 outcomes.append((answer.id, answer.created))
@@ -278,10 +278,10 @@ class Start:
         for first, chunk in page:
             txn.new(self._definition.theme, chunk, **self._options_for(first))
         if self._parent:
-            txn.link(self._parent)
+            txn._link(self._parent)
         answers = [answer for answer in await txn.commit() if isinstance(answer, Created)]
-        self._cancelled |= txn.cancelled
-        return [(answer.id, answer.created or answer.id in txn.own) for answer in answers]
+        self._cancelled |= txn._cancelled
+        return [(answer.id, answer.created or answer.id in txn._own) for answer in answers]
 
     def _options_for(self, first: First) -> dict[str, Any]:
         return {

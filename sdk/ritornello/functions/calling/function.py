@@ -46,7 +46,7 @@ class FunctionBase(CallerBase):
     """The base of durable functions, with and without an event loop."""
 
     def __init__(self, access: Access, definition: Definition) -> None:
-        """Not for users: `App.function` makes it."""
+        """`App.function` makes it."""
         super().__init__(access, definition)
         self.__name__ = definition.name
         self.__doc__ = definition.call.__doc__
@@ -54,9 +54,9 @@ class FunctionBase(CallerBase):
 
     def _check_direct_call(self) -> None:
         refuse_plain_caller(self._definition)
-        if self.access.is_async != self._definition.is_async:
+        if self._access.is_async != self._definition.is_async:
             name = self.__name__
-            view = "aio" if self.access.is_async else "sync"
+            view = "aio" if self._access.is_async else "sync"
             raise TypeError(
                 f"{name}.{view} cannot be called directly: call {name} itself, or start a run with "
                 f"{name}.{view}.start(...)"
@@ -86,11 +86,11 @@ class Function(FunctionBase, StartBase[P, Coroutine[Any, Any, Run[R]]], Generic[
     @property
     def sync(self) -> "ritornello.sync.Function[P, R]":
         """This function for callers without an event loop: `ship.sync.start(order)`."""
-        function = KINDS[False](self.access.backend.sync, self._definition)
+        function = KINDS[False](self._access.backend.sync, self._definition)
         return cast("ritornello.sync.Function[P, R]", function)
 
     def _run(self, id: str, key: str | None, *, created: bool = False) -> Run[R]:
-        return Run(self.access, self._definition, id, key, created=created)
+        return Run(self._access, self._definition, id, key, created=created)
 
     def options(
         self,
@@ -106,7 +106,7 @@ class Function(FunctionBase, StartBase[P, Coroutine[Any, Any, Run[R]]], Generic[
 
         The function's own parameters can then have these names too.
         """
-        return Starter(self.access, self._definition, self._run, key, after, priority, group)
+        return Starter(self._access, self._definition, self._run, key, after, priority, group)
 
     @must_await
     async def start_many(
@@ -142,7 +142,7 @@ class Function(FunctionBase, StartBase[P, Coroutine[Any, Any, Run[R]]], Generic[
 
         compared = tuple((key, *args) for key, args in keyed_calls)
         after_s = delay_of(self._definition, after)
-        start = Start(self.access, self._definition, after_s, priority, is_one=False)
+        start = Start(self._access, self._definition, after_s, priority, is_one=False)
         return await start.runs(firsts, (compared,), {}, self._run)
 
     @must_await
@@ -161,11 +161,11 @@ class Function(FunctionBase, StartBase[P, Coroutine[Any, Any, Run[R]]], Generic[
 
         why = f"there is no run {key or id} of {definition.name}"
         if key is not None:
-            why += self.access.backend.outbox_hint()
+            why += self._access.backend.outbox_hint()
         why += f". If there was one, it {definition.missing}"
 
         async def by_key() -> str:
-            client = self.access.client
+            client = self._access.client
             with if_missing(why):
                 if ended:
                     return await Routes(client).find(definition.name, key or "")
@@ -173,7 +173,7 @@ class Function(FunctionBase, StartBase[P, Coroutine[Any, Any, Run[R]]], Generic[
 
         async def by_id() -> str | None:
             with if_missing(why):
-                view, answer = await Routes(self.access.client).read(id or "")
+                view, answer = await Routes(self._access.client).read(id or "")
                 if view is not None and view.theme == definition.theme:
                     return view.key
                 if ended and answer is not None and answer.function == definition.name:
@@ -182,13 +182,13 @@ class Function(FunctionBase, StartBase[P, Coroutine[Any, Any, Run[R]]], Generic[
 
         if id is not None:
             return self._run(
-                id, await as_step(self.access, f"{self.__name__}.get_id", by_id, (id,))
+                id, await as_step(self._access, f"{self.__name__}.get_id", by_id, (id,))
             )
-        return self._run(await as_step(self.access, f"{self.__name__}.get", by_key, (key,)), key)
+        return self._run(await as_step(self._access, f"{self.__name__}.get", by_key, (key,)), key)
 
     async def runs(self, **filters: Unpack[RunFilter]) -> AsyncIterator[RunSummary]:
         """Yield the runs of this function, as `App.runs` does."""
-        async for summary in list_runs(Routes(self.access.client), self.__name__, filters):
+        async for summary in list_runs(Routes(self._access.client), self.__name__, filters):
             yield summary
 
     @must_await
@@ -198,7 +198,7 @@ class Function(FunctionBase, StartBase[P, Coroutine[Any, Any, Run[R]]], Generic[
         Raises `WrongPhase` if that run has begun, and `RunNotFound` if no run is planned.
         """
         path = f"/v1/functions/{self.__name__}/run_now"
-        await as_step(self.access, f"{self.__name__}.run_now", poster(self.access, path))
+        await as_step(self._access, f"{self.__name__}.run_now", poster(self._access, path))
 
     @must_await
     async def cancel_all(
@@ -209,11 +209,11 @@ class Function(FunctionBase, StartBase[P, Coroutine[Any, Any, Run[R]]], Generic[
         `progress` is called repeatedly with the number of cancelled runs. Results of finished runs,
         and the function's schedule, are kept. `force` is the same as in `Run.cancel`.
         """
-        backend = self.access.backend
+        backend = self._access.backend
         line = calling_line()
 
         async def cancel() -> int:
-            client = self.access.client
+            client = self._access.client
             undoes = await self._undoes(force=force)
             warns = backend.has_guard and not undoes and not force
             sums = RunChanges("")
@@ -240,7 +240,7 @@ class Function(FunctionBase, StartBase[P, Coroutine[Any, Any, Run[R]]], Generic[
             warn_canceller(backend, texts_of(sums.effects), line)
             return sums.count
 
-        return await as_step(self.access, f"{self.__name__}.cancel_all", cancel)
+        return await as_step(self._access, f"{self.__name__}.cancel_all", cancel)
 
     @must_await
     async def send(

@@ -14,21 +14,23 @@ async def send_with_headroom(access: Access, send: Fields, key: str | None) -> M
     client = access.client
     work = current_step.get()
     if work is None or work.activation.children.cluster_of(access):
-        return await client.once(send, key)
+        return await client._once(send, key)
 
     try:
-        return await client.once(dict(send), key, waits_for_room=False)
+        return await client._once(dict(send), key, waits_for_room=False)
     except LimitExceeded as refusal:
         is_full = refusal.limit == "state_bytes"
 
     if is_full:
         try:
             with suppress(Forbidden):  # the receiver's app may have another token
-                return await client.once(_as_holder(send, work.activation.run_backend.view.id), key)
+                return await client._once(
+                    _as_holder(send, work.activation.run_backend.view.id), key
+                )
         except TxnAborted as error:
             if error.position == 1 and error.cause is not None:
                 raise error.cause from None
-    return await client.once(send, key)
+    return await client._once(send, key)
 
 
 def _as_holder(send: Fields, run_id: str) -> Fields:

@@ -70,7 +70,7 @@ async def _first_call(access: Access, function: str, id: str) -> Call | None:
         call = call_of(opener.session(view).chunks[0])
         return None if call is None or call.restarted else call
     ask = Ask("GET", path_of(id), is_json=True)
-    ended = opener.answer(await client.bridge.wait(client.core.rest(ask, Answer, _READ_S)))
+    ended = opener.answer(await client._bridge.wait(client._core.rest(ask, Answer, _READ_S)))
     return Call(function, ended.args, ended.kwargs or {}) if isinstance(ended.args, list) else None
 
 

@@ -39,7 +39,7 @@ class Ends(Generic[R]):
 
     def __init__(self, backend: AppBackend, runs: Iterable[R], timeout: Seconds | None) -> None:
         self._runs = dict.fromkeys(runs)
-        self._accesses = [*dict.fromkeys(run.access for run in self._runs)]
+        self._accesses = [*dict.fromkeys(run._access for run in self._runs)]
         # Ids repeat between clusters.
         self._by_id: dict[str, list[R]] = {}
         for run in self._runs:
@@ -84,7 +84,7 @@ class Ends(Generic[R]):
 
         def name_of(run: OtherRun) -> str:
             is_clear = len(self._by_id[run.id]) == 1
-            return run.id if is_clear else f"{run.id}@{children.cluster_of(run.access)}"
+            return run.id if is_clear else f"{run.id}@{children.cluster_of(run._access)}"
 
         if self._awaited is None:
             cluster = cluster_of_all(children, self._accesses)
@@ -96,7 +96,7 @@ class Ends(Generic[R]):
         matches = self._by_id.get(id, [])
         if has_cluster:
             matches = [
-                run for run in matches if is_same_cluster(where, children.cluster_of(run.access))
+                run for run in matches if is_same_cluster(where, children.cluster_of(run._access))
             ]
         if len(matches) != 1:
             difference = (
@@ -112,7 +112,7 @@ class Ends(Generic[R]):
             if not self._asked:
                 raise self._timeout_error()
             if not self._answers:
-                await self._accesses[0].client.bridge.wait(self._answered)
+                await self._accesses[0].client._bridge.wait(self._answered)
             while self._answers:
                 self._process_answer(*self._answers.popleft())
         return self._ended.popleft()
@@ -127,7 +127,7 @@ class Ends(Generic[R]):
             self._unseen = max(self._unseen - 1, 0)
             self._asked += 1
             wait_s = min(max(left_s, 0.0), WAIT_S)
-            run.access.client.when_ended(run.id, wait_s, partial(self._queue_answer, run))
+            run._access.client._when_ended(run.id, wait_s, partial(self._queue_answer, run))
 
     def _queue_answer(self, run: R, answer: Message | RitornelloError) -> None:
         """Queue an answer. Called in the thread of the core that has asked."""
@@ -174,7 +174,7 @@ async def results_of(
     outcomes = {}
     while (run := await ends.next()) is not None:
         try:
-            outcomes[run] = run.convert_result(await run.read_result())
+            outcomes[run] = run._convert_result(await run._read_result())
         except (RunParked, SessionNotFound) as error:
             outcomes[run] = error
     return [outcomes[run] for run in runs]
@@ -191,7 +191,7 @@ async def _results_in(task: Task, runs: Sequence[RunBase], timeout: Seconds | No
         end = min(start + PAGE, len(runs))
         while position < end:
             left = runs[position:end]
-            cluster = cluster_of_all(activation.children, (run.access for run in left))
+            cluster = cluster_of_all(activation.children, (run._access for run in left))
             page = Page(cluster, left, until_ms)
             page.alarm = alarm
 
@@ -202,7 +202,7 @@ async def _results_in(task: Task, runs: Sequence[RunBase], timeout: Seconds | No
             ):
                 # A result is wrapped in a list. Anything else describes an error.
                 if isinstance(recorded, list):
-                    outcomes[position] = runs[position].convert_result(recorded[0])
+                    outcomes[position] = runs[position]._convert_result(recorded[0])
                 else:
                     outcomes[position] = error_of(msgspec.convert(recorded, Raised), OF_RUNS)
                 position += 1

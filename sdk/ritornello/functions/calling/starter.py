@@ -36,7 +36,7 @@ class Prepared(NamedTuple):
 class Startable(Protocol[P]):
     """A durable function, or the result of its `options`."""
 
-    def prepare(self, /, *args: P.args, **kwargs: P.kwargs) -> Prepared:
+    def _prepare(self, /, *args: P.args, **kwargs: P.kwargs) -> Prepared:
         """Check and encode a start, without I/O."""
 
 
@@ -53,14 +53,14 @@ class StarterBase(CallerBase, Generic[P]):
         priority: int | None,
         group: str | None,
     ) -> None:
-        """Not for users: `Function.options` makes it."""
+        """`Function.options` makes it."""
         super().__init__(access, definition)
         self._run = make_run
         self._options = key, after, priority, group
         self.__name__ = definition.name
 
-    def prepare(self, /, *args: P.args, **kwargs: P.kwargs) -> Prepared:
-        """Not for users: check and encode a start, for an outbox."""
+    def _prepare(self, /, *args: P.args, **kwargs: P.kwargs) -> Prepared:
+        """Check and encode a start, for an outbox."""
         prepared = self._check_and_encode(args, kwargs)
         # The client checks the options only when it sends them. An outbox needs the error now.
         build.new(
@@ -100,7 +100,7 @@ class Starter(StarterBase[P], Generic[P, R]):
     async def start(self, /, *args: P.args, **kwargs: P.kwargs) -> Run[R]:
         """Start a run, like `Function.start`. All arguments go to the function."""
         definition, call, key, after_s, priority, group = self._check_and_encode(args, kwargs)
-        start = Start(self.access, definition, after_s, priority, is_one=True)
+        start = Start(self._access, definition, after_s, priority, is_one=True)
         (run,) = await start.runs([First(key, call, group)], (key, *args), kwargs, self._run)
         return cast("Run[R]", run)
 
@@ -111,9 +111,9 @@ class StartBase(Generic[P, T]):
     _definition: Definition
     options: Callable[..., Any]
 
-    def prepare(self, /, *args: P.args, **kwargs: P.kwargs) -> Prepared:
-        """Not for users: check and encode a start, for an outbox."""
-        prepared: Prepared = self.options().prepare(*args, **kwargs)
+    def _prepare(self, /, *args: P.args, **kwargs: P.kwargs) -> Prepared:
+        """Check and encode a start, for an outbox."""
+        prepared: Prepared = self.options()._prepare(*args, **kwargs)
         return prepared
 
     # Python's types cannot add keywords to `P`. So each other overload requires one option, and a

@@ -39,7 +39,7 @@ def operation(
         if (task := current.get()) is not None:
             if not isinstance(self, CallerBase):
                 check_style(task, "app", method.__name__)
-            elif self.is_of_app(task):  # a call to another app is an ordinary call
+            elif self._is_of_app(task):  # a call to another app is an ordinary call
                 check_style(task, getattr(self, "__name__", None), method.__name__)
         return run(method(self, *args, **kwargs))
 

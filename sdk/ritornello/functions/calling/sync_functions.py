@@ -93,7 +93,7 @@ class Function(FunctionBase, StartBase[P, Run[R]], Generic[P, R]):
     @property
     def aio(self) -> LoopFunction[P, R]:
         """This function for callers with an event loop: `await ship.aio.start(order)`."""
-        return LoopFunction(self.access.backend.aio, self._definition)
+        return LoopFunction(self._access.backend.aio, self._definition)
 
     @property
     def sync(self) -> "Function[P, R]":
@@ -101,7 +101,7 @@ class Function(FunctionBase, StartBase[P, Run[R]], Generic[P, R]):
         return self
 
     def _run(self, id: str, key: str | None, *, created: bool = False) -> Run[R]:
-        return Run(self.access, self._definition, id, key, created=created)
+        return Run(self._access, self._definition, id, key, created=created)
 
     def options(
         self,
@@ -117,7 +117,7 @@ class Function(FunctionBase, StartBase[P, Run[R]], Generic[P, R]):
 
         The function's own parameters can then have these names too.
         """
-        return Starter(self.access, self._definition, self._run, key, after, priority, group)
+        return Starter(self._access, self._definition, self._run, key, after, priority, group)
 
     start_many = blocking(LoopFunction[P, R].start_many)
     get = blocking(LoopFunction[P, R].get)

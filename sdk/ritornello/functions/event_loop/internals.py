@@ -1,4 +1,3 @@
-# ruff: noqa: SLF001 - this is the module's job
 """All that functions use of the private parts of asyncio and anyio.
 
 These are fields of tasks and futures, and the names of inner functions and their variables. No

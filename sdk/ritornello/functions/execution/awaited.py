@@ -25,7 +25,7 @@ class One(Awaited):
         self, children: Children, run: OtherRun, until_ms: int | None, value: str = ""
     ) -> None:
         text = f"the value {value} of {run}" if value else str(run)
-        super().__init__(children.cluster_of(run.access), text, until_ms)
+        super().__init__(children.cluster_of(run._access), text, until_ms)
         self.value = value
         self._run = run
         self._state = None if value else children.ended.pop(run, None)
@@ -39,7 +39,7 @@ class One(Awaited):
         state = self._state
         if state is None:
             return None
-        return state.at_ms, partial(self._run.read_in, state, is_value=bool(self.value))
+        return state.at_ms, partial(self._run._read_in, state, is_value=bool(self.value))
 
     def late(self, record: Record) -> Record:
         return replace(record, value=msgspec.Raw(b"null")) if self.value else super().late(record)
@@ -122,7 +122,7 @@ class Page(Awaited):
         size_bytes = 0
         for run in self._runs:
             try:
-                outcome = [await run.read_in(self._states[run])]
+                outcome = [await run._read_in(self._states[run])]
             except (RunParked, SessionNotFound) as error:
                 outcome = msgspec.to_builtins(raised_of(error))
 

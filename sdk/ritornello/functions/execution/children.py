@@ -165,7 +165,7 @@ class Children:
     ) -> tuple[list[Linked], set[OtherRun]]:
         """Read the state of runs. Also returns those that the cluster will not report."""
         states: dict[OtherRun, Linked] = {}
-        local_runs = [run for run in runs if not self.cluster_of(run.access)]
+        local_runs = [run for run in runs if not self.cluster_of(run._access)]
         done = 0
         while done < len(local_runs):
             page = local_runs[done : done + PAGE]

@@ -13,7 +13,7 @@ class CurrentRun:
     """The run whose function or step has called `current_run`."""
 
     def __init__(self, activation: Activation) -> None:
-        """Not for users: `current_run` makes it."""
+        """`current_run` makes it."""
         self._activation = activation
 
     @property
@@ -42,13 +42,13 @@ class CurrentRun:
         return MappingProxyType(self._activation.journal.call.context)
 
     @property
-    def trace(self) -> Trace | None:
-        """Not for users: the trace context of the run's session, as a start over HTTP sets it."""
+    def _trace(self) -> Trace | None:
+        """The trace context of the run's session, as a start over HTTP sets it."""
         return self._activation.run_backend.view.trace
 
     @property
-    def is_sealed(self) -> bool:
-        """Not for users: whether the run or its function is sealed."""
+    def _is_sealed(self) -> bool:
+        """Whether the run or its function is sealed."""
         return (
             self._activation.run_backend.seal is not None or self._activation.definition.is_sealed
         )

@@ -115,7 +115,7 @@ def package_of(frame: FrameType) -> str:
 
 def caller() -> FrameType:
     """The frame that has called the current function. Stand-ins treat their callers differently."""
-    return sys._getframe(2)  # noqa: SLF001 - `logging` uses it too
+    return sys._getframe(2)  # `logging` uses it too
 
 
 def caller_of(frame: FrameType) -> FrameType | None:
@@ -128,7 +128,7 @@ def callers(innermost: FrameType | None = None) -> list[FrameType]:
     The stack goes on beyond the function and its task, into whatever has started the worker.
     """
     frames = []
-    frame: FrameType | None = innermost or sys._getframe(1)  # noqa: SLF001 - `traceback` uses it too
+    frame: FrameType | None = innermost or sys._getframe(1)  # `traceback` uses it too
     while frame is not None:
         code = frame.f_code
         if not code.co_filename.startswith(_RUNTIME):
@@ -163,7 +163,7 @@ def _begins_task(frame: FrameType) -> bool:
 def stack_of_thread(thread: int) -> list[FrameType]:
     """The frames of a thread from the innermost one, up to the worker's call of the user's code."""
     frames = []
-    frame = sys._current_frames().get(thread)  # noqa: SLF001 - `faulthandler` reads the same frames
+    frame = sys._current_frames().get(thread)  # `faulthandler` reads the same frames
     while frame is not None and frame.f_code.co_qualname not in _THREAD_ENTRANCES:
         frames.append(frame)
         frame = frame.f_back

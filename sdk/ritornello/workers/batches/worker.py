@@ -54,7 +54,7 @@ class Batch:
         """Describes the batch in the log."""
         first = self.sessions[0]
         if len(self.sessions) == 1:
-            return first.log_label
+            return first._log_label
         return f"a batch of {len(self.sessions)} sessions of {first.theme_name or first.theme}"
 
 
@@ -86,7 +86,7 @@ class BatchWorker:
 
         # The client limits its pending requests, and each session needs one for its verdict.
         fitting = max(limits.COUNT_MAX // handler.batching.size, 1)
-        self.calls_max = min(owner.options.concurrency, fitting)
+        self.calls_max = min(owner._options.concurrency, fitting)
         self.batches: set[Batch] = set()  # those whose handlers run, and are not hung
         self.given_back = 0  # sessions whose handlers did not finish when the worker stopped
         self._calls: set[asyncio.Task[None]] = set()  # until their verdicts are answered
@@ -97,7 +97,7 @@ class BatchWorker:
     @property
     def calls_active(self) -> int:
         """How many of `calls_max` are in use. Any thread can read this."""
-        return min(len(self._calls) + self._owner.hung.blocked, self.calls_max)
+        return min(len(self._calls) + self._owner._hung.blocked, self.calls_max)
 
     # Start and stop. The worker calls these methods in this order, in any thread.
 
@@ -105,7 +105,7 @@ class BatchWorker:
         """Open the connection. Not in the core's thread."""
         owner = self._owner
         self.intake = self._core.intake(
-            _never_called, owner.on_refused, owner.worker_id, lambda: owner.is_stopping
+            _never_called, owner._on_refused, owner._worker_id, lambda: owner._is_stopping
         )
         self._collector = Collector(
             self._core,
@@ -138,7 +138,7 @@ class BatchWorker:
         return self._core.run(self._close)
 
     def _begin(self, _: None) -> None:
-        if self._collecting is None and not self._owner.is_stopping:
+        if self._collecting is None and not self._owner._is_stopping:
             self._collecting = asyncio.create_task(self._collector.run())
             self.intake.subscribe((self._handler.theme,), 0)
 
@@ -164,14 +164,14 @@ class BatchWorker:
 
     def _give_back(self, batch: Batch) -> None:
         for session in batch.sessions:
-            self.intake.consumer.give_back(session.core_held, TOLD_TO_STOP)
+            self.intake.consumer.give_back(session._core_held, TOLD_TO_STOP)
 
     # Calls
 
     def _count_free_calls(self) -> int:
-        if self._owner.is_stopping:
+        if self._owner._is_stopping:
             return 0
-        return self.calls_max - len(self._calls) - self._owner.hung.blocked
+        return self.calls_max - len(self._calls) - self._owner._hung.blocked
 
     def _start_call(self, arrivals: list[Arrival]) -> None:
         task = asyncio.create_task(self._call(arrivals))
@@ -195,11 +195,11 @@ class BatchWorker:
         begun_s = now_s()
         for arrival in arrivals:
             held = arrival.held
-            if self._owner.is_stopping or held.is_gone_at(begun_s):
+            if self._owner._is_stopping or held.is_gone_at(begun_s):
                 held.consumer.give_back(held)
             else:
                 session = self._session_class(self._bridge, held, arrival.view)
-                session.has_handler = True
+                session._has_handler = True
                 sessions.append(session)
         return sessions
 
@@ -209,7 +209,7 @@ class BatchWorker:
         call = partial(self._handler.call, batch)
         batch.ended.set_running_or_notify_cancel()  # only the runner may end it
         try:
-            self._runner.start(call, self._owner.new_context(), batch.ended)
+            self._runner.start(call, self._owner._new_context(), batch.ended)
         except RuntimeError as error:
             batch.error = error
             return
@@ -231,19 +231,19 @@ class BatchWorker:
                 batch.label,
                 extra={"code": "timeout_not_enforced"},
             )
-            self._owner.hung.add(batch)
-            ended.add_done_callback(lambda _: self._owner.hung.discard(batch))
+            self._owner._hung.add(batch)
+            ended.add_done_callback(lambda _: self._owner._hung.discard(batch))
             ended.add_done_callback(lambda _: self._collector.wake())
 
     def _set_time_limits(self, batch: Batch) -> float | None:
         """Returns the time limit of the whole call, if any."""
-        options = self._owner.options
+        options = self._owner._options
         total_s = min(self._handler.timeout_s() or FOREVER, options.handler_timeout_s or FOREVER)
         progress_s = options.progress_s or FOREVER
         if min(total_s, progress_s) < FOREVER:
             for session in batch.sessions:
-                session.timeout_ends_s = awake_s() + total_s
-                self.intake.consumer.bound(session.core_held, progress_s, total_s)
+                session._timeout_ends_s = awake_s() + total_s
+                self.intake.consumer.bound(session._core_held, progress_s, total_s)
         return None if total_s == FOREVER else total_s
 
     async def _end(self, batch: Batch) -> None:
@@ -264,7 +264,7 @@ class BatchWorker:
             if refusal is not None and not session.is_lost:
                 _log.warning(
                     "the verdict of %s failed: %s",
-                    session.log_label,
+                    session._log_label,
                     one_line(refusal),
                     extra={"code": "verdict_failed"},
                 )
@@ -276,8 +276,8 @@ class BatchWorker:
         for session in sessions:
             verdict = verdicts.get(session)
             check_group_pause(verdict, session)
-            session.core_held.is_detached = True
-            session.give_detached(verdict, error, partial(on_end, session), loop)
+            session._core_held.is_detached = True
+            session._give_detached(verdict, error, partial(on_end, session), loop)
         if sessions:
             await answered.wait()
         if error is not None:
@@ -303,7 +303,7 @@ class BatchWorker:
                 first.attempts,
                 extra={"code": "batch_timed_out"},
             )
-        elif error is not None and not any(session.is_reported for session in batch.sessions):
+        elif error is not None and not any(session._is_reported for session in batch.sessions):
             hide_ours(error)
             _log.warning(
                 "handler failed: %s, attempt %d",
@@ -312,7 +312,7 @@ class BatchWorker:
                 exc_info=error,
                 extra={"code": "handler_failed"},
             )
-        self._owner.count_outcome(first, failure)
+        self._owner._count_outcome(first, failure)
 
 
 def _never_called(*_: object) -> None:

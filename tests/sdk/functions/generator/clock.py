@@ -86,7 +86,7 @@ class Loop(asyncio.BaseEventLoop):
 
     def run_while(self, goes_on: Callable[[], object]) -> None:
         """Run the loop, then cancel the tasks that are left, and close it."""
-        asyncio._set_running_loop(self)  # noqa: SLF001 - meant for event loops
+        asyncio._set_running_loop(self)
         try:
             while goes_on():
                 self._go_round()
@@ -96,7 +96,7 @@ class Loop(asyncio.BaseEventLoop):
                     one.cancel()
                 while self._ready:
                     self._run_ready()
-            asyncio._set_running_loop(None)  # noqa: SLF001
+            asyncio._set_running_loop(None)
             self.close()
 
     def _go_round(self) -> None:
@@ -117,7 +117,7 @@ class Loop(asyncio.BaseEventLoop):
         for _ in range(len(self._ready)):
             handle = self._ready.popleft()
             if not handle.cancelled():
-                handle._run()  # noqa: SLF001 - as each event loop does
+                handle._run()
 
     def _write_to_self(self) -> None:
         """No other thread needs to wake this loop."""

@@ -4,7 +4,7 @@ from collections.abc import Callable, Collection
 from dataclasses import dataclass, field
 from typing import Any
 
-from ritornello.errors import request_error
+from ritornello.errors import _request_error
 from ritornello.models import Cause, SessionMessage, SessionView
 from ritornello.runs.records import ENDED
 from ritornello.transport.frames import Linked, Message, Result
@@ -257,4 +257,4 @@ class Cluster:
 
 
 def _refused(code: str, **fields: object) -> Exception:
-    return request_error({"code": code, "outcome": "not_applied", "retryable": False, **fields})
+    return _request_error({"code": code, "outcome": "not_applied", "retryable": False, **fields})

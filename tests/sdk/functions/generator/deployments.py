@@ -82,27 +82,27 @@ class Deployment:
         self.sleep_s = self.random.choice((0, 0, 20))
 
     @property
-    def now_ms(self) -> int:
+    def _now_ms(self) -> int:
         return self.server.clock.now_ms
 
-    def begun(self, _session: object) -> None: ...
+    def _begun(self, _session: object) -> None: ...
 
-    def follows_schedule(self, _function: str) -> bool:
+    def _follows_schedule(self, _function: str) -> bool:
         return True
 
-    def kills(self, _record: object) -> bool:
+    def _kills(self, _record: object) -> bool:
         return False
 
     def tell(self, text: str) -> None:
-        self.story.append(f"{self.now_ms // 1000 % 86_400:>6} {text}")
+        self.story.append(f"{self._now_ms // 1000 % 86_400:>6} {text}")
 
     def play(self) -> None:
         """Raises `Wrong`."""
         self.server.clock.freeze()
-        self.server.clock.advance((_PERIOD_MS - self.now_ms % _PERIOD_MS + 500) / 1000)
+        self.server.clock.advance((_PERIOD_MS - self._now_ms % _PERIOD_MS + 500) / 1000)
         for _ in range(_CHANGES):
             self.change()
-            begun_ms = self.now_ms
+            begun_ms = self._now_ms
             self.go_on(begun_ms + 1000 * self.random.choice((1, 7, 45, 100, 200, 430)))
             self.check_times(begun_ms)
 
@@ -144,13 +144,13 @@ class Deployment:
             app.step(self.note)
             app.sleep(self.sleep_s)
 
-        (definition,) = app.definitions
-        app.parts.test_environment = self
-        worker = Worker(code, definition, self.now_ms)
+        (definition,) = app._definitions
+        app._parts.test_environment = self
+        worker = Worker(code, definition, self._now_ms)
         self.workers.append(worker)
         self.may_be_early |= self.is_cancelled
         self.is_cancelled &= not code.has_schedule
-        worker.presence = Presence(self.client.core, worker, [definition])
+        worker.presence = Presence(self.client._core, worker, [definition])
         self.renew(worker)
 
     def note(self) -> None:
@@ -176,11 +176,11 @@ class Deployment:
             first = min(self.workers, key=lambda one: one.renewed_ms, default=None)
             due_ms = until_ms + 1 if view is None else view.due_ms or 0
             renew_ms = until_ms + 1 if first is None else first.renewed_ms + _RENEW_MS
-            if (ahead_ms := min(due_ms, renew_ms, until_ms) - self.now_ms) > 0:
+            if (ahead_ms := min(due_ms, renew_ms, until_ms) - self._now_ms) > 0:
                 self.server.clock.advance(ahead_ms / 1000)
-            if due_ms <= self.now_ms:
+            if due_ms <= self._now_ms:
                 self.work()
-            elif first is not None and renew_ms <= self.now_ms:
+            elif first is not None and renew_ms <= self._now_ms:
                 self.renew(first)
             else:
                 return
@@ -198,21 +198,21 @@ class Deployment:
             verdict = context.run(run, attempt.work())
             if isinstance(verdict, ritornello.Remove) and self.deciding():
                 raise Wrong("a worker has ended a schedule that a live worker declares")
-            run(session.give(verdict))
+            run(session._give(verdict))
         if len(set(self.runs)) < len(self.runs):
             raise Wrong("a scheduled time has had two runs")
 
     # Checks
 
     def deciding(self) -> Code | None:
-        live = self.workers + [o for o in self.dead if o.renewed_ms + _EXPIRES_MS > self.now_ms]
+        live = self.workers + [o for o in self.dead if o.renewed_ms + _EXPIRES_MS > self._now_ms]
         codes = [one.code for one in live if one.code.has_schedule]
         return max(codes, key=lambda one: one.version, default=None)
 
     def renew(self, worker: Worker) -> None:
         """After a renewal, the schedule exists and has the right time, unless it was cancelled."""
         assert worker.presence.renew().result()
-        worker.renewed_ms = self.now_ms
+        worker.renewed_ms = self._now_ms
         code = self.deciding()
         if not worker.code.has_schedule or code is None:
             return
@@ -220,12 +220,12 @@ class Deployment:
         if (view is None) != self.is_cancelled:
             raise Wrong("the schedule is lost" if view is None else "a cancelled schedule is back")
         at_ms = 0 if view is None else view.json()[0]["at"]
-        if at_ms > code.after_ms(self.now_ms):
+        if at_ms > code.after_ms(self._now_ms):
             raise Wrong("the schedule misses its next time")
-        first_ms = code.after_ms(self.now_ms)
+        first_ms = code.after_ms(self._now_ms)
         if code.every_ms is not None:
             first_ms = 0 if self.may_be_early or not self.runs else code.after_ms(self.runs[-1])
-        if self.now_ms < at_ms < first_ms:
+        if self._now_ms < at_ms < first_ms:
             raise Wrong("the schedule has an old time")
 
     def check_times(self, begun_ms: int) -> None:
@@ -233,7 +233,7 @@ class Deployment:
         code = self.deciding()
         if code is None or self.is_cancelled or code not in [one.code for one in self.workers]:
             return
-        first_ms, last_ms = begun_ms + _EXPIRES_MS + _RENEW_MS, self.now_ms - 2 * _RENEW_MS
+        first_ms, last_ms = begun_ms + _EXPIRES_MS + _RENEW_MS, self._now_ms - 2 * _RENEW_MS
         found = [one for one in self.runs if first_ms < one < last_ms]
         if code.every_ms is None:
             wanted = [*range(code.after_ms(first_ms), last_ms, _PERIOD_MS)]

@@ -77,7 +77,7 @@ class Rollout:
 
     def fits(self, running: Any, client: ritornello.sync.Client) -> bool:
         views = [view for one in self.ids if (view := client.get(one)).phase != "done"]
-        return not any(Checker(running.definitions[0]).check(views))
+        return not any(Checker(running._definitions[0]).check(views))
 
     def play(self, client: ritornello.sync.Client) -> None:
         """Raises `Wrong`."""

@@ -118,8 +118,8 @@ class Stage:
         self.app = front.App(
             _URL, guard=0.4 < copy(random).random() < 0.6
         )  # it must change nothing
-        client = self.app.parts.client(is_async=not is_blocking)
-        vars(client)["_bridge"] = Bridge()
+        client = self.app._parts.client(is_async=not is_blocking)
+        vars(client)["_open_bridge"] = Bridge()
         self.activate = ThreadActivation if is_blocking else TaskActivation
         self.writes = 0
         self.excuses: list[tuple[int, int]] = []  # periods in which runs could not act
@@ -132,14 +132,14 @@ class Stage:
 
     @cached_property
     def definitions(self) -> dict[int, Definition]:
-        return {one.theme: one for one in self.app.definitions}
+        return {one.theme: one for one in self.app._definitions}
 
     def define(self, call: Callable[..., Any], name: str, **how: Any) -> Any:
         """Make a coroutine function a durable function."""
         return self.app.function(name=name, attempts=10**6, **how)(self.callable(call))
 
     def start(self, function: Any, *args: Any, key: str | None, after_s: float | None) -> Session:
-        definition = function._definition  # noqa: SLF001 - there is no public name
+        definition = function._definition
         call = msgspec.json.encode(definition.call_with(args, {}))
         return self.cluster.new(definition.theme, key, call, after_s)
 

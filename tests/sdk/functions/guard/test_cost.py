@@ -33,7 +33,7 @@ def lines_executed(folder, text, steps):
         tracer = sys.gettrace()
         sys.settrace(count)
         try:
-            variables_in([sys._getframe(1)], __name__)  # noqa: SLF001 - the function under test
+            variables_in([sys._getframe(1)], __name__)
         finally:
             sys.settrace(tracer)
         if "except" in text:

@@ -22,7 +22,7 @@ async def warnings_of(module, names):
 async def test_each_mistake_is_named(ritornello_server, monkeypatch, tmp_path):
     monkeypatch.chdir(tmp_path)
     monkeypatch.setenv("CORPUS_BUCKET", "uploads")
-    left = {one.name: one.call.__doc__.partition(":")[0] for one in mistakes.app.definitions}
+    left = {one.name: one.call.__doc__.partition(":")[0] for one in mistakes.app._definitions}
     async with ritornello_server.run(mistakes.app):
         for _ in range(4):  # a print misses one change in 251
             async for name, text in warnings_of(mistakes, left):
@@ -32,7 +32,7 @@ async def test_each_mistake_is_named(ritornello_server, monkeypatch, tmp_path):
 
 
 async def test_right_functions_get_no_warning(ritornello_server):
-    names = [one.name for one in right.app.definitions if not one.name.startswith("child_")]
+    names = [one.name for one in right.app._definitions if not one.name.startswith("child_")]
     async with ritornello_server.run(right.app) as running:
         running.kill()
         assert {name async for name, text in warnings_of(right, names) if text} == HARMLESS

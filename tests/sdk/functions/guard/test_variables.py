@@ -35,7 +35,7 @@ def variables_at_step(tmp_path):
         seen = []
 
         async def step():
-            frame, frames = sys._getframe(1), []  # noqa: SLF001 - the function under test
+            frame, frames = sys._getframe(1), []
             while frame.f_globals is names:
                 frames.append(frame)
                 frame = frame.f_back

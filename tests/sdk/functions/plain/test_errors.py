@@ -205,7 +205,7 @@ async def test_a_timeout_that_is_not_caught_counts_once(app, ritornello_server, 
                 seen.append((status.phase == "parked", status.failures))
                 await running.advance("2h")
             assert seen == [(False, 0), (False, 1), (False, 2), (True, 3)]
-            await (await app.opened()).unpark(run.id)
+            await (await app._opened()).unpark(run.id)
 
 
 def test_progress_ends_a_series_of_timeouts(ritornello_server):

@@ -13,7 +13,7 @@ import msgspec
 
 import ritornello.sync
 from ritornello import Cancelled, Client, Later, Park, Remove, Store
-from ritornello.errors import request_error
+from ritornello.errors import _request_error
 from ritornello.functions.attempts.attempt import Attempt
 from ritornello.functions.backend.interface import RunBackend
 from ritornello.functions.execution.blocking import ThreadActivation
@@ -77,7 +77,7 @@ class AttemptScript(ritornello.Hooks):
         app, say = ritornello.sync.App("http://cluster.invalid", hooks=[self]), self.output.append
         world = _World(given, say)
         app.function(attempts=3, final=KeyError, **options)(_function(app, world, body))
-        (definition,) = app.definitions
+        (definition,) = app._definitions
         definition.pause_s = lambda _: given.pause_s
 
         async def theme(*_):
@@ -156,7 +156,7 @@ def _view_of(given):
         caller = ritornello.sync.App("http://cluster.invalid", secrets=given.sealed_by * 43)
         caller.function(sealed=True)(_function(None, None, ""))
         chunks = [
-            msgspec.json.encode(one.as_stored(one.call_with((), {}))) for one in caller.definitions
+            msgspec.json.encode(one.as_stored(one.call_with((), {}))) for one in caller._definitions
         ]
     chunks += [_RECORDS[given.journal]] if given.journal else []
     session = Session("1", 1, "a", chunks[0], chunks, 0, _NOW_MS, attempts=given.failed + 1)
@@ -207,4 +207,4 @@ class _World(RunBackend):
         code, self.given.refuses = self.given.refuses, ""
         self._say(_shown(verdict) + ": refused" * bool(code))
         if code:
-            raise request_error({"code": code, "outcome": "not_applied", "retryable": False})
+            raise _request_error({"code": code, "outcome": "not_applied", "retryable": False})

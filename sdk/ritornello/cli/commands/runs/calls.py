@@ -140,7 +140,7 @@ def _start_sealed(routes: Routes, function: str, fields: dict[str, Any]) -> Raw:
     chunk = msgspec.json.encode(seal.call(Call(function, fields["args"], fields["kwargs"])))
     options = {"after": fields.get("after", 0), "priority": fields.get("priority"), "group": group}
     options["on_conflict"] = "reject" if key is None else "return_existing"
-    session = run(routes.client.once(build.new(function, chunk, key=key, **options), None))
+    session = run(routes.client._once(build.new(function, chunk, key=key, **options), None))
 
     answer = run(routes.get(path_of(session.id), dict[str, Raw]))
     outcome: dict[str, object] = {"created": session.created}

@@ -36,7 +36,7 @@ class Command(BaseCommand):
     def handle(self, *_: str, words: list[str], **__: object) -> None:
         words = words[1:] if words[:1] == ["--"] else words
         group = _group(self.help)
-        if not project_app().parts.work:
+        if not project_app()._parts.work:
             raise CommandError(
                 f"the project has no functions. Define them with @app.function in {MODULE}.py of "
                 'an installed app, or name their modules in RITORNELLO["IMPORTS"]. The same holds '

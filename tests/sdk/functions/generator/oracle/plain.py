@@ -27,7 +27,7 @@ class _Timeout(asyncio.Timeout):
 
     def reschedule(self, when: float | None) -> None:
         own: Any = self
-        own._timeout_handler = asyncio.get_running_loop().call_at(when or 0, own._on_timeout)  # noqa: SLF001
+        own._timeout_handler = asyncio.get_running_loop().call_at(when or 0, own._on_timeout)
 
 
 @dataclass(eq=False)
