@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from tests.sdk.cli.commands import Shell
-from tests.sdk.functions.test_sealed import NEW, OLD, deployed
+from tests.sdk.functions.sealed_shop import NEW, OLD, deployed
 
 pytestmark = [pytest.mark.live, pytest.mark.quick]
 
@@ -35,7 +35,7 @@ def test_check_fails_unless_it_can_open_the_run(ritornello_server, tmp_path, mon
     load(ritornello_server)
     monkeypatch.syspath_prepend(tmp_path)
     for name, status in (("OLD", 0), ("NEW", 1)):
-        code = f"from tests.sdk.functions.test_sealed import *\napp = Shop({name}).app\n"
+        code = f"from tests.sdk.functions.sealed_shop import *\napp = Shop({name}).app\n"
         (tmp_path / f"with_{name}.py").write_text(code)
         invalidate_caches()
         done = Shell(ritornello_server.url)("check", f"with_{name}:app")

@@ -12,7 +12,7 @@ import ritornello.sync
 from ritornello import logs, otel, sentry
 from tests.sdk.app.kinds import KINDS, THEME, start
 from tests.sdk.apps import connections_of
-from tests.sdk.functions.test_observed import events, exporter  # noqa: F401 - fixtures
+from tests.sdk.functions.observers import events, exporter  # noqa: F401 - fixtures
 from tests.waiting import until_sync
 
 pytestmark = pytest.mark.live

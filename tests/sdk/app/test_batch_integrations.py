@@ -11,8 +11,8 @@ from ritornello import Later, Park, Remove, Store, logs, otel, sentry
 from ritornello.common.signals import report_ctrl_c
 from ritornello.functions.needs import Need
 from ritornello.runs.records import NEEDS_DATABASE
-from tests.sdk.app.test_batches import Event, app, define, fill  # noqa: F401 - fixtures
-from tests.sdk.functions.test_observed import events, exporter  # noqa: F401 - fixtures
+from tests.sdk.app.batches import Event, app, define, fill  # noqa: F401 - fixtures
+from tests.sdk.functions.observers import events, exporter  # noqa: F401 - fixtures
 from tests.waiting import until_sync
 
 # ruff: noqa: F811 - fixtures

@@ -12,14 +12,13 @@ import pytest
 import ritornello
 import ritornello.sync
 from ritornello import Finish, Remove, Store
-from ritornello_state import EventKind
 from tests.profiles import IS_LONG, SEED
+from tests.sdk.app.commits import Commits, fill
 from tests.sdk.apps import connections_of
 from tests.waiting import until
 
 pytestmark = pytest.mark.live
 
-CALL = '{"function": "job"}'
 PROGRAM = """
 import ritornello
 app = ritornello.App({url!r})
@@ -30,20 +29,6 @@ async def job(session):
 """
 BARE = ["async worker", "sync worker"]
 IN_APP = ["async handler", "sync handler", "async function", "sync function", "mixed handler"]
-
-
-class Commits:
-    """Counts the commits that change sessions. Ticks and heartbeats depend on the time."""
-
-    def __init__(self, node):
-        self.count = 0
-        self.ended = 0
-        node.front.gateway.watchers.append(self)
-
-    def on_applied(self, applied):
-        kinds = [event[0] for event in applied.raw_events]
-        self.count += any(kind != EventKind.POLICY_CHANGED for kind in kinds)
-        self.ended += kinds.count(EventKind.REMOVED) + kinds.count(EventKind.DONE)
 
 
 @asynccontextmanager
@@ -88,10 +73,6 @@ async def working(node, kind, handle=lambda _: Remove(), *, concurrency=1, prepa
             worker.stop()
             await task
             await asyncio.to_thread(connections_of(app).close)
-
-
-async def fill(client, sessions, theme="job"):
-    await asyncio.gather(*(client.new(theme, CALL, after=0) for _ in range(sessions)))
 
 
 @pytest.mark.parametrize("kind", BARE + IN_APP)

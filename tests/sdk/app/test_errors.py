@@ -13,7 +13,7 @@ from ritornello import Later, Park
 from ritornello_api.security.tokens import new_token
 from tests.api.security.files import entry
 from tests.api.servers import in_a_thread, server
-from tests.sdk.app.test_overflow import MIB, limit_the_state
+from tests.sdk.app.state_limit import MIB, limit_the_state
 from tests.sdk.cli.commands import Shell
 from tests.waiting import until_sync
 

@@ -17,9 +17,9 @@ from ritornello import Remove, Worker
 from ritornello.runs import records
 from ritornello_state.records import UNSTARTED
 from tests.sdk.app.kinds import THEME, lose_worker, start
-from tests.sdk.app.test_suspects import Shop, client, each_noun, shop  # noqa: F401 - fixtures
+from tests.sdk.app.suspects import Shop, client, each_noun, shop  # noqa: F401 - fixtures
 from tests.sdk.cli.commands import Shell
-from tests.sdk.cli.test_run import wait_for_line
+from tests.sdk.cli.programs import wait_for_line
 from tests.sdk.functions.working import in_a_task
 from tests.waiting import until, until_sync
 

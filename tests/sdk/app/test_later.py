@@ -9,7 +9,7 @@ import pytest
 
 import ritornello.sync
 from ritornello import Hooks, Later, Remove, Store, otel, sentry
-from tests.sdk.functions.test_observed import events, exporter  # noqa: F401 - fixtures
+from tests.sdk.functions.observers import events, exporter  # noqa: F401 - fixtures
 from tests.sdk.functions.working import in_a_task
 from tests.waiting import until, until_sync
 

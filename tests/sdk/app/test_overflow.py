@@ -1,25 +1,16 @@
 """Large results stop their theme with a warning, and the warning's advice resumes it."""
 
-import json
 import re
-from urllib.request import Request, urlopen
 
 import pytest
 
 import ritornello.sync
 from ritornello import Finish, Remove
+from tests.sdk.app.state_limit import MIB, limit_the_state
 from tests.sdk.cli.commands import Shell
 from tests.waiting import until_sync
 
-MIB = 2**20
 RESULT = "x" * 500_000
-
-
-def limit_the_state(url: str, size_bytes: int) -> None:
-    body = json.dumps({"state_bytes": size_bytes}).encode()
-    headers = {"Content-Type": "application/json"}
-    request = Request(f"{url}/v1/cluster/limits", body, headers, method="PATCH")  # noqa: S310
-    urlopen(request).close()  # noqa: S310 - a local server
 
 
 @pytest.mark.live

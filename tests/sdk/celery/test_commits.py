@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.sdk.app.test_commits import Commits
+from tests.sdk.app.commits import Commits
 from tests.sdk.celery.conftest import broker_url
 from tests.waiting import until_sync
 

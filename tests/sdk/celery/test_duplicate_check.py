@@ -6,7 +6,7 @@ from queue import SimpleQueue
 import pytest
 
 from ritornello.errors import Outcome
-from tests.sdk.celery.test_transport import THEME, receive
+from tests.sdk.celery.receiving import THEME, receive
 from tests.waiting import PATIENCE_S, until_sync
 
 pytestmark = pytest.mark.live

@@ -5,7 +5,7 @@ import uuid
 import pytest
 from kombu.exceptions import OperationalError
 
-from tests.sdk.celery.test_transport import THEME, receive
+from tests.sdk.celery.receiving import THEME, receive
 from tests.waiting import PATIENCE_S, until_sync
 
 pytestmark = pytest.mark.live

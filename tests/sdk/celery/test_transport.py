@@ -17,22 +17,10 @@ from ritornello_api.security.tokens import new_token
 from tests.api.security.files import entry
 from tests.api.servers import in_a_thread, server
 from tests.sdk.celery.conftest import broker_url
+from tests.sdk.celery.receiving import THEME, receive
 from tests.waiting import PATIENCE_S, until_sync
 
 pytestmark = pytest.mark.live
-
-THEME = "celery.celery"
-
-
-def receive(connection, count, queue=None, prefetch=None):
-    messages = []
-    consumer = connection.Consumer(
-        queue or Queue("celery"), on_message=messages.append, prefetch_count=prefetch
-    )
-    consumer.consume()
-    while len(messages) < count:
-        connection.drain_events(timeout=PATIENCE_S)
-    return messages
 
 
 def test_a_task_is_a_session_with_its_id_and_name(client, app):

@@ -10,7 +10,7 @@ import pytest
 from ritornello.sync import Client
 from tests.api.servers import Running, in_a_thread, server
 from tests.sdk.cli.commands import Shell
-from tests.sdk.cli.test_run import Program
+from tests.sdk.cli.programs import Program
 
 pytest.register_assert_rewrite("tests.sdk.cli.crossing")
 

@@ -9,8 +9,8 @@ import pytest
 
 from ritornello.testing.ports import free_ports
 from tests.sdk.cli.commands import LONG_S, Shell
-from tests.sdk.cli.test_health import wait_for as wait_for_probe
-from tests.sdk.cli.test_run import press_ctrl_c, wait_for_line
+from tests.sdk.cli.probes import wait_for as wait_for_probe
+from tests.sdk.cli.programs import press_ctrl_c, wait_for_line
 from tests.waiting import until_sync
 
 pytestmark = pytest.mark.live

@@ -5,7 +5,7 @@ import signal
 import pytest
 
 from tests.sdk.cli.commands import LONG_S
-from tests.sdk.cli.test_run import WITH_THREADS, press_ctrl_c, wait_for_line
+from tests.sdk.cli.programs import WITH_THREADS, press_ctrl_c, wait_for_line
 
 pytestmark = pytest.mark.live
 

@@ -13,7 +13,7 @@ from ritornello.sync import Client
 from ritornello_api.routes.sessions import listing
 from tests.api.servers import Running
 from tests.sdk.cli.commands import Shell
-from tests.sdk.cli.test_run import WITH_A_LOOP, WITH_THREADS, Program, wait_for_line
+from tests.sdk.cli.programs import WITH_A_LOOP, WITH_THREADS, Program, wait_for_line
 from tests.waiting import PATIENCE_S, until_sync
 
 pytestmark = pytest.mark.live

@@ -5,7 +5,6 @@ import socket
 import subprocess
 import time
 from contextlib import ExitStack
-from http.client import HTTPConnection
 from pathlib import Path
 
 import pytest
@@ -16,7 +15,8 @@ from tests.api.security.files import entry
 from tests.api.servers import in_a_thread, server
 from tests.sdk.cli.commands import LONG_S, Shell
 from tests.sdk.cli.outcomes import refusal
-from tests.sdk.cli.test_run import WITH_A_LOOP, WITH_THREADS, Program, wait_for_line
+from tests.sdk.cli.probes import IMPATIENT, probe, wait_for
+from tests.sdk.cli.programs import WITH_A_LOOP, WITH_THREADS, Program, wait_for_line
 
 pytestmark = pytest.mark.live
 
@@ -25,10 +25,6 @@ SLOW_IMPORT = """
 import pathlib, time
 while not pathlib.Path("imported").exists():
     time.sleep(0.02)
-"""
-IMPATIENT = """
-import ritornello.cli.processes.health
-ritornello.cli.processes.health.STUCK_S = 0.1
 """
 FORKS = """
 if os.fork() == 0:
@@ -41,27 +37,6 @@ BLOCKING = WITH_A_LOOP.replace("asyncio.sleep", "__import__('time').sleep")
 @pytest.fixture
 def port() -> int:
     return free_ports(1)[0]
-
-
-def probe(port: int, path: str) -> str:
-    """The status and the body."""
-    connection = HTTPConnection("127.0.0.1", port, timeout=LONG_S)
-    try:
-        connection.request("GET", path)
-        answer = connection.getresponse()
-        return f"{answer.status} {answer.read().decode().strip()}"
-    except ConnectionError:
-        return "closed"
-    finally:
-        connection.close()
-
-
-def wait_for(port: int, path: str, *parts: str) -> None:
-    """Probe until the answer has all these parts."""
-    end_s = time.monotonic() + LONG_S / 2
-    while not all(one in (found := probe(port, path)) for one in parts):
-        assert time.monotonic() < end_s, found
-        time.sleep(0.02)
 
 
 @pytest.mark.parametrize(

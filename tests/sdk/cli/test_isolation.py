@@ -16,7 +16,7 @@ import pytest
 from ritornello import SessionView
 from ritornello.sync import Client
 from tests.sdk.cli.commands import LONG_S, Shell
-from tests.sdk.cli.test_run import press_ctrl_c, wait_for_line
+from tests.sdk.cli.programs import press_ctrl_c, wait_for_line
 
 pytestmark = pytest.mark.live
 

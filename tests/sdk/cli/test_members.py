@@ -12,7 +12,7 @@ from aiohttp import web
 from ritornello.cli import INTERRUPTED
 from ritornello_cluster import Node
 from tests.api.servers import cluster_of_three, one_more, running, three_nodes
-from tests.cluster import test_node
+from tests.cluster import nodes as bare_nodes
 from tests.sdk.cli.commands import LONG_S, Shell
 from tests.waiting import until
 from tests.web_servers import web_server
@@ -100,10 +100,10 @@ async def test_with_the_printed_peers_emptied_voters_wait_for_the_standby(tmp_pa
     assert sorted(printed) == sorted(f"{name}={address}" for name, address in far.peers.items())
 
     voters = [replace(one.node, peers=far.peers) for one in settings]
-    async with test_node.running(voters):  # with their data, they do not need the standby
+    async with bare_nodes.running(voters):  # with their data, they do not need the standby
         pass
     emptied = [replace(one, data_directory=tmp_path / f"empty-{one.node_id}") for one in voters]
-    async with test_node.started(emptied) as empty:
+    async with bare_nodes.started(emptied) as empty:
         waits = "waits for all its nodes: far cannot be reached"
         await until(lambda: all(waits in node.replica.outage.reason for node in empty))
 

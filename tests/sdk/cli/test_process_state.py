@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.sdk.cli.test_rough_steps import both, ended, write
+from tests.sdk.cli.rough_steps import both, ended, write
 
 pytestmark = pytest.mark.live
 

@@ -12,7 +12,7 @@ import pytest
 import ritornello.sync
 from ritornello.errors import RunParked
 from tests.sdk.cli.commands import LONG_S
-from tests.sdk.cli.test_run import wait_for_line
+from tests.sdk.cli.programs import wait_for_line
 
 pytestmark = pytest.mark.live
 

@@ -10,7 +10,7 @@ import pytest
 import ritornello.sync
 from ritornello.testing.ports import free_ports
 from tests.sdk.apps import connections_of
-from tests.sdk.cli.test_health import wait_for as wait_for_probe
+from tests.sdk.cli.probes import wait_for as wait_for_probe
 from tests.sdk.django.projects import MANAGE, environment, manage, sqlite
 from tests.waiting import until_sync
 

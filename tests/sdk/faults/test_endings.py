@@ -36,8 +36,7 @@ from ritornello.errors import (
     Skipped,
 )
 from ritornello.testing import LocalServer
-from tests.sdk.faults.sessions import THEME, TOO_LARGE
-from tests.sdk.faults.test_order import resumed
+from tests.sdk.faults.sessions import THEME, TOO_LARGE, resumed
 from tests.sdk.functions.working import in_a_task
 from tests.waiting import until, until_sync
 

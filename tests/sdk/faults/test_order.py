@@ -22,7 +22,7 @@ from ritornello.errors import (
 from ritornello.testing import LocalServer
 from ritornello.transport.consumer import Consumer
 from ritornello.transport.requests import Held, Request
-from tests.sdk.faults.sessions import THEME, TOO_LARGE
+from tests.sdk.faults.sessions import THEME, TOO_LARGE, resumed
 
 pytestmark = pytest.mark.live
 
@@ -267,10 +267,6 @@ async def test_a_session_is_returned_if_no_pending_resume_gets_it(
         async with asyncio.timeout(60):
             while await phase(client, session) == "active":  # noqa: ASYNC110
                 await asyncio.sleep(0.02)
-
-
-async def resumed(client: Client, session: Session) -> Session:
-    return await client.resume(session.id, session.epoch)
 
 
 async def test_a_transaction_without_retries_is_not_sent_twice(local: LocalServer) -> None:

@@ -15,7 +15,7 @@ from ritornello.functions.backend import cluster
 from ritornello.testing import LocalServer
 from ritornello.transport.consumer import Consumer
 from ritornello_api.node import affinity
-from tests.sdk.functions.test_sealed import OLD
+from tests.sdk.functions.sealed_shop import OLD
 from tests.sdk.functions.working import ended, in_a_task, stored, stored_run, working
 from tests.waiting import until
 

@@ -21,8 +21,7 @@ from ritornello_api.runs.questions import Questions
 from ritornello_api.security import new_token
 from tests.api.security.files import entry
 from tests.api.servers import server
-from tests.sdk.functions.test_questions import asked
-from tests.sdk.functions.working import stored, until, working
+from tests.sdk.functions.working import asked, stored, until, working
 
 pytestmark = pytest.mark.live
 

@@ -8,7 +8,6 @@ from dataclasses import dataclass, make_dataclass
 from datetime import datetime
 from itertools import count
 from typing import Any, Literal
-from urllib.request import urlopen
 from uuid import uuid4
 
 import pydantic
@@ -18,14 +17,10 @@ import ritornello
 from ritornello.app.registration.presence import Presence
 from ritornello.errors import NotConnected
 from ritornello.testing import LocalServer
+from tests.sdk.functions.routes import get
 from tests.sdk.functions.working import working
 
 pytestmark = pytest.mark.live
-
-
-def get(server: LocalServer, path: str) -> Any:
-    with urlopen(f"{server.url}/v1/{path}") as answer:  # noqa: S310 - our own server
-        return json.load(answer)
 
 
 @dataclass

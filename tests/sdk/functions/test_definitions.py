@@ -15,7 +15,7 @@ import pytest
 import ritornello
 import ritornello.sync
 from ritornello.testing import LocalServer
-from tests.sdk.functions.test_declarations import get
+from tests.sdk.functions.routes import get
 from tests.sdk.functions.working import in_a_task, in_background, parked, stored, working
 
 pytestmark = pytest.mark.live

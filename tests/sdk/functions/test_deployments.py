@@ -12,7 +12,7 @@ from ritornello.errors import SessionNotFound
 from ritornello.functions.replay_check import Checker
 from ritornello.testing import LocalServer
 from tests.sdk.functions.generator.deployments import play
-from tests.sdk.functions.test_rounds import HOUR_MS, call_of, work_for
+from tests.sdk.functions.rounds import HOUR_MS, call_of, work_for
 from tests.sdk.functions.working import working
 from tests.waiting import until_sync
 

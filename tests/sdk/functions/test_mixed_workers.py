@@ -17,12 +17,11 @@ from ritornello.transport.rest import Ask
 from tests import waiting
 from tests.api.servers import Running
 from tests.sdk.functions.generator.rollouts import play
-from tests.sdk.functions.working import until, working
+from tests.sdk.functions.working import WAITS, until, working
 
 pytestmark = pytest.mark.live
 
 
-WAITS = "it waits for a worker whose code fits"
 NONE_FITS = "(no live worker has code that fits)"
 
 done: list[tuple[str, str]] = []  # steps, and their runs

@@ -13,19 +13,16 @@ import sentry_sdk
 import structlog
 from opentelemetry import baggage, context, trace
 from opentelemetry.baggage.propagation import W3CBaggagePropagator
-from opentelemetry.sdk.trace import TracerProvider
-from opentelemetry.sdk.trace.export import SimpleSpanProcessor
-from opentelemetry.sdk.trace.export.in_memory_span_exporter import InMemorySpanExporter
-from sentry_sdk.integrations.dedupe import DedupeIntegration
-from sentry_sdk.integrations.logging import LoggingIntegration
-from sentry_sdk.transport import Transport
 
 import ritornello
 import ritornello.sync
 from ritornello import current_run, logs, otel, sentry
 from ritornello.errors import RunParked, SessionNotFound, StepFailed
 from ritornello.functions.backend.cluster import ClusterBackend
+from tests.sdk.functions.observers import events, exporter  # noqa: F401 - fixtures
 from tests.suite.tiers import slow_except
+
+# ruff: noqa: F811 - imported fixtures
 
 pytestmark = pytest.mark.live
 
@@ -158,14 +155,6 @@ def test_lines_about_a_connection_do_not_name_the_run_that_has_opened_it(
     assert {one.run for one in caplog.records if "connected" in one.message} == {"-"}
 
 
-@pytest.fixture
-def exporter(monkeypatch):
-    found, provider = InMemorySpanExporter(), TracerProvider(shutdown_on_exit=False)
-    provider.add_span_processor(SimpleSpanProcessor(found))
-    monkeypatch.setattr(trace, "get_tracer", provider.get_tracer)
-    return found
-
-
 def test_attempts_and_steps_have_spans_that_link_to_the_start(run_job, exporter):
     tracer = trace.get_tracer("shop")
 
@@ -274,35 +263,6 @@ def test_baggage_reaches_children_and_a_repeated_start_may_have_other_baggage(ri
             assert post(odd)["result"] is None
         first, second = (post(f"tenant={one}", **{"Idempotency-Key": "k"}) for one in "ab")
         assert first["id"] == second["id"]
-
-
-class InMemory(Transport):
-    def __init__(self):
-        super().__init__()
-        self.events = []
-
-    def capture_envelope(self, envelope):
-        self.events += filter(None, [envelope.get_event()])
-
-
-@pytest.fixture(params=["plain", "with events from the log"])
-def events(request):
-    transport = InMemory()
-    from_log = [DedupeIntegration(), LoggingIntegration(event_level=logging.ERROR)]
-    client = sentry_sdk.Client(
-        "http://key@127.0.0.1/1",
-        transport=transport,
-        integrations=[] if request.param == "plain" else from_log,
-        default_integrations=False,
-        release="test",
-        attach_stacktrace=True,
-        before_send=lambda event, _: event | {"dist": "own"},
-        traces_sample_rate=1.0,  # as in the set-up that Sentry proposes
-    )
-    sentry_sdk.get_global_scope().set_client(client)
-    yield transport.events
-    sentry_sdk.get_global_scope().set_client(None)
-    client.close()
 
 
 @pytest.mark.quick

@@ -17,16 +17,9 @@ from ritornello.testing import LocalServer
 from ritornello_api.security import new_token
 from tests.api.security.files import entry
 from tests.api.servers import cluster_of_three, server
-from tests.sdk.functions.working import RunToEnd, working
+from tests.sdk.functions.working import RunToEnd, asked, working
 
 pytestmark = pytest.mark.live
-
-
-async def asked(client: Client, count: int = 1) -> list[Question]:
-    async with asyncio.timeout(60):
-        while len(found := await client.questions()) < count:  # noqa: ASYNC110 - there is no event
-            await asyncio.sleep(0.01)
-    return found
 
 
 @pytest.mark.parametrize("kills", [False, True])

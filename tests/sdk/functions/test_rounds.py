@@ -6,22 +6,9 @@ import pytest
 
 import ritornello
 from ritornello.testing import LocalServer
+from tests.sdk.functions.rounds import HOUR_MS, call_of, work_for
 
 pytestmark = pytest.mark.live
-
-
-HOUR_MS = 3_600_000
-
-
-def call_of(server: LocalServer, name: str, key: str = "schedule") -> dict[str, Any]:
-    with server.sync_client() as client:
-        return client.get((name, key)).json()[0]
-
-
-def work_for(server: LocalServer, app: ritornello.sync.App, time: float | str) -> None:
-    """Start a worker, let this time pass on the test's clock, and stop the worker."""
-    with server.run(app) as running:
-        running.advance(time)
 
 
 def test_a_schedule_is_failing_from_a_failure_until_a_success(

@@ -14,7 +14,7 @@ from ritornello.transport.rest import Ask
 from tests.markers import files_in, marker, places_in
 from tests.moves import ServerOnDisk, moves, seeds
 from tests.sdk.apps import connections_of
-from tests.sdk.functions.test_mixed_workers import WAITS
+from tests.sdk.functions.working import WAITS
 
 pytestmark = pytest.mark.live
 

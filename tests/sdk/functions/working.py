@@ -7,9 +7,11 @@ from contextlib import asynccontextmanager, contextmanager
 from typing import Any
 
 import ritornello
-from ritornello import App, Run, SessionView, WorkerOptions
+from ritornello import App, Client, Question, Run, SessionView, WorkerOptions
 from ritornello.errors import SessionNotFound
 from ritornello.sync import Worker
+
+WAITS = "it waits for a worker whose code fits"
 
 RunToEnd = Callable[..., Any]  # the type of the fixtures `run_to_end` and `run_to_end_sync`
 
@@ -96,3 +98,10 @@ async def why_parked(app: App, function: Any, *args: Any) -> str:
     async with working(app):
         view = await parked(app, await function.start(*args))
     return view.history[-1].reason
+
+
+async def asked(client: Client, count: int = 1) -> list[Question]:
+    async with asyncio.timeout(60):
+        while len(found := await client.questions()) < count:  # noqa: ASYNC110 - there is no event
+            await asyncio.sleep(0.01)
+    return found

@@ -10,8 +10,8 @@ import pytest
 from ritornello.outbox import marks, relay
 from ritornello.outbox.databases import LIMIT_LOCKS
 from ritornello.outbox.rows import name_row, wall_ms
+from tests.sdk.outbox.relaying import drain, write
 from tests.sdk.outbox.shops import RolledBack, each, with_django, with_sqlalchemy
-from tests.sdk.outbox.test_databases import drain, write
 from tests.waiting import until_sync
 
 pytestmark = pytest.mark.live

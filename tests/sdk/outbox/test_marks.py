@@ -16,8 +16,8 @@ from ritornello.errors import RitornelloError
 from ritornello.outbox import marks, relay, rows
 from ritornello.testing import Cluster
 from tests.archives import ROOT, unpack_commit
+from tests.sdk.outbox.relaying import drain, write
 from tests.sdk.outbox.shops import each, with_django, with_sqlalchemy
-from tests.sdk.outbox.test_databases import drain, write
 
 pytestmark = pytest.mark.live
 

@@ -13,7 +13,7 @@ from ritornello.errors import SessionNotFound, TxnAborted, UnseenMessages
 from tests.api.processes import processes
 from tests.sdk.functions.working import in_a_task
 from tests.sdk.proxy import proxy
-from tests.sdk.transport.test_failover import kill
+from tests.sdk.transport.nodes import kill
 from tests.waiting import PATIENCE_S
 
 pytestmark = pytest.mark.live

@@ -17,6 +17,7 @@ from tests.api.processes import processes
 from tests.api.servers import Running, cluster_of_three
 from tests.sdk.fleet import Fleet
 from tests.sdk.proxy import proxy
+from tests.sdk.transport.nodes import kill
 from tests.waiting import until
 
 pytestmark = pytest.mark.live
@@ -30,13 +31,6 @@ HEALTHY_S = 1.0  # time before the fault
 async def cluster(tmp_path: Path) -> AsyncIterator[LocalCluster]:
     async with processes(tmp_path, 3) as (found, *_):
         yield found
-
-
-async def kill(cluster: LocalCluster, name: str) -> None:
-    await cluster.kill(name)
-    await asyncio.sleep(1)
-    await cluster.restart(name)
-    await cluster.wait_until_ready(name)
 
 
 async def pause(cluster: LocalCluster, name: str) -> None:

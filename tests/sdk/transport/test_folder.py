@@ -31,7 +31,7 @@ from tests.archives import unpack_commit
 from tests.markers import files_in, marker, places_in
 from tests.releases import RELEASE
 from tests.sdk.cli.commands import Shell
-from tests.sdk.cli.test_health import IMPATIENT, wait_for
+from tests.sdk.cli.probes import IMPATIENT, wait_for
 from tests.sdk.docs.pages import PAGES, run_shell, sections
 from tests.waiting import until_sync
 

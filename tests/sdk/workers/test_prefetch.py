@@ -10,7 +10,7 @@ import ritornello
 import ritornello.sync
 from ritornello import Finish, Remove, Store, WorkerOptions
 from ritornello.transport import prefetch, slots
-from tests.sdk.app.test_commits import Commits, fill
+from tests.sdk.app.commits import Commits, fill
 from tests.waiting import until
 
 pytestmark = pytest.mark.live
