@@ -173,10 +173,9 @@ class DeclaringModel(Model):
         for theme, one in operation.known:
             if one not in self.state.functions.get(theme, ModelFunction("")).declarations:
                 raise Fail(MALFORMED)
+        histories = range(5 if self.level >= TURNS_LEVEL else 4)
         for theme, name, history, _, body in operation.new:
-            if not 0 <= theme <= limits.THEME_MAX or history not in range(
-                5 if self.level >= TURNS_LEVEL else 4
-            ):
+            if not 0 <= theme <= limits.THEME_MAX or history not in histories:
                 raise Fail(MALFORMED)
             if not 0 < len(name) <= limits.NAME_CHARS_MAX:
                 _raise_exceeded("name_chars", len(name), limits.NAME_CHARS_MAX)

@@ -86,8 +86,9 @@ def test_the_current_rules_agree_with_the_model(number: int) -> None:
 def test_soak(capsys: pytest.CaptureFixture[str]) -> None:
     coverage = Coverage()
     for number in range(LONG_RUNS):
-        level = LEVEL if number % 2 else LOWEST_LEVEL
-        coverage.add(play(f"{SEED}/{number}", STEPS_A_RUN, level=level))
+        coverage.add(play(f"{SEED}/{number}", STEPS_A_RUN, level=LOWEST_LEVEL))
+    for number in range(LONG_RUNS // 2):
+        coverage.add(play(f"{SEED}/current {number}", STEPS_A_RUN))
     with capsys.disabled():
         print(f"\nseed {SEED}: {coverage.report()}")  # noqa: T201 - what a soak is for
     assert sum(coverage.steps.values()) >= 100_000
