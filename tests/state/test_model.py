@@ -8,7 +8,7 @@ from collections.abc import Sequence
 import pytest
 
 from ritornello_state import Cause, OnConflict
-from ritornello_state.levels import LEVEL, LOWEST_LEVEL
+from ritornello_state.levels import LOWEST_LEVEL
 from ritornello_state.operations import (
     Acquire,
     Append,
