@@ -75,7 +75,7 @@ async def _envelopes_of(client: Client, id: str) -> list[Envelope]:
     if isinstance(content, dict):
         names = map(str, range(content["parts"]))
         answers = [await client._ask({"op": "get", "id": id, "value": name}) for name in names]
-        content = json.loads(b"".join(session_of(answer)._value or b"" for answer in answers))
+        content = json.loads(b"".join(session_of(answer).value or b"" for answer in answers))
     return list(content)
 
 

@@ -314,5 +314,5 @@ class QueueReader:
 
 
 async def _read_value(access: Access, function: str, id: str, name: str) -> bytes | None:
-    value = session_of(await access.client._ask({"op": "get", "id": id, "value": name}))._value
+    value = session_of(await access.client._ask({"op": "get", "id": id, "value": name})).value
     return None if value is None else await access.large_of(function).plain(value, "value")

@@ -43,7 +43,8 @@ def test_each_member_without_an_underscore_is_in_the_reference(module: str) -> N
     for one in things(module):
         if "class " not in one.shown[0]:
             continue
-        ours, foreign = set(), set()
+        ours = set()
+        foreign = set()
         for kind in getattr(importlib.import_module(module), one.name).__mro__:
             names = ours if kind.__module__.startswith("ritornello") else foreign
             names |= members_of(kind)

@@ -167,7 +167,7 @@ class LargeValues:
         names = {self._function, *(theme.theme_name for theme in await client.themes())}
         for name in (name for name in names if name.casefold() == self._function.casefold()):
             async for view in each_session(client, name):
-                used |= hashes_in([*view.chunks, *view._starts])
+                used |= hashes_in([*view.chunks, *view.starts])
                 used |= hashes_in(message.data for message in view.messages)
         return used
 

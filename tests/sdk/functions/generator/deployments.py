@@ -60,10 +60,10 @@ class Worker:
     definition: Any
     renewed_ms: int
     presence: Presence = field(init=False)
-    name = "worker"
-    load = 0, 1
-    intake = None
-    is_stopping = False
+    _name = "worker"
+    _load = 0, 1
+    _intake = None
+    _is_stopping = False
 
 
 class Deployment:
