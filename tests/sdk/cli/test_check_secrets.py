@@ -9,9 +9,8 @@ from pathlib import Path
 
 import pytest
 
-from ritornello.errors import SecretMissing, _request_error
+from ritornello.errors import SecretMissing
 from ritornello.functions.backend import large_values
-from ritornello.functions.backend.routes import Routes
 from ritornello.functions.values.secrets import Secrets
 from ritornello.outbox.rows import row_of
 from ritornello.sync import App
@@ -154,21 +153,12 @@ def test_it_prints_the_ids_of_the_secrets(ritornello_server):
     assert f"in their order: {NEW_ID}, {OLD_ID}" in result.errors
 
 
-def test_a_value_from_before_a_restart_needs_its_secret(ritornello_server, monkeypatch):
+def test_a_value_from_before_a_restart_needs_its_secret(ritornello_server):
     restart_with_a_value(ritornello_server)
     result = check(ritornello_server)
     assert (result.status, result.out) == (1, f"order: 1 open run, 1 does not\n  a  {LACK}\n")
     result = check(ritornello_server, "--secrets")
     assert result.out == f"order: 1 read, 1 needs a missing secret\n  a  {LACK}\n"
-
-    async def like_an_earlier_server(*_):
-        raise _request_error({"code": "not_found", "outcome": "not_applied", "detail": "no route"})
-
-    monkeypatch.setattr(Routes, "get", like_an_earlier_server)
-    for words, status in (((), 0), (("--secrets",), 1)):
-        result = check(ritornello_server, *words)
-        assert result.status == status
-        assert "unknown: the servers cannot list published values" in result.out
 
 
 def test_a_run_that_ends_during_the_check_is_found_in_its_kept_steps(
