@@ -1,4 +1,4 @@
-"""An operator finds out why an order failed, and unparks it during a restart."""
+"""An operator repairs work while nodes restart, or the leader is lost."""
 
 import asyncio
 from typing import TYPE_CHECKING
@@ -51,3 +51,39 @@ async def test_a_parked_order_can_be_unparked_while_a_node_restarts(
     await expect(page.get_by_text("label for <b>1</b> Main Street")).to_be_visible(timeout=40_000)
     await restarting
     working.cancel()
+
+
+@pytest.mark.parametrize("cluster", [3], indirect=True)
+async def test_a_bulk_action_outlasts_the_loss_of_the_leader(
+    cluster: LocalCluster, page: "Page"
+) -> None:
+    async with ritornello.Client(cluster.urls) as client:
+        for key in ("order-1", "order-2", "invoice-1"):
+            await client.new("mail", key=key, after="1d")
+        members = (await (await page.request.get(f"{cluster.urls[0]}/v1/members")).json())[
+            "members"
+        ]
+        leader, follower, serving = sorted(members, key=lambda member: not member["leader"])
+        url = cluster.nodes[serving["id"]].url
+        await page.goto(f"{url}/#/sessions?phase=stored&key_prefix=order-")
+        await page.get_by_role("button", name="Remove all").click()
+        dialog = page.get_by_role("dialog")
+        await expect(dialog.get_by_role("button", name="Remove 2")).to_be_visible()
+
+        # With only one node left, no new leader can be elected.
+        for member in (leader, follower):
+            await cluster.kill(member["id"])
+        await dialog.get_by_role("button", name="Remove 2").click()
+        await expect(dialog).to_contain_text("Retrying…", timeout=40_000)
+        await expect(page.locator("main.stale")).to_be_visible(timeout=40_000)
+        await cluster.restart(follower["id"])
+        await cluster.wait_until_ready(serving["id"])
+
+        # The console gives up after 30 seconds, which a busy machine may need.
+        proceed = dialog.get_by_role("button", name="Continue")
+        await expect(proceed.or_(dialog.get_by_text("Done"))).to_be_visible()
+        if await proceed.count():
+            await proceed.click()
+        await expect(dialog.get_by_role("heading")).to_have_text("Done")
+        await expect(page.locator("main.stale")).to_be_hidden()
+        assert [view.key async for view in client.list("mail")] == ["invoice-1"]

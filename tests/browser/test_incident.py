@@ -77,6 +77,7 @@ async def test_three_clicks_unpark_the_runs_of_the_largest_cause(shop: Shop, pag
     await expect(causes.locator("b")).to_have_text(["12", "5", "3"])
     await expect(causes.nth(1)).to_contain_text("<b>payment</b>")
     await expect(causes.first).to_contain_text("first seen")
+    await expect(page.get_by_label("Traceback").first).to_contain_text("raise KeyError")
     await expect(page.get_by_role("heading", level=2).first).to_have_text("Why runs fail")
     await expect(page.get_by_text("20 runs of pay are parked")).to_be_visible()
     await expect(page.locator(".plot").first).to_contain_text("failed 20", timeout=30_000)
@@ -160,6 +161,26 @@ async def test_erasing_the_open_runs_leaves_the_ended_ones(shop: Shop, page: "Pa
     assert [one.phase async for one in app.runs("pay")] == ["cancelled"] * 3
 
 
+async def test_only_actions_with_something_to_change_have_a_button(
+    page: "Page", running: Running, app: ritornello.App
+) -> None:
+    @app.function
+    async def pay() -> None: ...
+
+    async with working(app):
+        await declared(running, "pay")
+        await (await pay.start(key="paid")).result()  # its kept result holds its key
+        await pay.start(key="planned", after="1d")
+
+    answered: list[object] = []
+    page.on("requestfinished", lambda one: "run_actions" in one.url and answered.append(one))
+    await page.goto(f"{running.url}/#/runs?function=pay")
+    await until(lambda: len(answered) == 3)  # the dry runs of rewind, cancel and start again
+    await expect(page.get_by_role("button", name="this run")).to_have_text(
+        ["Cancel this run…", "Erase this run…", "Erase this run…"]
+    )
+
+
 async def test_a_dialog_closes_if_another_run_takes_the_key(running, app, page: "Page") -> None:
     @app.function
     async def pay() -> None: ...
@@ -232,8 +253,8 @@ async def test_a_task_without_code_is_not_for_later(page, running, app):
     await page.goto(f"{running.url}/#/functions")
     rows = page.get_by_role("table").first.locator("tbody tr")
     await expect(rows.last).to_contain_text("1 without a compatible worker")
-    await expect(rows.locator("td:nth-of-type(4)")).to_have_text(["1", "1"])
-    await expect(rows.locator("td:nth-of-type(2)")).to_have_text(["1", "1"])
+    await expect(rows.locator("td:nth-of-type(5)")).to_have_text(["1", "1"])
+    await expect(rows.locator("td:nth-of-type(3)")).to_have_text(["1", "1"])
     await page.goto(running.url)
     await expect(page.get_by_text("1 due, 0 active, 1 for later")).to_be_visible()
 

@@ -49,7 +49,8 @@ async def test_a_question_has_buttons_and_output_is_live(
         await (await app._opened()).set_policy("refund", max_active=5)  # noqa: SLF001
         await page.goto(f"{running.url}/#/themes/refund")
         await expect(page.get_by_text("set manually; the code has 25")).to_be_visible()
-        await page.get_by_role("button", name="Undo").click()
+        await page.get_by_role("button", name="Reset").click()
+        await page.get_by_role("dialog").get_by_role("button", name="Reset").click()
         await expect(page.get_by_text("25 from the code")).to_be_visible()
 
 

@@ -8,6 +8,7 @@ import pytest
 from tests.api.http.client import Client
 from tests.api.servers import Running
 from tests.browser.expecting import expect
+from tests.browser.sessions import stored
 
 if TYPE_CHECKING:
     from playwright.async_api import Page
@@ -18,20 +19,6 @@ BUG = "KeyError at notify.py:41"
 OTHER_BUG = "KeyError at notify.py:57"
 TRACEBACK = 'File "app.py", line 9, in send\nFile "notify.py", line 41, in <img src=x>'
 ERROR = {"traceback": TRACEBACK, "worker": "<b>web-1</b>", "attempt": 1, "reason": BUG}
-
-
-async def stored(caller: Client, reason: str, cause: str = "failed", error: str = "") -> str:
-    """A session after one attempt, which has published `error`."""
-    created = (await caller.post("/v1/themes/mail/sessions")).json
-    path, epoch = f"/v1/sessions/{created['id']}", created["epoch"]
-    if error:
-        answer = await caller.post(
-            f"{path}/publish?name=ritornello.error", error.encode(), epoch=epoch
-        )
-        assert answer.status == 200
-    fields = {"cause": cause, "reason": reason, "repeat_after": 3600}
-    assert (await caller.post(f"{path}/store", json=fields, epoch=epoch)).status == 200
-    return str(created["id"])
 
 
 async def test_only_failed_sessions_are_retrying(
@@ -47,7 +34,8 @@ async def test_only_failed_sessions_are_retrying(
 
     await page.goto(running.url)
     await expect(page.get_by_text("3 retrying, 2 for later, 3 parked")).to_be_visible()
-    await expect(page.get_by_text("Most common reason (2 of 3): no user …")).to_be_visible()
+    parked = page.get_by_role("region", name="Why sessions of mail are parked").get_by_role("link")
+    await expect(parked).to_have_text(["2no user …", f"1{OTHER_BUG}"])
     reasons = page.get_by_role("region", name="Why sessions are retried").get_by_role("link")
     await expect(reasons).to_have_text([f"2mail: {BUG}", f"1mail: {OTHER_BUG}"])
     await reasons.first.click()
@@ -84,6 +72,28 @@ async def test_a_stored_traceback_is_shown_as_text(
     await show(BUG, json.dumps(ERROR | {"worker": {"type": "img"}, "attempt": [1]}))
     await expect(page.locator(".error-text summary")).to_have_text("Traceback")
     for malformed in ("", "{", "null", '{"traceback": {"type": "img"}}'):
-        await show(BUG, malformed)
+        await show("OSError at notify.py:9", malformed)
         await expect(page.get_by_text("The worker's log has more details")).to_be_visible()
         await expect(page.get_by_label("Traceback")).to_have_count(0)
+
+
+async def test_an_error_leads_to_the_traceback_of_an_example(
+    page: "Page", running: Running, caller: Client
+) -> None:
+    await caller.patch("/v1/themes/mail/policy", json={"max_attempts": 1})
+    for _ in range(5):
+        await stored(caller, BUG)
+    example = await stored(caller, BUG, error=json.dumps(ERROR))
+    for _ in range(5):
+        newest = await stored(caller, BUG)
+
+    await page.goto(running.url)
+    card = page.get_by_role("listitem").filter(has_text=BUG)
+    await card.get_by_text(f"Traceback of an example, {example}").click()
+    await expect(card.get_by_label("Traceback")).to_be_visible()
+    await expect(card.get_by_label("Traceback")).to_have_text(TRACEBACK)
+
+    await page.goto(f"{running.url}/#/sessions/{newest}")
+    await expect(page.locator(".error-text").get_by_label("Traceback")).to_have_text(TRACEBACK)
+    await page.get_by_role("link", name=f"Show {example}").click()
+    await expect(page.get_by_text("of attempt 1 on the worker")).to_be_visible()

@@ -80,3 +80,26 @@ async def test_the_search_finds_arguments_once_and_changes_only_exact_matches(
     await page.goto(f"{running.url}/#/functions/pay")
     await expect(page.locator("div.title")).to_contain_text("sealed")
     await expect(page.get_by_role("button", name="Start a run")).to_have_count(0)
+
+
+async def test_beside_functions_the_search_finds_sessions_and_shows_runs_as_runs(
+    page: "Page", running: Running, app: ritornello.App, caller: Client
+) -> None:
+    @app.function
+    async def invoice() -> None: ...
+
+    async with working(app):
+        await declared(running, "invoice")
+        await (await invoice.start(key="order-1")).result()
+    await caller.new(7, query="?key=order-22&group=acme&repeat_after=0")
+
+    await page.goto(running.url)
+    sessions, runs = (page.locator(f"table.{kind} tbody tr") for kind in ("sessions", "runs"))
+    for text, session_count, run_count in (("acme", 1, 0), ("order-1", 0, 1), ("ORDER", 1, 1)):
+        await page.get_by_role("searchbox").fill(text)
+        await page.get_by_role("searchbox").press("Enter")
+        await expect(page.get_by_role("heading", name=f"argument {text}")).to_be_visible()
+        await expect(sessions).to_have_count(session_count)
+        await expect(runs).to_have_count(run_count)
+    await expect(sessions).to_contain_text("order-22")
+    await expect(runs).to_contain_text("returned")

@@ -59,7 +59,7 @@ async def test_themes_show_a_missing_worker_and_the_limit_of_failures(
     await page.goto(f"{running.url}/#/themes")
     await expect(page.get_by_role("row", name="ship")).to_contain_text("no worker")
     await expect(page.get_by_text("no worker")).to_have_count(1)
-    for theme, limit in (("ship", "no limit"), ("pay", "5")):
+    for theme, limit in (("ship", "no limit"), ("pay", re.compile("^5 set manually"))):
         await page.goto(f"{running.url}/#/themes/{theme}")
         await expect(page.locator("dt[title=max_attempts] + dd")).to_have_text(limit)
 

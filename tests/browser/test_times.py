@@ -25,6 +25,13 @@ TEXTS = [
     "2 sheep",
     "1H30M",
     "5M30S",
+    " 2  Days ",
+    "1 week 2 hours",
+    "90 Seconds",
+    "1.5min",
+    "1,5h",
+    "-5m",
+    "20300131",
 ]
 
 

@@ -1,8 +1,9 @@
 // The public HTTP interface of the server, as docs/http.md and /openapi.json describe it.
 
+import { explained } from "./refusals.js";
 import { remember, remembered, store } from "./store.js";
 import { learnTime } from "./time.js";
-import { isOfBroker, sentence } from "./words.js";
+import { isInternal } from "./words.js";
 
 // The root of the server's paths. A proxy may serve them under a prefix.
 export const ROOT = new URL("../../", import.meta.url);
@@ -13,6 +14,9 @@ const PAUSE_MS = 500;
 
 // When the node stopped answering, by the browser's clock; 0 while it answers.
 export const lostSince = store(0);
+
+// The error after which a change is being retried. Undefined if there is no such change.
+export const retryCause = store(/** @type {Api.Problem | undefined} */ (undefined));
 
 // The answer of /v1/me: name and scope of the token. Undefined until it arrives.
 export const me = store(/** @type {Partial<Api.MeAnswer> | undefined} */ (undefined));
@@ -32,7 +36,7 @@ const SCOPES = ["read", "call", "operate", "admin"];
 export class Problem extends Error {
   constructor(fields) {
     super(fields.detail);
-    Object.assign(this, fields, { detail: sentence(fields.detail) });
+    Object.assign(this, fields, explained(fields));
   }
 }
 
@@ -41,7 +45,7 @@ export function path(words, ...values) {
   return words.reduce((found, word, at) => found + encodeURIComponent(values[at - 1]) + word);
 }
 
-/** @typedef {{ query?: object, json?: unknown, body?: BodyInit, headers?: HeadersInit, signal?: AbortSignal }} Given */
+/** @typedef {{ query?: object, json?: unknown, body?: BodyInit, headers?: HeadersInit, signal?: AbortSignal, isStream?: boolean }} Given */
 
 /** @type {(method: string, where: string, given?: Given) => Promise<any>} */
 async function request(method, where, given) {
@@ -50,13 +54,14 @@ async function request(method, where, given) {
 }
 
 /** @type {(method: string, where: string, given?: Given) => Promise<Response>} */
-async function responseTo(method, where, { query, json, body, headers, signal } = {}) {
+async function responseTo(method, where, { query, json, body, headers, signal, isStream } = {}) {
   const url = new URL(where, ROOT);
   for (const [name, value] of Object.entries(query ?? {})) {
     if (value !== undefined && value !== null && value !== "") url.searchParams.set(name, value);
   }
   const given = { Accept: "application/json", ...headers };
   if (json !== undefined) given["Content-Type"] = "application/json";
+  const signals = [signal, !isStream && AbortSignal.timeout(TIMEOUT_MS)].filter((one) => one instanceof AbortSignal);
   const sentMs = Date.now();
   let response;
   try {
@@ -64,7 +69,7 @@ async function responseTo(method, where, { query, json, body, headers, signal } 
       method,
       headers: given,
       body: json === undefined ? body : JSON.stringify(json),
-      signal: signal ?? AbortSignal.timeout(TIMEOUT_MS),
+      signal: AbortSignal.any(signals),
     });
   } catch (error) {
     if (signal?.aborted) throw error;
@@ -102,6 +107,9 @@ function renewLogin() {
 /** @type {<Path extends string>(where: Path, query?: object) => Promise<Api.Answer<Path>>} */
 export const get = (where, query) => request("GET", where, { query });
 
+// Ask what a change would do. Unlike `change`, it is not retried.
+export const dryRun = (where, query, json) => request("POST", where, { query, json: { ...json, dry_run: true } });
+
 export const getText = async (where, query) => (await responseTo("GET", where, { query })).text();
 
 // Like `get`, but null if there is no such thing.
@@ -115,7 +123,7 @@ export const find = (where, query) =>
 // each frame. An `EventSource` would not tell the place of the stream while no event arrives.
 export async function follow(where, query, signal, tell) {
   const headers = { Accept: "text/event-stream, application/json" };
-  const response = await responseTo("GET", where, { query, headers, signal });
+  const response = await responseTo("GET", where, { query, headers, signal, isStream: true });
   if (!response.body) return;
   const reader = response.body.pipeThrough(new TextDecoderStream()).getReader();
   let rest = "";
@@ -130,43 +138,80 @@ export async function follow(where, query, signal, tell) {
   }
 }
 
-// Read pages of a list until there are `goal` sessions. With a filter, a page may be empty although
-// more pages follow. `tell` gets all sessions after each page, and returns false to stop reading.
+// Read pages of a list until there are `goal` sessions, or `pagesMax` pages are read. With a filter,
+// a page may be empty although more pages follow.
 /**
  * @param {(cursor?: string | null) => Promise<Api.SessionListAnswer>} list
  * @param {string | null | undefined} cursor
  * @param {number} goal
- * @param {(sessions: Api.SessionView[]) => boolean} tell
+ * @param {number} pagesMax
  */
-export async function gather(list, cursor, goal, tell = () => true) {
+export async function gather(list, cursor, goal, pagesMax) {
   const sessions = [];
+  let pages = 0;
   do {
     const page = await list(cursor);
     sessions.push(...page.sessions);
     cursor = page.cursor;
-  } while (tell(sessions) && cursor && sessions.length < goal);
+  } while (cursor && sessions.length < goal && ++pages < pagesMax);
   return { sessions, cursor };
 }
 
+let changes = new AbortController();
+
+// Begin a group of changes that `stopChanges` stops together, such as those of a dialog.
+export function beginChanges() {
+  changes = new AbortController();
+}
+
+// Give up the unanswered changes of the group. Nothing more of them is sent.
+export function stopChanges() {
+  changes.abort();
+  beginChanges();
+}
+
 // Make a change exactly once: if the node does not answer, the request is repeated with the same
-// idempotency key.
+// idempotency key. If it is given up, the error says whether it may have been applied.
 /** @type {(method: string, where: string, given?: Given) => Promise<any>} */
 export async function change(method, where, given = {}) {
   const bytes = crypto.getRandomValues(new Uint8Array(16));
   const key = Array.from(bytes, (one) => one.toString(16).padStart(2, "0")).join("");
   const headers = { "Idempotency-Key": key, ...given.headers };
+  const { signal } = changes;
   const endMs = Date.now() + PATIENCE_MS;
-  for (;;) {
-    try {
-      return await request(method, where, { ...given, headers });
-    } catch (error) {
-      if (!error.retryable || Date.now() > endMs) throw error;
-      await pause(error.retry_after_ms ?? PAUSE_MS);
+
+  let cause;
+  let mayBeApplied = false;
+  try {
+    while (!signal.aborted && Date.now() < endMs) {
+      try {
+        return await request(method, where, { ...given, headers, signal });
+      } catch (error) {
+        if (!signal.aborted && !error.retryable) throw error;
+        mayBeApplied ||= error.outcome !== "not_applied";
+        if (signal.aborted) break;
+        cause = error;
+        retryCause.set(cause);
+        await pause(error.retry_after_ms ?? PAUSE_MS, signal);
+      }
     }
+  } finally {
+    if (retryCause.value === cause) retryCause.set(undefined);
   }
+
+  const outcome = mayBeApplied
+    ? "It is unknown whether the change was made: check before you repeat it."
+    : "The change was not made.";
+  throw new Problem({ status: 0, code: "given_up", detail: `${signal.aborted ? "Stopped." : cause.detail} ${outcome}` });
 }
 
-export const pause = (ms) => new Promise((resolve) => setTimeout(resolve, ms));
+// Wait for a time, or until `signal` is aborted.
+/** @type {(ms: number, signal?: AbortSignal) => Promise<unknown>} */
+export const pause = (ms, signal) =>
+  new Promise((resolve) => {
+    setTimeout(resolve, ms);
+    signal?.addEventListener("abort", resolve);
+  });
 
 // Read the name and scope of the token, and renew the cookie, so that regular users stay signed in.
 export async function learnWho() {
@@ -178,7 +223,7 @@ export async function learnWho() {
 // The first themes, without those for the values of steps, and the broker's own.
 export async function readThemes() {
   const page = await get("v1/themes", { limit: THEMES });
-  const themes = page.themes.filter((one) => !one.theme_name?.startsWith("steps.") && !isOfBroker(one));
+  const themes = page.themes.filter((one) => !isInternal(one));
   hasOnlyFunctions.set(themes.length > 0 && themes.every((one) => one.is_function));
   // The theme of a function may be empty, or on a later page.
   const hasFunctions = themes.some((one) => one.is_function) || (await find("v1/functions", { limit: 1 }))?.functions.length;

@@ -2,8 +2,9 @@
 // and can be stopped.
 
 import { html, useEffect, useRef, useState } from "../vendor/preact.js";
-import { pause } from "./api.js";
-import { Dialog, Failure } from "./parts.js";
+import { pause, retryCause, stopChanges } from "./api.js";
+import { Dialog } from "./dialogs.js";
+import { Failure, announce } from "./parts.js";
 import { OTHER_ARGUMENTS } from "./repairs.js";
 import { count, number, some } from "./words.js";
 
@@ -37,15 +38,38 @@ export function Bulk({ act: { verb, text, done, isDangerous, word, missing }, no
   const [typed, setTyped] = useState("");
   const counted = useRef(0); // how many the dry run has found
   const isStopped = useRef(false);
+  const isClosed = useRef(false);
   const { step, sum, error, all = 0 } = state;
 
   useEffect(() => {
     readAll(sum, true);
-    return () => (isStopped.current = true);
+    // After Stop, a request may still be answered, but it is not retried.
+    const unsubscribe = retryCause.subscribe(() => isStopped.current && retryCause.value && stopChanges());
+    return () => {
+      unsubscribe();
+      isStopped.current = true;
+    };
   }, []);
 
+  function stop() {
+    isStopped.current = true;
+    if (retryCause.value) stopChanges();
+  }
+
+  function leave() {
+    isStopped.current = true;
+    isClosed.current = true;
+    close();
+  }
+
+  // A request that has failed may have changed some.
+  const progressOf = (sum, error) => `${error ? "At least " : ""}${number(sum.count)} of ${number(all)} ${done}.`;
+
   async function readAll(sum, isDry) {
-    const tell = (step, error) => setState({ step, sum, error, all: isDry ? sum.count : all });
+    const tell = (step, error) => {
+      if (!isClosed.current) setState({ step, sum, error, all: isDry ? sum.count : all });
+      else if (!isDry) announce(`${progressOf(sum, error)} ${error?.detail ?? ""}`, true);
+    };
     isStopped.current = false;
     try {
       do {
@@ -75,14 +99,20 @@ export function Bulk({ act: { verb, text, done, isDangerous, word, missing }, no
   const isAsking = step === "asking" && all > 0;
   const mayBegin = isAsking || step === "stopped";
   const begin = () => readAll(isAsking ? { count: 0, id: sum.id } : sum, false);
-  return html`<${Dialog} title=${titles[step]} close=${close}>
+  // These buttons take each other's place, so they ignore the rest of a double click.
+  const proceed = html`<button type="button" class="primary ${isDangerous ? "danger" : ""}"
+    disabled=${word && typed.trim().toLowerCase() !== word}
+    onClick=${(event) => event.detail > 1 || begin()}>${isAsking ? `${verb} ${number(all)}` : "Continue"}</button>`;
+  const stopping = html`<button type="button" onClick=${(event) => event.detail > 1 || stop()}>Stop</button>`;
+  const buttons = mayBegin ? proceed : step === "changing" && stopping;
+  return html`<${Dialog} title=${titles[step]} close=${leave} leave="Close" buttons=${buttons}>
     <div role="status" aria-live="polite">
       ${step === "counting" && html`<p>${number(sum.count)} so far…</p>`}
       ${isAsking && html`<p>${text}</p>`}
       ${
         ["changing", "stopped", "done"].includes(step) &&
         html`<progress max=${all} value=${sum.count} aria-label="Progress"></progress>
-        <p>${number(sum.count)} of ${number(all)} ${done}.</p>`
+        <p>${progressOf(sum, error)}</p>`
       }
       <ul class="follows">
         ${Object.entries(isAsking ? sum.effects : {}).map(([what, names]) => {
@@ -112,19 +142,6 @@ export function Bulk({ act: { verb, text, done, isDangerous, word, missing }, no
         </select>
       </label>`
     }
-    ${step === "changing" && html`<p class="note">Closing this page stops the action.</p>`}
-    <div class="buttons">
-      ${
-        step === "changing"
-          ? html`<button type="button" onClick=${() => (isStopped.current = true)}>Stop</button>`
-          : html`<button type="button" onClick=${close}>Close</button>`
-      }
-      ${
-        mayBegin &&
-        html`<button type="button" class="primary ${isDangerous ? "danger" : ""}"
-          disabled=${word && typed.trim().toLowerCase() !== word}
-          onClick=${begin}>${isAsking ? `${verb} ${number(all)}` : "Continue"}</button>`
-      }
-    </div>
+    ${step === "changing" && html`<p class="note">Closing this dialog or the page stops the action.</p>`}
   <//>`;
 }

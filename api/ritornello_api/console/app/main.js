@@ -4,6 +4,8 @@ import { html, render, useEffect, useErrorBoundary, useRef, useState } from "../
 import { Now } from "../views/now.js";
 import { SignIn } from "../views/signing.js";
 import { hasNoFunctions, hasOnlyFunctions, learnWho, lostSince, me, readThemes, signOut } from "./api.js";
+import { keepFocusIn } from "./focus.js";
+import { staleParts } from "./live.js";
 import { Act, Announcements, Failure, NoPage } from "./parts.js";
 import { go, href, route } from "./routing.js";
 import { useStore } from "./store.js";
@@ -78,12 +80,13 @@ function Search() {
   </form>`;
 }
 
-function Lost() {
+// Why the page may be out of date. Undefined if it is current.
+function useStaleness() {
   const since = useStore(lostSince);
-  return html`<div class="lost" role="status">${
-    since > 0 &&
-    html`<p>The node has not responded since ${timeOfDay(since)}. This page reconnects automatically.</p>`
-  }</div>`;
+  const parts = useStore(staleParts);
+  if (since) return `The node has not responded since ${timeOfDay(since)}. This page is out of date, and reconnects automatically.`;
+  const [oldest] = parts.toSorted((a, b) => a.loadedMs - b.loadedMs);
+  return oldest && `Data on this page is from ${timeOfDay(oldest.loadedMs)}, and cannot be reloaded. ${oldest.error.detail ?? ""}`;
 }
 
 function View({ parts }) {
@@ -134,6 +137,7 @@ function Foot() {
 function Page() {
   const { parts } = useStore(route);
   const who = useStore(me);
+  const staleness = useStaleness();
   const [error, setError] = useState();
   const main = useRef();
   const isFirst = useRef(true);
@@ -160,8 +164,7 @@ function Page() {
     scrollTo(0, 0);
   }, [place]);
   return html`<${Head} place=${parts[0] ?? ""} isIn=${Boolean(who?.scope)} />
-    <${Lost} />
-    <main id="main" ref=${main} tabindex="-1">
+    <main id="main" class=${staleness && "stale"} ref=${main} tabindex="-1">
       ${!who?.scope && error && html`<${Failure} error=${error} />`}
       ${
         who &&
@@ -172,10 +175,13 @@ function Page() {
       }
     </main>
     <${Foot} />
+    <div class="lost" role="status">${staleness && html`<p>${staleness}</p>`}</div>
     <${Announcements} />`;
 }
 
-render(html`<${Page} />`, /** @type {HTMLElement} */ (document.querySelector("#app")));
+const root = /** @type {HTMLElement} */ (document.querySelector("#app"));
+render(html`<${Page} />`, root);
+keepFocusIn(root);
 
 // Load the other views early, because the node may be restarting when they are opened.
 addEventListener("load", () => {

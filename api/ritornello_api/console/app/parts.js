@@ -1,6 +1,8 @@
 // Small components that all views use.
 
 import { html, useEffect, useLayoutEffect, useRef, useState } from "../vendor/preact.js";
+import { showBesideField } from "./fields.js";
+import { route } from "./routing.js";
 import { store, useStore } from "./store.js";
 import { clock, dateOf, exact, exactShort, relative, showsExact } from "./time.js";
 import { PHASES } from "./words.js";
@@ -101,33 +103,50 @@ export function NoPage() {
   <//>`;
 }
 
+// An error. If it is about a field of the page, it is shown there instead.
 export function Failure({ error }) {
+  const [isBesideField, setBesideField] = useState(false);
+  useEffect(() => {
+    const remove = showBesideField(error);
+    setBesideField(Boolean(remove));
+    return remove;
+  }, [error]);
+  if (isBesideField) return null;
   return html`<div class="failure" role="alert">
     <${Mark} level=${error.retryable ? "wait" : "bad"} label="Error" />
     <p>${error.detail ?? "This page has a bug. The browser's console shows the details."}</p>
   </div>`;
 }
 
-// Shows the data that `live` has loaded. If reloading fails, the old data stays, below the error. If
-// the node does not answer, only the banner above the view says so.
+// Shows the data that `live` has loaded. If reloading fails, the old data stays in place, and the
+// page marks it as stale.
 export function Loaded({ live, children }) {
   let found = html`<p class="loading" role="status">Loading…</p>`;
-  if (live.value !== undefined) {
-    const isOld = live.error && live.error.status !== 0;
-    found = html`${isOld && html`<${Failure} error=${live.error} />`}${children(live.value)}`;
-  } else if (live.error) found = html`<${Failure} error=${live.error} />`;
+  if (live.value !== undefined) found = children(live.value);
+  else if (live.error) found = html`<${Failure} error=${live.error} />`;
   return html`<div class="as-is">${found}</div>`; // always one element, so siblings stay in place
 }
 
-// The result of the last action, shown for a few seconds and read by screen readers.
+// The button below a list of `useLiveList`, if it has more pages.
+export function More({ list, children = "Show more" }) {
+  return list.value?.cursor && html`<p><${Act} act=${list.more}>${children}<//></p>`;
+}
+
+// The result of the last action, shown for a few seconds and read by screen readers. It goes with the
+// next action, dialog or page.
 const said = store({ text: "" });
 let forgetting;
 
 export function announce(text, isBad = false) {
   clearTimeout(forgetting);
   said.set({ text, isBad });
-  forgetting = setTimeout(() => said.set({ text: "" }), isBad ? 12_000 : 5000);
+  forgetting = setTimeout(forgetAnnouncement, isBad ? 12_000 : 5000);
 }
+
+export function forgetAnnouncement() {
+  said.set({ text: "" });
+}
+route.subscribe(forgetAnnouncement);
 
 export function Announcements() {
   const { text, isBad } = useStore(said);
@@ -136,83 +155,28 @@ export function Announcements() {
   </div>`;
 }
 
-// A button that runs an action on the server and announces the result. During the action, the button
-// is not `disabled`, because it would lose the focus. With `warn`, a click calls `warn` instead.
-export function Act({ act, warn, done, after, kind = "", children, disabled, title }) {
+// A button that runs an action on the server and announces the result. During the action, and while
+// it `isSpent`, the button is not `disabled`, because it would lose the focus. With `warn`, a click
+// calls `warn` instead.
+export function Act({ act, warn, done, after, kind = "", children, disabled, isSpent, title }) {
   const [isBusy, setBusy] = useState(false);
   const isThere = useRef(true);
   useEffect(() => () => (isThere.current = false), []);
   const press = async (event) => {
-    if (isBusy || event.detail > 1) return; // a double click counts once
+    if (isBusy || isSpent || event.detail > 1) return; // a double click counts once
     if (warn) return warn();
+    forgetAnnouncement();
     setBusy(true);
     try {
       const answer = await act();
       if (done) announce(done);
       after?.(answer);
     } catch (error) {
-      announce(error.detail ?? String(error), true);
+      if (!showBesideField(error)) announce(error.detail ?? String(error), true);
     }
     if (isThere.current) setBusy(false);
   };
   return html`<button
-    type="button" class=${kind} title=${title} disabled=${disabled} aria-disabled=${isBusy}
+    type="button" class=${kind} title=${title} disabled=${disabled} aria-disabled=${Boolean(isBusy || isSpent)}
     onClick=${press}>${children}</button>`;
-}
-
-// A text field of a filter. It keeps the typed text when the page around it is rendered again.
-export function Field({ value = "", ...rest }) {
-  const [text, setText] = useState(value);
-  useEffect(() => setText(value), [value]);
-  return html`<input ...${rest} value=${text} onInput=${(event) => setText(event.target.value)}
-    autocomplete="off" spellcheck="false" />`;
-}
-
-// Enter in a text field presses the primary button.
-export function pressMain(event) {
-  if (event.key !== "Enter" || !event.target.matches("input")) return;
-  event.preventDefault();
-  event.currentTarget.querySelector("button.primary:not(:disabled)")?.click();
-}
-
-// A modal dialog. Escape closes it.
-export function Dialog({ title, close, children }) {
-  const element = useRef();
-  useEffect(() => {
-    const dialog = element.current;
-    dialog.showModal();
-    dialog.querySelector("[autofocus]")?.select(); // so that typing replaces a suggested value
-    return () => dialog.close();
-  }, []);
-  return html`<dialog ref=${element} aria-labelledby="dialog-title" onKeyDown=${pressMain} onCancel=${(
-    event,
-  ) => {
-    event.preventDefault();
-    close();
-  }}>
-    <h2 id="dialog-title">${title}</h2>
-    ${children}
-    <${Announcements} />
-  </dialog>`;
-}
-
-// A button that asks for confirmation.
-export function Confirm({ question, text, verb, kind, act, done, after, label, children }) {
-  const [isOpen, setOpen] = useState(false);
-  const close = () => setOpen(false);
-  return html`<button type="button" class=${kind} aria-label=${label}
-      onClick=${() => setOpen(true)}>${children}</button>
-    ${
-      isOpen &&
-      html`<${Dialog} title=${question} close=${close}>
-      <div>${text}</div>
-      <div class="buttons">
-        <button type="button" onClick=${close}>Cancel</button>
-        <${Act} kind="primary ${kind}" act=${act} done=${done} after=${(answer) => {
-          close();
-          after?.(answer);
-        }}>${verb}<//>
-      </div>
-    <//>`
-    }`;
 }

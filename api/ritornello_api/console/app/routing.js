@@ -18,7 +18,15 @@ function decoded(part) {
 }
 
 export const route = store(read());
-addEventListener("hashchange", () => route.set(read()));
+
+let shownHash = location.hash;
+
+function follow() {
+  if (location.hash === shownHash) return;
+  shownHash = location.hash;
+  route.set(read());
+}
+addEventListener("hashchange", follow);
 
 // The link to a view: href(["themes", "ship"], { phase: "parked" })
 export function href(parts, query = {}) {
@@ -29,10 +37,11 @@ export function href(parts, query = {}) {
 
 export function go(parts, query) {
   location.hash = href(parts, query);
+  follow();
 }
 
 // Change the address without a new entry in the browser's history.
 export function refine(parts, query) {
   history.replaceState(null, "", href(parts, query));
-  route.set(read());
+  follow();
 }

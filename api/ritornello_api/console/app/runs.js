@@ -4,12 +4,33 @@ import { getText, path } from "./api.js";
 import { parse, written } from "./data.js";
 import { href } from "./routing.js";
 import { duration } from "./time.js";
-import { titleOf } from "./words.js";
+import { RUN_PHASES, titleOf } from "./words.js";
 
 const REQUESTS = 10; // for one part of a list, because a search may return many empty pages
 const STEPS_MAX = 1000; // in one request
 const CALL_CHARS = 60; // in the name of a task's run
 const VALUES = ["args", "kwargs", "result", "value"];
+
+/** @type {import("./filters.js").FilterTable} */
+export const RUN_FILTERS = {
+  function: { label: "Function", any: "all" },
+  search: { label: "Search", hint: "order-1" },
+  step: { label: "Failed in the step", hint: "any" },
+  key: { label: "Key", isRare: true },
+  group: { label: "Group", isRare: true },
+  reason: { label: "Error contains", isRare: true },
+  older_than: { label: "Unchanged for", isRare: true },
+  parent: { label: "Started by the run", isRare: true },
+  phase: { label: "Phase", choices: { "": "all", ...Object.fromEntries(Object.keys(RUN_PHASES).map((name) => [name, name])) } },
+  since: {
+    label: "Changed or ended",
+    choices: { "": "at any time", "1h": "in the last hour", "1d": "in the last 24 hours", "7d": "in the last 7 days" },
+  },
+  until: { label: "Until", isRare: true },
+  ended: { label: "Runs", choices: { "": "open and ended", false: "open", true: "ended" }, isRare: true },
+  failed: { label: "Had a failure", choices: { "": "any", true: "yes", false: "no" }, isRare: true },
+  cause: { label: "Cause", isRare: true },
+};
 
 /** @param {Api.Run} run */
 export const linkTo = (run) => href(["runs", run.id], { end: run.end });

@@ -83,6 +83,8 @@ const PLAIN = new RegExp(`^${NUMBER}$`);
 const PART = new RegExp(String.raw`${NUMBER}\s*${UNIT}(?![a-z])\s*`, "g");
 // `M` can mean months, except after another unit or before seconds, as in 1H30M and 5M30S.
 const MONTHS = /^\s*[\d.]+\s*M(?![a-zA-Z]|\s*[\d.]+\s*[mM]?[sS])/;
+// A number such as 20300131 is a date, and not a number of seconds.
+const COMPACT_DATE = /^(19|20)\d\d(0[1-9]|1[0-2])(0[1-9]|[12]\d|3[01])$/;
 const LONGEST = 100 * 365 * DAY; // no cluster allows more
 
 // Why `parseDuration` refuses a text.
@@ -94,6 +96,7 @@ export const durationAdvice = (text) =>
 // Parse "90" (seconds), "1h30m" or "2 days" to milliseconds. Null if the text is not a duration.
 export function parseDuration(text) {
   let plain = text.trim().toLowerCase();
+  if (COMPACT_DATE.test(plain)) return null;
   if (PLAIN.test(plain)) plain += "s";
   let ms = 0;
   const rest = plain.replace(PART, (_, number, unit) => {

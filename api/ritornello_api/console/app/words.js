@@ -88,6 +88,10 @@ export const titleOf = (one) => one.key ?? one.id;
 /** @param {{ theme_name?: string }} one */
 export const isOfBroker = (one) => /^[^.]+\._(bindings$|notices\.)/.test(one.theme_name ?? "");
 
+// Whether the theme has no work, but the values of steps, or is the broker's.
+/** @param {{ theme_name?: string }} one */
+export const isInternal = (one) => Boolean(one.theme_name?.startsWith("steps.")) || isOfBroker(one);
+
 // The newest entry of a session's history, if it has one.
 /** @param {Api.SessionView} session */
 export const lastCause = (session) => session.history.at(-1);
@@ -95,6 +99,12 @@ export const lastCause = (session) => session.history.at(-1);
 // Whether a handler has raised `Later`. It stores its session with the cause of a shutdown.
 /** @param {Api.CauseView | undefined} cause */
 export const isLater = (cause) => cause?.cause === "shutdown" && cause.reason.startsWith("it continues later");
+
+// The reason with which the console and the CLI park a session. People may add to it.
+export const BY_HAND = "parked by hand";
+
+/** @param {Api.CauseView} cause */
+export const isByHand = (cause) => cause.cause === "parked" && cause.reason.startsWith(BY_HAND);
 
 // The last end of an attempt. An interrupted attempt does not count.
 /** @param {Api.SessionView} session */

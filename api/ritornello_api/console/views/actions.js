@@ -2,8 +2,9 @@
 
 import { html, useState } from "../vendor/preact.js";
 import { change, find, may, path } from "../app/api.js";
+import { Confirm, Dialog } from "../app/dialogs.js";
 import { useLive } from "../app/live.js";
-import { Act, Confirm, Dialog, Final, Loaded } from "../app/parts.js";
+import { Act, Final, Loaded } from "../app/parts.js";
 import { consequences } from "../app/repairs.js";
 import { hasEnded, isStuck, nameOf, readSteps, taskOf } from "../app/runs.js";
 import { Send } from "./messages.js";
@@ -101,9 +102,8 @@ function Erase({ run, reload }) {
 
 /** @param {{ texts: string[], close: () => void }} props */
 function Leftovers({ texts, close }) {
-  return html`<${Dialog} title="The cancelled run leaves something behind" close=${close}>
+  return html`<${Dialog} title="The cancelled run leaves something behind" close=${close} leave="Close">
     <ul class="follows">${texts.map((text) => html`<li>${text}</li>`)}</ul>
-    <div class="buttons"><button type="button" onClick=${close}>Close</button></div>
   <//>`;
 }
 
@@ -116,7 +116,10 @@ function Cancel({ run, close, after }) {
   const undoes = live.value?.declarations.some(
     (one) => (one.decides || one.worker_count) && one.declaration.undo,
   );
-  return html`<${Dialog} title=${`Cancel ${nameOf(run)}?`} close=${close}>
+  const buttons = live.value
+    ? button({}, "Cancel the run")
+    : live.value === null && [button({ undo: true }, "Run undo steps"), button({ force: true }, "End immediately")];
+  return html`<${Dialog} title=${`Cancel ${nameOf(run)}?`} close=${close} leave="Keep it" buttons=${buttons}>
     <${Loaded} live=${live}>${(declared) => html`<p>${
       !declared
         ? `No worker has declared ${run.function}, so the cluster does not know whether it undoes its steps.`
@@ -124,11 +127,6 @@ function Cancel({ run, close, after }) {
           ? "The function is notified, and undoes its steps before it ends."
           : "The run ends immediately. Its completed steps are not undone."
     }${isSchedule && " The schedule is restored when a worker that declares it starts, as in the next deployment. To keep it off, pause the function instead."}</p>`}<//>
-    <div class="buttons">
-      <button type="button" onClick=${close}>Keep it</button>
-      ${live.value && button({}, "Cancel the run")}
-      ${live.value === null && [button({ undo: true }, "Run undo steps"), button({ force: true }, "End immediately")]}
-    </div>
   <//>`;
 }
 
@@ -160,10 +158,11 @@ function Repair({ run, reload, action, fields, text, dropped, children, ...rest 
   const json = { ...fields, if_revision: isHeld ? undefined : run.revision };
   return html`<${Confirm} kind="quiet" ...${rest}
     act=${() => change("POST", path`v1/runs/${run.id}/${action}`, { json }).finally(reload)}
-    text=${html`<${Outlook} text=${text} isHeld=${isHeld} dropped=${dropped} />`}>${children}<//>`;
+    text=${html`<${Outlook} key=${json.if_revision} text=${text} isHeld=${isHeld} dropped=${dropped} />`}>${children}<//>`;
 }
 
-// The consequences of a repair. The steps are only read here, when the dialog is open.
+// The consequences of a repair. The steps are only read here, when the dialog is open, and again for
+// each revision that the repair would apply to.
 function Outlook({ text, isHeld, dropped }) {
   const live = useLive(dropped, [], 0);
   return html`<p>${text}</p>

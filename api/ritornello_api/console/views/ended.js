@@ -3,7 +3,8 @@
 import { html, useEffect } from "../vendor/preact.js";
 import { change, get, may, path } from "../app/api.js";
 import { Data, Json, decoded } from "../app/data.js";
-import { Confirm, Facts, Final, Time } from "../app/parts.js";
+import { Confirm, Subject } from "../app/dialogs.js";
+import { Facts, Final, Time } from "../app/parts.js";
 import { href } from "../app/routing.js";
 import { tookOf } from "../app/runs.js";
 import { count, titleOf } from "../app/words.js";
@@ -54,13 +55,13 @@ export function EndedSession({ run: session, reload }) {
     </div>
     ${
       may("admin") &&
-      html`<${Final}>
+      html`<${Subject.Provider} value=${[["Theme", theme], ["Id", id]]}><${Final}>
         <${Confirm} kind="danger" question=${`Delete ${title}?`} verb="Delete" done="Deleted" after=${reload}
           text="This deletes the session from the history, on all nodes. It cannot be undone."
           act=${() => change("DELETE", path`v1/runs/${id}`)}>Delete…<//>
         <${Confirm} kind="danger" question=${`Erase ${title}?`} verb="Erase" done="Erased" after=${reload}
           text="This erases the session with its descendants, including from the nodes' files. It cannot be undone."
           act=${() => change("POST", path`v1/runs/${id}/erase`)}>Erase…<//>
-      <//>`
+      <//><//>`
     }`;
 }

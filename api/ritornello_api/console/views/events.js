@@ -1,12 +1,14 @@
-// A live list of events. After a restart of the node, the list continues where it stopped.
+// A live list of events, which begins with the recent ones. After a restart of the node, the list
+// continues where it stopped.
 
 import { html, useEffect, useRef, useState } from "../vendor/preact.js";
 import { follow, pause } from "../app/api.js";
+import { Filters } from "../app/filters.js";
 import { isHidden } from "../app/live.js";
-import { Empty, Failure, Field, NoPage } from "../app/parts.js";
+import { Empty, Failure, NoPage } from "../app/parts.js";
 import { href, refine, route } from "../app/routing.js";
 import { useStore } from "../app/store.js";
-import { exact, now, timeOfDay } from "../app/time.js";
+import { dateOf, exact, timeOfDay } from "../app/time.js";
 import { isOfBroker, themeOf } from "../app/words.js";
 
 const KEPT = 200;
@@ -28,11 +30,18 @@ const KINDS = {
   policy_changed: "policy changed",
 };
 
+/** @type {import("../app/filters.js").FilterTable} */
+const FILTERS = {
+  theme: { label: "Theme", any: "all" },
+  kind: { label: "Event", choices: { "": "everything", ...KINDS } },
+};
+
 export default function Events() {
   const { parts, query } = useStore(route);
   const [isPaused, setPaused] = useState(false);
-  const { events, isConnected, error } = useEvents(query, isPaused);
-  const change = (name, value) => refine(["events"], { ...query, [name]: value.trim() });
+  const filters = { theme: query.theme, kind: query.kind };
+  const { events, isConnected, error } = useEvents(filters, isPaused);
+  const change = (name, value) => refine(["events"], { ...filters, [name]: value });
   if (parts.length > 1) return html`<${NoPage} />`;
   return html`<section>
     <div class="bar">
@@ -42,21 +51,7 @@ export default function Events() {
       <button type="button"
         onClick=${() => setPaused(!isPaused)}>${isPaused ? "Resume" : "Pause"}</button>
     </div>
-    <form class="filters" onSubmit=${(event) => event.preventDefault()}>
-      <label><span>Theme</span>
-        <${Field} value=${query.theme} placeholder="all"
-          onChange=${(event) => change("theme", event.target.value)} />
-      </label>
-      <label><span>Event</span>
-        <select onChange=${(event) => change("kind", event.target.value)}>
-          <option value="">everything</option>
-          ${Object.entries(KINDS).map(
-            ([kind, text]) => html`<option value=${kind}
-            selected=${kind === query.kind}>${text}</option>`,
-          )}
-        </select>
-      </label>
-    </form>
+    <${Filters} table=${FILTERS} query=${filters} change=${change} />
     ${error && html`<${Failure} error=${error} />`}
     ${
       events.length
@@ -66,7 +61,7 @@ export default function Events() {
         </table></div>`
         : !error &&
           html`<${Empty} title="No events yet">
-          <p>New events appear here as they happen.</p>
+          <p>This node has seen none recently. New events appear here as they happen.</p>
         <//>`
     }
   </section>`;
@@ -74,11 +69,10 @@ export default function Events() {
 
 function Row({ one }) {
   if (one.isGap) {
-    return html`<tr><td title=${exact(one.ms)}>${timeOfDay(one.ms)}</td>
-      <td colspan="3" class="note">Some earlier events may be missing, because the node no longer has them.</td></tr>`;
+    return html`<tr><td colspan="4" class="note">Some earlier events may be missing, because the node no longer has them.</td></tr>`;
   }
   return html`<tr>
-    <td title=${exact(one.ms)}>${timeOfDay(one.ms)}</td>
+    <td><time datetime=${dateOf(one.at_ms).toISOString()} title=${exact(one.at_ms)}>${timeOfDay(one.at_ms)}</time></td>
     <td class="wide"><a class="plain" href=${href(["themes", themeOf(one)])}>${themeOf(one)}</a></td>
     <td>${one.id && html`<a href=${href(["sessions", one.id])}>${one.key ?? one.id}</a>`}</td>
     <td><span class="kind ${one.kind}">${KINDS[one.kind] ?? one.kind}</span></td>
@@ -103,8 +97,8 @@ function useEvents({ theme, kind }, isPaused) {
     let news = [];
     const hear = ({ id, event, data }) => {
       last.current = id ?? last.current;
-      if (event === "resync") news.push({ isGap: true, place: `${id} gap`, ms: now() });
-      const one = event in KINDS && { ...JSON.parse(data), kind: event, place: id, ms: now() };
+      if (event === "resync") news.push({ isGap: true, place: `${id} gap` });
+      const one = event in KINDS && { ...JSON.parse(data), kind: event, place: id };
       if (one && (theme || !isOfBroker(one))) news.push(one);
       setState((before) => (before.isConnected ? before : { ...before, isConnected: true }));
     };
@@ -112,7 +106,8 @@ function useEvents({ theme, kind }, isPaused) {
       while (!closing.signal.aborted) {
         let pauseMs = RETRY_MS;
         try {
-          await follow("v1/events", { theme, kind, from: last.current }, closing.signal, hear);
+          const start = last.current ? { from: last.current } : { last: KEPT };
+          await follow("v1/events", { theme, kind, ...start }, closing.signal, hear);
         } catch (error) {
           if (closing.signal.aborted) return;
           // Without a status, the connection was lost while the stream was open.

@@ -2,8 +2,10 @@
 
 import { html, useState } from "../vendor/preact.js";
 import { Data, decoded } from "../app/data.js";
+import { Dialog } from "../app/dialogs.js";
+import { Field } from "../app/fields.js";
 import { mistakeIn } from "../app/json.js";
-import { Act, Dialog, Time } from "../app/parts.js";
+import { Act, Time } from "../app/parts.js";
 
 /** @param {{ messages: Api.MessageView[], isFailing: boolean }} props */
 export function Messages({ messages, isFailing }) {
@@ -37,22 +39,16 @@ export function Send({ to, awaited = "", isRun = true, send, close }) {
   const [warned, setWarned] = useState(); // the text that the user was warned about
   const mistake = mistakeIn(text);
   const isWarned = mistake && warned === text;
-  return html`<${Dialog} title=${`Send a message to ${to}`} close=${close}>
+  const button = html`<${Act} kind="primary" disabled=${!name} act=${() => send(name, text)} done="Message sent" after=${close}
+    warn=${mistake && !isWarned ? () => setWarned(text) : undefined}>${isWarned ? "Send as plain text" : "Send"}<//>`;
+  return html`<${Dialog} title=${`Send a message to ${to}`} close=${close} buttons=${button}>
     <p class="note">If it is waiting for a message${isRun && " with this name"}, it resumes immediately.</p>
-    <label>Name <input autofocus=${!awaited} value=${name} placeholder="paid"
-      onInput=${(event) => setName(event.target.value)} /></label>
-    <label>Content
+    <${Field} name="name" label="Name">
+      <input autofocus=${!awaited} value=${name} placeholder="paid" onInput=${(event) => setName(event.target.value)} />
+    <//>
+    <${Field} name="text" label="Content" mistake=${isWarned && `This is not valid JSON. ${mistake}`}>
       <textarea rows="4" autofocus=${Boolean(awaited)} class="mono" value=${text} placeholder='{"cents": 999}'
-        aria-invalid=${Boolean(isWarned)}
         onInput=${(event) => setText(event.target.value)}></textarea>
-    </label>
-    <div role="alert">${isWarned && html`<p class="warning">This is not valid JSON. ${mistake}</p>`}</div>
-    <div class="buttons">
-      <button type="button" onClick=${close}>Cancel</button>
-      <${Act} kind="primary" disabled=${!name} act=${() => send(name, text)} done="Message sent" after=${close}
-        warn=${mistake && !isWarned ? () => setWarned(text) : undefined}>
-        ${isWarned ? "Send as plain text" : "Send"}
-      <//>
-    </div>
+    <//>
   <//>`;
 }

@@ -2,8 +2,10 @@
 
 import { html, useState } from "../vendor/preact.js";
 import { change, hasNoFunctions, get, may, path } from "../app/api.js";
+import { Confirm, Dialog, Subject } from "../app/dialogs.js";
+import { Field } from "../app/fields.js";
 import { useLive } from "../app/live.js";
-import { Act, Loaded, pressMain } from "../app/parts.js";
+import { Act, Loaded } from "../app/parts.js";
 import { duration, durationAdvice, editable, parseDuration } from "../app/time.js";
 import { count, number } from "../app/words.js";
 
@@ -25,23 +27,27 @@ const TITLES = {
   keep_parked_ms: "Remove parked sessions after",
   history: "History of ended sessions",
 };
-const CHOICES = { fixed: "fixed delay", exponential: "exponential (doubling)" };
+const CHOICES = { fixed: "fixed delay", exponential: "exponential" };
 const ORDER = Object.keys(TITLES);
 const NONE = "no limit"; // shown for the value 0
 const SHOWN = 6; // number of attempts in the preview
 const STEADY = 50; // after so many failures, delays no longer grow
 
-// How to show, edit and parse a field, which depends on the unit or prefix in its name.
+// How to show, edit and parse a field, which depends on the unit or prefix in its name. For a bound,
+// 0 means no limit.
 function kindOf(name) {
-  if (name.endsWith("_ms")) {
-    const isBound = name === "progress_ms" || name === "keep_parked_ms";
-    return {
-      show: (ms) => (isBound && !ms ? NONE : duration(ms)),
-      write: (ms) => (isBound && !ms ? "" : editable(ms)),
-      read: (text) => (isBound && !text.trim() ? 0 : parseDuration(text)),
-      advice: durationAdvice,
-    };
-  }
+  const isBound = name.startsWith("max_") || name === "progress_ms" || name === "keep_parked_ms";
+  const unit = unitOf(name);
+  return {
+    ...unit,
+    show: (value) => (isBound && !value ? NONE : unit.show(value)),
+    write: (value) => (isBound && !value ? NONE : unit.write(value)),
+    read: (text) => (isBound && text.trim().toLowerCase() === NONE ? 0 : unit.read(text)),
+  };
+}
+
+function unitOf(name) {
+  if (name.endsWith("_ms")) return { show: duration, write: editable, read: parseDuration, advice: durationAdvice };
   if (name.endsWith("_permille")) {
     return {
       show: (one) => `±${one / 10}%`,
@@ -50,12 +56,10 @@ function kindOf(name) {
       advice: () => "Write a percentage such as 10% or 2.5%.",
     };
   }
-  const isBound = name.startsWith("max_");
   return {
-    show: (one) =>
-      isBound && !one ? NONE : typeof one === "number" ? number(one) : (CHOICES[one] ?? one),
-    write: (one) => (isBound && !one ? "" : String(one)),
-    read: (text) => (isBound && !text.trim() ? 0 : /^\d+$/.test(text.trim()) ? Number(text) : null),
+    show: (one) => (typeof one === "number" ? number(one) : (CHOICES[one] ?? one)),
+    write: String,
+    read: (text) => (/^\d+$/.test(text.trim()) ? Number(text) : null),
     advice: () => "Write a whole number, with digits only.",
   };
 }
@@ -68,105 +72,113 @@ function percent(text) {
 const fieldsOf = (policy) =>
   Object.keys(policy).sort((a, b) => (ORDER.indexOf(a) + 1 || 99) - (ORDER.indexOf(b) + 1 || 99));
 
-// Where a value comes from, if workers have brought one.
+const reset = (theme, name) => change("DELETE", path`v1/themes/${theme}/policy/${name}`);
+
+// Where a value comes from, unless it is the default.
 function source(theme, name, inCode, isManual, reload) {
-  if (inCode === undefined) return null;
-  if (!isManual) return html`<small>from the code</small>`;
-  const reset = () => change("DELETE", path`v1/themes/${theme}/policy/${name}`);
-  return html`<small>set manually; the code has ${kindOf(name).show(inCode)}</small>
-    ${may("admin") && html`<${Act} act=${reset} done="Policy saved" after=${reload}>Undo<//>`}`;
+  if (!isManual) return inCode !== undefined && html`<small>from the code</small>`;
+  const title = TITLES[name] ?? name;
+  const coded = inCode === undefined ? "" : kindOf(name).show(inCode);
+  return html`<small>set manually${coded && `; the code has ${coded}`}</small>
+    ${
+      may("admin") &&
+      html`<${Confirm} kind="quiet" question=${`Reset “${title}”?`} verb="Reset" label=${`Reset ${title}…`}
+        text=${`It returns to ${coded ? `the code's value, ${coded}` : "its default"}, and follows the code from now on.`}
+        act=${() => reset(theme, name)} done="Policy saved" after=${reload}>Reset…<//>`
+    }`;
 }
 
 /** @param {{ name: string, policy: Api.PolicyView, defaults?: Api.PolicyFields, manual?: string[], attempts?: number | null, reload: () => void }} props */
 export function Policy({ name: theme, policy, defaults = {}, manual = [], attempts, reload }) {
   const [isOpen, setOpen] = useState(false);
-  return html`<section>
+  const close = () => {
+    setOpen(false);
+    reload();
+  };
+  return html`<${Subject.Provider} value=${[["Theme", theme]]}><section>
     <div class="bar">
       <h2>Policy</h2>
-      ${
-        may("admin") &&
-        !isOpen &&
-        html`<button type="button"
-        onClick=${() => setOpen(true)}>Change…</button>`
-      }
+      ${may("admin") && html`<button type="button" onClick=${() => setOpen(true)}>Change…</button>`}
     </div>
-    ${
-      isOpen
-        ? html`<${Form} theme=${theme} policy=${policy} attempts=${attempts} close=${() => {
-            setOpen(false);
-            reload();
-          }} />`
-        : html`<div class="cards padded">
-          <dl class="policy">
-            ${fieldsOf(policy).map(
-              (name) => html`<div>
-                <dt title=${name}>${TITLES[name] ?? name}</dt>
-                <dd>${
-                  kindOf(name).show(name === "max_attempts" ? limitOf(policy, attempts) : policy[name])
-                } ${
-                  name === "max_attempts" &&
-                  limitOf(policy, attempts) !== policy.max_attempts &&
-                  html`<small>from the code</small>`
-                }${source(theme, name, defaults[name], manual.includes(name), reload)}</dd>
-              </div>`,
-            )}
-          </dl>
-          <${Preview} policy=${policy} attempts=${attempts} />
-        </div>`
-    }
-  </section>`;
+    ${isOpen && html`<${Form} theme=${theme} policy=${policy} defaults=${defaults} manual=${manual} attempts=${attempts} close=${close} />`}
+    <div class="cards padded">
+      <dl class="policy">
+        ${fieldsOf(policy).map(
+          (name) => html`<div>
+            <dt title=${name}>${TITLES[name] ?? name}</dt>
+            <dd>${kindOf(name).show(name === "max_attempts" ? limitOf(policy, attempts) : policy[name])} ${
+              name === "max_attempts" && limitOf(policy, attempts) !== policy.max_attempts && html`<small>from the code</small>`
+            }${source(theme, name, defaults[name], manual.includes(name), reload)}</dd>
+          </div>`,
+        )}
+      </dl>
+      <${Preview} policy=${policy} attempts=${attempts} />
+    </div>
+  </section><//>`;
 }
 
-// The descriptions and choices of the fields, from the server.
+// The descriptions, defaults and choices of the fields, from the server.
 const described = async () => {
   const document = await get("openapi.json");
   return document.components.schemas.PolicyFields.properties;
 };
 
-/** @param {{ theme: string, policy: Api.PolicyView, attempts?: number | null, close: () => void }} props */
-function Form({ theme, policy, attempts, close }) {
-  const live = useLive(described, [], 0);
-  const [texts, setTexts] = useState({});
+// What the edited `texts` mean: new values, settings to reset, and those that cannot be read.
+function editsIn(texts, policy, manual) {
   const changes = {};
+  const resets = [];
   const wrong = new Set();
   for (const [name, text] of Object.entries(texts)) {
     const value = typeof policy[name] === "number" ? kindOf(name).read(text) : text;
-    if (value === null) wrong.add(name);
-    else if (value !== policy[name]) changes[name] = value;
+    if (!text.trim()) {
+      if (manual.includes(name)) resets.push(name);
+    } else if (value === null) wrong.add(name);
+    else if (value !== policy[name] || !manual.includes(name)) changes[name] = value;
   }
-  const save = () => change("PATCH", path`v1/themes/${theme}/policy`, { json: changes });
-  return html`<${Loaded} live=${live}>${(
-    fields,
-  ) => html`<form class="cards padded" onKeyDown=${pressMain}>
-    <div class="policy-fields">
-      ${fieldsOf(policy).map((name) => {
-        const choices = fields[name]?.enum;
-        const set = (event) => setTexts({ ...texts, [name]: event.target.value });
-        const value = texts[name] ?? kindOf(name).write(policy[name]);
-        return html`<label>
-          <span>${TITLES[name] ?? name}</span>
-          ${
-            choices
-              ? html`<select onChange=${set}>${choices.map(
-                  (one) =>
-                    html`<option value=${one}
-                      selected=${one === value}>${CHOICES[one] ?? one}</option>`,
-                )}</select>`
-              : html`<input value=${value} onInput=${set} placeholder=${NONE}
-                aria-invalid=${wrong.has(name)} autocomplete="off" />`
-          }
-          ${wrong.has(name) && html`<small>${kindOf(name).advice(value)}</small>`}
-          ${!TITLES[name] && html`<small>${fields[name]?.description}</small>`}
-        </label>`;
-      })}
-    </div>
-    <${Preview} policy=${{ ...policy, ...changes }} attempts=${attempts} />
-    <div class="buttons">
-      <button type="button" onClick=${close}>Cancel</button>
-      <${Act} kind="primary" disabled=${wrong.size > 0 || !Object.keys(changes).length} act=${save}
-        done="Policy saved" after=${close}>Save<//>
-    </div>
-  </form>`}<//>`;
+  return { changes, resets, wrong };
+}
+
+// A field has a value only if its setting is set manually. So emptying it resets the setting.
+/** @param {{ theme: string, policy: Api.PolicyView, defaults: Api.PolicyFields, manual: string[], attempts?: number | null, close: () => void }} props */
+function Form({ theme, policy, defaults, manual, attempts, close }) {
+  const live = useLive(described, [], 0);
+  const [texts, setTexts] = useState({});
+  const { changes, resets, wrong } = editsIn(texts, policy, manual);
+  const hasChanges = Object.keys(changes).length > 0;
+  const save = async () => {
+    if (hasChanges) await change("PATCH", path`v1/themes/${theme}/policy`, { json: changes });
+    for (const name of resets) await reset(theme, name);
+  };
+
+  // The value of a setting that is not set manually. Undefined if only the server knows it.
+  const unsetOf = (name) => (manual.includes(name) ? (defaults[name] ?? live.value?.[name]?.default) : policy[name]);
+  const field = (name, schema) => {
+    const choices = schema?.enum;
+    const { show, write, advice } = kindOf(name);
+    const set = (event) => setTexts({ ...texts, [name]: event.target.value });
+    const text = texts[name] ?? (manual.includes(name) ? write(policy[name]) : "");
+    const unset = unsetOf(name) === undefined ? "default" : show(unsetOf(name));
+    return html`<${Field} name=${name} label=${TITLES[name] ?? name} mistake=${wrong.has(name) && advice(text)}>
+      ${
+        choices
+          ? html`<select value=${text} onChange=${set}>
+            <option value="">not set: ${unset}</option>
+            ${choices.map((one) => html`<option value=${one}>${CHOICES[one] ?? one}</option>`)}
+          </select>`
+          : html`<input value=${text} onInput=${set} placeholder=${`not set: ${unset}`} autocomplete="off" />`
+      }
+      ${!TITLES[name] && html`<small>${schema?.description}</small>`}
+    <//>`;
+  };
+
+  const afterResets = Object.fromEntries(resets.map((name) => [name, unsetOf(name) ?? policy[name]]));
+  const button = html`<${Act} kind="primary" disabled=${wrong.size > 0 || !(hasChanges || resets.length)} act=${save}
+    done="Policy saved" after=${close}>Save<//>`;
+  return html`<${Dialog} title="Change the policy" close=${close} buttons=${button}>
+    <p class="note">An empty field follows the code, or else the default. To lift a limit of the code, write “${NONE}”.</p>
+    <${Loaded} live=${live}>${(fields) => html`<div class="policy-fields">${fieldsOf(policy).map((name) => field(name, fields[name]))}</div>
+      <${Preview} policy=${{ ...policy, ...afterResets, ...changes }} attempts=${attempts} />`}<//>
+  <//>`;
 }
 
 // The failures until a session is parked, or 0. `attempts` is the limit in the code of a function:

@@ -1,61 +1,74 @@
 // Open questions of runs, each with a button for each choice.
 
-import { html } from "../vendor/preact.js";
+import { html, useEffect, useState } from "../vendor/preact.js";
 import { change, get, may, path } from "../app/api.js";
-import { useLive } from "../app/live.js";
-import { Act, Empty, Loaded, NoPage, Time } from "../app/parts.js";
+import { useLive, useLiveList, useSteadyRows } from "../app/live.js";
+import { Act, Empty, Loaded, More, NoPage, Time } from "../app/parts.js";
 import { href, route } from "../app/routing.js";
 import { useStore } from "../app/store.js";
-import { themeOf } from "../app/words.js";
+import { count, themeOf } from "../app/words.js";
 
 const EVERY_MS = 2000;
+const QUOTED_CHARS = 120; // of a question, in the confirmation of its answer
 
 export default function Questions() {
   const { parts } = useStore(route);
-  const live = useLive(() => get("v1/questions"), [], EVERY_MS);
+  const list = useLiveList((cursor) => get("v1/questions", { cursor }), [], EVERY_MS);
   if (parts.length > 1) return html`<${NoPage} />`;
   return html`<section>
     <h1>Questions</h1>
-    <${Loaded} live=${live}>${({ questions, cursor }) =>
-      questions.length
-        ? html`<${List} questions=${questions} reload=${live.reload} hasLinks />
-          ${cursor && html`<p class="note">More questions appear as these are answered.</p>`}`
-        : html`<${Empty} title="No open questions">
-          <p>A function asks one with <code>app.ask</code>.</p>
-        <//>`}<//>
+    <${Loaded} live=${list}>${({ pages, cursor }) => {
+      const questions = pages.flatMap((page) => page.questions);
+      return html`<${List} questions=${questions} isAll=${!cursor} reload=${list.reload} hasLinks />
+        ${!questions.length && html`<${Empty} title="No open questions"><p>A function asks one with <code>app.ask</code>.</p><//>`}`;
+    }}<//>
+    <${More} list=${list} />
   </section>`;
 }
 
-// The open questions of one run.
+// The questions of one run.
 /** @param {{ id: string, reload: () => void }} props */
 export function Asked({ id, reload }) {
   const { value } = useLive(() => get("v1/questions", { session: id }), [id], EVERY_MS);
-  if (!value?.questions.length) return null;
-  return html`<section><${List} questions=${value.questions} reload=${reload} /></section>`;
+  if (!value) return null;
+  return html`<section><${List} questions=${value.questions} isAll=${!value.cursor} reload=${reload} /></section>`;
 }
 
-/** @param {{ questions: Api.QuestionView[], reload: () => void, hasLinks?: boolean }} props */
-function List({ questions, reload, hasLinks }) {
-  const answer = (id, choice) =>
-    change("POST", path`v1/questions/${id}/answer`, { json: { choice } }).finally(reload);
-  return html`<ul class="cards questions">${questions.map(
-    (one) => html`<li key=${one.id}>
-      <p class="text">${one.text}</p>
-      <p class="note">
-        ${
-          hasLinks &&
-          html`<a href=${href(["runs", one.session])}>${themeOf(one)}/${one.key ?? one.session}</a> `
-        }
-        ${one.until_ms !== null && html`ends <${Time} ms=${one.until_ms} />`}
-      </p>
-      ${
-        may("operate")
-          ? html`<div class="buttons">${one.choices.map(
-              (choice) =>
-                html`<${Act} act=${() => answer(one.id, choice)} done=${`Answered: ${choice}`}>${choice}<//>`,
-            )}</div>`
-          : html`<p class="note">Your token cannot answer. The choices: ${one.choices.join(", ")}</p>`
-      }
-    </li>`,
-  )}</ul>`;
+/** @param {{ questions: Api.QuestionView[], isAll: boolean, reload: () => void, hasLinks?: boolean }} props */
+function List({ questions, isAll, reload, hasLinks }) {
+  const { rows, clear } = useSteadyRows(questions);
+  if (!rows.length) return null;
+  const goneCount = rows.length - questions.length;
+  // A question of an older run can push another one to the next page.
+  const goneText = isAll ? "No longer open" : "Closed, or on a later page";
+  return html`<ul class="cards questions">
+      ${rows.map((one) => html`<${Question} key=${one.id} question=${one} goneText=${goneText} hasLink=${hasLinks} reload=${reload} />`)}
+    </ul>
+    ${goneCount > 0 && html`<p><button type="button" onClick=${clear}>Hide ${count(goneCount, "closed question")}</button></p>`}`;
+}
+
+// A row keeps its height when it closes, so the buttons below it do not move.
+/** @param {{ question: Api.QuestionView & { isGone: boolean }, goneText: string, hasLink?: boolean, reload: () => void }} props */
+function Question({ question, goneText, hasLink, reload }) {
+  const { id, text, choices, until_ms, isGone } = question;
+  const [chosen, setChosen] = useState();
+  useEffect(() => void (isGone || setChosen()), [isGone]); // a repair can open it again
+
+  const run = `${themeOf(question)}/${question.key ?? question.session}`;
+  const quoted = text.length > QUOTED_CHARS ? `${text.slice(0, QUOTED_CHARS)}…` : text;
+  const isClosed = isGone || chosen !== undefined;
+  const open = until_ms === null ? "Open" : html`Open, and ends <${Time} ms=${until_ms} />`;
+  const button = (choice) => html`<${Act} isSpent=${isClosed} after=${() => setChosen(choice)}
+    act=${() => change("POST", path`v1/questions/${id}/answer`, { json: { choice } }).finally(reload)}
+    done=${`Answered “${choice}” for ${run}: ${quoted}`}>${choice}<//>`;
+  return html`<li class=${isClosed ? "closed" : ""}>
+    <p class="text">${text}</p>
+    ${hasLink && html`<p class="note"><a href=${href(["runs", question.session])}>${run}</a></p>`}
+    <p class="note state">${chosen !== undefined ? html`You answered <b>${chosen}</b>` : isGone ? goneText : open}</p>
+    ${
+      may("operate")
+        ? html`<div class="buttons">${choices.map(button)}</div>`
+        : html`<p class="note">Your token cannot answer. The choices: ${choices.join(", ")}</p>`
+    }
+  </li>`;
 }

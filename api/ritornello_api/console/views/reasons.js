@@ -2,14 +2,18 @@
 
 import { html } from "../vendor/preact.js";
 import { gather, get, path } from "../app/api.js";
+import { errorOf, findExample, isFailure, troubleOf } from "../app/failures.js";
+import { useLive } from "../app/live.js";
 import { href } from "../app/routing.js";
-import { lastEnd, number, reasonOf, themeOf } from "../app/words.js";
+import { number, reasonOf, themeOf, titleOf } from "../app/words.js";
+import { Traceback } from "./lists.js";
 import { useCounting } from "./selection.js";
 
 const PARKED_MAX = 500; // parked sessions whose errors are counted
 const RETRYING_MAX = 10_000; // no index has these sessions, so they are counted in a list
 const PAGE = 1000;
 const PAGES_MAX = 20; // in a large backlog, a page may have no match
+const EXAMPLE_MS = 60_000;
 
 /** @typedef {{ sessions: Api.SessionView[], isAll: boolean, query: { theme?: string } }} Found */
 
@@ -19,8 +23,7 @@ async function read(query, goal) {
   const { theme, ...filters } = query;
   const where = theme ? path`v1/themes/${theme}/sessions` : "v1/sessions";
   const list = (cursor) => get(where, { ...filters, sort: "newest", limit: Math.min(goal, PAGE), cursor });
-  let pages = 0;
-  const { sessions, cursor } = await gather(list, undefined, goal, () => ++pages < PAGES_MAX);
+  const { sessions, cursor } = await gather(list, undefined, goal, PAGES_MAX);
   return { sessions: sessions.slice(0, goal), isAll: !cursor && sessions.length <= goal, query };
 }
 
@@ -30,64 +33,72 @@ export function useRetrying(theme, hasStored) {
   return useCounting(count, [theme, hasStored]).value;
 }
 
-export function useParked(theme, hasParked) {
-  const count = async () => (hasParked ? read({ theme, phase: "parked" }, PARKED_MAX) : undefined);
-  return useCounting(count, [theme, hasParked]).value;
-}
+// The part of `found` that is in one theme.
+/** @type {(found: Found | undefined, theme: string) => Found | undefined} */
+export const inTheme = (found, theme) =>
+  found && { ...found, sessions: found.sessions.filter((one) => themeOf(one) === theme) };
 
 // The number of stored sessions as two texts. Both are missing if none is known to be retrying.
-/** @type {(stored: number, found?: Found) => { retrying?: string, later?: string }} */
-export function withRetrying(stored, found) {
+/** @type {(stored: number, found?: Found, show?: (value: number) => string) => { retrying?: string, later?: string }} */
+export function withRetrying(stored, found, show = number) {
   const size = Math.min(found?.sessions.length ?? 0, stored); // they are counted at different times
   if (!found || !size) return {};
-  const later = number(stored - size);
-  return found.isAll ? { retrying: number(size), later } : { retrying: `${number(size)}+`, later: `up to ${later}` };
+  const later = show(stored - size);
+  return found.isAll ? { retrying: show(size), later } : { retrying: `${show(size)}+`, later: `up to ${later}` };
 }
 
-// The errors of each theme, most frequent first. Errors that differ only in numbers count as the
-// same error, but two lines of a file are two bugs. `filter` finds the sessions in a list.
+// The errors of each theme, most frequent first. `text` keeps its numbers if all sessions agree on them.
 /** @param {Api.SessionView[]} sessions */
-export function commonReasons(sessions) {
+function commonErrors(sessions) {
   const groups = new Map();
-  for (const one of sessions) {
-    const last = lastEnd(one);
-    const reason = reasonOf(last);
-    const form = reason.replace(/\.py:\d+|(\d+)/g, (place, digits) => (digits ? "…" : place));
-    const key = `${one.theme} ${form}`;
-    const group = groups.get(key) ?? { theme: themeOf(one), text: reason, filter: last?.reason ?? "", times: 0 };
+  for (const session of sessions) {
+    const error = errorOf(session);
+    const text = reasonOf(troubleOf(session));
+    const key = `${session.theme} ${error}`;
+    const group = groups.get(key) ?? { key, session, error, text, times: 0 };
     group.times++;
-    group.filter = shared(group.filter, reason);
-    if (group.text !== reason) group.text = form;
+    if (group.text !== text) group.text = error;
     groups.set(key, group);
   }
   return [...groups.values()].sort((a, b) => b.times - a.times);
 }
 
-// The common beginning of two reasons: a filter that finds both. It never ends inside a line
-// number, which must match as a whole.
-function shared(a, b) {
-  let size = 0;
-  while (size < a.length && a[size] === b[size]) size++;
-  const common = a.slice(0, size);
-  return a === b ? common : common.replace(/:\d+$/, ":");
+export function ParkedReasons({ theme, title, most }) {
+  const found = useCounting(() => read({ theme, phase: "parked" }, PARKED_MAX), [theme]).value;
+  return html`<${Reasons} title=${title} found=${found} most=${most} />`;
 }
 
 // Each error links to its sessions. `without` has themes to leave out.
 /** @param {{ title: string, found?: Found, most?: number, without?: Set<string> }} props */
 export function Reasons({ title, found, most = 10, without }) {
-  const reasons = commonReasons(found?.sessions ?? []).filter(({ theme }) => !without?.has(theme));
-  if (!found || !reasons.length) return null;
+  const errors = commonErrors(found?.sessions ?? []).filter(({ session }) => !without?.has(themeOf(session)));
+  if (!found || !errors.length) return null;
+  const others = errors.slice(most).reduce((sum, { times }) => sum + times, 0);
   return html`<section aria-label=${title}>
     <h2>${title}</h2>
     <ul class="cards reasons">
-      ${reasons.slice(0, most).map(
-        ({ theme, text, filter, times }) => html`<li>
-          <a href=${href(["sessions"], { ...found.query, theme, reason: filter })}>
-            <b>${number(times)}</b><span class="mono">${!found.query.theme && `${theme}: `}${text}</span>
+      ${errors.slice(0, most).map(
+        ({ key, session, error, text, times }) => html`<li key=${key}>
+          <a href=${href(["sessions"], { ...found.query, theme: themeOf(session), error })}>
+            <b>${number(times)}${!found.isAll && "+"}</b>
+            <span class="mono">${!found.query.theme && `${themeOf(session)}: `}${text}</span>
           </a>
+          <${Example} session=${session} />
         </li>`,
       )}
     </ul>
+    ${others > 0 && html`<p class="note">Other errors: <a href=${href(["sessions"], found.query)}>${number(others)} more</a></p>`}
     ${!found.isAll && html`<p class="note">Counted in the newest ${number(found.sessions.length)} of these sessions.</p>`}
   </section>`;
+}
+
+// The traceback of some session that has the same error as `session`, if one has stored it.
+/** @param {{ session: Api.SessionView, isOpen?: boolean }} props */
+export function Example({ session, isOpen }) {
+  const trouble = troubleOf(session);
+  const load = () => findExample(themeOf(session), trouble && isFailure(trouble) ? trouble.reason : "");
+  const example = useLive(load, [session.theme, errorOf(session)], EXAMPLE_MS).value;
+  if (!example) return null;
+  const link = html`<a href=${href(["sessions", example.session.id])}>Show ${titleOf(example.session)}</a>`;
+  return html`<${Traceback} text=${example.traceback} isOpen=${isOpen} link=${link}> of an example, ${titleOf(example.session)}<//>`;
 }

@@ -2,6 +2,7 @@
 
 import { html, useEffect, useRef } from "../vendor/preact.js";
 import { Data, Json, decoded, written } from "../app/data.js";
+import { Subject } from "../app/dialogs.js";
 import { useLive } from "../app/live.js";
 import { Empty, Facts, Loaded, Time } from "../app/parts.js";
 import { href } from "../app/routing.js";
@@ -44,10 +45,13 @@ export function Run({ run, reload }) {
   useEffect(() => {
     document.title = `${title} · ${run.function} · Ritornello`;
   }, [title]);
-  const questions = (run.waits_for ?? []).flatMap((one) => one.question?.id ?? []).join();
+  // Closed questions stay on the page, so that the next one does not take their place.
+  const hasAsked = useRef(false);
+  hasAsked.current ||= Boolean(run.waits_for?.some((one) => one.question));
   const hasSteps = taskOf(run) ? Boolean(run.steps || run.step || run.failed_step) : run.steps !== undefined;
   const wasOpen = useRef(!hasEnded(run)).current;
-  return html`<section>
+  const subject = [["Function", run.function], ["Key", run.key], ["Id", run.id]];
+  return html`<${Subject.Provider} value=${subject}><section>
       <p class="where"><a href=${href(["functions", run.function])}>${run.function}</a></p>
       <div class="title">
         <h1>${title}</h1>
@@ -68,13 +72,13 @@ export function Run({ run, reload }) {
         ${run.warnings.map((one) => html`<p class="warning">${one}</p>`)}
       </section>`
     }
-    ${questions && html`<${Asked} key=${questions} id=${run.id} reload=${reload} />`}
+    ${hasAsked.current && html`<${Asked} id=${run.id} reload=${reload} />`}
     <${Values} run=${unwrapped(run)} />
     ${wasOpen && html`<${Output} id=${run.id} isParked=${run.phase === "parked"} />`}
     ${hasSteps && html`<${Waterfall} key=${run.id} run=${run} reload=${reload} />`}
     ${Boolean(run.messages?.length) && html`<${Unread} run=${run} reload=${reload} />`}
     <${Rounds} run=${run} />
-    <${FinalActions} run=${run} reload=${reload} />`;
+    <${FinalActions} run=${run} reload=${reload} /><//>`;
 }
 
 /** @param {{ run: Api.Run }} props */

@@ -3,19 +3,23 @@
 import { html, useEffect, useMemo, useRef, useState } from "../vendor/preact.js";
 import { change, find, may, path } from "../app/api.js";
 import { Data, decoded } from "../app/data.js";
+import { Confirm, Dialog, Subject } from "../app/dialogs.js";
+import { errorOf, failuresOf, isErrorOf, isFailure, readStoredError, troubleOf } from "../app/failures.js";
+import { Field } from "../app/fields.js";
 import { useLive } from "../app/live.js";
-import { Act, Confirm, Dialog, Empty, Facts, Final, Loaded, Phase, Time } from "../app/parts.js";
+import { Act, Empty, Facts, Final, Loaded, Phase, Time } from "../app/parts.js";
 import { href, route } from "../app/routing.js";
 import { findRun, hasEnded } from "../app/runs.js";
 import { useStore } from "../app/store.js";
 import { durationAdvice, exact, now, parseDuration } from "../app/time.js";
 import {
+  BY_HAND,
   EMPTY_DELIVERY,
-  TROUBLE,
   attemptsTitle,
   bytes,
   causeTitle,
   count,
+  isByHand,
   isLater,
   lastCause,
   lastEnd,
@@ -30,6 +34,7 @@ import { Traceback } from "./lists.js";
 import { Messages, Send } from "./messages.js";
 import { Output } from "./output.js";
 import { Queue } from "./queue.js";
+import { Example } from "./reasons.js";
 import { Run, pauseFor } from "./run.js";
 
 const TAKEN = "This takes the session from its worker, whose code may keep running, but can no longer save progress.";
@@ -90,7 +95,7 @@ function Found({ session, isRun, reload }) {
   useEffect(() => {
     document.title = `${title} · Ritornello`;
   }, [title]);
-  return html`<section class="session-head">
+  return html`<${Subject.Provider} value=${[["Theme", theme], ["Id", session.id]]}><section class="session-head">
       <p class="where"><a href=${href(["themes", theme])}>${theme}</a></p>
       <div class="title">
         <h1>${title}</h1>
@@ -115,14 +120,14 @@ function Found({ session, isRun, reload }) {
               <${Data} chunks=${chunks} label=${session.phase === "done" ? "The result" : "The data"} />
             </section>`
         }
-        <${Messages} messages=${session.messages ?? []} isFailing=${!isRun && failures(session) > 0} />
+        <${Messages} messages=${session.messages ?? []} isFailing=${!isRun && failuresOf(session) > 0} />
       </div>
       <div>
         <${History} session=${session} />
         <${Details} session=${session} />
       </div>
     </div>
-    ${may("operate") && html`<${Remove} session=${session} isRun=${isRun} reload=${reload} />`}`;
+    ${may("operate") && html`<${Remove} session=${session} isRun=${isRun} reload=${reload} />`}<//>`;
 }
 
 /** @param {{ session: Api.SessionView, isRun: boolean, reload: () => void }} props */
@@ -138,27 +143,17 @@ function Remove({ session, isRun, reload }) {
   <//>`;
 }
 
-// The number of failures since the last success.
-/** @param {Api.SessionView} session */
-function failures(session) {
-  let times = 0;
-  for (const one of [...session.history].reverse()) {
-    if (one.cause === "requested") break;
-    if (TROUBLE.has(one.cause)) times += one.times;
-  }
-  return times;
-}
-
 /** @param {{ session: Api.SessionView }} props */
 function Why({ session }) {
   const last = lastEnd(session);
-  const isTrouble = last && TROUBLE.has(last.cause);
-  const times = failures(session);
+  const trouble = troubleOf(session);
+  const isManual = last && isByHand(last);
+  const times = failuresOf(session);
   const due = html`<${Time} ms=${session.due_ms ?? 0} />`;
   const says = {
     parked: () =>
-      html`Parked <${Time} ms=${session.updated_ms} />${
-        times > 1 ? `, after ${times} failures in a row` : ""
+      html`Parked ${isManual && "by hand "}<${Time} ms=${session.updated_ms} />${
+        times > (isManual ? 0 : 1) ? `, after ${count(times, "failure")}` : ""
       }. It stays parked until somebody unparks or removes it.`,
     ready: () => html`Due ${due}. <${Queue} theme=${themeOf(session)} group=${session.group}
       heldBack=${session.held_back} />`,
@@ -175,40 +170,32 @@ function Why({ session }) {
   };
   return html`<p class="why">${says[session.phase]()}</p>
     ${
-      isTrouble &&
+      trouble &&
+      isFailure(trouble) &&
       session.phase !== "done" &&
       html`<div class="error-text">
-      <p class="mono">${reasonOf(last)}</p>
-      <${StoredError} session=${session} reason=${last.reason} />
+      <p class="mono">${reasonOf(trouble)}</p>
+      <${StoredError} session=${session} reason=${trouble.reason} />
       <p class="note">The worker's log has more details: search it for <b>${titleOf(session)}</b>.
-        ${last.reason && last === lastCause(session) && html` <a href=${href(["sessions"], { theme: themeOf(session), reason: last.reason })}>Show all with this error</a>`}</p>
+        ${" "}<a href=${href(["sessions"], { theme: themeOf(session), error: errorOf(session) })}>Show all with this error</a></p>
     </div>`
     }`;
 }
 
-// The traceback that a failing handler has published. Not every failure stores one.
+// The session's own traceback. If that is missing or of another error, also that of an example.
 /** @param {{ session: Api.SessionView, reason: string }} props */
 function StoredError({ session, reason }) {
-  const load = async () => errorIn((await find(path`v1/sessions/${session.id}/values`))?.values);
-  const error = useLive(load, [session.id], pauseMs({ session })).value;
-  if (!error) return null;
-  const isEarlier = !error.reason || !reason.endsWith(error.reason);
-  return html`<${Traceback} text=${error.traceback} isOpen=${!isEarlier}>
-    ${error.attempt && ` of attempt ${error.attempt}`}${error.worker && html` on the worker <b>${error.worker}</b>`}
-    ${isEarlier && error.reason && html`, for another error: <span class="mono">${error.reason}</span>`}
-  <//>`;
-}
-
-// Any holder can publish this value, so it may have any form. Null if it has no traceback.
-function errorIn(values) {
-  const text = (value) => (typeof value === "string" ? value : "");
-  try {
-    const { traceback, worker, attempt, reason } = JSON.parse(new TextDecoder().decode(decoded(values["ritornello.error"])));
-    if (!text(traceback)) return null;
-    return { traceback, worker: text(worker), attempt: Number.isInteger(attempt) && attempt > 0 && attempt, reason: text(reason) };
-  } catch {
-    return null;
-  }
+  const error = useLive(() => readStoredError(session), [session.id], pauseMs({ session })).value;
+  if (error === undefined) return null;
+  const isCurrent = error && isErrorOf(error, reason);
+  return html`${!isCurrent && html`<${Example} session=${session} isOpen />`}
+    ${
+      error &&
+      html`<${Traceback} text=${error.traceback} isOpen=${isCurrent}>
+        ${error.attempt && ` of attempt ${error.attempt}`}${error.worker && html` on the worker <b>${error.worker}</b>`}
+        ${!isCurrent && error.reason && html`, for another error: <span class="mono">${error.reason}</span>`}
+      <//>`
+    }`;
 }
 
 /** @param {{ session: Api.SessionView, isRun: boolean, reload: () => void }} props */
@@ -268,10 +255,10 @@ function Park({ session, reload }) {
   const { id, epoch, revision } = session;
   const name = titleOf(session);
   const isHeld = session.phase === "active";
-  const park = { op: "park", id, epoch, reason: "parked by hand" };
+  const park = { op: "park", id, epoch, reason: BY_HAND };
   // Only a holder can park a session.
   const operations = isHeld ? [park] : [{ op: "take", id, if_revision: revision }, { ...park, epoch: epoch + 1 }];
-  return html`<${Confirm} kind="" question=${`Park ${name}?`} verb="Park" done=${`${name} is parked`}
+  return html`<${Confirm} question=${`Park ${name}?`} verb="Park" done=${`${name} is parked`}
     text=${`${isHeld ? `${TAKEN} ` : ""}The session keeps its data and messages, and stays parked until somebody unparks it.`}
     act=${() => change("POST", "v1/txn", { json: { operations } }).finally(reload)}>Park…<//>`;
 }
@@ -288,7 +275,7 @@ function BringForward({ session, reload }) {
   const last = lastEnd(session);
   const warning = isLater(last) ? "Its handler has asked to wait, perhaps for a rate limit." : EMPTY_DELIVERY;
   if (lastCause(session)?.cause !== "requested" && !isLater(last)) return html`<${Act} kind="primary" ...${action}>Bring forward<//>`;
-  return html`<${Confirm} kind="" question=${`Bring ${name} forward?`} verb="Bring forward" ...${action}
+  return html`<${Confirm} question=${`Bring ${name} forward?`} verb="Bring forward" ...${action}
     text=${html`<p class="warning">${warning}</p>`}>Bring forward…<//>`;
 }
 
@@ -296,17 +283,16 @@ function BringForward({ session, reload }) {
 function Later({ session, close }) {
   const [text, setText] = useState("1h");
   const ms = parseDuration(text);
-  return html`<${Dialog} title=${`Postpone ${titleOf(session)}?`} close=${close}>
+  const json = { epoch: heldEpoch(session), repeat_after: Number(ms) / 1000 };
+  const button = html`<${Act} kind="primary" disabled=${ms === null} after=${close}
+    act=${() => change("POST", path`v1/sessions/${session.id}/store`, { json })}
+    done=${`${titleOf(session)} is postponed`}>Postpone<//>`;
+  return html`<${Dialog} title=${`Postpone ${titleOf(session)}?`} close=${close} buttons=${button}>
     ${session.phase === "active" && html`<p class="warning">${TAKEN}</p>`}
-    <label>Due in <input autofocus value=${text}
-      onInput=${(event) => setText(event.target.value)} /></label>
-    <p class="note">${ms === null ? durationAdvice(text) : exact(now() + ms)}</p>
-    <div class="buttons">
-      <button type="button" onClick=${close}>Cancel</button>
-      <${Act} kind="primary" disabled=${ms === null} after=${close}
-        act=${() => change("POST", path`v1/sessions/${session.id}/store`, { json: { epoch: heldEpoch(session), repeat_after: Number(ms) / 1000 } })}
-        done=${`${titleOf(session)} is postponed`}>Postpone<//>
-    </div>
+    <${Field} name="repeat_after" label="Due in" mistake=${ms === null && durationAdvice(text)}>
+      <input autofocus value=${text} onInput=${(event) => setText(event.target.value)} />
+    <//>
+    ${ms !== null && html`<p class="note">${exact(now() + ms)}</p>`}
   <//>`;
 }
 
@@ -318,7 +304,7 @@ function History({ session }) {
     <h2>History</h2>
     <ol class="steps history">
       ${causes.map(
-        (one, at) => html`<li class=${TROUBLE.has(one.cause) ? "bad" : "ok"}>
+        (one, at) => html`<li class=${isFailure(one) ? "bad" : "ok"}>
           <p>
             ${at === 0 && session.phase === "done" ? "Finished" : causeTitle(one)}${one.times > 1 && html` <b>${one.times} times</b>`}
             <span class="when"><${Time} ms=${one.last_ms} /></span>

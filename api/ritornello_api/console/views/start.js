@@ -3,8 +3,10 @@
 import { html, useState } from "../vendor/preact.js";
 import { change, path } from "../app/api.js";
 import { parse, written } from "../app/data.js";
+import { Dialog } from "../app/dialogs.js";
+import { Field } from "../app/fields.js";
 import { mistakeIn } from "../app/json.js";
-import { Act, Dialog, announce } from "../app/parts.js";
+import { Act, announce } from "../app/parts.js";
 import { go } from "../app/routing.js";
 import { callText } from "../app/runs.js";
 
@@ -67,40 +69,36 @@ export function Start({ name, declaration, close }) {
   const start = () =>
     change("POST", path`v1/functions/${name}/runs`, { body: written({ ...call, ...options }) });
   const show = (run) => {
-    if (!run.created) announce("A run with this key exists already, so none was started.", true);
     go(["runs", run.id]);
+    if (!run.created) announce("A run with this key exists already, so none was started.", true);
   };
-  const option = (field, title) => html`<label>${title}
+  const option = (field, title) => html`<${Field} name=${field} label=${title}>
     <input placeholder="optional" autocomplete="off" spellcheck="false"
       onInput=${(event) => setOptions({ ...options, [field]: event.target.value.trim() || undefined })} />
-  </label>`;
-  return html`<${Dialog} title=${`Start a run of ${name}`} close=${close}>
+  <//>`;
+  const button = html`<${Act} kind="primary" disabled=${!isComplete || mistakes.size > 0} act=${start} after=${show}>Start<//>`;
+  return html`<${Dialog} title=${`Start a run of ${name}`} close=${close} buttons=${button}>
     ${parameters.map(
       (one) => html`<${Parameter} key=${one.name} one=${one} ...${formOf(one, schema)}
         mistake=${mistakes.get(one.name)} set=${(text) => setTexts(new Map(texts).set(one.name, text))} />`,
     )}
     <div class="filters">${option("key", "Run key")}${option("group", "Run group")}</div>
     <pre class="box call" aria-label="Call">${callText(name, call, written)}</pre>
-    <div class="buttons">
-      <button type="button" onClick=${close}>Cancel</button>
-      <${Act} kind="primary" disabled=${!isComplete || mistakes.size > 0} act=${start} after=${show}>Start<//>
-    </div>
   <//>`;
 }
 
 function Parameter({ one, type, choices, mistake, set }) {
   const changed = (event) => set(event.target.value);
-  return html`<label>
-    <span><code>${one.name}</code>${!one.required && " (optional)"}</span>
+  const label = html`<code>${one.name}</code>${!one.required && " (optional)"}`;
+  return html`<${Field} label=${label} mistake=${mistake}>
     ${
       choices
         ? html`<select onChange=${changed}>
           <option value=""></option>
           ${choices.map((choice) => html`<option value=${written(choice)}>${typeof choice === "string" ? choice : written(choice)}</option>`)}
         </select>`
-        : html`<input placeholder=${HINTS[type] ?? type ?? "text or JSON"} aria-invalid=${Boolean(mistake)}
+        : html`<input placeholder=${HINTS[type] ?? type ?? "text or JSON"}
           autocomplete="off" spellcheck="false" onInput=${changed} />`
     }
-    ${mistake && html`<small class="error">${mistake}</small>`}
-  </label>`;
+  <//>`;
 }

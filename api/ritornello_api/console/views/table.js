@@ -12,9 +12,10 @@ const COUNTS_MAX = 1000; // in an answer
 const ENDED = 100;
 
 // Title, phase of the sessions, phase of the runs, and whether the column is shown on a phone.
-/** @type {[string, "parked" | "ready" | "active" | "stored", string, boolean][]} */
+/** @type {[string, "parked" | "failing" | "ready" | "active" | "stored", string, boolean][]} */
 const COLUMNS = [
   ["Parked", "parked", "parked", true],
+  ["Retrying", "failing", "failing", true],
   ["Due", "ready", "ready", true],
   ["Running", "active", "running", false],
   ["For later", "stored", "", false],
@@ -30,10 +31,12 @@ export function State({ of: { declaration, paused, worker_count, schedule } }) {
   }`;
 }
 
+const useRowsIn = (phase, isNeeded) => useCounts(isNeeded ? { phase } : undefined).value?.counts ?? [];
+
 /** @param {{ functions: Api.FunctionAnswer[] }} props */
 export function FunctionTable({ functions }) {
   const hasStored = functions.some((one) => !one.tasks && one.counts.stored);
-  const rows = useCounts(hasStored ? { phase: "ready" } : undefined).value?.counts;
+  const rows = [...useRowsIn("ready", hasStored), ...useRowsIn("failing", hasStored)];
   return html`<div class="scroll">
     <table>
       <thead>
@@ -58,9 +61,17 @@ function Queue({ one: queue }) {
 
 const sumOf = (counts, field) => counts.reduce((sum, count) => sum + (count[field] ?? 0), 0);
 
+// The counts of sessions by phase, with the stored ones split by what their runs wait for.
+/** @param {Api.RunCount[]} rows */
+function ofRuns(sessionCounts, rows) {
+  const counts = withHandedBack(sessionCounts, rows);
+  const failing = Math.min(counts.stored, sumOf(rows, "failing"));
+  return { ...counts, failing, stored: counts.stored - failing };
+}
+
 /** @param {{ one: Api.FunctionAnswer, rows?: Api.RunCount[] }} props */
 function Row({ one, rows = [] }) {
-  const counts = withHandedBack(one.counts, rows.filter((row) => row.function === one.name));
+  const counts = ofRuns(one.counts, rows.filter((row) => row.function === one.name));
   return html`<tr>
       <th scope="row">
         <a href=${href(["functions", one.name])}>${one.name}</a>
@@ -77,7 +88,7 @@ function Row({ one, rows = [] }) {
 function Counts({ counts, query }) {
   return COLUMNS.map(([, field, phase, isNarrow]) => {
     const value = counts?.[field];
-    const kind = field === "parked" ? "phase parked" : "";
+    const kind = ["parked", "failing"].includes(field) ? `phase ${field}` : "";
     return html`<td class="right ${isNarrow ? "" : "wide"} ${value ? "" : "zero"}">
       ${value ? html`<a class=${kind} href=${href(["runs"], { ...query, phase })}>${short(value)}</a>` : value}
     </td>`;
@@ -94,18 +105,17 @@ function Tasks({ queue, seen, value }) {
   const isComplete = value?.is_complete && value.counts.length < COUNTS_MAX;
   return html`${tasks.map((task) => {
     const own = counts.filter((one) => one.task === task);
-    const fields = ["count", "parked", "ready", "running", "failing", "handed_back"];
-    const [all, parked, ready, active, failing, handedBack] = fields.map((field) => sumOf(own, field));
+    const fields = ["count", "parked", "ready", "running", "handed_back"];
+    const [all, parked, ready, active, handedBack] = fields.map((field) => sumOf(own, field));
     const query = { function: queue, group: task };
     return html`<tr key=${task} class="task">
       <th scope="row">
         <a href=${href(["runs"], query)}>${task.split(/(?<=\.)/).map((part) => html`${part}<wbr />`)}</a>
-        ${failing > 0 && html` <span class="phase failing">${number(failing)} failing</span>`}
         ${handedBack > 0 && html` <span class="phase idle">${number(handedBack)} without a compatible worker</span>`}
       </th>
-      <${Counts} query=${query} counts=${value && withHandedBack({ parked, ready, active, stored: all - parked - ready - active }, own)} />
+      <${Counts} query=${query} counts=${value && ofRuns({ parked, ready, active, stored: all - parked - ready - active }, own)} />
       <td class="wide" colspan="2"></td>
     </tr>`;
   })}
-  ${value && !isComplete && html`<tr class="task"><td class="note" colspan="7">These tasks have more runs than could be counted.</td></tr>`}`;
+  ${value && !isComplete && html`<tr class="task"><td class="note" colspan="8">These tasks have more runs than could be counted.</td></tr>`}`;
 }

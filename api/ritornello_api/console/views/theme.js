@@ -1,15 +1,15 @@
 // One theme: its sessions by phase, why they fail, and its policy.
 
-import { html } from "../vendor/preact.js";
+import { html, useRef, useState } from "../vendor/preact.js";
 import { change, find, get, may, path } from "../app/api.js";
 import { useLive } from "../app/live.js";
-import { Act, Loaded, Phase, Time } from "../app/parts.js";
+import { Act, Empty, Loaded, Phase, Time } from "../app/parts.js";
 import { href } from "../app/routing.js";
 import { now } from "../app/time.js";
 import { PHASES, number } from "../app/words.js";
-import { Activity, Troubles, Warning } from "./now.js";
+import { Activity, Resume, Troubles, Warning } from "./now.js";
 import { Policy } from "./policy.js";
-import { Reasons, useParked, useRetrying, withRetrying } from "./reasons.js";
+import { ParkedReasons, Reasons, useRetrying, withRetrying } from "./reasons.js";
 import { WorkerSection } from "./workers.js";
 
 const WAITS_MS = 10_000; // shorter waits are normal and not mentioned
@@ -32,32 +32,45 @@ export function State({ theme, stall }) {
     title="Sessions have been due for a minute, and no worker has acquired them">no worker</span>`;
 }
 
+// The server answers for any name, because a theme begins with its first session. It remembers the
+// names of those that have had one.
+/** @param {Api.ThemeAnswer} theme */
+export const exists = (theme) =>
+  Boolean(theme.theme_name || theme.paused || theme.manual.length) || Object.keys(PHASES).some((phase) => theme[phase]);
+
+// Shows its children if the theme or function `isKnown`, once was, or the user insists.
+export function IfKnown({ kind, name, isKnown, children }) {
+  const [isInsisted, setInsisted] = useState(false);
+  const wasKnown = useRef(false);
+  wasKnown.current ||= isKnown;
+  if (wasKnown.current || isInsisted) return children;
+  return html`<${Empty} title=${`No such ${kind}`}>
+    <p>The cluster knows no ${kind} <code>${name}</code>. Check the spelling, or <a href=${href([`${kind}s`])}>show all ${kind}s</a>.</p>
+    <p>If it is new: <button type="button" class="quiet" onClick=${() => setInsisted(true)}>Open it anyway</button></p>
+  <//>`;
+}
+
 export function Theme({ name }) {
   const live = useLive(() => get(path`v1/themes/${name}`), [name]);
-  return html`<${Loaded} live=${live}>${(theme) => html`<${Found} name=${theme.theme_name ?? name}
-    theme=${theme} reload=${live.reload} />`}<//>`;
+  return html`<${Loaded} live=${live}>${(theme) => html`<${IfKnown} kind="theme" name=${name} isKnown=${exists(theme)}>
+    <${Found} name=${theme.theme_name ?? name} theme=${theme} reload=${live.reload} />
+  <//>`}<//>`;
 }
 
 /** @param {{ name: string, theme: Api.ThemeAnswer, reload: () => void }} props */
 function Found({ name, theme, reload }) {
   const declared = useLive(() => find(path`v1/functions/${name}`), [name], 30_000).value;
   const retrying = useRetrying(name, theme.stored > 0);
-  const parked = useParked(name, theme.parked > 0 && !theme.is_function);
   const stored = withRetrying(theme.stored, retrying);
-  const verb = theme.paused ? "resume" : "pause";
+  const pause = html`<${Act} act=${() => change("POST", path`v1/themes/${name}/pause`)}
+    done=${`${name} is paused: workers get no more of its sessions`} after=${reload}>Pause<//>`;
   return html`<section>
       <p class="where"><a href=${href(["themes"])}>Themes</a></p>
       <div class="bar">
         <h1>${name}</h1>
         <${State} theme=${theme} />
         ${declared && html`<a href=${href(["functions", name])}>Show the function</a>`}
-        ${
-          may("admin") &&
-          html`<${Act} kind=${theme.paused ? "primary" : ""}
-            act=${() => change("POST", path`v1/themes/${name}/${verb}`)}
-          done=${theme.paused ? `${name} is resumed` : `${name} is paused: workers get no more of its sessions`}
-          after=${reload}>${theme.paused ? "Resume" : "Pause"}<//>`
-        }
+        ${may("admin") && (theme.paused ? html`<${Resume} theme=${name} reload=${reload} />` : pause)}
       </div>
       ${
         theme.oldest_due_ms &&
@@ -81,7 +94,7 @@ function Found({ name, theme, reload }) {
     </section>
     <${Warnings} name=${name} isFunction=${theme.is_function} />
     ${!theme.is_function && html`<${Reasons} title="Why sessions are retried" found=${retrying} />`}
-    <${Reasons} title="Why sessions are parked" found=${parked} />
+    ${!theme.is_function && theme.parked > 0 && html`<${ParkedReasons} theme=${name} title="Why sessions are parked" />`}
     ${theme.is_function && html`<${Troubles} query=${{ function: name }} />`}
     <${Activity} theme=${name} isFunction=${theme.is_function} />
     <${WorkerSection} theme=${name} />

@@ -1,12 +1,13 @@
 // All themes. The themes with the most parked or longest waiting sessions come first.
 
-import { html, useRef } from "../vendor/preact.js";
+import { html } from "../vendor/preact.js";
 import { get, path } from "../app/api.js";
-import { useLive } from "../app/live.js";
-import { Choice, Command, Empty, Loaded, NoPage, Time } from "../app/parts.js";
+import { useLive, useLiveList } from "../app/live.js";
+import { Choice, Command, Empty, Loaded, More, NoPage, Time } from "../app/parts.js";
 import { go, href, refine, route } from "../app/routing.js";
 import { useStore } from "../app/store.js";
 import { isOfBroker, short, themeOf } from "../app/words.js";
+import { inTheme, useRetrying, withRetrying } from "./reasons.js";
 import { Session } from "./session.js";
 import { State, Theme } from "./theme.js";
 
@@ -26,12 +27,7 @@ export default function Themes() {
 }
 
 function All({ sort }) {
-  const limit = useRef(PAGE); // not a state, so that the table stays while more themes are loaded
-  const live = useLive(() => get("v1/themes", { sort, limit: limit.current }), [sort]);
-  const more = () => {
-    limit.current = Math.min(limit.current + 300, 1000);
-    live.reload();
-  };
+  const list = useLiveList((cursor) => get("v1/themes", { sort, cursor, limit: PAGE }), [sort]);
   const find = (event) => {
     event.preventDefault();
     const name = String(new FormData(event.target).get("theme")).trim();
@@ -50,30 +46,30 @@ function All({ sort }) {
           autocomplete="off" spellcheck="false" />
       </form>
     </div>
-    <${Loaded} live=${live}>${(page) =>
-      page.themes.length
-        ? html`<${Table} themes=${page.themes} />
-          ${
-            page.cursor &&
-            html`<p><button type="button" onClick=${more}
-              disabled=${limit.current >= 1000}>Show more</button></p>`
-          }`
+    <${Loaded} live=${list}>${({ pages }) =>
+      pages[0].themes.length
+        ? html`<${Table} themes=${distinct(pages.flatMap((page) => page.themes))} />`
         : html`<${Empty} title="There are no themes yet">
             <p>A theme is a queue of sessions. It appears with its first session:</p>
             <${Command} text="ritornello new ship --key order-1 --data 'ship it'" />
           <//>`}<//>
+    <${More} list=${list} />
   </section>`;
 }
 
+// A theme whose rank changes between two pages can be on both.
+const distinct = (themes) => [...new Map(themes.map((one) => [one.theme, one])).values()];
+
 const whole = (value) => (value === null ? "–" : short(value));
 // Title, field, format, and whether the column is shown on a phone.
-/** @type {[string, keyof Api.ThemeAnswer, (value: any) => any, boolean][]} */
+/** @type {[string, string, (value: any) => any, boolean][]} */
 const COLUMNS = [
   ["Parked", "parked", whole, true],
+  ["Retrying", "retrying", String, true],
   ["Due", "ready", whole, true],
-  ["Oldest due", "oldest_due_ms", (ms) => ms && html`<${Time} ms=${ms} />`, true],
+  ["Oldest due", "oldest_due_ms", (ms) => ms && html`<${Time} ms=${ms} />`, false],
   ["Active", "active", whole, false],
-  ["For later", "stored", whole, false],
+  ["For later", "later", String, false],
   ["Ended / min", "ended_last_minute", whole, false],
   ["Failed / min", "failed_last_minute", whole, false],
 ];
@@ -81,6 +77,13 @@ const COLUMNS = [
 /** @param {{ themes: Api.ThemeAnswer[] }} props */
 function Table({ themes }) {
   const warnings = useLive(() => get("v1/cluster"), []).value?.warnings ?? [];
+  const retrying = useRetrying(undefined, themes.some((one) => one.stored > 0));
+  const rows = themes.filter((one) => !isOfBroker(one)).map((one) => ({
+    ...one,
+    retrying: 0,
+    later: one.stored && short(one.stored),
+    ...withRetrying(one.stored, inTheme(retrying, themeOf(one)), short),
+  }));
   const stallOf = (one) =>
     warnings.find(({ code, theme }) => code === "theme_stalled" && String(theme) === String(themeOf(one)));
   const links = themes.filter(isOfBroker).map(themeOf)
@@ -97,7 +100,7 @@ function Table({ themes }) {
         </tr>
       </thead>
       <tbody>
-        ${themes.filter((one) => !isOfBroker(one)).map(
+        ${rows.map(
           (one) => html`<tr key=${one.theme}>
             <th scope="row">
               <a href=${href(["themes", themeOf(one)])}>${themeOf(one)}</a>

@@ -2,11 +2,12 @@
 //
 // A long run is shown in pages. Only a search reads all of its steps.
 
-import { html, useEffect, useMemo, useRef, useState } from "../vendor/preact.js";
+import { html, useMemo, useRef, useState } from "../vendor/preact.js";
 import { axisOf } from "../app/axis.js";
 import { Data, Json, decoded, written } from "../app/data.js";
-import { useLive } from "../app/live.js";
-import { Choice, Field, Loaded, Time } from "../app/parts.js";
+import { AppliedText } from "../app/fields.js";
+import { useLive, useReload } from "../app/live.js";
+import { Choice, Loaded, Time } from "../app/parts.js";
 import { href } from "../app/routing.js";
 import { hasEnded, isStuck, linkTo, readRuns, readSteps, shortCall } from "../app/runs.js";
 import { duration, exactShort, now } from "../app/time.js";
@@ -36,8 +37,7 @@ export function Waterfall({ run, reload }) {
           ["errors", "Errors"],
           ["slowest", "Slowest"],
         ]} />
-        <${Field} aria-label="Find steps" placeholder="Name, value or number" value=${text}
-          onChange=${(event) => setText(event.target.value.trim())} />`
+        <${AppliedText} aria-label="Find steps" placeholder="Name, value or number" value=${text} apply=${setText} />`
       }
       ${total > 0 && html`<${Rewind} run=${run} reload=${reload} to=${0} />`}
     </div>
@@ -59,11 +59,7 @@ function Pages({ run, reload }) {
   const read = useRef();
   read.current = async () => ({ steps: await readSteps(run, after, PAGE), isLast: after === last });
   const live = useLive(() => read.current(), [], 0);
-  const isFirst = useRef(true);
-  useEffect(() => {
-    if (!isFirst.current) live.reload();
-    isFirst.current = false;
-  }, [after, total, run.revision, run.phase, run.end]);
+  useReload(live.reload, JSON.stringify([after, total, run.revision, run.phase, run.end]));
   const button = (title, to) => html`<button type="button"
     aria-disabled=${Math.min(to, last) === after} onClick=${() => choose(to < last ? to : Infinity)}>${title}</button>`;
   return html`${
