@@ -97,7 +97,7 @@ test-release: ## Check a release, or run some PARTS of that check; goes on where
 MINUTES ?= 60
 .PHONY: search
 search: $(TOOLS) ## Look for faults with new random seeds, for MINUTES=60
-	$(BIN)/python -m tests.search --minutes $(MINUTES)
+	$(BIN)/python -m tests.suite.search --minutes $(MINUTES)
 
 # For example: SOAK="--minutes 3 --rate 10"
 SOAK ?=

@@ -7,7 +7,7 @@ from itertools import islice
 
 import pytest
 
-from tests.profiles import configure_hypothesis
+from tests.support.profiles import configure_hypothesis
 
 pytest_plugins = [  # a plugin comes after the plugins that it imports
     "tests.suite.needs",

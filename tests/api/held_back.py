@@ -4,7 +4,7 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any
 
-from tests.waiting import until
+from tests.support.waiting import until
 
 
 class HeldBack:

@@ -36,7 +36,7 @@ from ritornello_cluster.consensus.member import ConsensusSettings
 from ritornello_cluster.replica import ReplicaSettings
 from ritornello_cluster.storage.journal_files import JournalSettings
 from tests.api.security.files import swap, write_pair
-from tests.waiting import until
+from tests.support.waiting import until
 
 # Elections are quick, but timeouts are long enough for a busy machine. Files are small.
 REPLICA = ReplicaSettings(

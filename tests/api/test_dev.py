@@ -34,7 +34,7 @@ from ritornello_api.dev.local_cluster import (
 from ritornello_api.process.statuses import ExitStatus
 from tests.api.commands.disks import run
 from tests.api.process_table import children, is_alive
-from tests.waiting import until
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.live
 

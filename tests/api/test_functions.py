@@ -15,7 +15,7 @@ from tests.api.http.client import Client, client
 from tests.api.in_memory import in_memory
 from tests.api.servers import Running
 from tests.api.websocket.clients import connect
-from tests.waiting import until
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.live
 

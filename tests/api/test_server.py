@@ -20,7 +20,7 @@ from ritornello_cluster import Node
 from tests.api.processes import processes
 from tests.api.servers import Running, cluster_of_three, one_node, running, server
 from tests.api.websocket.clients import connect
-from tests.waiting import until
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.live
 

@@ -10,7 +10,7 @@ from tests.api.servers import Running
 from tests.browser.expecting import expect
 from tests.browser.test_functions import declared
 from tests.sdk.functions.working import working
-from tests.waiting import until
+from tests.support.waiting import until
 
 if TYPE_CHECKING:
     from playwright.async_api import Page

@@ -4,7 +4,7 @@ import pytest
 
 from tests.browser.expecting import expect
 from tests.sdk.celery.conftest import broker_url, make_app  # noqa: F401 - a fixture
-from tests.waiting import until
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.needs("chromium")
 

@@ -7,7 +7,7 @@ import pytest
 from tests.api.http.client import Client
 from tests.api.servers import Running
 from tests.browser.expecting import expect
-from tests.waiting import until
+from tests.support.waiting import until
 
 if TYPE_CHECKING:
     from playwright.async_api import Page

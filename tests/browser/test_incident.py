@@ -13,7 +13,7 @@ from tests.api.servers import Running
 from tests.browser.expecting import expect
 from tests.browser.test_functions import TOO_WIDE, declared
 from tests.sdk.functions.working import parked, working
-from tests.waiting import until
+from tests.support.waiting import until
 
 if TYPE_CHECKING:
     from playwright.async_api import Page

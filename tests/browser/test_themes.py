@@ -9,7 +9,7 @@ from tests.api.http.client import Client, client
 from tests.api.in_memory import in_memory
 from tests.api.servers import Running
 from tests.browser.expecting import expect
-from tests.waiting import until
+from tests.support.waiting import until
 
 if TYPE_CHECKING:
     from playwright.async_api import Page, Route

@@ -18,7 +18,7 @@ from ritornello_state import StateMachine
 from ritornello_state.limits import HOUR_MS
 from ritornello_state.operations import New
 from tests.cluster.nodes import copies, running, single_node, three_nodes
-from tests.waiting import until
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.live
 

@@ -22,7 +22,7 @@ from ritornello_state.operations import (
     Txn,
 )
 from tests.cluster.nodes import single_node
-from tests.waiting import until
+from tests.support.waiting import until
 
 MIB = 1 << 20
 VOTERS = ("node-1", "node-2", "node-3")

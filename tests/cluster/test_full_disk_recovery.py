@@ -14,7 +14,7 @@ from ritornello_state.operations import New, Remove
 from tests.cluster.nodes import single_node
 from tests.cluster.storage.state_files import checkpoint, created, opened
 from tests.state.driver import Driver
-from tests.waiting import until
+from tests.support.waiting import until
 
 
 @pytest.mark.live

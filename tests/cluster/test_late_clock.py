@@ -10,7 +10,7 @@ from ritornello_cluster import Node
 from ritornello_cluster import node as node_module
 from ritornello_state.operations import New
 from tests.cluster.nodes import all_voters, running, three_nodes, votes
-from tests.waiting import until
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.live
 

@@ -8,7 +8,7 @@ import pytest
 from ritornello_state.levels import LEVEL
 from ritornello_state.operations import New
 from tests.cluster.nodes import FAST, of_level, running, three_nodes
-from tests.waiting import until
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.live
 

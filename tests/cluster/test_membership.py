@@ -35,7 +35,7 @@ from tests.cluster.nodes import (
     three_nodes,
     votes,
 )
-from tests.waiting import until
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.live
 

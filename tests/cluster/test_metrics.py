@@ -31,7 +31,7 @@ from ritornello_state.operations import (
 )
 from tests.cluster.nodes import ready_node, running, single_node, three_nodes
 from tests.cluster.queue_bench import Bench
-from tests.waiting import until
+from tests.support.waiting import until
 
 NOW_MS = 1_700_000_000_000
 

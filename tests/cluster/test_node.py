@@ -58,8 +58,8 @@ from tests.cluster.nodes import (
 )
 from tests.cluster.storage.journal_rig import slow_upkeep
 from tests.state.driver import add_defect
-from tests.suspends import suspend
-from tests.waiting import until
+from tests.support.suspends import suspend
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.live
 

@@ -17,9 +17,9 @@ from ritornello_cluster.storage.errors import ForeignFileError
 from ritornello_state.operations import New
 from tests.api.commands.histories import end, ended
 from tests.cluster.nodes import single_node
-from tests.moves import Place, moves, seeds
-from tests.profiles import IS_LONG, SEED
-from tests.waiting import until
+from tests.support.moves import Place, moves, seeds
+from tests.support.profiles import IS_LONG, SEED
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.live
 

@@ -7,7 +7,7 @@ import pytest
 from ritornello_cluster import Node, RemovedError
 from ritornello_state.operations import New
 from tests.cluster.nodes import all_voters, one_more_node, ready_node, running, three_nodes, votes
-from tests.waiting import until
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.live
 

@@ -22,8 +22,8 @@ from ritornello_state.policy import History
 from tests.cluster.history.runs import ask_for_history, checkpoint, details, end, ended
 from tests.cluster.nodes import FAST, data_of, ready_node, running, single_node, three_nodes
 from tests.cluster.storage.permissions import modes
-from tests.markers import files_in, places_in
-from tests.waiting import until
+from tests.support.markers import files_in, places_in
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.live
 

@@ -14,7 +14,7 @@ from ritornello_state.operations import New
 from tests.cluster.network.nodes import SETTINGS
 from tests.cluster.network.surroundings import fake_resolver
 from tests.cluster.nodes import running, three_nodes
-from tests.waiting import until
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.live
 

@@ -13,7 +13,7 @@ from ritornello_cluster.replica import NEW_TICK_PAGE, ReplicaSettings
 from ritornello_state import Phase
 from ritornello_state.limits import GIB, HOUR_MS
 from ritornello_state.operations import Idempotent, New, SetLimits
-from tests.waiting import until
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.live
 

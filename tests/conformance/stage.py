@@ -16,7 +16,7 @@ from ritornello_api.schemas.identifiers import theme_number
 from tests.api.servers import Running, server
 from tests.conformance.cases import Then
 from tests.sdk.functions.working import working
-from tests.waiting import until
+from tests.support.waiting import until
 
 _PATIENCE_S = 30  # generous, for busy machines
 _CLOSED = ConnectionError("the bank is closed")

@@ -3,8 +3,8 @@
 import os
 from pathlib import Path
 
-from tests.archives import unpack_commit
-from tests.releases import RELEASE
+from tests.support.archives import unpack_commit
+from tests.support.releases import RELEASE
 
 _PRODUCT = ("api", "cluster", "sdk", "state")
 

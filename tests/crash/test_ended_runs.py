@@ -19,7 +19,7 @@ from tests.crash.disks import Disk, Faults
 from tests.crash.power import cut_power, mounted
 from tests.crash.processes import NAMES, OPERATION_TIMEOUT_MS, Cluster, Server
 from tests.crash.server import Status
-from tests.profiles import SEED
+from tests.support.profiles import SEED
 
 pytestmark = pytest.mark.live
 

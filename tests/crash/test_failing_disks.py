@@ -11,7 +11,7 @@ from tests.crash.disks import Faults
 from tests.crash.history import Fate
 from tests.crash.processes import LONG_LOG_BYTES, NAMES, Cluster
 from tests.crash.server import Status
-from tests.profiles import IS_LONG
+from tests.support.profiles import IS_LONG
 
 SYNCS = 40  # enough syncs for a start and the first writes after it
 LONG_SYNCS = 200 if IS_LONG else 60

@@ -18,7 +18,7 @@ from ritornello_api.websocket.frames import JSON
 from tests.api.processes import processes
 from tests.api.security.files import entry, swap, write_pair
 from tests.crash.disks import Disk
-from tests.waiting import until
+from tests.support.waiting import until
 
 TOKEN, OTHER_TOKEN = "rit_" + "a" * 43, "rit_" + "b" * 43
 

@@ -5,7 +5,7 @@ from pathlib import Path
 import pytest
 
 from tests.crash.nemesis import Kind, run_seed, schedule
-from tests.profiles import SEED
+from tests.support.profiles import SEED
 
 STEPS = 6
 LONG_STEPS, LONG_RUNS = 50, 6  # new clusters keep the state small

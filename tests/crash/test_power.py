@@ -12,7 +12,7 @@ from tests.crash.history import ViolationError
 from tests.crash.power import cut_power, mounted
 from tests.crash.processes import NAMES, PATIENT, Cluster
 from tests.crash.server import Status
-from tests.profiles import IS_LONG, SEED
+from tests.support.profiles import IS_LONG, SEED
 
 CUTS = 4
 LONG_CUTS = 48 if IS_LONG else 12

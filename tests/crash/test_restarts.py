@@ -7,7 +7,7 @@ import pytest
 from tests.crash.clients import Load
 from tests.crash.processes import PATIENT, Cluster
 from tests.crash.server import Status
-from tests.profiles import SEED
+from tests.support.profiles import SEED
 
 pytestmark = pytest.mark.live
 

@@ -20,7 +20,7 @@ from examples.webhooks.producer import idempotency_key, session_key
 from examples.webhooks.receiver import is_poisoned
 from tests.api.process_table import children, command, is_alive
 from tests.api.processes import processes
-from tests.waiting import until
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.needs("git")
 

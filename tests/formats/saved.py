@@ -6,9 +6,9 @@ from pathlib import Path
 from ritornello_cluster import NodeSettings
 from ritornello_cluster.offline.disk import read_node
 from ritornello_cluster.replica import ReplicaSettings
-from tests import archives
 from tests.api.commands.damages import changed_record_only
 from tests.api.commands.disks import run
+from tests.support import archives
 
 SAVED = Path(__file__).parent / "df4a93b"
 

@@ -12,7 +12,7 @@ import pytest
 from ritornello.sessions.bridge import run
 from ritornello.verdicts import Finish
 from tests.sdk.celery.conftest import broker_url, make_app  # noqa: F401 - a fixture
-from tests.waiting import PATIENCE_S
+from tests.support.waiting import PATIENCE_S
 
 pytestmark = pytest.mark.live
 

@@ -14,7 +14,7 @@ from tests.api.commands.disks import trio
 from tests.crash.history import WORK
 from tests.crash.server import CLUSTER
 from tests.formats import clusters
-from tests.waiting import until
+from tests.support.waiting import until
 
 
 @pytest.fixture(params=clusters.NAMES)

@@ -50,7 +50,7 @@ from ritornello_state.operations import (
 from ritornello_state.policy import POLICY_RANGES
 from ritornello_state.records import UNSTARTED
 from tests.api.commands.disks import HOUR_MS, LONG_DATA, alone, die
-from tests.archives import pack
+from tests.support.archives import pack
 
 CHATS = 12  # the theme of the sessions with inboxes
 SUSPECTS = 13  # the theme of the session that is handed back

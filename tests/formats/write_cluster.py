@@ -21,10 +21,10 @@ from tempfile import TemporaryDirectory
 from ritornello_state import Cause
 from ritornello_state.operations import Acquire, Append, New, Remove, RemoveMany, Store
 from ritornello_state.records import UNSTARTED
-from tests.archives import pack, unpack_commit
 from tests.crash.history import WORK
 from tests.crash.processes import LONG_LOG_BYTES, Cluster, Server
 from tests.formats.clusters import UNCOMMITTED
+from tests.support.archives import pack, unpack_commit
 
 _HOUR_MS = 3_600_000
 _PADDING = 99  # the theme of the sessions that only fill the log

@@ -7,7 +7,7 @@ from zipfile import ZipFile
 import pytest
 from hatchling.build import build_sdist, build_wheel
 
-from tests.archives import unpack
+from tests.support.archives import unpack
 
 ROOT = Path(__file__).parents[2]
 SHARED = ("runs", "system")

@@ -3,7 +3,7 @@
 import re
 from collections.abc import Iterator, Mapping
 
-from tests.releases import VERSION
+from tests.support.releases import VERSION
 
 # A name in the interface: an export, perhaps its member, and perhaps a parameter.
 Name = tuple[str, ...]

@@ -8,8 +8,8 @@ import sys
 from pathlib import Path
 from xml.etree import ElementTree as ET
 
-from tests.archives import ROOT, unpack_commit
-from tests.releases import RELEASE
+from tests.support.archives import ROOT, unpack_commit
+from tests.support.releases import RELEASE
 
 # The release's tests that run examples.
 EXAMPLES = (

@@ -3,7 +3,7 @@
 import pytest
 
 from tests.released.breaks import example_problems, unexplained_removals, upgrade_steps
-from tests.releases import VERSION
+from tests.support.releases import VERSION
 
 STEPS = upgrade_steps(f"""
 ## [Unreleased]

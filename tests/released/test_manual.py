@@ -4,10 +4,10 @@ from pathlib import Path
 
 import pytest
 
-from tests.archives import ROOT, unpack_commit
 from tests.released.breaks import example_problems, unexplained_removals, upgrade_steps
 from tests.released.manual import EXAMPLES, run_examples, unpack_manual
-from tests.releases import RELEASE
+from tests.support.archives import ROOT, unpack_commit
+from tests.support.releases import RELEASE
 
 pytestmark = pytest.mark.needs("history")
 

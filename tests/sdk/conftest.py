@@ -12,7 +12,7 @@ import ritornello
 import ritornello.sync
 from benchmarks.postgres import Postgres
 from tests.api.servers import Running, cluster_of_three, in_a_thread, server
-from tests.postgres import new_database, serving
+from tests.support.postgres import new_database, serving
 
 
 def pytest_asyncio_loop_factories(

@@ -3,10 +3,10 @@
 import pytest
 
 from ritornello_cluster.membership import Change
-from tests.profiles import IS_LONG
 from tests.simulation.cluster import Cluster
 from tests.simulation.node import SimNode
 from tests.simulation.scripts import follower_of, healthy_cluster, leader_of, replica_of
+from tests.support.profiles import IS_LONG
 
 
 def change(cluster: Cluster, wanted: Change) -> None:

@@ -12,8 +12,8 @@ import pytest
 from ritornello_state import Cause, Failure, Operation, Phase, load
 from ritornello_state import operations as op
 from ritornello_state.levels import LEVEL
-from tests.profiles import IS_LONG, SEED
 from tests.state.driver import Driver, everything
+from tests.support.profiles import IS_LONG, SEED
 
 THEME = 7
 CHAT = THEME, b"chat"

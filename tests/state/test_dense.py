@@ -12,7 +12,7 @@ from ritornello_state.indexes.fingerprints import Fingerprints
 from ritornello_state.indexes.timetable import Timetable
 from ritornello_state.limits import COUNTER_MAX
 from ritornello_state.records import HELD_MS, ID_BITS, ID_MASK
-from tests.profiles import SEED
+from tests.support.profiles import SEED
 
 IDS = [*range(40), *range(COUNTER_MAX - 20, COUNTER_MAX + 1)]
 

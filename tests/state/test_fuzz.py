@@ -26,7 +26,6 @@ from ritornello_state.operations import (
     SetLimits,
     Txn,
 )
-from tests.profiles import IS_LONG
 from tests.state.driver import (
     Driver,
     contents,
@@ -36,6 +35,7 @@ from tests.state.driver import (
 )
 from tests.state.examples import VALID
 from tests.state.model_steps import random_batches
+from tests.support.profiles import IS_LONG
 
 RICH = rich_batches()
 DEFAULT_LIMITS = SetLimits(tuple((name, one.default) for name, one in LIMIT_RANGES.items()))

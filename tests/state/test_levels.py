@@ -15,11 +15,11 @@ from ritornello_state.errors import Malformed, UnknownOperation
 from ritornello_state.levels import LEVEL, LOWEST_LEVEL
 from ritornello_state.members import is_members
 from ritornello_state.policy import POLICY_RANGES
-from tests.profiles import SEED
 from tests.state.disk import Disk, whole
 from tests.state.driver import Driver, level_entry, replay, rich_batches
 from tests.state.examples import VALID
 from tests.state.model_steps import random_batches
+from tests.support.profiles import SEED
 
 LEVELS = range(1, LEVEL + 1)
 

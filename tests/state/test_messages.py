@@ -18,8 +18,8 @@ from ritornello_state import operations as op
 from ritornello_state.errors import TxnAborted, UnseenMessages
 from ritornello_state.levels import LEVEL
 from ritornello_state.old_levels import VERDICTS_LEVEL
-from tests.profiles import IS_LONG, SEED
 from tests.state.driver import Driver, everything
+from tests.support.profiles import IS_LONG, SEED
 
 THEME = 7
 CHAT = THEME, b"chat"

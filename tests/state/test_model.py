@@ -27,7 +27,6 @@ from ritornello_state.operations import (
     Tick,
     Txn,
 )
-from tests.profiles import SEED
 from tests.state.model_run import (
     Abandon,
     Batch,
@@ -43,6 +42,7 @@ from tests.state.model_run import (
 )
 from tests.state.model_steps import MANY, play
 from tests.suite.tiers import slow_except
+from tests.support.profiles import SEED
 
 STEPS_A_RUN = 400
 LONG_RUNS = 300  # 120,000 steps

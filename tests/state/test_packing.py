@@ -21,10 +21,10 @@ from ritornello_state.operations import (
     Send,
     SetLimits,
 )
-from tests.profiles import SEED
 from tests.state.disk import Disk, whole
 from tests.state.driver import Driver, contents, everything, replay, rich_batches
 from tests.state.model_steps import random_batches
+from tests.support.profiles import SEED
 
 RICH_BATCHES = rich_batches()
 

@@ -14,7 +14,7 @@ from tempfile import TemporaryDirectory
 
 import pytest
 
-from tests.releases import RELEASE
+from tests.support.releases import RELEASE
 
 LACKS = "this machine lacks "
 ROOT = Path(__file__).parents[2]

@@ -15,9 +15,9 @@ from pathlib import Path
 from tempfile import mkdtemp
 
 from ritornello.testing.ports import free_ports
-from tests.archives import ROOT, unpack
+from tests.support.archives import ROOT, unpack
+from tests.support.waiting import until_sync
 from tests.upstream.exceptions import LEFT_OUT
-from tests.waiting import until_sync
 
 LOGS = ROOT / ".test-release/upstream"
 

@@ -3,7 +3,7 @@
 import re
 from collections.abc import Collection
 
-from tests.archives import ROOT
+from tests.support.archives import ROOT
 from tests.upstream.exceptions import BROKEN, DIFFERENT, LEFT_OUT
 
 MANUAL = ROOT / "docs/python/celery.md"

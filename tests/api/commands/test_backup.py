@@ -18,8 +18,8 @@ from ritornello_cluster.offline.disk import read_checkpoint
 from ritornello_state.operations import New
 from tests.api.commands.disks import LONG, OLD, alone, contents, die, names, run
 from tests.api.servers import in_a_thread
-from tests.pipes import piped
-from tests.web_servers import web_server
+from tests.support.pipes import piped
+from tests.support.web_servers import web_server
 
 pytestmark = pytest.mark.live
 

@@ -43,9 +43,9 @@ from tests.api.commands.disks import (
     run,
     write_listed,
 )
-from tests.archives import unpack
 from tests.cluster.nodes import running
-from tests.waiting import until
+from tests.support.archives import unpack
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.live
 

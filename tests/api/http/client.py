@@ -17,7 +17,7 @@ from ritornello_api.security.tokens import new_token
 from tests.api.http import contract
 from tests.api.security.files import entry
 from tests.api.servers import Running, server
-from tests.waiting import PATIENCE_S
+from tests.support.waiting import PATIENCE_S
 
 
 @dataclass(frozen=True, slots=True)

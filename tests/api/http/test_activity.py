@@ -12,7 +12,7 @@ from tests.api.servers import Running
 from tests.api.telemetry.steps import (
     no_automatic_steps,  # noqa: F401 - a fixture
 )
-from tests.waiting import until
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.live
 

@@ -21,7 +21,7 @@ from ritornello_cluster import Address
 from tests.api.http import contract, raw
 from tests.api.http.client import Client, client
 from tests.api.servers import HTTP, READY_S, Running, server
-from tests.waiting import until
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.live
 

@@ -8,7 +8,7 @@ from ritornello_cluster.memory import derived_limit
 from ritornello_state.limits import LIMIT_RANGES
 from tests.api.http.client import Client, client
 from tests.api.servers import Running
-from tests.waiting import until
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.live
 

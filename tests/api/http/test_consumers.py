@@ -11,7 +11,7 @@ from tests.api.held_back import HeldBack
 from tests.api.http import raw
 from tests.api.http.client import Client
 from tests.api.servers import REPLICA, Running
-from tests.waiting import until
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.live
 

@@ -24,7 +24,7 @@ from tests.api.http.listing import new
 from tests.api.http.raw import Slow
 from tests.api.security.files import entry, swap
 from tests.api.servers import HTTP, Running, server
-from tests.waiting import until
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.live
 

@@ -12,7 +12,7 @@ from ritornello_api.server import Server
 from ritornello_state.levels import LEVEL
 from tests.api.http.client import Client, client
 from tests.api.servers import READY_S, cluster_of_three, one_more, running
-from tests.waiting import until
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.live
 

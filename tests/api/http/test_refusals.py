@@ -18,7 +18,7 @@ from tests.api.http import contract, raw
 from tests.api.http.client import Client, client, token_holders
 from tests.api.security.files import entry
 from tests.api.servers import HTTP, READY_S, Running, server, three_nodes
-from tests.waiting import until
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.live
 

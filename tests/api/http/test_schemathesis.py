@@ -21,7 +21,7 @@ from schemathesis.config import SchemathesisConfig
 
 from tests.api.http.contract import the_document
 from tests.api.servers import HTTP, Running, in_a_thread, server
-from tests.profiles import IS_LONG, SEED
+from tests.support.profiles import IS_LONG, SEED
 
 pytestmark = pytest.mark.live
 

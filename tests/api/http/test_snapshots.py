@@ -21,7 +21,7 @@ from tests.api.http.raw import Slow
 from tests.api.servers import HTTP, REPLICA, Running, server
 from tests.cluster.nodes import copies as copies_in
 from tests.cluster.storage.state_files import verify
-from tests.waiting import until
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.live
 

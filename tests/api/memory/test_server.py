@@ -12,7 +12,7 @@ from tests.api.http.client import Client as Caller
 from tests.api.http.client import client
 from tests.api.in_memory import in_memory
 from tests.api.websocket.clients import Client, connect
-from tests.waiting import until
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.live
 

@@ -12,7 +12,7 @@ from ritornello_cluster.double_queue import DoubleQueue
 from ritornello_state.operations import Claim
 from tests.api.operators.front_model import Node, play
 from tests.api.operators.virtual_time import run_virtually
-from tests.profiles import SEED
+from tests.support.profiles import SEED
 
 SEEDS = 24
 LONG_SEEDS = 1_000

@@ -11,7 +11,7 @@ import pytest
 from ritornello_api.sessions import listing
 from tests.api.http.client import Client
 from tests.api.servers import Running
-from tests.waiting import until
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.live
 

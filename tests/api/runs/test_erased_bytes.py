@@ -9,8 +9,8 @@ import pytest
 
 from ritornello import App
 from ritornello.errors import WrongPhase
-from tests.markers import files_in, marker, places_in, searched_cluster
 from tests.sdk.functions.working import parked, working
+from tests.support.markers import files_in, marker, places_in, searched_cluster
 
 pytestmark = pytest.mark.live
 

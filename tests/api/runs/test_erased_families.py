@@ -22,10 +22,10 @@ from ritornello.common.names import theme_number
 from ritornello.sqlalchemy import Outbox
 from ritornello.transport import theme_names
 from tests.api.http.client import Client, client
-from tests.markers import answers_of, files_in, marker, places_in
-from tests.moves import Move, Place, moves, seeds
 from tests.sdk.functions.working import working
-from tests.waiting import until_sync
+from tests.support.markers import answers_of, files_in, marker, places_in
+from tests.support.moves import Move, Place, moves, seeds
+from tests.support.waiting import until_sync
 
 pytestmark = pytest.mark.live
 

@@ -13,7 +13,7 @@ from tests.api.servers import server
 from tests.api.websocket.clients import connect
 from tests.sdk.cli.commands import Shell
 from tests.sdk.functions.working import working
-from tests.waiting import until
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.live
 

@@ -13,7 +13,7 @@ from tests.api.security.audited import OPS, TOKENS, WORKER
 from tests.api.servers import cluster_of_three, server
 from tests.api.websocket.clients import connect
 from tests.sdk.functions.working import working
-from tests.waiting import until
+from tests.support.waiting import until
 
 CALL = '{"function":"ship"}'
 

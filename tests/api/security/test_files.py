@@ -11,7 +11,7 @@ from ritornello_api.security import FileWatch, Watched
 from ritornello_api.security.errors import FileError
 from ritornello_api.security.files import FILE_BYTES_MAX
 from tests.api.security.files import swap
-from tests.waiting import until
+from tests.support.waiting import until
 
 
 def words(*paths: Path) -> Watched[list[str]]:

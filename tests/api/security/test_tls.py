@@ -15,8 +15,8 @@ from cryptography.hazmat.primitives import serialization
 from ritornello_api.security import FileWatch, ServerTls
 from ritornello_api.security.errors import FileError
 from tests.api.security.files import swap, write_pair
-from tests.waiting import until
-from tests.web_servers import web_server
+from tests.support.waiting import until
+from tests.support.web_servers import web_server
 
 pytestmark = pytest.mark.live
 

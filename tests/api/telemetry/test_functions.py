@@ -21,7 +21,7 @@ from tests.api.telemetry.scrapes import parsed
 from tests.api.telemetry.steps import no_automatic_steps  # noqa: F401 - a fixture
 from tests.api.telemetry.work import declare, start
 from tests.api.warnings.listing import eventually
-from tests.waiting import until
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.live
 

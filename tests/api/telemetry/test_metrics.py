@@ -23,7 +23,7 @@ from ritornello_cluster.metrics import REQUEST_BUCKETS_S
 from tests.api.security.files import entry, swap
 from tests.api.servers import READY_S, Running, server
 from tests.api.telemetry.scrapes import Labels, Scrape, parsed
-from tests.waiting import until
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.live
 

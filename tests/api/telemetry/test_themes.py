@@ -9,7 +9,7 @@ from tests.api.http.client import Client, client
 from tests.api.in_memory import Node, in_memory
 from tests.api.telemetry.scrapes import parsed
 from tests.api.telemetry.work import FAIL, attempt, declare, session_after, start
-from tests.waiting import until
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.live
 

@@ -21,7 +21,7 @@ from ritornello_api.settings.build import OperationSettings, tracing_problem
 from ritornello_api.telemetry.tracing import Tracing
 from ritornello_api.websocket.frames import JSON
 from tests.api.servers import server
-from tests.web_servers import web_server
+from tests.support.web_servers import web_server
 
 ROOT = Path(__file__).parents[3]
 TRACE, PARENT = "0af7651916cd43dd8448eb211c80319c", "b7ad6b7169203331"

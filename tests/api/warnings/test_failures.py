@@ -12,7 +12,7 @@ from tests.api.servers import running, server, three_nodes
 from tests.api.telemetry.scrapes import parsed
 from tests.api.telemetry.work import FAIL, attempt, session_after
 from tests.api.warnings.listing import eventually, quick  # noqa: F401 - a fixture
-from tests.waiting import until
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.live
 

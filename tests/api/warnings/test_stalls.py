@@ -28,7 +28,7 @@ from tests.api.telemetry.scrapes import parsed
 from tests.api.warnings.listing import eventually, listed
 from tests.sdk.celery.conftest import broker_url, make_app  # noqa: F401 - a fixture
 from tests.sdk.celery.receiving import receive
-from tests.waiting import until
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.live
 

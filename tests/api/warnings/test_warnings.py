@@ -35,7 +35,7 @@ from tests.api.warnings.listing import (
     member,
     quick,  # noqa: F401 - a fixture
 )
-from tests.waiting import until
+from tests.support.waiting import until
 
 PAGE = Path(__file__).parents[3] / "docs/reference/warnings.md"
 SNAPSHOT = "/v1/cluster/snapshot"

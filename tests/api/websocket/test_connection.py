@@ -22,7 +22,7 @@ from ritornello_state.operations import SetLimits, SetPolicy
 from tests.api.held_back import HeldBack
 from tests.api.servers import HTTP, Running, cluster_of_three, server
 from tests.api.websocket.clients import Client, connect, do
-from tests.waiting import until
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.live
 

@@ -17,7 +17,7 @@ from ritornello_api.websocket.connection import Connection
 from ritornello_api.websocket.service import Service
 from tests.api.servers import server
 from tests.api.websocket.clients import connect
-from tests.waiting import until
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.live
 

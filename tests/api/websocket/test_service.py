@@ -25,7 +25,7 @@ from tests.api.http.client import token_holders
 from tests.api.security.files import entry
 from tests.api.servers import HTTP, Running, server, with_tokens
 from tests.api.websocket.clients import PROTOCOLS, Client, connect, do
-from tests.waiting import until
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.live
 

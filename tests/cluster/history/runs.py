@@ -5,7 +5,7 @@ from ritornello_cluster.history.rows import Details, Query
 from ritornello_state.limits import DAY_MS
 from ritornello_state.operations import Append, Finish, New, SetPolicy
 from ritornello_state.policy import History
-from tests.waiting import until
+from tests.support.waiting import until
 
 THEME = 7
 

@@ -29,7 +29,7 @@ from ritornello_state.operations import (
 from ritornello_state.policy import History
 from tests.cluster.history.runs import THEME, ask_for_history, checkpoint, details, end, ended
 from tests.cluster.nodes import running, single_node, three_nodes
-from tests.waiting import until
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.live
 

@@ -12,7 +12,7 @@ from ritornello_cluster.history.file import HistoryFile
 from ritornello_cluster.history.rows import END_MAX
 from ritornello_cluster.history.writer import Writer
 from tests.cluster.history.rows import fill
-from tests.profiles import IS_LONG, SEED
+from tests.support.profiles import IS_LONG, SEED
 
 KIB = 1024
 DISK_BYTES = 6400 * KIB

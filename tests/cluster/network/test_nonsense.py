@@ -9,7 +9,7 @@ from ritornello_cluster import Address, Node, NodeSettings
 from ritornello_cluster.consensus.messages import Forward, encode
 from ritornello_cluster.network.handshake import Role
 from tests.cluster.network.nodes import CLUSTER, LOOPBACK, NOWHERE, SECURITY, Stranger, handshake
-from tests.waiting import until
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.live
 

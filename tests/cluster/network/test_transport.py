@@ -49,7 +49,7 @@ from tests.cluster.network.nodes import (
     settings_with,
 )
 from tests.cluster.network.surroundings import Authority, fake_resolver
-from tests.waiting import until
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.live
 

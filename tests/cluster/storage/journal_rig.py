@@ -15,7 +15,7 @@ from ritornello_cluster.storage.journal import Journal, JournalFiles, JournalSet
 from ritornello_cluster.storage.records import Entry
 from tests.cluster.storage.journal_model import IDENTITY
 from tests.macos import DATA_SYNC
-from tests.waiting import until
+from tests.support.waiting import until
 
 SETTINGS = JournalSettings(
     segment_bytes=1 << 16, frame_max_bytes=1 << 20, spares_max=1, recycled_max=1

@@ -41,7 +41,7 @@ from tests.cluster.storage.state_files import (
     verify,
 )
 from tests.state.disk import whole
-from tests.waiting import until
+from tests.support.waiting import until
 
 
 async def ask(method: Callable[..., None], *arguments: Any) -> Any:

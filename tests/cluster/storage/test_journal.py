@@ -35,7 +35,7 @@ from tests.cluster.storage.journal_rig import (
     JournalRig,
     slow_upkeep,
 )
-from tests.waiting import until
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.live
 

@@ -19,8 +19,8 @@ from ritornello_cluster.storage.errors import DiskError, DiskFullError
 from ritornello_cluster.storage.journal_files import JournalFiles, JournalSettings
 from ritornello_cluster.storage.records import Base, Commit, Entry, Record
 from tests.cluster.storage.journal_model import IDENTITY, Model, Writer
-from tests.profiles import SEED
 from tests.simulation.disk import Crashed, Operation, VirtualDirectory
+from tests.support.profiles import SEED
 
 STEPS_A_RUN = 120
 SEEDED_RUNS = 80

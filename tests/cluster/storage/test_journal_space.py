@@ -7,7 +7,7 @@ import pytest
 from ritornello_cluster.storage import journal
 from ritornello_cluster.storage.records import Base, Commit
 from tests.cluster.storage.journal_rig import JournalRig
-from tests.waiting import until
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.live
 

@@ -4,7 +4,7 @@ import json
 from dataclasses import dataclass
 from pathlib import Path
 
-from tests import archives
+from tests.support import archives
 
 NAMES = ("level-1", "level-3", "level-11", "level-13")
 UNCOMMITTED = b"unknown"  # the data of the session in the leader's last entry

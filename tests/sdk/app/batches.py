@@ -9,7 +9,7 @@ import pytest
 import ritornello.sync
 from ritornello import Remove
 from tests.sdk.apps import connections_of
-from tests.waiting import until
+from tests.support.waiting import until
 
 
 @dataclass

@@ -6,7 +6,7 @@ from dataclasses import dataclass
 from threading import Event
 
 import ritornello.sync
-from tests.waiting import until
+from tests.support.waiting import until
 
 THEME = "job"
 

@@ -13,7 +13,7 @@ from ritornello import logs, otel, sentry
 from tests.sdk.app.kinds import KINDS, THEME, start
 from tests.sdk.apps import connections_of
 from tests.sdk.functions.observers import events, exporter  # noqa: F401 - fixtures
-from tests.waiting import until_sync
+from tests.support.waiting import until_sync
 
 pytestmark = pytest.mark.live
 

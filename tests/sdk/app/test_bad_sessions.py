@@ -9,7 +9,7 @@ import pytest
 
 import ritornello.sync
 from ritornello import Finish, NoVerdictWarning, TooManyFailures, Worker, WorkerOptions
-from tests.waiting import until
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.live
 

@@ -13,7 +13,7 @@ from ritornello.functions.needs import Need
 from ritornello.runs.records import NEEDS_DATABASE
 from tests.sdk.app.batches import Event, app, define, fill  # noqa: F401 - fixtures
 from tests.sdk.functions.observers import events, exporter  # noqa: F401 - fixtures
-from tests.waiting import until_sync
+from tests.support.waiting import until_sync
 
 # ruff: noqa: F811 - fixtures
 

@@ -12,7 +12,7 @@ from ritornello.workers.batches import collector
 from tests.sdk.app.batches import Event, app, define, fill  # noqa: F401 - fixtures
 from tests.sdk.app.kinds import lose_worker
 from tests.sdk.cli.commands import Shell
-from tests.waiting import until_sync
+from tests.support.waiting import until_sync
 
 # ruff: noqa: F811 - imported fixtures
 

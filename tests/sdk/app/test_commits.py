@@ -12,10 +12,10 @@ import pytest
 import ritornello
 import ritornello.sync
 from ritornello import Finish, Remove, Store
-from tests.profiles import IS_LONG, SEED
 from tests.sdk.app.commits import Commits, fill
 from tests.sdk.apps import connections_of
-from tests.waiting import until
+from tests.support.profiles import IS_LONG, SEED
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.live
 

@@ -15,7 +15,7 @@ from tests.api.security.files import entry
 from tests.api.servers import in_a_thread, server
 from tests.sdk.app.state_limit import MIB, limit_the_state
 from tests.sdk.cli.commands import Shell
-from tests.waiting import until_sync
+from tests.support.waiting import until_sync
 
 pytestmark = pytest.mark.live
 

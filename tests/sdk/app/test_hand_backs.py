@@ -21,7 +21,7 @@ from tests.sdk.app.suspects import Shop, client, each_noun, shop  # noqa: F401 -
 from tests.sdk.cli.commands import Shell
 from tests.sdk.cli.programs import wait_for_line
 from tests.sdk.functions.working import in_a_task
-from tests.waiting import until, until_sync
+from tests.support.waiting import until, until_sync
 
 pytestmark = pytest.mark.live
 

@@ -11,7 +11,7 @@ from ritornello import Finish, Hooks, Park, Remove, Store
 from ritornello.testing import LocalServer
 from ritornello_state.policy import POLICY_RANGES
 from tests.sdk.cli.commands import Shell
-from tests.waiting import until_sync
+from tests.support.waiting import until_sync
 
 
 @pytest.fixture

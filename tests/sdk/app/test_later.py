@@ -11,7 +11,7 @@ import ritornello.sync
 from ritornello import Hooks, Later, Remove, Store, otel, sentry
 from tests.sdk.functions.observers import events, exporter  # noqa: F401 - fixtures
 from tests.sdk.functions.working import in_a_task
-from tests.waiting import until, until_sync
+from tests.support.waiting import until, until_sync
 
 pytestmark = pytest.mark.live
 

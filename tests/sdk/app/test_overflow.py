@@ -8,7 +8,7 @@ import ritornello.sync
 from ritornello import Finish, Remove
 from tests.sdk.app.state_limit import MIB, limit_the_state
 from tests.sdk.cli.commands import Shell
-from tests.waiting import until_sync
+from tests.support.waiting import until_sync
 
 RESULT = "x" * 500_000
 

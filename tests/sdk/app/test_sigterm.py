@@ -8,7 +8,7 @@ from contextlib import ExitStack
 import pytest
 
 from tests.sdk.cli.programs import wait_for_line
-from tests.waiting import PATIENCE_S, until_sync
+from tests.support.waiting import PATIENCE_S, until_sync
 
 pytestmark = pytest.mark.live
 

@@ -7,7 +7,7 @@ import pytest
 
 from tests.sdk.app.kinds import KINDS, THEME, start
 from tests.sdk.app.suspects import client, each_noun, shop  # noqa: F401 - fixtures
-from tests.waiting import until_sync
+from tests.support.waiting import until_sync
 
 # ruff: noqa: F811 - imported fixtures
 

@@ -6,7 +6,7 @@ import sys
 import pytest
 
 import ritornello.sync
-from tests.waiting import PATIENCE_S
+from tests.support.waiting import PATIENCE_S
 
 pytestmark = pytest.mark.live
 

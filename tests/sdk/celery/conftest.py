@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 
 from ritornello.transport.core import process
-from tests.waiting import until_sync
+from tests.support.waiting import until_sync
 
 
 def broker_url(*urls: str) -> str:

@@ -2,7 +2,7 @@
 
 from kombu import Queue
 
-from tests.waiting import PATIENCE_S
+from tests.support.waiting import PATIENCE_S
 
 THEME = "celery.celery"
 

@@ -4,7 +4,7 @@ import pytest
 
 from tests.sdk.app.commits import Commits
 from tests.sdk.celery.conftest import broker_url
-from tests.waiting import until_sync
+from tests.support.waiting import until_sync
 
 pytestmark = pytest.mark.live
 

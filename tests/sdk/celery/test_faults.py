@@ -11,9 +11,9 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
-from tests.profiles import SEED
 from tests.sdk.celery.conftest import broker_url
-from tests.waiting import until_sync
+from tests.support.profiles import SEED
+from tests.support.waiting import until_sync
 
 pytestmark = [pytest.mark.live, pytest.mark.long, pytest.mark.timeout(900)]
 

@@ -6,7 +6,7 @@ import pytest
 from kombu.exceptions import OperationalError
 
 from tests.sdk.celery.receiving import THEME, receive
-from tests.waiting import PATIENCE_S, until_sync
+from tests.support.waiting import PATIENCE_S, until_sync
 
 pytestmark = pytest.mark.live
 

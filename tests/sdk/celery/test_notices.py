@@ -6,7 +6,7 @@ from unittest.mock import AsyncMock
 import pytest
 
 from ritornello.errors import RitornelloError
-from tests.waiting import PATIENCE_S
+from tests.support.waiting import PATIENCE_S
 
 pytestmark = pytest.mark.live
 

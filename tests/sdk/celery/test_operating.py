@@ -3,7 +3,7 @@
 import pytest
 
 from tests.sdk.cli.commands import Shell
-from tests.waiting import until_sync
+from tests.support.waiting import until_sync
 
 pytestmark = pytest.mark.live
 

@@ -18,7 +18,7 @@ from tests.api.security.files import entry
 from tests.api.servers import in_a_thread, server
 from tests.sdk.celery.conftest import broker_url
 from tests.sdk.celery.receiving import THEME, receive
-from tests.waiting import PATIENCE_S, until_sync
+from tests.support.waiting import PATIENCE_S, until_sync
 
 pytestmark = pytest.mark.live
 

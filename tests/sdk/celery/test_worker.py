@@ -6,7 +6,7 @@ import time
 import pytest
 
 from tests.sdk.app.kinds import lose_worker
-from tests.waiting import PATIENCE_S, until_sync
+from tests.support.waiting import PATIENCE_S, until_sync
 
 pytestmark = pytest.mark.live
 

@@ -26,7 +26,7 @@ import pytest
 from ritornello.sync import Client
 from tests.api.servers import in_a_thread, server
 from tests.api.telemetry.scrapes import parsed
-from tests.waiting import PATIENCE_S, until_sync
+from tests.support.waiting import PATIENCE_S, until_sync
 
 VICTIM = "waits"
 

@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.waiting import until_sync
+from tests.support.waiting import until_sync
 
 # A run does the deed with the number of its argument. After each deed, it says that it is done.
 HEAD = """

@@ -11,7 +11,7 @@ from ritornello.testing.ports import free_ports
 from tests.sdk.cli.commands import LONG_S, Shell
 from tests.sdk.cli.probes import wait_for as wait_for_probe
 from tests.sdk.cli.programs import press_ctrl_c, wait_for_line
-from tests.waiting import until_sync
+from tests.support.waiting import until_sync
 
 pytestmark = pytest.mark.live
 

@@ -9,7 +9,7 @@ import ritornello
 from ritornello.sync import App, Client, Worker
 from tests.api.servers import Running
 from tests.sdk.cli.commands import LONG_S, Shell
-from tests.waiting import until_sync
+from tests.support.waiting import until_sync
 
 pytestmark = pytest.mark.live
 

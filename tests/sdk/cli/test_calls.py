@@ -13,7 +13,7 @@ from ritornello_cluster.history.writer import Writer
 from tests.api.servers import in_a_thread, server
 from tests.sdk.cli.commands import Shell
 from tests.sdk.functions.working import in_background
-from tests.waiting import until_sync
+from tests.support.waiting import until_sync
 
 pytestmark = pytest.mark.live
 

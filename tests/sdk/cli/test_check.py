@@ -19,7 +19,7 @@ from tests.api.servers import in_a_thread, server
 from tests.sdk.cli.commands import Result, Shell
 from tests.sdk.cli.outcomes import refusal
 from tests.sdk.functions.working import in_a_task, in_background
-from tests.waiting import until_sync
+from tests.support.waiting import until_sync
 
 pytestmark = [pytest.mark.live, pytest.mark.usefixtures("_in_tmp_path")]
 

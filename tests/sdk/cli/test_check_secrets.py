@@ -19,10 +19,10 @@ from ritornello_api.security.tokens import new_token
 from tests.api.commands import disks
 from tests.api.security.files import entry
 from tests.api.servers import in_a_thread, server
-from tests.moves import ServerOnDisk, moves, seeds
 from tests.sdk.apps import connections_of
 from tests.sdk.cli.commands import Shell
 from tests.sdk.cli.sealed_shop import LARGE, NEW, OLD, Shop
+from tests.support.moves import ServerOnDisk, moves, seeds
 
 pytestmark = [pytest.mark.live, pytest.mark.usefixtures("_in_tmp_path")]
 

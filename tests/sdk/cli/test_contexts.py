@@ -10,9 +10,9 @@ from ritornello.cli import contexts
 from ritornello_api.security.tokens import new_token
 from tests.api.security.files import entry
 from tests.api.servers import in_a_thread, server
-from tests.pipes import piped
 from tests.sdk.cli.commands import Shell
 from tests.sdk.cli.outcomes import refusal
+from tests.support.pipes import piped
 
 pytestmark = pytest.mark.live
 

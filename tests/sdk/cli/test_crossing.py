@@ -2,8 +2,8 @@
 
 import pytest
 
-from tests.profiles import SEED
 from tests.sdk.cli.crossing import Case, Job, check, generated
+from tests.support.profiles import SEED
 
 pytestmark = pytest.mark.live
 

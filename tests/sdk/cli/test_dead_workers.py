@@ -14,7 +14,7 @@ from ritornello_api.routes.sessions import listing
 from tests.api.servers import Running
 from tests.sdk.cli.commands import Shell
 from tests.sdk.cli.programs import WITH_A_LOOP, WITH_THREADS, Program, wait_for_line
-from tests.waiting import PATIENCE_S, until_sync
+from tests.support.waiting import PATIENCE_S, until_sync
 
 pytestmark = pytest.mark.live
 

@@ -14,8 +14,8 @@ from ritornello_cluster import Node
 from tests.api.servers import cluster_of_three, one_more, running, three_nodes
 from tests.cluster import nodes as bare_nodes
 from tests.sdk.cli.commands import LONG_S, Shell
-from tests.waiting import until
-from tests.web_servers import web_server
+from tests.support.waiting import until
+from tests.support.web_servers import web_server
 
 pytestmark = pytest.mark.live
 

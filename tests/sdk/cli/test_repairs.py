@@ -11,7 +11,7 @@ from ritornello.sync import App, Function
 from tests.api.servers import Running
 from tests.sdk.cli.commands import Shell
 from tests.sdk.functions.working import in_background
-from tests.waiting import until_sync
+from tests.support.waiting import until_sync
 
 pytestmark = pytest.mark.live
 

@@ -21,7 +21,7 @@ from tests.macos import only_linux
 from tests.sdk.cli.commands import LONG_S
 from tests.sdk.cli.programs import Program, wait_for_line
 from tests.sdk.cli.rough_steps import HEAD, KINDS, both, ended, write
-from tests.waiting import until_sync
+from tests.support.waiting import until_sync
 
 pytestmark = pytest.mark.live
 

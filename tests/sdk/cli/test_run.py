@@ -10,7 +10,7 @@ import pytest
 from ritornello.sync import Client
 from tests.sdk.cli.commands import LONG_S, Shell
 from tests.sdk.cli.programs import WITH_A_LOOP, WITH_THREADS, Program, press_ctrl_c, wait_for_line
-from tests.waiting import until_sync
+from tests.support.waiting import until_sync
 
 pytestmark = pytest.mark.live
 

@@ -11,7 +11,7 @@ import pytest
 from ritornello.sync import App, Client
 from tests.api.servers import Running, Server, in_a_thread, three_nodes
 from tests.sdk.cli.commands import LONG_S, Shell
-from tests.waiting import until
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.live
 

@@ -13,7 +13,7 @@ from ritornello.sync import Client
 from tests.api.servers import in_a_thread, server
 from tests.sdk.cli.commands import LONG_S, Shell
 from tests.sdk.cli.outcomes import finished
-from tests.waiting import until_sync
+from tests.support.waiting import until_sync
 
 pytestmark = pytest.mark.live
 

@@ -21,7 +21,7 @@ from tests.api.servers import in_a_thread, server
 from tests.sdk.apps import connections_of
 from tests.sdk.cli.commands import LONG_S, Result, Shell
 from tests.sdk.cli.outcomes import finished
-from tests.waiting import until_sync
+from tests.support.waiting import until_sync
 
 pytestmark = pytest.mark.live
 

@@ -5,7 +5,7 @@ import pytest
 import ritornello.sync
 from ritornello.common.names import theme_number
 from ritornello.testing import LocalServer
-from tests.waiting import until_sync
+from tests.support.waiting import until_sync
 
 
 def test_a_name_always_has_the_same_number() -> None:

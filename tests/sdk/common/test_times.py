@@ -12,7 +12,7 @@ from ritornello.common.times import duration_of, seconds_of
 from ritornello.runs.lines import utc
 from ritornello.testing import LocalServer
 from tests.sdk.functions.working import working
-from tests.waiting import until
+from tests.support.waiting import until
 
 NOW_S = datetime(2030, 1, 31, 8, tzinfo=UTC).timestamp()
 

@@ -12,7 +12,7 @@ from ritornello.testing.ports import free_ports
 from tests.sdk.apps import connections_of
 from tests.sdk.cli.probes import wait_for as wait_for_probe
 from tests.sdk.django.projects import MANAGE, environment, manage, sqlite
-from tests.waiting import until_sync
+from tests.support.waiting import until_sync
 
 pytestmark = pytest.mark.live
 

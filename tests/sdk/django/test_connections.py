@@ -9,7 +9,7 @@ import pytest
 from ritornello import Remove
 from ritornello.errors import RunParked
 from tests.sdk.django.projects import in_this_process, new_app, postgresql, sqlite
-from tests.waiting import until_sync
+from tests.support.waiting import until_sync
 
 pytestmark = pytest.mark.live
 

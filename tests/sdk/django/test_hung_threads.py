@@ -11,7 +11,7 @@ import ritornello
 import ritornello.sync
 from ritornello.workers.hung_threads import HungThreads
 from tests.sdk.django.projects import MANAGE, environment, in_this_process, manage, postgresql
-from tests.waiting import until_sync
+from tests.support.waiting import until_sync
 
 pytestmark = pytest.mark.live
 

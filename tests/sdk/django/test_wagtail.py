@@ -11,7 +11,7 @@ import ritornello.sync
 from tests.sdk.apps import connections_of
 from tests.sdk.django.projects import MANAGE, environment, manage, postgresql
 from tests.suite.needs import WAGTAIL
-from tests.waiting import until_sync
+from tests.support.waiting import until_sync
 
 pytestmark = pytest.mark.needs("postgres", "wagtail")
 

@@ -17,8 +17,8 @@ from ritornello.testing import LocalServer
 from ritornello.transport import frames
 from ritornello.transport.connection import Connection
 from tests.sdk.faults.deaf import DeafProxy, deaf_proxy
-from tests.waiting import until
-from tests.web_servers import web_server
+from tests.support.waiting import until
+from tests.support.web_servers import web_server
 
 pytestmark = pytest.mark.live
 

@@ -38,7 +38,7 @@ from ritornello.errors import (
 from ritornello.testing import LocalServer
 from tests.sdk.faults.sessions import THEME, TOO_LARGE, resumed
 from tests.sdk.functions.working import in_a_task
-from tests.waiting import until, until_sync
+from tests.support.waiting import until, until_sync
 
 pytestmark = pytest.mark.live
 

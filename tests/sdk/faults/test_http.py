@@ -10,8 +10,8 @@ from aiohttp import web
 from ritornello import Client, Event, Options
 from ritornello.errors import ClientClosed, DeadlineExceeded, Outcome
 from ritornello.testing import LocalServer
-from tests.waiting import until
-from tests.web_servers import web_server
+from tests.support.waiting import until
+from tests.support.web_servers import web_server
 
 pytestmark = pytest.mark.live
 

@@ -8,7 +8,7 @@ from aiohttp import web
 
 from ritornello import Client, Options
 from ritornello.errors import DeadlineExceeded, Outcome
-from tests.web_servers import web_server
+from tests.support.web_servers import web_server
 
 pytestmark = pytest.mark.live
 

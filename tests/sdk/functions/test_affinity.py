@@ -17,7 +17,7 @@ from ritornello.transport.consumer import Consumer
 from ritornello_api.node import affinity
 from tests.sdk.functions.sealed_shop import OLD
 from tests.sdk.functions.working import ended, in_a_task, stored, stored_run, working
-from tests.waiting import until
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.live
 

@@ -15,9 +15,9 @@ import pytest
 import ritornello
 from ritornello import SessionView
 from ritornello.testing import LocalServer
-from tests import waiting
 from tests.sdk.functions.timers import run_timers_only_if
 from tests.sdk.functions.working import parked, stored, stored_run, until, working
+from tests.support import waiting
 
 pytestmark = pytest.mark.live
 

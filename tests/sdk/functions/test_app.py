@@ -17,7 +17,6 @@ import ritornello.sync
 from ritornello.errors import DeadlineExceeded, RunParked, SessionNotFound, WrongPhase
 from ritornello.functions.execution.context import current, within
 from ritornello.testing import LocalServer
-from tests import waiting
 from tests.sdk.functions.working import (
     ended,
     parked,
@@ -27,6 +26,7 @@ from tests.sdk.functions.working import (
     why_parked,
     working,
 )
+from tests.support import waiting
 
 pytestmark = [pytest.mark.live, pytest.mark.usefixtures("shown")]
 

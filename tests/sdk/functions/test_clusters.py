@@ -10,7 +10,7 @@ import ritornello.sync
 from ritornello.errors import RunParked
 from ritornello.testing import LocalServer
 from tests.sdk.functions.working import stored, working
-from tests.waiting import PATIENCE_S
+from tests.support.waiting import PATIENCE_S
 
 pytestmark = pytest.mark.live
 

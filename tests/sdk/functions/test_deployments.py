@@ -14,7 +14,7 @@ from ritornello.testing import LocalServer
 from tests.sdk.functions.generator.deployments import play
 from tests.sdk.functions.rounds import HOUR_MS, call_of, work_for
 from tests.sdk.functions.working import working
-from tests.waiting import until_sync
+from tests.support.waiting import until_sync
 
 pytestmark = pytest.mark.live
 

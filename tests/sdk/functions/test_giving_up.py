@@ -12,8 +12,8 @@ import ritornello.sync
 from ritornello import GivenUp, Park
 from ritornello.errors import RunParked
 from ritornello.testing import LocalServer
-from tests import waiting
 from tests.sdk.functions.working import until, working
+from tests.support import waiting
 
 pytestmark = pytest.mark.live
 

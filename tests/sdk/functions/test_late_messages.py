@@ -8,7 +8,7 @@ import pytest
 import ritornello
 from ritornello.errors import RunNotFound
 from tests.sdk.functions.working import working
-from tests.waiting import until
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.live
 

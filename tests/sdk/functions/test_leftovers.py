@@ -10,7 +10,7 @@ import pytest
 import ritornello
 from ritornello.errors import NotConnected, RunNotFound, RunParked
 from tests.sdk.functions.working import stored, working
-from tests.waiting import until
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.live
 

@@ -16,7 +16,7 @@ from ritornello import Later
 from ritornello.errors import BadRequest, RunParked
 from ritornello.testing import LocalServer
 from tests.sdk.functions.working import in_background
-from tests.waiting import until
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.live
 

@@ -14,10 +14,10 @@ from ritornello.functions.backend.cluster import ClusterBackend
 from ritornello.sessions import rest_calls
 from ritornello.testing import LocalServer
 from ritornello.transport.rest import Ask
-from tests import waiting
 from tests.api.servers import Running
 from tests.sdk.functions.generator.rollouts import play
 from tests.sdk.functions.working import WAITS, until, working
+from tests.support import waiting
 
 pytestmark = pytest.mark.live
 

@@ -11,7 +11,7 @@ import pytest
 
 import ritornello.sync
 from ritornello.common import forks
-from tests.waiting import PATIENCE_S
+from tests.support.waiting import PATIENCE_S
 
 pytestmark = pytest.mark.live
 

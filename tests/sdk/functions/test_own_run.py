@@ -12,7 +12,7 @@ from ritornello import Cancelled, current_run
 from ritornello.errors import RunParked
 from ritornello.testing import LocalServer
 from tests.sdk.functions.working import RunToEnd, working
-from tests.waiting import until_sync
+from tests.support.waiting import until_sync
 
 pytestmark = pytest.mark.live
 

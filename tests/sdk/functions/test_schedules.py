@@ -12,7 +12,7 @@ import ritornello
 from ritornello.functions.schedules.times import Schedule
 from ritornello.testing import LocalServer
 from tests.sdk.functions.working import in_a_task, stored, working
-from tests.waiting import until
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.live
 

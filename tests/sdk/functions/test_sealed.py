@@ -11,8 +11,8 @@ import pytest
 from ritornello.errors import IdempotencyMismatch, RunParked, SealBroken, SecretMissing
 from ritornello.sync import App
 from ritornello.testing import LocalServer
-from tests.markers import marker, places_in
 from tests.sdk.functions.sealed_shop import NEW, OLD, Declined, Shop, deployed
+from tests.support.markers import marker, places_in
 
 pytestmark = pytest.mark.live
 

@@ -11,10 +11,10 @@ from ritornello.errors import IdempotencyMismatch, RunNotFound, WrongPhase
 from ritornello.sessions.rest_calls import remove_worker
 from ritornello.sync import App
 from ritornello.transport.rest import Ask
-from tests.markers import files_in, marker, places_in
-from tests.moves import ServerOnDisk, moves, seeds
 from tests.sdk.apps import connections_of
 from tests.sdk.functions.working import WAITS
+from tests.support.markers import files_in, marker, places_in
+from tests.support.moves import ServerOnDisk, moves, seeds
 
 pytestmark = pytest.mark.live
 

@@ -10,9 +10,9 @@ from aiohttp import ClientSession
 import ritornello
 from ritornello import App, GivenUp, Later, Park
 from ritornello.errors import RunParked
-from tests.markers import files_in, marker, places_in, searched_cluster
 from tests.sdk.cli.commands import Shell
 from tests.sdk.functions.working import stored, working
+from tests.support.markers import files_in, marker, places_in, searched_cluster
 
 pytestmark = pytest.mark.live
 

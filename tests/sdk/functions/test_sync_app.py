@@ -14,7 +14,7 @@ from ritornello.errors import SessionNotFound
 from ritornello.sync import App, Run
 from ritornello.testing import LocalServer
 from tests.sdk.functions.working import in_background
-from tests.waiting import until_sync
+from tests.support.waiting import until_sync
 
 pytestmark = pytest.mark.live
 

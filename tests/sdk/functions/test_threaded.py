@@ -10,8 +10,8 @@ import ritornello
 import ritornello.sync
 from ritornello.errors import StepFailed
 from ritornello.functions.event_loop.thread_steps import THREADS_PER_RUN
-from tests import waiting
 from tests.sdk.functions.working import until, working
+from tests.support import waiting
 
 pytestmark = pytest.mark.live
 

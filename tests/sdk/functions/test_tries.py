@@ -12,7 +12,7 @@ from ritornello.errors import RunParked, StepFailed
 from ritornello.testing import LocalServer
 from tests.sdk.functions.working import RunToEnd, working
 from tests.sdk.functions.working import until as until_session
-from tests.waiting import until
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.live
 

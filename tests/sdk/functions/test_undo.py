@@ -14,9 +14,9 @@ import ritornello.sync
 from ritornello import Cancelled, Later
 from ritornello.errors import RunParked, SessionNotFound, WrongPhase
 from ritornello.testing import LocalServer
-from tests.profiles import SEED
 from tests.sdk.functions.working import in_a_task
-from tests.waiting import until
+from tests.support.profiles import SEED
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.live
 

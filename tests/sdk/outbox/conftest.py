@@ -6,10 +6,10 @@ from itertools import count
 import pytest
 
 from ritornello.outbox import relay, relay_scheduler
-from tests import mariadb, pgpool
-from tests.postgres import new_database
 from tests.sdk.django.projects import postgresql, sqlite
 from tests.sdk.outbox.shops import each, with_django, with_sqlalchemy
+from tests.support import mariadb, pgpool
+from tests.support.postgres import new_database
 
 
 @pytest.fixture(scope="session", name="mariadb")

@@ -28,11 +28,11 @@ import ritornello.sync
 from ritornello.outbox import marks
 from ritornello.sqlalchemy import Outbox
 from ritornello.testing import Cluster
-from tests import mariadb, pgpool, postgres
 from tests.sdk.apps import connections_of
 from tests.sdk.functions.working import in_background
 from tests.sdk.outbox.shops import RolledBack
-from tests.waiting import until_sync
+from tests.support import mariadb, pgpool, postgres
+from tests.support.waiting import until_sync
 
 _SERVERS = {"postgres": postgres, "mariadb": mariadb, "pgpool": pgpool}
 _PSYCOPG = "postgresql+psycopg"

@@ -9,7 +9,7 @@ import pytest
 import ritornello.sync
 from ritornello.common.names import OUTBOX_THEME
 from tests.sdk.apps import connections_of
-from tests.waiting import until_sync
+from tests.support.waiting import until_sync
 
 
 class RolledBack(Exception):

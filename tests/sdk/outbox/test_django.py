@@ -4,7 +4,7 @@ import pytest
 
 from tests.sdk.django.projects import MANAGE, environment, manage, sqlite
 from tests.sdk.outbox.shops import RolledBack, with_django
-from tests.waiting import until_sync
+from tests.support.waiting import until_sync
 
 pytestmark = pytest.mark.live
 

@@ -12,7 +12,7 @@ from ritornello.outbox.databases import LIMIT_LOCKS
 from ritornello.outbox.rows import name_row, wall_ms
 from tests.sdk.outbox.relaying import drain, write
 from tests.sdk.outbox.shops import RolledBack, each, with_django, with_sqlalchemy
-from tests.waiting import until_sync
+from tests.support.waiting import until_sync
 
 pytestmark = pytest.mark.live
 

@@ -15,9 +15,9 @@ from ritornello.common.clock import now_s
 from ritornello.errors import RitornelloError
 from ritornello.outbox import marks, relay, rows
 from ritornello.testing import Cluster
-from tests.archives import ROOT, unpack_commit
 from tests.sdk.outbox.relaying import drain, write
 from tests.sdk.outbox.shops import each, with_django, with_sqlalchemy
+from tests.support.archives import ROOT, unpack_commit
 
 pytestmark = pytest.mark.live
 

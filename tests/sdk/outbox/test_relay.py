@@ -12,7 +12,7 @@ from ritornello.models import Trace
 from ritornello.outbox import relay
 from tests.sdk.django.projects import ROOT
 from tests.sdk.outbox.shops import RolledBack
-from tests.waiting import until_sync
+from tests.support.waiting import until_sync
 
 pytestmark = pytest.mark.live
 

@@ -10,7 +10,7 @@ import ritornello
 from ritornello.errors import RunParked
 from tests.sdk.functions.working import in_a_task
 from tests.sdk.outbox.shops import RolledBack, with_sqlalchemy
-from tests.waiting import until_sync
+from tests.support.waiting import until_sync
 
 pytestmark = pytest.mark.live
 

@@ -41,7 +41,7 @@ from ritornello_api.security.tokens import new_token
 from tests.api.security.files import entry
 from tests.api.servers import HTTP, Running, cluster_of_three, server
 from tests.sdk.functions.working import in_a_task
-from tests.waiting import until
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.live
 

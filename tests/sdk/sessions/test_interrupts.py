@@ -18,7 +18,7 @@ from ritornello import NoVerdictWarning
 from ritornello.sessions import blocking_methods
 from ritornello.sync import Client
 from tests.api.servers import Running
-from tests.waiting import until_sync
+from tests.support.waiting import until_sync
 
 pytestmark = pytest.mark.live
 

@@ -14,7 +14,7 @@ from tests.api.processes import processes
 from tests.sdk.functions.working import in_a_task
 from tests.sdk.proxy import proxy
 from tests.sdk.transport.nodes import kill
-from tests.waiting import PATIENCE_S
+from tests.support.waiting import PATIENCE_S
 
 pytestmark = pytest.mark.live
 

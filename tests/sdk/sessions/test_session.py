@@ -14,7 +14,7 @@ from ritornello import Client, NoVerdictWarning, Session
 from ritornello.errors import LeaseLost, SessionNotFound, Skipped
 from tests.api.servers import HTTP, Running, cluster_of_three, server
 from tests.sdk.proxy import proxy
-from tests.waiting import until
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.live
 

@@ -23,7 +23,7 @@ from ritornello import (
 from ritornello.errors import LeaseLost, MembersError, SessionNotFound
 from ritornello.sync import Client, Session, Worker
 from tests.api.servers import Running
-from tests.waiting import until_sync
+from tests.support.waiting import until_sync
 
 pytestmark = pytest.mark.live
 

@@ -13,7 +13,7 @@ import pytest
 import ritornello.sync
 from ritornello.testing import Cluster, NodeFailed
 from tests.api.process_table import PROC
-from tests.waiting import until_sync
+from tests.support.waiting import until_sync
 
 pytestmark = pytest.mark.live
 

@@ -11,7 +11,7 @@ from ritornello.errors import LeaseLost
 from ritornello.sessions.sync_session import Session
 from ritornello.testing import LocalServer
 from tests.sdk.functions.working import in_background
-from tests.waiting import until_sync
+from tests.support.waiting import until_sync
 
 pytestmark = pytest.mark.live
 

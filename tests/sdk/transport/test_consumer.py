@@ -18,8 +18,8 @@ from ritornello.limits import Options
 from ritornello.transport.consumer import Consumer
 from ritornello.transport.frames import Message
 from ritornello.transport.requests import Held, Request, Stage, new_key
-from tests.profiles import IS_LONG
 from tests.sdk.transport.fake_cluster import LATE_MS, FakeCluster, Fields
+from tests.support.profiles import IS_LONG
 
 RUNS = 150 if IS_LONG else 40
 THEMES = (7, 8)

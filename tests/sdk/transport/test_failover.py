@@ -18,7 +18,7 @@ from tests.api.servers import Running, cluster_of_three
 from tests.sdk.fleet import Fleet
 from tests.sdk.proxy import proxy
 from tests.sdk.transport.nodes import kill
-from tests.waiting import until
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.live
 

@@ -27,13 +27,13 @@ import ritornello.sync
 from ritornello.errors import FolderError
 from ritornello.testing import LocalServer
 from ritornello.testing.ports import free_ports
-from tests.archives import unpack_commit
-from tests.markers import files_in, marker, places_in
-from tests.releases import RELEASE
 from tests.sdk.cli.commands import Shell
 from tests.sdk.cli.probes import IMPATIENT, wait_for
 from tests.sdk.docs.pages import PAGES, run_shell, sections
-from tests.waiting import until_sync
+from tests.support.archives import unpack_commit
+from tests.support.markers import files_in, marker, places_in
+from tests.support.releases import RELEASE
+from tests.support.waiting import until_sync
 
 pytestmark = [pytest.mark.live, pytest.mark.timeout(240)]
 

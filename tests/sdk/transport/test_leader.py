@@ -12,7 +12,7 @@ from ritornello.errors import NotConnected
 from ritornello.transport import connection, rest
 from tests.api.servers import Running, cluster_of_three
 from tests.sdk.proxy import proxy
-from tests.waiting import until
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.live
 

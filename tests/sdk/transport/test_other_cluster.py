@@ -11,9 +11,9 @@ from ritornello.errors import DeadlineExceeded, LeaseLost, SessionNotFound
 from ritornello.testing.ports import free_ports
 from ritornello.transport.cluster_pinning import PinnedCluster
 from tests.api.servers import server
-from tests.moves import Move, Place, command, moves, seeds
 from tests.sdk.proxy import proxy
-from tests.waiting import until
+from tests.support.moves import Move, Place, command, moves, seeds
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.live
 

@@ -7,7 +7,7 @@ import pytest
 
 from ritornello.sync import Client
 from tests.api.servers import Running
-from tests.waiting import PATIENCE_S
+from tests.support.waiting import PATIENCE_S
 
 pytestmark = pytest.mark.live
 

@@ -6,7 +6,7 @@ import pytest
 
 from ritornello import Client, limits
 from tests.sdk.proxy import proxy
-from tests.waiting import PATIENCE_S, until
+from tests.support.waiting import PATIENCE_S, until
 
 pytestmark = pytest.mark.live
 

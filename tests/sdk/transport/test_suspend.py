@@ -10,8 +10,8 @@ import ritornello
 import ritornello.sync
 from ritornello.errors import LeaseLost
 from ritornello.testing import LocalServer
-from tests.suspends import suspend
-from tests.waiting import PATIENCE_S, until, until_sync
+from tests.support.suspends import suspend
+from tests.support.waiting import PATIENCE_S, until, until_sync
 
 pytestmark = pytest.mark.live
 

@@ -17,9 +17,9 @@ import pytest
 
 import ritornello
 from tests.api.processes import processes
-from tests.profiles import IS_LONG, SEED
 from tests.sdk.proxy import proxy
-from tests.waiting import PATIENCE_S, until
+from tests.support.profiles import IS_LONG, SEED
+from tests.support.waiting import PATIENCE_S, until
 
 pytestmark = [pytest.mark.live, pytest.mark.slow]
 

@@ -9,7 +9,7 @@ from ritornello import WorkerOptions
 from ritornello.errors import ClientClosed, LeaseLost
 from ritornello.limits import Options
 from tests.sdk.apps import connections_of
-from tests.waiting import until
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.live
 

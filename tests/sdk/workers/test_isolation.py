@@ -15,7 +15,7 @@ import ritornello
 import ritornello.sync
 from ritornello import Remove, TooManyFailures, WorkerOptions
 from ritornello.testing import LocalServer
-from tests.waiting import until_sync
+from tests.support.waiting import until_sync
 
 pytestmark = pytest.mark.live
 

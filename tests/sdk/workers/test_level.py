@@ -9,7 +9,7 @@ import ritornello
 from ritornello.limits import LEVEL_MIN
 from ritornello_api.websocket import connection
 from tests.sdk.functions.working import in_a_task
-from tests.waiting import until
+from tests.support.waiting import until
 
 pytestmark = [pytest.mark.live, pytest.mark.quick]
 

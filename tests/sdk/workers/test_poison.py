@@ -12,7 +12,7 @@ from ritornello.transport.requests import Held, Stage
 from tests.sdk.app.kinds import lose_worker
 from tests.sdk.apps import connections_of
 from tests.sdk.cli.commands import _COMMAND
-from tests.waiting import until_sync
+from tests.support.waiting import until_sync
 
 PROGRAM = """
 import os, threading

@@ -11,7 +11,7 @@ import ritornello.sync
 from ritornello import Finish, Remove, Store, WorkerOptions
 from ritornello.transport import prefetch, slots
 from tests.sdk.app.commits import Commits, fill
-from tests.waiting import until
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.live
 

@@ -9,10 +9,10 @@ from ritornello_state import Cause, Phase, load
 from ritornello_state import operations as op
 from ritornello_state.levels import LEVEL
 from ritornello_state.records import UNSTARTED
-from tests.profiles import SEED
 from tests.state.apply.queues import POLICIES, THEME, acquire, drain
 from tests.state.driver import Driver, everything, replay
 from tests.suite.tiers import slow_except
+from tests.support.profiles import SEED
 
 REASON = f"{UNSTARTED}: the worker has no free slot"
 DELAY_MS = 1000

@@ -12,10 +12,10 @@ from ritornello_state import Acquired, Cause, Operation
 from ritornello_state import operations as op
 from ritornello_state.apply.interruptions import MADE_PROGRESS
 from ritornello_state.levels import LEVEL
-from tests.profiles import IS_LONG, SEED
 from tests.state.apply.queues import POLICIES, THEME, acquire, drain
 from tests.state.driver import Driver, replay
 from tests.suite.tiers import slow_except
+from tests.support.profiles import IS_LONG, SEED
 
 LEASE_MS = 30_000
 DELIVERIES_MAX = 6  # the first one, and five returns

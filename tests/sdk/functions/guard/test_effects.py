@@ -23,7 +23,7 @@ from ritornello.functions.execution import effects
 from tests.sdk.apps import connections_of
 from tests.sdk.cli.commands import Shell
 from tests.sdk.functions.guard.marks import assert_marked_lines_warn
-from tests.waiting import until_sync
+from tests.support.waiting import until_sync
 
 pytestmark = pytest.mark.live
 

@@ -12,7 +12,7 @@ from typing import Any
 from benchmarks.postgres import Postgres
 from benchmarks.programs import START_TIMEOUT_S, SystemFailed, last_words
 from ritornello.testing.ports import free_ports
-from tests import postgres
+from tests.support import postgres
 
 _POLL_S = 0.02
 # The standby gets each read that Pgpool-II may balance, and not only those of half of the clients.

@@ -53,7 +53,7 @@ def search(searches: dict[str, str], minutes: float) -> list[str]:
 
 
 def main() -> int:
-    parser = argparse.ArgumentParser(prog="python -m tests.search", description=__doc__)
+    parser = argparse.ArgumentParser(prog="python -m tests.suite.search", description=__doc__)
     parser.add_argument("--minutes", type=float, default=60, help="default 60")
     parser.add_argument("--only", choices=SEARCHES, help="run only this search")
     said = parser.parse_args()

@@ -12,7 +12,7 @@ from uuid import uuid4
 
 from benchmarks.programs import START_TIMEOUT_S, SystemFailed, last_words
 from ritornello.testing.ports import free_ports
-from tests.postgres import server_program
+from tests.support.postgres import server_program
 
 _POLL_S = 0.05
 

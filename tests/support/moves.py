@@ -33,8 +33,8 @@ from ritornello_state.levels import LEVEL, SERVED_LEVEL
 from ritornello_state.operations import Tick
 from tests.api.commands.disks import die, run
 from tests.api.servers import HTTP, REPLICA, one_node, running
-from tests.profiles import IS_LONG, SEED
-from tests.waiting import until
+from tests.support.profiles import IS_LONG, SEED
+from tests.support.waiting import until
 
 
 class Move(StrEnum):
