@@ -10,10 +10,9 @@ import ritornello
 from tests.api.http.client import Client, client
 from tests.api.in_memory import in_memory
 from tests.api.servers import Running
+from tests.browser.checks import CUT_OFF, TOO_WIDE, declared
 from tests.browser.expecting import expect
 from tests.browser.sessions import stored
-from tests.browser.test_functions import TOO_WIDE, declared
-from tests.browser.test_themes import CUT_OFF
 from tests.sdk.functions.working import parked, working
 
 if TYPE_CHECKING:

@@ -10,8 +10,8 @@ import pytest
 
 import ritornello
 from tests.api.servers import Running
+from tests.browser.checks import TOO_WIDE, declared
 from tests.browser.expecting import expect
-from tests.browser.test_functions import TOO_WIDE, declared
 from tests.sdk.functions.working import parked, working
 from tests.support.waiting import until
 

@@ -7,8 +7,8 @@ import pytest
 import ritornello
 from tests.api.http.client import Client
 from tests.api.servers import Running
+from tests.browser.checks import declared
 from tests.browser.expecting import expect
-from tests.browser.test_functions import declared
 from tests.sdk.functions.working import parked, working
 
 if TYPE_CHECKING:

@@ -8,6 +8,7 @@ import pytest
 from tests.api.http.client import Client, client
 from tests.api.in_memory import in_memory
 from tests.api.servers import Running
+from tests.browser.checks import CUT_OFF
 from tests.browser.expecting import expect
 from tests.support.waiting import until
 
@@ -17,8 +18,6 @@ if TYPE_CHECKING:
 pytestmark = pytest.mark.needs("chromium")
 
 MINUTE_MS = 60_000
-CUT_OFF = """() => [...document.querySelectorAll(".scroll, .warnings li")]
-    .filter((one) => one.scrollWidth > one.clientWidth).length"""
 
 
 async def test_a_rate_limit_does_not_hide_a_missing_worker(
