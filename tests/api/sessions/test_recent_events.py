@@ -29,6 +29,7 @@ class Node:
     def __init__(self, applied_index: int = 0) -> None:
         self.watchers: list[Watcher] = []
         self.applied_index = applied_index
+        self.now_ms = 0
         self.all: list[tuple[EventPosition, RawEvent]] = []
         self._count = 0
 
@@ -63,7 +64,7 @@ def events_after(
     """The events after a place, each with its own place."""
     return [
         (EventPosition(log_index, position), event)
-        for log_index, first, events in recent.after(place, count)
+        for log_index, first, events, _ in recent.after(place, count)
         for position, event in enumerate(events, first)
     ]
 
@@ -197,6 +198,20 @@ def test_an_event_needs_no_more_memory_than_is_counted() -> None:
 def test_memory_is_limited_whatever_the_settings_say() -> None:
     recent = RecentEvents(Node(), events_max=10**12)
     assert recent._events_max * EVENT_BYTES <= KEPT_BYTES  # noqa: SLF001 - a GiB of events
+
+
+def test_the_last_wanted_events_are_sought_only_among_the_newest(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(module, "_SEARCHED_MAX", 7)
+    node: Any = Node()
+    recent = RecentEvents(node, events_max=100)
+    for _ in range(4):
+        node.apply(3)
+
+    for count, first in ((1, 12), (3, 8), (6, 6)):
+        place = recent.before_last(count, lambda event: event[1] % 2 == 0)
+        assert events_after(recent, place) == node.all[first - 1 :]
 
 
 def test_a_minimum_is_kept_whatever_the_settings_say(monkeypatch: pytest.MonkeyPatch) -> None:
