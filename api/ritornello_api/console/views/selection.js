@@ -10,6 +10,7 @@ import { resting, useLive, useReload } from "../app/live.js";
 import { Final, Time } from "../app/parts.js";
 import { href } from "../app/routing.js";
 import { RUN_FILTERS, findRun, linkTo, nameOf } from "../app/runs.js";
+import { store, useStore } from "../app/store.js";
 import { number } from "../app/words.js";
 import { RunList, Traceback, Trouble } from "./lists.js";
 
@@ -26,6 +27,9 @@ const ACTS = {
   start_again: { verb: "Start again", done: "started again", text: "Each gets a new run with the same arguments." },
   erase: { verb: "Erase", done: "erased", text: "They are erased with all their descendants, including from the nodes' files. It cannot be undone.", isDangerous: true, word: "erase" },
 };
+
+// All selections on the page reload when it changes, because a cancelled run moves to the ended ones.
+const bulkActionCount = store(0);
 
 // The total and the counts by cause. Without `query`, nothing is counted.
 export function useCounts(query) {
@@ -82,16 +86,13 @@ function ExampleTrace({ id }) {
 // `children` are links beside the title.
 export function Selection({ title, query, goal, empty, isCounted = true, children }) {
   const { value, reload } = useCounts(isCounted ? query : undefined);
-  const [turn, setTurn] = useState(0);
-  const changed = () => {
-    reload();
-    setTurn(turn + 1);
-  };
+  const turn = useStore(bulkActionCount);
+  useReload(reload, turn);
   const first = value?.counts[0];
   const example = useExample(query.cause && first?.example);
   const mayChange = may("operate") && Object.entries(query).some(([name, one]) => one && name !== "ended");
   const buttons = (offered) =>
-    value && mayChange && !query.search && html`<${Actions} query=${query} counted=${value} offered=${offered} after=${changed} />`;
+    value && mayChange && !query.search && html`<${Actions} query=${query} counted=${value} offered=${offered} />`;
   const subject = describe(RUN_FILTERS, { ...query, ended: String(Boolean(query.ended)) });
   return html`<${Subject.Provider} value=${subject}><section aria-label=${title}>
     <div class="bar">
@@ -136,8 +137,8 @@ async function wouldChange(action, query, hasFailedStep) {
 }
 
 // A button for each of the `offered` actions that has runs to change.
-/** @param {{ query: any, counted: Api.RunCounts, offered: (string | false)[], after: () => void }} props */
-function Actions({ query: given, counted: { total, counts, is_complete }, offered, after }) {
+/** @param {{ query: any, counted: Api.RunCounts, offered: (string | false)[] }} props */
+function Actions({ query: given, counted: { total, counts, is_complete }, offered }) {
   const [chosen, choose] = useState(/** @type {{ action: string, step?: string } | undefined} */ (undefined));
   const query = { ...given, ended: Boolean(given.ended) };
   const sum = (phase) => counts.reduce((found, one) => found + one[phase], 0);
@@ -145,7 +146,7 @@ function Actions({ query: given, counted: { total, counts, is_complete }, offere
   const hasFailedStep = counts.some((one) => one.step);
   const close = () => {
     choose(undefined);
-    after();
+    bulkActionCount.set(bulkActionCount.value + 1);
   };
 
   const button = (action, title, size, kind) =>
