@@ -243,6 +243,30 @@ def test_a_changed_program_is_restarted(program: Program) -> None:
         process.send_signal(signal.SIGTERM)
 
 
+SLOW_EXIT = """
+import atexit, pathlib, time
+
+@atexit.register
+def wait():
+    print("exiting", flush=True)
+    while not pathlib.Path("signalled").exists():
+        time.sleep(0.01)
+"""
+
+
+@pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGINT], ids=["term", "int"])
+def test_a_signal_cancels_a_restart(program: Program, number: signal.Signals) -> None:
+    program.write(more=SLOW_EXIT)
+    with program.run("--reload") as process:
+        wait_for_line(process, "connected")
+        program.write(more="import os; os._exit(9)")
+        wait_for_line(process, "^exiting$")
+        process.send_signal(number)
+        wait_for_line(process, "^stopping")
+        program.file.with_name("signalled").touch()
+        assert process.wait(LONG_S) == 0
+
+
 def test_a_change_in_the_import_path_restarts(program: Program, tmp_path_factory, monkeypatch):
     library = tmp_path_factory.mktemp("library")
     monkeypatch.setenv("PYTHONPATH", str(library), prepend=os.pathsep)

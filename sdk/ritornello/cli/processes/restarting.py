@@ -11,6 +11,7 @@ from typing import NoReturn
 
 from ritornello.cli.processes.process_table import Member, members_of
 from ritornello.cli.processes.supervisor import begin_again
+from ritornello.common.signals import STOPPING
 
 
 class Restart:
@@ -21,6 +22,7 @@ class Restart:
         self.folder = Path.cwd()
         self.reasons: list[Callable[[], bool]] = []  # each tells whether to restart at the end
         self.has_hung: Callable[[], bool] = bool  # whether hung threads are the reason
+        self.is_cancelled = False  # a signal to stop overrides all reasons
         self.before: Callable[[], object] = str
         self._restore_terminal = _save_terminal()
         self._inherited = _inheritable()
@@ -28,10 +30,17 @@ class Restart:
 
     def at_end(self) -> None:
         """Restart instead of exiting, if there is a reason."""
-        if any(reason() for reason in self.reasons):
-            self.now()
+        if self.is_cancelled or not any(reason() for reason in self.reasons):
+            return
+        self._prepare()
+        if not self.is_cancelled:  # a signal may have come meanwhile
+            begin_again()
 
     def now(self) -> NoReturn:
+        self._prepare()
+        begin_again()
+
+    def _prepare(self) -> None:
         self.before()
         if sys.platform != "win32" and self.has_hung():
             _kill_children(os.getpid(), list(members_of(os.getsid(0))))
@@ -44,7 +53,10 @@ class Restart:
             with suppress(OSError):
                 os.set_inheritable(number, False)  # noqa: FBT003 - it has no keyword
 
-        begin_again()
+        # The new process would not know of a signal that this one handles from now on.
+        with suppress(ValueError):  # not in the main thread
+            for stopping in STOPPING:
+                signal.signal(stopping, signal.SIG_DFL)
 
 
 def _kill_children(parent: int, members: list[Member]) -> None:
