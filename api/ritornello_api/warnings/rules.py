@@ -328,14 +328,15 @@ def of_members(members: Sequence[MemberStatus]) -> Found:
                 f"After a drill, run `ritornello members remove {member.node_id}`.",
                 member.node_id,
             )
+        why = member.why_unreached and f"The last connection failed: {member.why_unreached}. "
         if member.is_standby:
             text = f"The standby {member.node_id} does not answer"
-            advice = "Start it, or check its network. The other nodes do not need it."
+            advice = f"{why}Start it, or check its network. The other nodes do not need it."
             yield ClusterWarning("member_unreachable", "warn", text, advice, member.node_id)
         else:
             level: Level = "bad" if spare_voters < 0 else "warn"
             text = f"{member.node_id} does not answer"
-            yield ClusterWarning("member_unreachable", level, text, cure, member.node_id)
+            yield ClusterWarning("member_unreachable", level, text, why + cure, member.node_id)
 
     versions = sorted(
         {member.peer_status.version for member in members if member.peer_status.version}
