@@ -34,6 +34,8 @@ def key_of(text: str) -> bytes:
 def seconds_to_ms(time: Any) -> int:  # noqa: ANN401 - seconds of any size, or a text
     """Convert a time to whole milliseconds from now. Raises `Refusal` if the time is invalid."""
     time_ms = until_ms(time) if isinstance(time, str) else time * 1000
+    if time_ms is None and is_date(time):
+        raise bad_request(f"{time!a} has no time zone: write it like 2030-01-31T09:00+01:00")
     if time_ms is None or not 0 <= time_ms <= SECONDS_MAX * 1000:  # refuses `nan`, too
         raise bad_request(
             f"{time!a} is not a time: write seconds, such as 2.5, or 5m, 1h30m, 3d, or a date such "

@@ -204,8 +204,14 @@ def test_a_date_cannot_be_combined_with_an_idempotency_key() -> None:
     assert begun.encoded(None) == begun.encoded(None)
 
 
+@pytest.mark.parametrize("value", ["2030-01-31T09:00", "2030-01-31"])
+def test_a_date_without_a_time_zone_is_refused(value: str) -> None:
+    with pytest.raises(Refusal, match="has no time zone"):
+        ask.seconds_to_ms(value)
+
+
 @pytest.mark.parametrize(
-    "value", [float("nan"), float("inf"), "inf ", "-5", "5 months", "99999999w", "2030-01-31T09:00"]
+    "value", [float("nan"), float("inf"), "inf ", "-5", "5 months", "99999999w"]
 )
 def test_an_invalid_time_is_refused(value: float | str) -> None:
     with pytest.raises(Refusal, match="is not a time"):
