@@ -119,6 +119,15 @@ def test_parked_runs_are_rewound_together(shell: Shell, pay: Function[[str], int
     assert [one.result(timeout=60) for one in found] == [300] * 3
 
 
+def test_a_declared_function_without_runs_is_refused_as_a_theme(
+    shell: Shell, pay: Function[[str], int]
+) -> None:
+    until_sync(lambda: shell("functions", pay.__name__).status == 0)
+    for option in ("--parked", "--all"):
+        refused = shell("sessions", "remove", option, pay.__name__)
+        assert (refused.status, "is a function" in refused.errors) == (2, True)
+
+
 def test_many_runs_are_counted_cancelled_and_started_again(
     shell: Shell, pay: Function[[str], int], node: Running
 ) -> None:
