@@ -1,6 +1,7 @@
 """The examples for the CLI and for workers work, in one shell and against a real server."""
 
 import re
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
@@ -9,9 +10,16 @@ from ritornello.cli import INTERRUPTED, UNREAD
 from ritornello.cli.main import COMMANDS, STATUSES, ritornello
 from ritornello.testing.ports import free_ports
 from tests.api.servers import in_a_thread, server
-from tests.sdk.docs.pages import PAGES, run_shell, sections
+from tests.sdk.docs.pages import PAGES, Block, run_shell, sections
 
 PAGE = PAGES / "cli.md"
+ID = re.compile(r"\b[0-9a-f]{10}\b")
+
+
+def with_short_ids(block: Block) -> Block:
+    """The page shows ids as real servers print them, but this test's server counts from 1."""
+    ids = sorted(set(ID.findall(PAGE.read_text(encoding="utf-8"))))
+    return replace(block, text=ID.sub(lambda found: str(ids.index(found[0]) + 1), block.text))
 
 
 @pytest.mark.live
@@ -20,7 +28,7 @@ PAGE = PAGES / "cli.md"
 def test_the_examples_of_the_page_work(
     page: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    blocks = [block for section in sections(page) for block in section.blocks]
+    blocks = [with_short_ids(block) for section in sections(page) for block in section.blocks]
     assert {block.language for block in blocks} == {"console", "python"}
     folder = tmp_path / "folder"
     folder.mkdir()
