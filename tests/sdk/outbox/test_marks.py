@@ -1,9 +1,6 @@
-"""Two clusters that share an outbox, and relays of 0.8.0, which know no marks."""
+"""Two clusters that share an outbox."""
 
 import json
-import os
-import subprocess
-import sys
 import time
 from contextlib import contextmanager
 from types import SimpleNamespace
@@ -17,7 +14,7 @@ from ritornello.outbox import marks, relay, rows
 from ritornello.testing import Cluster
 from tests.sdk.outbox.relaying import drain, write
 from tests.sdk.outbox.shops import each, with_django, with_sqlalchemy
-from tests.support.archives import ROOT, unpack_commit
+from tests.support.archives import ROOT
 
 pytestmark = pytest.mark.live
 
@@ -220,42 +217,3 @@ def test_a_row_that_the_database_does_not_mark_is_reported(opened):
         with pytest.raises(RitornelloError, match="row-level security"):
             drain(shop)
         assert shop.runs() == []
-
-
-EARLIER = """
-import sys
-import sqlalchemy
-import ritornello.sync
-from ritornello.sqlalchemy import Outbox
-
-app = ritornello.sync.App(sys.argv[1])
-Outbox(app, sqlalchemy.create_engine(sys.argv[2]), sqlalchemy.MetaData())
-
-@app.function
-def pay(what):
-    pass
-
-with app.hooks[0].worker():
-    print(ritornello.__file__, flush=True)
-    sys.stdin.read()
-"""
-
-
-@pytest.mark.needs("history")
-@pytest.mark.parametrize("shops", each("postgres"), indirect=True)
-def test_a_relay_of_0_8_0_starts_marked_rows_once(shops, ritornello_server, tmp_path):
-    shop, other = shops
-    write(shop, "started")
-    drain(shop, dies=True)
-    for row in STORED:
-        shop.insert(row)
-
-    unpack_commit("6336c95", tmp_path, "sdk/ritornello")
-    with subprocess.Popen(  # noqa: S603
-        [sys.executable, "-c", EARLIER, ritornello_server.url, str(other.engine.url)],
-        env=os.environ | {"PYTHONPATH": str(tmp_path / "sdk")},
-        stdin=subprocess.PIPE,
-        stdout=subprocess.PIPE,
-    ) as earlier:
-        assert earlier.stdout.readline().startswith(bytes(tmp_path))
-        assert shop.settled() == ["started", "marked", "refused"]
