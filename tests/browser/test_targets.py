@@ -160,6 +160,7 @@ async def test_questions_stay_in_place_when_they_close(
         rows = page.get_by_role("listitem")
         buttons = page.get_by_role("button", name="yes")
         await expect(buttons).to_have_count(3)
+        await expect(buttons.first).to_be_enabled()
         places = [await button.bounding_box() for button in await buttons.all()]
         assert places[0]
         spot = places[0]["x"] + 5, places[0]["y"] + 5

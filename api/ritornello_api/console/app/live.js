@@ -5,6 +5,7 @@ import { store } from "./store.js";
 
 const LOST_MS = 1000; // time between retries while the node does not answer
 const EVERY_MS = 5000;
+const SETTLE_MS = 1000; // longer than the time between the taps of a double tap
 const LIST_REST = 5; // after reading a list, the node rests at least that many times longer
 
 // Whether the page is in the background.
@@ -124,20 +125,32 @@ export function useLiveList(readPage, inputs, everyMs = EVERY_MS) {
 }
 
 // Rows that never move, for a list whose buttons act without a dialog. New rows go to the end. A row
-// that has left `rows` stays in its place as `isGone`, until `clear` is called.
+// that has left `rows` stays in its place as `isGone`, until `clear` is called. That moves the
+// other rows, and changes `layout`.
 /**
  * @template {{ id: string }} Row
  * @param {Row[]} rows
  */
 export function useSteadyRows(rows) {
   const known = useRef(/** @type {Map<string, Row>} */ (new Map())).current;
-  const [, setClears] = useState(0);
+  const [layout, setLayout] = useState(0);
   for (const row of rows) known.set(row.id, row);
 
   const ids = new Set(rows.map((row) => row.id));
   const clear = () => {
     known.clear();
-    setClears((clears) => clears + 1);
+    setLayout(layout + 1);
   };
-  return { rows: [...known.values()].map((row) => ({ ...row, isGone: !ids.has(row.id) })), clear };
+  return { rows: [...known.values()].map((row) => ({ ...row, isGone: !ids.has(row.id) })), layout, clear };
+}
+
+// False for a moment after a row has appeared, or its list's `layout` has changed. A tap in that
+// moment was aimed at whatever was in its place before.
+export function useSettled(layout) {
+  const [settled, setSettled] = useState();
+  useEffect(() => {
+    const timer = setTimeout(() => setSettled(layout), SETTLE_MS);
+    return () => clearTimeout(timer);
+  }, [layout]);
+  return settled === layout;
 }

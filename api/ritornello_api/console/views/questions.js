@@ -2,7 +2,7 @@
 
 import { html, useEffect, useState } from "../vendor/preact.js";
 import { change, get, may, path } from "../app/api.js";
-import { useLive, useLiveList, useSteadyRows } from "../app/live.js";
+import { useLive, useLiveList, useSettled, useSteadyRows } from "../app/live.js";
 import { Act, Empty, Loaded, More, NoPage, Time } from "../app/parts.js";
 import { href, route } from "../app/routing.js";
 import { useStore } from "../app/store.js";
@@ -36,21 +36,23 @@ export function Asked({ id, reload }) {
 
 /** @param {{ questions: Api.QuestionView[], isAll: boolean, reload: () => void, hasLinks?: boolean }} props */
 function List({ questions, isAll, reload, hasLinks }) {
-  const { rows, clear } = useSteadyRows(questions);
+  const { rows, layout, clear } = useSteadyRows(questions);
   if (!rows.length) return null;
   const goneCount = rows.length - questions.length;
   // A question of an older run can push another one to the next page.
   const goneText = isAll ? "No longer open" : "Closed, or on a later page";
   return html`<ul class="cards questions">
-      ${rows.map((one) => html`<${Question} key=${one.id} question=${one} goneText=${goneText} hasLink=${hasLinks} reload=${reload} />`)}
+      ${rows.map((one) => html`<${Question} key=${one.id} question=${one} layout=${layout} goneText=${goneText} hasLink=${hasLinks} reload=${reload} />`)}
     </ul>
     ${goneCount > 0 && html`<p><button type="button" onClick=${clear}>Hide ${count(goneCount, "closed question")}</button></p>`}`;
 }
 
 // A row keeps its height when it closes, so the buttons below it do not move.
-/** @param {{ question: Api.QuestionView & { isGone: boolean }, goneText: string, hasLink?: boolean, reload: () => void }} props */
-function Question({ question, goneText, hasLink, reload }) {
+/** @param {{ question: Api.QuestionView & { isGone: boolean }, layout: number, goneText: string, hasLink?: boolean, reload: () => void }} props */
+function Question({ question, layout, goneText, hasLink, reload }) {
   const { id, text, choices, until_ms, isGone } = question;
+  const isSettled = useSettled(layout);
+  const [sending, setSending] = useState();
   const [chosen, setChosen] = useState();
   useEffect(() => void (isGone || setChosen()), [isGone]); // a repair can open it again
 
@@ -58,13 +60,28 @@ function Question({ question, goneText, hasLink, reload }) {
   const quoted = text.length > QUOTED_CHARS ? `${text.slice(0, QUOTED_CHARS)}…` : text;
   const isClosed = isGone || chosen !== undefined;
   const open = until_ms === null ? "Open" : html`Open, and ends <${Time} ms=${until_ms} />`;
-  const button = (choice) => html`<${Act} isSpent=${isClosed} after=${() => setChosen(choice)}
-    act=${() => change("POST", path`v1/questions/${id}/answer`, { json: { choice } }).finally(reload)}
+  let state = isGone ? goneText : open;
+  if (sending !== undefined) state = html`Sending <b>${sending}</b>…`;
+  if (chosen !== undefined) state = html`You answered <b>${chosen}</b>`;
+
+  // One answer at a time, because the retries of two would race.
+  async function answer(choice) {
+    setSending(choice);
+    try {
+      await change("POST", path`v1/questions/${id}/answer`, { json: { choice } });
+      setChosen(choice);
+    } finally {
+      setSending();
+      reload();
+    }
+  }
+  const isLocked = isClosed || sending !== undefined || !isSettled;
+  const button = (choice) => html`<${Act} isSpent=${isLocked} act=${() => answer(choice)}
     done=${`Answered “${choice}” for ${run}: ${quoted}`}>${choice}<//>`;
   return html`<li class=${isClosed ? "closed" : ""}>
     <p class="text">${text}</p>
     ${hasLink && html`<p class="note"><a href=${href(["runs", question.session])}>${run}</a></p>`}
-    <p class="note state">${chosen !== undefined ? html`You answered <b>${chosen}</b>` : isGone ? goneText : open}</p>
+    <p class="note state">${state}</p>
     ${
       may("operate")
         ? html`<div class="buttons">${choices.map(button)}</div>`
