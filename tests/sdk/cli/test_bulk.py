@@ -267,7 +267,8 @@ def test_a_typo_gets_a_hint(shell: Shell, client: Client, command: tuple[str, ..
 
 def test_show_says_where_a_traceback_is(shell: Shell, backlog: int) -> None:
     shown = shell.good("sessions", "show", f"{backlog}/a")
-    assert f"sessions list {backlog} --reason '{LINE_4}'" in shown.errors
+    assert "no traceback is stored" in shown.errors
+    assert "read the worker's log" in shown.errors  # no other session has one either
     assert not shell.good("sessions", "show", f"{backlog}/later").errors
 
 
