@@ -8,9 +8,10 @@ import pytest
 
 from ritornello_api.operators import consumer_operator
 from ritornello_api.operators.consumer_operator import ConsumerOperator, Consumers
+from ritornello_api.websocket import service
 from ritornello_cluster.double_queue import DoubleQueue
-from ritornello_state import operations
-from ritornello_state.operations import Claim
+from ritornello_state import encode
+from ritornello_state.operations import Claim, Touch
 from tests.api.operators.front_model import play
 from tests.api.operators.virtual_time import run_virtually
 from tests.support.profiles import SEED
@@ -52,8 +53,10 @@ def _without_behind(queue: DoubleQueue, *arguments: Any, behind: object = (), **
     return _submit(queue, *arguments, **given)
 
 
-def _touch_instead(target: Any, epoch: int, consumer: bytes, _was: object) -> operations.Touch:
-    return operations.Touch(target, epoch, consumer)
+def _touch_instead(operation: Any) -> bytes:
+    if isinstance(operation, Claim):
+        return encode(Touch(operation.target, operation.epoch, operation.consumer))
+    return encode(operation)
 
 
 def _without_heard(
@@ -80,7 +83,7 @@ MISTAKES: dict[str, tuple[type, str, Callable[..., Any] | bool]] = {
         "submit",
         _without_heard,
     ),
-    "a resumed session keeps its epoch": (operations, "Claim", _touch_instead),
+    "a resumed session keeps its epoch": (service, "encode", _touch_instead),
     "a lost answer to a resume loses the session": (Claim, "__init__", _without_was),
     "consumers are not told of losses": (Consumers, "_check_holder", _do_nothing),
     "a consumer that leaves keeps its sessions": (Consumers, "release", _do_nothing),
