@@ -5,6 +5,7 @@ from typing import TYPE_CHECKING
 
 import pytest
 
+import ritornello
 from tests.api.http.client import Client
 from tests.api.servers import Running
 from tests.browser.expecting import expect
@@ -51,6 +52,32 @@ async def test_only_failed_sessions_are_retrying(
     await expect(page.locator(".why")).to_contain_text("Its handler has postponed it")
     await expect(page.get_by_text("Postponed by its handler")).to_be_visible()
     await expect(page.get_by_role("main")).not_to_contain_text("shut down")
+
+
+async def test_filters_and_counts_use_the_error_that_a_row_shows(
+    page: "Page", running: Running, caller: Client
+) -> None:
+    failing, sound = await stored(caller, BUG), await stored(caller, "", "requested")
+    for session in (failing, sound):
+        await page.goto(f"{running.url}/#/sessions/{session}")
+        await page.get_by_role("button", name="Park…").click()
+        await page.get_by_role("button", name="Park", exact=True).click()
+        await expect(page.locator(".why")).to_contain_text("by hand")
+
+    for query, session, error in (
+        ("reason=keyerror", failing, BUG),
+        ("failed=false", sound, "parked by hand"),
+        ("failed=true", failing, BUG),
+        ("reason=by+hand", sound, "parked by hand"),
+    ):
+        await page.goto(f"{running.url}/#/sessions?phase=parked&{query}")
+        await expect(page.get_by_role("rowheader")).to_contain_text([session])
+        await expect(page.get_by_role("rowheader")).to_have_count(1)
+        await expect(page.get_by_role("cell", name=error)).to_be_visible()
+
+    async with ritornello.Client(running.url) as client:
+        assert await client.count_sessions("mail") == {BUG: 1, "parked by hand": 1}
+        assert await client.count_sessions("mail", reason=BUG) == {BUG: 1}
 
 
 async def test_a_stored_traceback_is_shown_as_text(

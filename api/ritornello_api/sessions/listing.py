@@ -21,10 +21,12 @@ from ritornello_api.node.readonly import Session, State, Theme
 from ritornello_api.node.views import view_of
 from ritornello_api.schemas.identifiers import key_text
 from ritornello_api.schemas.responses import SessionView
+from ritornello_runs.failures import shown_length
 from ritornello_runs.records import CONTINUES_LATER
 from ritornello_state import Cause, Phase
 from ritornello_state.limits import THEME_MAX
-from ritornello_state.records import ID_MASK
+from ritornello_state.operations import CAUSE_NAMES
+from ritornello_state.records import ID_MASK, HistoryEntry
 
 TURN_IDS = 256  # ids to check in one turn: 2 ms, if all sessions are packed
 # The pause between the turns of a search. A loop that never rests keeps the GIL from the journal's
@@ -93,7 +95,20 @@ class Query:
             return False
         if self.consumer and not _is_held_by(session, self.consumer):
             return False
-        return not self.reason or _has_reason(session.last_reason.casefold(), self.reason)
+        return not self.reason or _has_reason(shown_reason(session).casefold(), self.reason)
+
+
+def shown_reason(session: Session) -> str:
+    """The reason by which a session is listed."""
+    history = _shown_history(session)
+    return history[-1].reason if history else ""
+
+
+def _shown_history(session: Session) -> Sequence[HistoryEntry]:
+    history = session.history
+    if not history or history[-1].cause != Cause.PARKED:  # a shortcut for long scans
+        return history
+    return history[: shown_length([(CAUSE_NAMES[one.cause], one.reason) for one in history])]
 
 
 def _has_reason(reason: str, sought: str) -> bool:
@@ -114,7 +129,7 @@ def _has_failed(session: Session) -> bool:
     """Whether a session's last ended attempt has failed, or has lost its worker."""
     # Unparking resets `attempts`, but not the history.
     ended_attempts = session.attempts - 1 if session.phase is Phase.ACTIVE else session.attempts
-    for entry in reversed(session.history):
+    for entry in reversed(_shown_history(session)):
         # A shutdown is no attempt. But after `Later`, the session waits for a chosen time.
         if entry.cause != Cause.SHUTDOWN or entry.reason.startswith(CONTINUES_LATER):
             return entry.cause in FAILURES and ended_attempts > 0

@@ -4,7 +4,7 @@ import re
 from collections.abc import Iterable, Sequence
 from itertools import takewhile
 
-from .records import RESTARTS, SLEEPS, UNSTARTED, Record, count_in, error_in
+from .records import CONTINUES_LATER, RESTARTS, SLEEPS, UNSTARTED, Record, count_in, error_in
 from .sessions import Cause
 
 PAUSES = frozenset(("requested", "parked"))  # causes that end a series of failures
@@ -31,6 +31,19 @@ def is_death(cause: str, reason: str) -> bool:
 def is_by_hand(cause: str, reason: str) -> bool:
     """Whether a person has parked the session, which is no failure."""
     return cause == "parked" and reason.startswith(BY_HAND)
+
+
+def shown_length(ends: Sequence[tuple[str, str]]) -> int:
+    """How many of a history's causes and reasons count for lists, filters and counts.
+
+    These use the last entry. Parking by hand is left out if it would hide a failure.
+    """
+    if ends and is_by_hand(*ends[-1]):
+        for length, (cause, reason) in reversed([*enumerate(ends, 1)]):
+            is_interruption = cause == "shutdown" and not reason.startswith(CONTINUES_LATER)
+            if not is_interruption and not is_by_hand(cause, reason):
+                return length if cause in FAILURES or cause == "parked" else len(ends)
+    return len(ends)
 
 
 def is_unstarted(end: Cause) -> bool:

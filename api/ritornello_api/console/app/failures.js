@@ -10,7 +10,8 @@ const TRIES = 3; // for each way to guess which candidate has a traceback
 /** @param {Api.CauseView} cause */
 export const isFailure = (cause) => TROUBLE.has(cause.cause) && !isByHand(cause);
 
-// The entry of the history that says why a session is stuck. Parking it by hand hides no failure.
+// The entry of the history that says why a session is stuck. Parking it by hand hides no failure,
+// as in `shown_length`, which the server's filters use.
 /** @param {Api.SessionView} session */
 export function troubleOf(session) {
   const attempt = lastEnd({ ...session, history: session.history.filter((one) => !isByHand(one)) });
