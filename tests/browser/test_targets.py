@@ -125,6 +125,23 @@ async def test_cancel_stops_the_retries_of_a_change(
         assert await parked_ids(caller) == [session]
 
 
+async def test_a_dialog_shows_only_its_own_retries(
+    page: "Page", running: Running, caller: Client
+) -> None:
+    await page.goto(f"{running.url}/#/sessions/{await parked(caller)}")
+    await page.route("**/unpark", lambda route: route.abort())
+
+    async def two_attempts() -> None:
+        for _ in range(2):
+            await page.wait_for_event("requestfailed")
+
+    await page.get_by_role("button", name="Unpark").click()
+    await two_attempts()
+    await page.get_by_role("button", name="Remove…").click()
+    await two_attempts()
+    assert "Retrying" not in await page.get_by_role("dialog").inner_text()
+
+
 async def test_cancel_says_that_a_refused_change_was_not_made(
     page: "Page", running: Running, caller: Client
 ) -> None:

@@ -15,7 +15,7 @@ const PAUSE_MS = 500;
 // When the node stopped answering, by the browser's clock; 0 while it answers.
 export const lostSince = store(0);
 
-// The error after which a change is being retried. Undefined if there is no such change.
+// The error after which a change of the current group is being retried. Undefined if there is no such change.
 export const retryCause = store(/** @type {Api.Problem | undefined} */ (undefined));
 
 // The answer of /v1/me: name and scope of the token. Undefined until it arrives.
@@ -162,6 +162,7 @@ let changes = new AbortController();
 // Begin a group of changes that `stopChanges` stops together, such as those of a dialog.
 export function beginChanges() {
   changes = new AbortController();
+  retryCause.set(undefined);
 }
 
 // Give up the unanswered changes of the group. Nothing more of them is sent.
@@ -191,7 +192,7 @@ export async function change(method, where, given = {}) {
         mayBeApplied ||= error.outcome !== "not_applied";
         if (signal.aborted) break;
         cause = error;
-        retryCause.set(cause);
+        if (signal === changes.signal) retryCause.set(cause);
         await pause(error.retry_after_ms ?? PAUSE_MS, signal);
       }
     }

@@ -1,6 +1,6 @@
 // Dialogs. Each names what it acts on. Cancel, Escape and navigation close it, and stop its changes.
 
-import { createContext, html, useContext, useLayoutEffect, useRef, useState } from "../vendor/preact.js";
+import { createContext, html, useContext, useLayoutEffect, useMemo, useRef, useState } from "../vendor/preact.js";
 import { beginChanges, retryCause, stopChanges } from "./api.js";
 import { Act, Announcements, Facts, forgetAnnouncement } from "./parts.js";
 import { route } from "./routing.js";
@@ -20,6 +20,7 @@ export function pressMain(event) {
 export function Dialog({ title, close, leave = "Cancel", buttons, children }) {
   const element = useRef();
   const subject = useContext(Subject);
+  useMemo(beginChanges, []); // before the first rendering, which must not show the retries of others
   const cause = useStore(retryCause);
 
   const dismiss = useRef();
@@ -33,7 +34,6 @@ export function Dialog({ title, close, leave = "Cancel", buttons, children }) {
   useLayoutEffect(() => {
     const dialog = element.current;
     forgetAnnouncement();
-    beginChanges();
     // Opening takes the focus, so a filter that is still being typed is applied, and closes the dialog.
     const unsubscribe = route.subscribe(() => dismiss.current());
     dialog.showModal();
