@@ -4,6 +4,7 @@ from typing import TYPE_CHECKING
 
 import pytest
 
+from tests.api.http.client import Client
 from tests.api.servers import Running
 from tests.browser.expecting import expect
 
@@ -26,3 +27,18 @@ async def test_unknown_addresses_and_blocked_storage(page: "Page", running: Runn
     await expect(page.get_by_role("heading", name="All is well")).to_be_visible()
     await page.get_by_label("Exact times").check()
     await expect(page.get_by_label("Exact times")).to_be_checked()
+
+
+async def test_a_mistyped_filter_of_runs_is_named(
+    page: "Page", running: Running, caller: Client
+) -> None:
+    await caller.post("/v1/functions/ship/runs")
+    open_runs = page.get_by_role("region", name="Open runs")
+    await page.goto(f"{running.url}/#/runs?function=shp")
+    await expect(open_runs).to_contain_text("No such function: shp")
+    await page.goto(f"{running.url}/#/runs?function=ship&phase=parked")
+    await expect(open_runs).to_contain_text("No open run matches")
+
+    await page.goto(f"{running.url}/#/runs?function=ship&phase=parkd")
+    for phase in ("parked", "returned"):
+        await expect(page.get_by_role("alert").first).to_contain_text(phase)

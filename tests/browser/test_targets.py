@@ -48,6 +48,23 @@ async def test_a_typed_filter_applies_before_any_action(
     assert await parked_ids(caller) == ids
 
 
+async def test_navigation_discards_a_half_typed_filter(
+    page: "Page", running: Running, caller: Client
+) -> None:
+    await parked(caller, theme="first")
+    first = f"{running.url}/#/sessions?theme=first"
+    await page.goto(first)
+    await page.goto(f"{running.url}/#/sessions?theme=second")
+    await expect(page.get_by_label("Theme")).to_have_value("second")
+    field = page.get_by_label("Error contains")
+    await field.fill("time")
+    await page.go_back()
+    await expect(field).to_have_value("")
+    await field.blur()
+    await expect(page.get_by_role("rowheader")).to_have_count(1)
+    assert page.url == first
+
+
 async def test_a_dialog_names_its_selection_and_navigation_closes_it(
     page: "Page", running: Running, caller: Client
 ) -> None:

@@ -1,6 +1,8 @@
 // Fields of forms, and the errors that belong beside them.
 
 import { html, useLayoutEffect, useRef, useState } from "../vendor/preact.js";
+import { route } from "./routing.js";
+import { useStore } from "./store.js";
 
 // The fields on the page, each with a function that shows an error there.
 const fields = new Set();
@@ -41,15 +43,17 @@ export function Field({ name, label, mistake, children }) {
 }
 
 // A text that is applied by Enter, and when it loses the focus. So once the user has moved on, it
-// never shows anything but the applied `value`.
+// never shows anything but the applied `value`. Navigation discards what was typed.
 export function AppliedText({ value = "", apply, ...rest }) {
+  const place = useStore(route);
   const [draft, setDraft] = useState();
+  const typed = () => (draft?.place === route.value ? draft.text : value);
   const finish = () => {
     setDraft();
-    if (draft !== undefined && draft.trim() !== value) apply(draft.trim());
+    if (typed() !== value && typed().trim() !== value) apply(typed().trim());
   };
   useLayoutEffect(() => setDraft(), [value]);
-  return html`<input ...${rest} value=${draft ?? value} autocomplete="off" spellcheck="false"
-    onInput=${(event) => setDraft(event.target.value)} onBlur=${finish}
+  return html`<input ...${rest} value=${typed()} autocomplete="off" spellcheck="false"
+    onInput=${(event) => setDraft({ text: event.target.value, place })} onBlur=${finish}
     onKeyDown=${(event) => event.key === "Enter" && finish()} />`;
 }

@@ -3,11 +3,13 @@
 import { html } from "../vendor/preact.js";
 import { path } from "../app/api.js";
 import { Filters } from "../app/filters.js";
+import { useLive } from "../app/live.js";
 import { Choice, NoPage } from "../app/parts.js";
 import { href, refine, route } from "../app/routing.js";
 import { RUN_FILTERS, taskOf } from "../app/runs.js";
 import { useStore } from "../app/store.js";
 import { ENDED_PHASES, OPEN_PHASES } from "../app/words.js";
+import { readFunction } from "./function.js";
 import { WithArgument } from "./lists.js";
 import { Activity } from "./now.js";
 import { RunPage } from "./run.js";
@@ -37,6 +39,9 @@ function All({ query }) {
   const hasEnded = query.ended !== "false" && !(query.phase in OPEN_PHASES) && !ONLY_OPEN.some((one) => query[one]);
   const hasOpen = !hasEnded || (query.ended !== "true" && !(query.phase in ENDED_PHASES));
   const by = query.search ? " by key, group or id" : "";
+  // The history may still have runs of an unknown function, so the lists stay.
+  const named = useLive(async () => query.function && readFunction(query.function), [query.function]).value;
+  const unknown = named?.isKnown === false && html`No such function: <code>${query.function}</code>. Check the spelling.`;
   return html`<section>
       ${task && html`<p class="where"><a href=${href(["functions", query.function])}>${query.function}</a></p>`}
       <div class="bar">
@@ -58,13 +63,13 @@ function All({ query }) {
     ${
       hasOpen &&
       html`<${Selection} key=${JSON.stringify(open)} title=${`Open runs${by}`} query=${open} goal=${hasEnded || query.cause ? OPEN : ENDED}
-        empty=${isFiltered ? "No open run matches." : "No run is open."} />`
+        empty=${unknown || (isFiltered ? "No open run matches." : "No run is open.")} />`
     }
     ${task && html`<${Activity} theme=${query.function} task=${task} isFunction />`}
     ${
       hasEnded &&
       html`<${Selection} key=${JSON.stringify(ended)} title=${`Ended runs${by}`} query=${ended} goal=${ENDED} isCounted=${isFiltered}
-        empty=${isFiltered ? "No ended run matches." : "The history has no runs. It keeps those of declared functions."} />`
+        empty=${unknown || (isFiltered ? "No ended run matches." : "The history has no runs. It keeps those of declared functions.")} />`
     }
     ${
       query.search &&
