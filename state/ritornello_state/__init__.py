@@ -13,6 +13,7 @@ From the top layer down (`pyproject.toml` has the exact order):
     packing                              a smaller form for sessions that wait
     checkpoints/                         tracks changes, and writes checkpoints
     records, size_accounting             the data, and what it counts against the limit
+    parked_messages                      messages that an ended session has not received
     containers/                          data structures for records and indexes
     events, ended                        what a batch changed, and sessions for the history
     members, levels, old_levels          the cluster's members, and what they support

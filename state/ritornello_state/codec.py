@@ -26,6 +26,7 @@ from ritornello_state.operations import (
     Idempotent,
     New,
     Operation,
+    Received,
     Signed,
     Txn,
     WithoutMessages,
@@ -110,7 +111,7 @@ _READERS: Final = {kind: _reader(kind) for kind in OPERATIONS}
 # The index of `consumer` in an encoded New; `trace` follows it. Index 0 has the operation's code.
 _CONSUMER_INDEX: Final = field_names(New).index("consumer") + 1
 # These operations contain other operations. The rest have only plain values.
-_NESTING: Final = frozenset((Txn, Idempotent, Signed, Handled, WithoutMessages))
+_NESTING: Final = frozenset((Txn, Idempotent, Signed, Handled, Received, WithoutMessages))
 
 
 def plain(operation: Operation) -> tuple[Any, ...]:

@@ -108,6 +108,8 @@ GROWTH_MAX_PERCENT: Final = 50  # because holders can add sessions, and so add h
 # Idempotency keys expire by themselves, but would use up the headroom of a small state at once.
 EXEMPT_RECEIPTS_BYTES: Final = 16 * MIB
 
+# How long a parked message is kept: long enough for somebody to notice it after a holiday.
+PARKED_MESSAGE_KEEP_MS: Final = 30 * DAY_MS
 # From level 14 on, verdicts have a bound too: see `capacity` and `histories`.
 # While a theme overflows, holders get this much more, because its results have used their headroom.
 OVERFLOW_PERCENT: Final = 40

@@ -555,8 +555,7 @@ class Handled(Operation):
     """Give a verdict that covers only the messages below the number `handled`. Returns its result.
 
     A Store deletes these messages, and waits for the next one like Await. It needs the cause
-    `REQUESTED`. A Remove or Finish fails if it would drop a later message, except for a run from
-    level 13 on: see `inboxes`.
+    `REQUESTED`. After a Remove or Finish, the other messages are sent again: see `inboxes`.
     """
 
     handled: int
@@ -579,6 +578,17 @@ class RemoveMany(Operation):
 
     session_ids: tuple[int, ...]
     epochs: tuple[int, ...]
+
+
+@_operation(code=46, since=15, ends=True)
+class Received(Operation):
+    """Apply a Remove or Finish that covers only the messages with these numbers, like `Handled`.
+
+    If one of them is a cancellation, a Finish frees the key at once.
+    """
+
+    numbers: tuple[int, ...]
+    operation: Operation
 
 
 OPERATIONS = tuple(OPERATION_BY_CODE.values())

@@ -23,7 +23,7 @@ from functools import partial
 from itertools import chain, starmap
 from typing import Final
 
-from ritornello_state import packing, records
+from ritornello_state import packing, parked_messages, records
 from ritornello_state.checkpoints.change_tracker import ChangeTracker, Undo, mark_stored
 from ritornello_state.containers.ordered_ints import OrderedInts
 from ritornello_state.containers.sharded_dict import ShardedDict
@@ -57,6 +57,7 @@ from ritornello_state.old_levels import (
     RESULTS_LEVEL,
 )
 from ritornello_state.operations import Cause
+from ritornello_state.parked_messages import UNRECEIVED, Discarded, ParkedMessage
 from ritornello_state.policy import DEFAULT_POLICY, NAMED_POLICY, POLICY_RANGES, Policy
 from ritornello_state.records import (
     HELD_MS,
@@ -126,6 +127,7 @@ class Tables:
         "change_tracker",
         "consumers",
         "deletions",
+        "discarded",
         "discounts",
         "due_index",
         "expiries",
@@ -193,6 +195,8 @@ class Tables:
         # clusters stay at 3 here until they have level 4. All other clusters go from 2 to 4 when
         # they get level 3.
         self.level = LOWEST_LEVEL
+
+        self.discarded: list[Discarded] = []  # collected during one batch
 
         self.unpacked: dict[int, Session] = {}  # all active, large or recently used sessions
         self.packed = PackedSessions()  # the other sessions
@@ -689,6 +693,7 @@ class Tables:
             if self.links.holds(session.session_id):
                 self._hold(session)
                 return None
+            self.report_discarded(session, is_evicted=False)
             self.due_index.results.add(place)  # `drop` expects the session in this index
             self.drop(session)
         else:
@@ -706,6 +711,18 @@ class Tables:
         _TICK.check(source, session.phase)
         kind = _REMOVED if source is DONE else _READY
         return (kind, session.session_id, session.theme.theme_id, session.key, session.revision)
+
+    def parked_message(self, session: Session) -> ParkedMessage | None:
+        """The message that a session stands for, if it is a parked message."""
+        if session.theme.theme_id != UNRECEIVED or session.session_id not in self.superseded.by_id:
+            return None
+        return parked_messages.decode(session.data)
+
+    def report_discarded(self, done: Session, *, is_evicted: bool) -> None:
+        """Call this before a result expires or is evicted, because it may be a parked message."""
+        message = self.parked_message(done)
+        if message is not None:
+            self.discarded.append(Discarded(done.session_id, message, is_evicted))
 
     def _hold(self, session: Session) -> None:
         """Keep an expired result for a parent."""

@@ -90,6 +90,10 @@ Handled = Annotated[
     WholeNumber,
     Meta(description="The number of the last message that you have handled, plus 1; 0 for none."),
 ]
+Received = Annotated[
+    list[WholeNumber],
+    Meta(max_length=65_536, description="The numbers of the messages that you have received."),
+]
 MessageName = Annotated[str, Meta(min_length=1, max_length=4096)]
 Group = Annotated[str, Meta(min_length=1, max_length=NAME_CHARS_MAX)]
 ValueName = Annotated[str, Meta(min_length=1, max_length=NAME_CHARS_MAX)]
@@ -302,13 +306,18 @@ class Remove(HolderRequest, tag="remove", kw_only=True):
     epoch: Epoch | None = None
     if_revision: Revision | None = None
     handled: Handled | None = None
+    received: Received | None = None
 
     @property
     def becomes(self) -> type[Operation]:  # type: ignore[override]
+        if self.received is not None:
+            return op.Received
         return op.Remove if self.handled is None else op.Handled
 
     def fields_on(self, target: Target, _consumer: bytes | None) -> Fields:
         fields = target, self.epoch, self.if_revision
+        if self.received is not None:
+            return _inside_received(self, op.Remove, fields)
         return fields if self.handled is None else _inside_handled(self, op.Remove, fields)
 
 
@@ -380,9 +389,12 @@ class Finish(HolderRequest, tag="finish", kw_only=True):
     keep: Seconds = 0.0
     seen: WholeNumber | None = None  # number of seen messages; Finish is refused if there are more
     handled: Handled | None = None
+    received: Received | None = None
 
     @property
     def becomes(self) -> type[Operation]:  # type: ignore[override]
+        if self.received is not None:
+            return op.Received
         return op.Finish if self.handled is None else op.Handled
 
     def fields_on(self, target: Target, _consumer: bytes | None) -> Fields:
@@ -393,6 +405,8 @@ class Finish(HolderRequest, tag="finish", kw_only=True):
             optional_ms(self.keep),
             self.seen,
         )
+        if self.received is not None:
+            return _inside_received(self, op.Finish, fields)
         return fields if self.handled is None else _inside_handled(self, op.Finish, fields)
 
 
@@ -405,6 +419,15 @@ def _inside_handled(
     if not isinstance(verdict, Remove) and verdict.seen is not None:
         raise bad_request("send `handled` or `seen`, not both")
     return verdict.handled, (kind.code, *fields)
+
+
+def _inside_received(verdict: Remove | Finish, kind: type[Operation], fields: Fields) -> Fields:
+    """The fields of the `Received` that wraps the operation of an end. Raises `Refusal`."""
+    if verdict.epoch is None:
+        raise bad_request("`received` needs the `epoch` that you got with the session")
+    if verdict.handled is not None:
+        raise bad_request("send `handled` or `received`, not both")
+    return tuple(verdict.received or ()), (kind.code, *fields)
 
 
 class Send(Targeted, tag="send", kw_only=True):

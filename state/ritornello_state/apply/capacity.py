@@ -25,6 +25,7 @@ from ritornello_state.transitions import Phase
 # The second field of these operations is an epoch, a verdict with one, or the children of a run.
 _OF_HOLDERS: Final = (
     op.Handled.code,
+    op.Received.code,
     op.Link.code,
     *[kind.code for kind in op.OPERATIONS if "epoch" in op.field_names(kind)],
 )

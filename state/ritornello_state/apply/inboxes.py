@@ -1,28 +1,29 @@
 """Decides what becomes of a session's messages when it ends.
 
-From level 13 on, each message is covered by a verdict, still waits, or is reported as dropped:
+1. Only receiving deletes a message. A verdict says which its holder has received: those in
+   `Received`, those below `handled` or `seen`, or else those that came with the session. The
+   session's `Inbox` says where the later, *unseen* messages begin. A cancellation, or a client's
+   removal, also discards the messages that were sent before it.
+2. An end always ends. Each other message is sent again, as if it had arrived just afterwards. If
+   no session takes it, it is parked: see `parked_messages`.
 
-1. Only a verdict covers a message. Handing out, failing and parking cover nothing.
-2. A verdict covers what its holder got: the messages below `handled` or `seen`, or else those that
-   came with the session. The session's `Inbox` says where the later, *unseen* messages begin.
-3. The first unseen message with `start`, and all after it, are sent again to a new session.
-4. If a holder still listens, other unseen messages refuse its end: with `handled` for a plain
-   session, and with `seen` for a run.
-5. All other messages are dropped, and reported.
+A run gets messages while it is held. If its end does not say which it has received, all are parked,
+because sending them again could repeat their effects.
 
-A run gets messages while it is held, so without `handled`, only its journal knows which it has
-received. Such an end resends nothing, and a removal is reported as a `RemovedRun`.
-
-At level 12, runs are exempt, handing out covers messages, and the inbox has the only `start`.
+Up to level 14, messages before the first unseen one with `start` are dropped instead of parked, and
+with `handled`, they refuse the end of a plain session. A run's end without `handled` resends
+nothing, and is reported as a `RemovedRun`. At level 12, runs are exempt, handing out covers
+messages, and the inbox has the only `start`.
 """
 
 from typing import Final, NamedTuple
 
 from ritornello_state.errors import Malformed, Refused, UnseenMessages
+from ritornello_state.levels import PARKING_LEVEL
 from ritornello_state.limits import STARTS_CHUNKS
 from ritornello_state.old_levels import INBOXES_LEVEL, VERDICTS_LEVEL
 from ritornello_state.operations import Cause
-from ritornello_state.records import Inbox, Message, Session, Start
+from ritornello_state.records import CANCEL, Inbox, Message, Session, Start
 from ritornello_state.tables import Tables
 from ritornello_state.transitions import ACTIVE, DONE, PARKED
 
@@ -36,20 +37,39 @@ _COVERS_NOTHING: Final = (
 
 
 class Resend(NamedTuple):
-    """Unseen messages of an ended session, for the next session with its key."""
+    """The unreceived messages of an ended session, for the next session with its key."""
 
+    session_id: int
     theme_id: int
-    key: bytes
+    key: bytes | None
+    group: str
     messages: list[Message]
-    starts: list[bytes | None]  # one for each message; the first is never None
+    starts: list[bytes | None]  # one for each message
+    is_certain: bool = True  # False if the holder may have received some, so all must be parked
+
+    @property
+    def first_start(self) -> int:
+        """The position of the message that can begin a session, or the number of messages."""
+        for position, start in enumerate(self.starts):
+            if start is not None and self.is_certain:
+                return position
+        return len(self.starts)
 
 
 class Loss(NamedTuple):
-    """Says that a session has ended with messages that no verdict covered."""
+    """Says how many messages were dropped with a session."""
 
     session_id: int
     theme_id: int
     dropped_messages: int
+
+
+class Parking(NamedTuple):
+    """Says how many messages of an ended session were parked."""
+
+    session_id: int
+    theme_id: int
+    parked_messages: int
 
 
 class RemovedRun(NamedTuple):
@@ -68,7 +88,9 @@ class Inboxes:
         self._tables = tables
         self.resends: list[Resend] = []  # collected during one operation or transaction
         self.losses: list[Loss] = []  # collected during one batch
+        self.parkings: list[Parking] = []  # collected during one batch
         self.removed_runs: list[RemovedRun] = []  # collected during one batch
+        self.received: frozenset[int] | None = None  # while a `Received` is applied
 
     def expect_message(self, session: Session, start: bytes | None, count: int = 1) -> None:
         """Call this before a client's message is added to a session, or `count` with one `start`.
@@ -119,6 +141,9 @@ class Inboxes:
 
     def keeps_start(self, session: Session) -> bool:
         """Whether the `start` of the session's next message would be kept."""
+        if self._tables.level >= PARKING_LEVEL:
+            return True
+
         # In other phases, the next holder gets the message before it can end the session.
         may_end_first = session.phase is ACTIVE or session.phase is PARKED
         if self._tables.level >= VERDICTS_LEVEL:
@@ -141,8 +166,8 @@ class Inboxes:
         session_id = session.session_id
         messages = tables.messages.get(session_id)
         if messages and tables.level >= VERDICTS_LEVEL and not self._is_run(session):
-            # Even a holder that gets no messages can read them, so they must not come again.
-            tables.drop_starts(session_id)
+            if tables.level < PARKING_LEVEL:
+                tables.drop_starts(session_id)
             if not with_messages:
                 self._put(Inbox(session_id, max(messages[0].number, self._handled(session_id))))
                 return
@@ -181,8 +206,10 @@ class Inboxes:
             raise Refused(Malformed("handled is beyond the messages that there are"))
 
     def check_end(self, session: Session, handled: int) -> None:
-        """Raise `Refused` if the end of a session would drop a message that is not handled."""
+        """Raise `Refused` if `handled` is invalid, or would drop a message below level 15."""
         self._check_handled(session, handled)
+        if self._tables.level >= PARKING_LEVEL:
+            return
         unseen = self._messages_from(session, handled)
         if not unseen:
             return
@@ -194,9 +221,12 @@ class Inboxes:
             count = self._tables.next_message(session.session_id)
             raise Refused(UnseenMessages(session.session_id, count))
 
-    def report_removal(self, session: Session) -> None:
-        """Report a run with messages that ends with neither a result nor `handled`."""
-        if self._tables.level < VERDICTS_LEVEL or session.phase is DONE:
+    def report_removal(self, session: Session, *, may_resend: bool) -> None:
+        """Report a run whose messages are dropped, although it may not have received them."""
+        level = self._tables.level
+        if level < VERDICTS_LEVEL or session.phase is DONE:
+            return
+        if may_resend and level >= PARKING_LEVEL:
             return
         messages = self._messages_from(session, 0)
         if messages and self._is_run(session):
@@ -219,22 +249,67 @@ class Inboxes:
         if inbox is None and (session_id not in tables.messages or session.phase is DONE):
             return 0, 0
 
-        theme_id = session.theme.theme_id
-        uncovered = self._uncovered(session, inbox, seen, is_verdict=is_verdict)
-        dropped = len(uncovered)
-        if uncovered and may_resend and session.key is not None:
-            starts = [self._start_of(message) for message in uncovered]
-            dropped = next((at for at, start in enumerate(starts) if start is not None), dropped)
-            if dropped < len(uncovered):
-                resend = Resend(theme_id, session.key, uncovered[dropped:], starts[dropped:])
-                self.resends.append(resend)
+        if may_resend and tables.level >= PARKING_LEVEL:
+            counts = 0, self._pass_on(session, inbox, seen, is_verdict=is_verdict)
+        else:
+            uncovered = self._uncovered(session, inbox, seen, is_verdict=is_verdict)
+            counts = self._drop(session, uncovered, may_resend=may_resend)
 
         if inbox is not None:
             tables.discard(inbox)
         tables.drop_starts(session_id)
+        return counts
+
+    def _pass_on(
+        self, session: Session, inbox: Inbox | None, seen: int | None, *, is_verdict: bool
+    ) -> int:
+        """Collect the unreceived messages. Returns their count from the first with `start` on."""
+        is_certain = True
+        if self.received is not None:
+            seen = 0
+        elif seen is None and self._is_run(session):
+            seen = 0
+            is_certain = False
+        elif seen is None:
+            seen = inbox.first_unseen if inbox is not None and is_verdict else 0
+
+        first_number = max([seen, *self.cancellations(session)])
+        received = self.received or frozenset()
+        messages = [
+            message
+            for message in self._messages_from(session, first_number)
+            if message.number not in received and message.name != CANCEL
+        ]
+        if not messages:
+            return 0
+
+        resend = self._resend_of(session, messages)._replace(is_certain=is_certain)
+        self.resends.append(resend)
+        return len(messages) - resend.first_start
+
+    def cancellations(self, session: Session) -> list[int]:
+        """The numbers of the messages that cancel a session."""
+        messages = self._tables.messages_of(session)
+        return [message.number for message in messages if message.name == CANCEL]
+
+    def _resend_of(self, session: Session, messages: list[Message]) -> Resend:
+        starts = [self._start_of(message) for message in messages]
+        theme_id = session.theme.theme_id
+        return Resend(session.session_id, theme_id, session.key, session.group, messages, starts)
+
+    def _drop(
+        self, session: Session, uncovered: list[Message], *, may_resend: bool
+    ) -> tuple[int, int]:
+        """Drop messages up to the first with `start`. Returns how many are dropped, and resent."""
+        dropped = len(uncovered)
+        if may_resend and session.key is not None:
+            dropped = self._resend_of(session, uncovered).first_start
+            if dropped < len(uncovered):
+                self.resends.append(self._resend_of(session, uncovered[dropped:]))
+
         if dropped:
-            self.losses.append(Loss(session_id, theme_id, dropped))
-        return dropped, len(uncovered) - dropped if tables.level >= VERDICTS_LEVEL else 0
+            self.losses.append(Loss(session.session_id, session.theme.theme_id, dropped))
+        return dropped, len(uncovered) - dropped if self._tables.level >= VERDICTS_LEVEL else 0
 
     def _uncovered(
         self, session: Session, inbox: Inbox | None, seen: int | None, *, is_verdict: bool

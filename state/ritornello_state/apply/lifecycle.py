@@ -7,9 +7,10 @@ them. They do not inherit from it, because a compiled class cannot be a base in 
 from itertools import groupby
 from typing import Any, Final, Never
 
+from ritornello_state import parked_messages
 from ritornello_state.apply import histories
 from ritornello_state.apply.capacity import Capacity
-from ritornello_state.apply.inboxes import Inboxes, Resend
+from ritornello_state.apply.inboxes import Inboxes, Parking, Resend
 from ritornello_state.ended import End, Ended
 from ritornello_state.errors import (
     LeaseLost,
@@ -26,6 +27,7 @@ from ritornello_state.limits import (
     CHUNK_OVERHEAD_BYTES,
     FREE_NOTES_MAX,
     NOTICE_BYTES,
+    PARKED_MESSAGE_KEEP_MS,
     PRIORITY_DEFAULT,
     REMOVED_CALL_BYTES_MAX,
     SESSION_OVERHEAD_BYTES,
@@ -33,6 +35,7 @@ from ritornello_state.limits import (
 )
 from ritornello_state.old_levels import HEADROOM_LEVEL, VERDICTS_LEVEL
 from ritornello_state.operations import Cause
+from ritornello_state.parked_messages import UNRECEIVED, UNRECEIVED_NAME, ParkedMessage
 from ritornello_state.policy import History
 from ritornello_state.records import (
     CANCEL,
@@ -47,6 +50,7 @@ from ritornello_state.records import (
     Session,
     SessionLink,
     Theme,
+    ThemeName,
 )
 from ritornello_state.results import Acquired
 from ritornello_state.tables import Tables
@@ -419,7 +423,7 @@ class Lifecycle:
         return seen < count and session.session_id in self._tables.messages
 
     def settle_messages(self) -> None:
-        """Delete handled messages, and give unseen ones to the next sessions with their keys.
+        """Delete handled messages, and send those again that ended sessions have not received.
 
         Does nothing during a transaction, which may still create a session with such a key.
         The messages were acknowledged, so no limit refuses them or their new session.
@@ -430,50 +434,90 @@ class Lifecycle:
             self._tables.forget_handled()  # level 12 waits until the end of the batch
 
         for resend in self.inboxes.resends:
-            session = self.by_key((resend.theme_id, resend.key))
-            if session is not None and session.phase is DONE:
-                # The result stays for the clients that wait for it.
-                self.free_key(session, keeps_result=True)
-                session = None
-            if session is None:
-                session = self._start_session(resend)
-                resend.starts[0] = None  # a message begins only one session
-            self.resend(resend, session)
+            self._send_again(resend)
         self.inboxes.resends.clear()
 
-    def resend(self, resend: Resend, session: Session) -> None:
-        first = 0
-        for start, equal_starts in groupby(resend.starts):
+    def _send_again(self, resend: Resend) -> None:
+        """Apply each message like a Send. Park those that a Send would refuse."""
+        key = resend.key
+        session = None if key is None else self.by_key((resend.theme_id, key))
+        if session is not None and session.phase is not DONE and resend.is_certain:
+            self.resend(resend, session, 0)
+            return
+
+        first = resend.first_start
+        self._park(resend, first)
+        if key is None or first == len(resend.messages):
+            return
+
+        if session is not None:
+            self.free_key(session, keeps_result=True)  # clients may wait for the result
+        session = self._start_session(resend.theme_id, key, resend.starts[first])
+        resend.starts[first] = None  # a message begins only one session
+        self.resend(resend, session, first)
+
+    def resend(self, resend: Resend, session: Session, first: int) -> None:
+        """Deliver the messages from this position on."""
+        for start, equal_starts in groupby(resend.starts[first:]):
             count = len(list(equal_starts))
             self.inboxes.expect_message(session, start, count)
             for message in resend.messages[first : first + count]:
                 self.deliver(session, message.name, message.data)
             first += count
 
-    def _start_session(self, resend: Resend) -> Session:
+    def _start_session(self, theme_id: int, key: bytes, start: bytes | None) -> Session:
         """Create the session that a Send with `start` would create, but check no limit."""
         tables = self._tables
-        tables.last_session_id += 1
-        session = Session(
-            session_id=tables.last_session_id,
-            theme=tables.themes[resend.theme_id],
-            key=resend.key,
-            chunks=[],
-            size_bytes=SESSION_OVERHEAD_BYTES + len(resend.key),
-            priority=PRIORITY_DEFAULT,
-            now_ms=tables.now_ms,
-        )
+        session = self._new_session(tables.themes[theme_id], key, start or b"")
         session.epoch = tables.key_epoch
         session.phase = STORED
         tables.keep(session)
-        start = resend.starts[0]
-        if start:
-            tables.add_chunk(session, start)
 
         self.emit(_CREATED, session)
         if session.phase is READY:
             self.emit(_READY, session)
         return session
+
+    def _park(self, resend: Resend, count: int) -> None:
+        """Park the first `count` messages. They are evictable, so they need no capacity."""
+        if not count:
+            return
+
+        tables = self._tables
+        if UNRECEIVED not in tables.names:
+            name = ThemeName(UNRECEIVED, UNRECEIVED_NAME)
+            tables.names[UNRECEIVED] = name
+            self._change_tracker.on_created(name)
+        theme = tables.open_theme(UNRECEIVED)
+
+        origin = resend.session_id, resend.theme_id, resend.key, resend.group
+        for position in range(count):
+            message = resend.messages[position]
+            start = resend.starts[position]
+            parked = ParkedMessage(*origin, message.name, message.data, message.at_ms, start)
+            done = self._new_session(theme, None, parked_messages.encode(parked))
+            done.phase = DONE
+            done.due_ms = tables.now_ms + PARKED_MESSAGE_KEEP_MS
+            tables.keep(done)
+            tables.add(tables.as_superseded(done, parked_messages.former_key(resend.session_id)))
+        self.inboxes.parkings.append(Parking(resend.session_id, resend.theme_id, count))
+
+    def _new_session(self, theme: Theme, key: bytes | None, data: bytes) -> Session:
+        """Make a session with the next id. It needs a phase, and then `Tables.keep`."""
+        tables = self._tables
+        tables.last_session_id += 1
+        size_bytes = SESSION_OVERHEAD_BYTES + len(key or b"")
+        if data:
+            size_bytes += CHUNK_OVERHEAD_BYTES + len(data)
+        return Session(
+            session_id=tables.last_session_id,
+            theme=theme,
+            key=key,
+            chunks=[data] if data else [],
+            size_bytes=size_bytes,
+            priority=PRIORITY_DEFAULT,
+            now_ms=tables.now_ms,
+        )
 
     def deliver(self, session: Session, name: str, data: bytes) -> int:
         """Add a message, and wake the session if it waits for one. Returns the message's number."""

@@ -116,9 +116,10 @@ class MessageOperations:
     def _resend_first(self, session: Session) -> None:
         """Let late messages go ahead of those of a transaction that uses their key again."""
         for resend in list(self._inboxes.resends):
-            if resend.theme_id == session.theme.theme_id and resend.key == session.key:
+            has_key = resend.key is not None and resend.key == session.key
+            if has_key and resend.theme_id == session.theme.theme_id and resend.is_certain:
                 self._inboxes.resends.remove(resend)
-                self._lifecycle.resend(resend, session)
+                self._lifecycle.resend(resend, session, 0)
 
     def _check_message(
         self, message_bytes: int, count: int, session_bytes: int, growth_bytes: int

@@ -9,7 +9,15 @@ from ritornello_state.apply.lifecycle import Lifecycle
 from ritornello_state.ended import End
 from ritornello_state.errors import Malformed, Refused, SessionNotFound
 from ritornello_state.indexes.tombstones import ERASURE
-from ritornello_state.limits import DELETION_BYTES, ERASED_MAX, SHORTENED_MAX, TIME_MAX_MS
+from ritornello_state.levels import PARKING_LEVEL
+from ritornello_state.limits import (
+    COUNTER_MAX,
+    DELETION_BYTES,
+    ERASED_MAX,
+    SHORTENED_MAX,
+    TIME_MAX_MS,
+)
+from ritornello_state.parked_messages import UNRECEIVED, former_key
 from ritornello_state.records import HELD_MS, Deletion
 from ritornello_state.tables import Tables
 from ritornello_state.transitions import ACTIVE, NOTHING, PARKED, RULES, Act
@@ -45,9 +53,10 @@ class Retention:
             if tables.has_session(session_id):
                 session = tables.open_session(session_id)
                 epoch = session.epoch if session.phase is ACTIVE else None
-                self._inboxes.report_removal(session)
+                self._inboxes.report_removal(session, may_resend=False)
                 self._inboxes.close(session, None, is_verdict=False, may_resend=False)
                 self._lifecycle.remove(session, epoch, is_abandoned=False)
+            self._erase_parked_messages(session_id)
             tables.delete(Deletion(session_id, index, tables.now_ms + keep_ms, only_details=False))
 
         # A function keeps the call of its removed schedule, which must be erased too.
@@ -59,6 +68,14 @@ class Retention:
 
         # This deletion never expires. It records the log index of the last Erase.
         tables.delete(Deletion(ERASURE, index, HELD_MS, only_details=False))
+
+    def _erase_parked_messages(self, session_id: int) -> None:
+        tables = self._tables
+        if tables.level < PARKING_LEVEL or UNRECEIVED not in tables.themes:
+            return
+        key = former_key(session_id)
+        for parked_id in tables.superseded.ids_by_key(UNRECEIVED, key, COUNTER_MAX, 0):
+            self._lifecycle.end(tables.open_session(parked_id))
 
     def shorten_keep(self, operation: tuple[Any, ...]) -> int:
         _, ids, keep_ms = operation
@@ -94,7 +111,7 @@ class Retention:
             self._lifecycle.removed_open.append(session.theme.theme_id)
             if session.theme.history:
                 self._lifecycle.report_end(session, End.EXPIRED, None, b"", session.theme.keep_ms)
-            self._inboxes.report_removal(session)
+            self._inboxes.report_removal(session, may_resend=True)
             self._inboxes.close(session, None, is_verdict=False, may_resend=True)
             self._lifecycle.end(session)
             self._lifecycle.settle_messages()
@@ -115,6 +132,7 @@ class Retention:
 
             done = tables.open_session(session_id)
             _REMOVE.check(done.phase, NOTHING)
+            tables.report_discarded(done, is_evicted=True)
             self._lifecycle.end(done)
             evicted.append((session_id, done.theme.theme_id))
         return tuple(evicted)

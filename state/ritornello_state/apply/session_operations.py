@@ -35,6 +35,7 @@ from ritornello_state.errors import (
     UnseenMessages,
 )
 from ritornello_state.events import EventKind
+from ritornello_state.levels import PARKING_LEVEL
 from ritornello_state.limits import (
     CHUNK_OVERHEAD_BYTES,
     COUNTER_MAX,
@@ -49,7 +50,16 @@ from ritornello_state.limits import (
     TRACE_BYTES_MAX,
 )
 from ritornello_state.old_levels import DEFAULTS_LEVEL, FUNCTIONS_LEVEL, INTERRUPTIONS_LEVEL
-from ritornello_state.operations import Cause, Handled, Link, OnConflict, Park, Remove, Replace
+from ritornello_state.operations import (
+    Cause,
+    Handled,
+    Link,
+    OnConflict,
+    Park,
+    Received,
+    Remove,
+    Replace,
+)
 from ritornello_state.records import HELD_MS, SCHEDULE_KEY, Session, Theme
 from ritornello_state.results import Acquired, Created, Done, Dropped, Stored
 from ritornello_state.tables import Tables
@@ -93,10 +103,13 @@ _RELEASE_CAUSES: Final = {
 }
 _BY_TURN: Final = attrgetter("served", "theme_id")
 _CONFLICTS: Final = frozenset(OnConflict)
-_OPEN_RUN_CODES: Final = (Handled.code, Link.code, Park.code, Remove.code, Replace.code)
+_OPEN_RUN_CODES: Final = tuple(
+    [kind.code for kind in (Handled, Link, Park, Received, Remove, Replace)]
+)
 # Matches a record of a run's journal. A JSON decoder cannot be used here, because its limits may
 # differ between nodes.
 _RECORD: Final = re.compile(rb'\s*\{\s*"(n|step|patch|rewind|forget)"\s*:.*\}\s*', re.DOTALL)
+_CANCELLED: Final = "cancelled"
 _NO_THEMES: Final = "themes are not ints, or there are none"
 _NO_RECORD: Final = (
     "bring_forward would add this data to the journal of a run, and damage it: use "
@@ -231,6 +244,14 @@ class SessionOperations:
 
     def _new_with_held_key(self, existing: Session, data: bytes, on_conflict: int) -> Created:
         """Apply a New whose key is taken: return that session, refuse, or bring it forward."""
+        # A cancelled session will not do the work, so it must not be taken for the new one.
+        is_open = existing.phase is not DONE
+        if (
+            is_open
+            and self._tables.level >= PARKING_LEVEL
+            and self._inboxes.cancellations(existing)
+        ):
+            raise Refused(KeyConflict(existing.session_id, _CANCELLED))
         if on_conflict == OnConflict.RETURN_EXISTING:
             return Created(existing.session_id, 0, existing.revision, False)  # noqa: FBT003
 
@@ -605,9 +626,9 @@ class SessionOperations:
         if not self._lifecycle.has_mail(session):
             return self._lifecycle.remove(session, epoch, is_abandoned=is_abandoned)
 
-        if self._lifecycle.handled is None:
-            self._inboxes.report_removal(session)
         is_held = epoch is not None
+        if self._lifecycle.handled is None:
+            self._inboxes.report_removal(session, may_resend=is_held)
         dropped, resent = self._inboxes.close(
             session, self._lifecycle.handled, is_verdict=is_held, may_resend=is_held
         )
@@ -648,8 +669,12 @@ class SessionOperations:
         if not self._lifecycle.has_mail(session):
             return self._finish(session, epoch, result_data, keep_ms)
 
+        received = self._inboxes.received or frozenset()
+        was_cancelled = not received.isdisjoint(self._inboxes.cancellations(session))
         dropped, resent = self._inboxes.close(session, seen, is_verdict=True, may_resend=True)
         revision = self._finish(session, epoch, result_data, keep_ms)
+        if was_cancelled and session.phase is DONE and session.key is not None:
+            self._lifecycle.free_key(session, keeps_result=True)
         self._lifecycle.settle_messages()
         return Dropped(revision, dropped, resent) if dropped or resent else revision
 

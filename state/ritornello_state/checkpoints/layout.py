@@ -10,6 +10,7 @@ from operator import attrgetter
 from typing import Any, Final, NamedTuple
 
 from ritornello_state import codec, records
+from ritornello_state.levels import PARKING_LEVEL
 from ritornello_state.members import Members
 from ritornello_state.old_levels import (
     DECLARATIONS_LEVEL,
@@ -38,6 +39,7 @@ RESULTS_VERSION: Final = 10  # the same records, but results count as less
 INBOXES_VERSION: Final = 11  # adds inboxes
 STARTS_VERSION: Final = 12  # adds the starts of messages, and superseded results
 OVERFLOW_VERSION: Final = 13  # adds `OVERFLOWS`
+PARKING_VERSION: Final = 14  # the same records, but some results are parked messages
 # The first level that writes each of the later versions.
 LEVEL_BY_VERSION: Final = {
     FUNCTIONS_VERSION: FUNCTIONS_LEVEL,
@@ -49,6 +51,7 @@ LEVEL_BY_VERSION: Final = {
     INBOXES_VERSION: INBOXES_LEVEL,
     STARTS_VERSION: VERDICTS_LEVEL,
     OVERFLOW_VERSION: OVERFLOW_LEVEL,
+    PARKING_VERSION: PARKING_LEVEL,
 }
 
 # A theme's field `paused` is a bool, or the sum of that bool and this flag.
