@@ -9,12 +9,12 @@ import ritornello
 from ritornello.errors import KeyConflict
 from ritornello_cluster.offline.disk import read_node
 from ritornello_state.levels import PARKING_LEVEL
-from ritornello_state.parked_messages import UNRECEIVED
-from tests import archives
 from tests.api.servers import REPLICA, one_node, running
 from tests.formats.pending import CARTS, program
 from tests.sdk.functions.working import working
-from tests.waiting import until
+from tests.state.driver import parked_messages
+from tests.support import archives
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.live
 
@@ -37,9 +37,7 @@ async def node(tmp_path):
 
 
 def parked(node) -> list[bytes]:
-    state = node.front.gateway.state
-    ids = sorted(one.session_id for one in state.sessions() if one.theme.theme_id == UNRECEIVED)
-    return [state.parked_message(id).data for id in ids]
+    return [message.data for message in parked_messages(node.front.gateway.state)]
 
 
 async def test_an_end_keeps_the_messages_of_a_session(node):

@@ -45,6 +45,7 @@ from ritornello_state.operations import (
     Tick,
     Txn,
 )
+from ritornello_state.parked_messages import UNRECEIVED, ParkedMessage
 from ritornello_state.records import ANSWERS, CHECK, META, WINDOW
 
 
@@ -150,6 +151,12 @@ class Driver:
 def everything(machine: StateMachine) -> list[Item]:
     """All items of a machine's state."""
     return [item for piece in machine.capture_everything().pieces() for item in piece]
+
+
+def parked_messages(machine: StateMachine) -> list[ParkedMessage]:
+    """All parked messages, oldest first."""
+    ids = sorted(one.session_id for one in machine.sessions() if one.theme.theme_id == UNRECEIVED)
+    return [machine.parked_message(id) for id in ids]
 
 
 def indexed_keys(machine: StateMachine) -> int:

@@ -13,9 +13,11 @@ import copy
 from collections import Counter
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass, field, replace
+from itertools import dropwhile
 from math import ceil
 from typing import Any
 
+from ritornello_state import parked_messages
 from ritornello_state.codec import plain
 from ritornello_state.errors import (
     Failure,
@@ -39,9 +41,10 @@ from ritornello_state.errors import (
     WrongPhase,
 )
 from ritornello_state.events import EventKind
-from ritornello_state.levels import LOWEST_LEVEL
+from ritornello_state.levels import LOWEST_LEVEL, PARKING_LEVEL
 from ritornello_state.limits import (
     CHUNK_OVERHEAD_BYTES,
+    DAY_MS,
     GROUP_OVERHEAD_BYTES,
     HISTORY_OVERHEAD_BYTES,
     INBOX_BYTES,
@@ -103,6 +106,7 @@ from ritornello_state.operations import (
     Park,
     Pause,
     Publish,
+    Received,
     Release,
     Remove,
     RemoveMany,
@@ -125,8 +129,9 @@ from ritornello_state.operations import (
     Unpark,
     WithoutMessages,
 )
+from ritornello_state.parked_messages import UNRECEIVED, ParkedMessage
 from ritornello_state.policy import POLICY_RANGES, Backoff, Policy
-from ritornello_state.records import HELD_MS, NOTICE, SCHEDULE_KEY, HistoryEntry
+from ritornello_state.records import CANCEL, HELD_MS, NEVER, NOTICE, SCHEDULE_KEY, HistoryEntry
 from ritornello_state.results import (
     Acquired,
     Created,
@@ -164,6 +169,7 @@ IN_TXN = (
     SetValues,
     ResetFailures,
     Handled,
+    Received,
 )
 OF_LEVEL_7 = (Declare, Renew, Leave, ForgetFunction, DeleteHistory, Abandon)
 IN_IDEMPOTENT = (*IN_TXN, SetPolicy, SetDefaults, ResetPolicy, Pause, Resume, Txn, *OF_LEVEL_7)
@@ -180,6 +186,9 @@ CASES = (
     *("eviction", "headroom", "transaction in a full state", "won tie"),
     *("overflow", "end of an overflow", "short history"),
     *("hand-back", "return after a hand-back"),
+    *("parked message", "parked and resent", "end of a run without numbers", "skipped message"),
+    *("evicted message", "expired message", "erased message"),
+    *("discarded by a cancel", "start of a cancelled key", "freed key"),
 )
 
 ModelEvent = tuple[EventKind, int, int, bytes | None, int]
@@ -247,6 +256,7 @@ class ModelSession:
     # From level 13 on:
     starts: list[tuple[int, int, bytes]] = field(default_factory=list)  # first and last number
     lost_key: bytes | None = None  # of a result whose key a `start` has taken
+    is_message: bool = False  # from level 15 on: it stands for a parked message
 
     def __post_init__(self) -> None:
         self.created_ms = self.updated_ms = self.touched_ms = self.due_ms = self.now_ms
@@ -271,6 +281,10 @@ class ModelSession:
         for name, (_, data) in self.values.items():
             sizes.append(VALUE_OVERHEAD_BYTES + len(name) + len(data))
         return sum(sizes)
+
+    @property
+    def cancels(self) -> list[int]:
+        return [number for number, (name, *_) in self.messages.items() if name == CANCEL]
 
     def start_of(self, number: int) -> bytes | None:
         if self.start and self.start[0] == number:
@@ -318,6 +332,18 @@ class ModelTheme:
 
 
 @dataclass
+class ModelResend:
+    """The unreceived messages of an ended session."""
+
+    messages: list[ParkedMessage]
+    may_send: bool = True
+
+    @property
+    def target(self) -> tuple[int, bytes | None]:
+        return self.messages[0].theme_id, self.messages[0].key
+
+
+@dataclass
 class ModelState:
     """The part of the state that a transaction can change."""
 
@@ -338,8 +364,9 @@ class ModelState:
     handled: list[tuple[int, int]] = field(default_factory=list)  # of each Store in a Handled
     losses: list[tuple[int, int, int]] = field(default_factory=list)  # session, theme, messages
     removed_runs: list[tuple[Any, ...]] = field(default_factory=list)
-    # Theme, key, and messages with their starts, until the operation or its transaction ends
-    resends: list[tuple[int, bytes, list[Any]]] = field(default_factory=list)
+    parkings: list[tuple[int, int, int]] = field(default_factory=list)  # like `losses`
+    discarded: list[tuple[int, bool]] = field(default_factory=list)  # id, whether it was evicted
+    resends: list[ModelResend] = field(default_factory=list)  # until the operation has ended
 
 
 @dataclass
@@ -370,6 +397,8 @@ class Expected:
     losses: tuple[tuple[int, int, int], ...] = ()
     removed_runs: tuple[tuple[Any, ...], ...] = ()
     evicted: tuple[tuple[int, int], ...] = ()
+    parkings: tuple[tuple[int, int, int], ...] = ()
+    discarded: tuple[tuple[int, bool], ...] = ()
 
 
 class Model:
@@ -393,6 +422,7 @@ class Model:
         # In a holder's transaction: the shares of the state that it has exceeded
         self.excesses: list[tuple[int, Failure]] | None = None
         self.handled: int | None = None
+        self.received: tuple[int, ...] | None = None
         self.cases: Counter[str] = Counter()  # see `CASES`
         self.txn: tuple[Operation, ...] = ()  # the operations of the last transaction
         self.is_of_run = False  # whether the last transaction came from an open run
@@ -743,6 +773,8 @@ class Model:
         self.state.events = []
         self.state.moves = []
         self.state.losses = []
+        self.state.parkings = []
+        self.state.discarded = []
         self.state.removed_runs = []
         before_bytes = self.size_bytes + self.evictable_bytes
         results = self._answers(sequence, window, operations)
@@ -766,6 +798,8 @@ class Model:
             losses=tuple(self.state.losses),
             removed_runs=tuple(self.state.removed_runs),
             evicted=evicted,
+            parkings=tuple(self.state.parkings),
+            discarded=tuple(self.state.discarded),
         )
 
     def _evict(self, before_bytes: int) -> tuple[tuple[int, int], ...]:
@@ -773,10 +807,16 @@ class Model:
         for result in self.evictable():
             allowed_bytes = before_bytes if len(evicted) >= self.limits.tick_page else 0
             if self.size_bytes + self.evictable_bytes > max(self.limits.state_bytes, allowed_bytes):
+                self._report_discarded(result, is_evicted=True)
                 self._remove(result, Act.REMOVE)
                 evicted.append((result.session_id, result.theme))
         self.cases["eviction"] += len(evicted)
         return tuple(evicted)
+
+    def _report_discarded(self, result: ModelSession, *, is_evicted: bool) -> None:
+        if result.is_message:
+            self.state.discarded.append((result.session_id, is_evicted))
+            self.cases["evicted message" if is_evicted else "expired message"] += 1
 
     def _answers(
         self, sequence: int, window: ModelWindow, operations: Sequence[Asked]
@@ -875,7 +915,7 @@ class Model:
         results: list[Result] = []
         self.is_in_txn = True
         self.is_of_run = any(
-            isinstance(one, Link | Handled)
+            isinstance(one, Link | Handled | Received)
             or (isinstance(one, Park | Remove | Replace) and one.epoch is not None)
             for one in operation.operations
         )
@@ -924,6 +964,14 @@ class Model:
         finally:
             self.with_messages = True
 
+    def do_Received(self, operation: Received) -> Result:  # noqa: N802
+        self.received = operation.numbers
+        self.handled = max((-1, *operation.numbers)) + 1
+        try:
+            return self._do_inside(operation.operation, (Remove, Finish))
+        finally:
+            self.received = self.handled = None
+
     def do_Handled(self, operation: Handled) -> Result:  # noqa: N802
         if isinstance(operation.operation, Store):
             return self._store_handled(operation.operation, operation.handled)
@@ -958,7 +1006,9 @@ class Model:
         if not 0 < after_ms <= limits.receipt_expires_after_ms:
             _raise_exceeded("receipt_expires_after_ms", after_ms, limits.receipt_expires_after_ms)
         is_full = receipt is None and len(self.receipts) >= limits.receipts
-        ends = isinstance(operation.operation, Remove | Store | Park | Finish | Await | Handled)
+        ends = isinstance(
+            operation.operation, Remove | Store | Park | Finish | Await | Handled | Received
+        )
         ends = ends or isinstance(operation.operation, Leave | ForgetFunction | Abandon)
         if not ends or not self._is_known(operation.operation):
             if is_full:
@@ -1069,6 +1119,9 @@ class Model:
 
     def _new_with_held_key(self, operation: New, holder: ModelSession) -> Created:
         source = self.phase(holder)
+        if holder.cancels and self.level >= PARKING_LEVEL:
+            self.cases["start of a cancelled key"] += 1
+            raise Fail(KeyConflict(holder.session_id, "cancelled"))
         if operation.on_conflict == OnConflict.RETURN_EXISTING:
             self._move(source, Act.NEW, holder)
             return Created(holder.session_id, 0, holder.revision, created=False)
@@ -1131,7 +1184,9 @@ class Model:
         self._renew_if_active(session)
         if operation.epoch is None or self.is_erasing:
             session.start, session.starts = None, []
-        counts = self._close_inbox(session, Act.REMOVE, self.handled)
+            counts = self._drop_messages(session, Act.REMOVE, self.handled)
+        else:
+            counts = self._close_inbox(session, Act.REMOVE, self.handled)
         revision = self._remove(session, Act.REMOVE)
         return Dropped(revision, *counts) if any(counts) else revision
 
@@ -1148,7 +1203,7 @@ class Model:
         if session.phase is not Phase.ACTIVE or not 0 <= self.handled <= session.next_message:
             raise Fail(MALFORMED)
         late = self._open_numbers(session, self.handled)
-        if self.level >= VERDICTS_LEVEL and self.is_run(session):
+        if self.level >= PARKING_LEVEL or (self.level >= VERDICTS_LEVEL and self.is_run(session)):
             return
         if late and (self.is_run(session) or session.start_of(late[0]) is None):
             raise Fail(UnseenMessages(session.session_id, session.next_message))
@@ -1179,12 +1234,43 @@ class Model:
 
     def _close_inbox(self, session: ModelSession, act: Act, seen: int | None) -> tuple[int, int]:
         """Sort the messages of a session that ends. Returns how many are lost, and resent."""
+        if self.level < PARKING_LEVEL:
+            return self._drop_messages(session, act, seen)
+
+        first = self._first_uncovered(session, seen)
+        may_send = first is not None or not self.is_run(session)
+        unreceived = []
+        for number in self._open_numbers(session, 0):
+            if self.received is not None:
+                is_received = number in self.received
+                self.cases["skipped message"] += not is_received and number < seen
+            else:
+                is_received = number < (first or 0)
+            is_cancelled = any(number <= cancel for cancel in session.cancels)
+            self.cases["discarded by a cancel"] += is_cancelled and not is_received
+            if not is_received and not is_cancelled:
+                unreceived.append(self._as_parked(session, number))
+
+        session.first_unseen = session.start = None
+        session.starts = []
+        if unreceived:
+            self.state.resends.append(ModelResend(unreceived, may_send))
+            self.cases["end of a run without numbers"] += not may_send
+        resent = list(dropwhile(lambda message: message.start is None, unreceived))
+        return 0, len(resent) if may_send else 0
+
+    def _as_parked(self, session: ModelSession, number: int) -> ParkedMessage:
+        name, data, at_ms = (*session.messages[number], NEVER)[:3]
+        origin = session.session_id, session.theme, session.key, session.group
+        return ParkedMessage(*origin, name, data, at_ms, session.start_of(number))
+
+    def _drop_messages(self, session: ModelSession, act: Act, seen: int | None) -> tuple[int, int]:
+        """Like `_close_inbox`, for a client's removal, and for any end below level 15."""
         lost, again = [], []
         first = self._first_uncovered(session, seen)
         for number in () if first is None else self._open_numbers(session, first):
-            start = session.start_of(number)
-            message = *session.messages[number][:2], start
-            (again if again or start is not None else lost).append(message)
+            message = self._as_parked(session, number)
+            (again if again or message.start is not None else lost).append(message)
 
         numbers = tuple(self._open_numbers(session, 0))
         is_removed_run = self.is_run(session) and seen is None and act is not Act.FINISH
@@ -1193,7 +1279,7 @@ class Model:
             self.state.removed_runs.append(run)
             self.cases["removed run"] += 1
         if again and session.key:
-            self.state.resends.append((session.theme, session.key, again))
+            self.state.resends.append(ModelResend(again))
             self.cases[f"resend by {'a run' if self.is_run(session) else act}"] += 1
         if lost:
             self.state.losses.append((session.session_id, session.theme, len(lost)))
@@ -1203,33 +1289,60 @@ class Model:
         return len(lost), len(again) if self.level >= VERDICTS_LEVEL else 0
 
     def _resend(self) -> None:
-        state = self.state
-        while state.resends:
-            theme, key, messages = state.resends.pop(0)
-            session = self.find((theme, key))
-            if session is not None and session.phase is Phase.DONE:
-                self.cases["resend beside a result"] += 1
-                session.lost_key = key if self.level >= VERDICTS_LEVEL else None
-                self._free_key(session)
-                session = None
-            self.cases["resend to an open session"] += session is not None
-            self.cases["resend in a full state"] += self.size_bytes > self.limits.state_bytes
+        """Send each message again, or park it if no session takes it."""
+        while self.state.resends:
+            resend = self.state.resends.pop(0)
+            theme, key = resend.target
+            parked_count = 0
+            for position, message in enumerate(resend.messages):
+                session = self.find((theme, key)) if key else None
+                if resend.may_send and session is not None and session.phase is not Phase.DONE:
+                    self.cases["resend to an open session"] += position == 0
+                    self._accept(session, message.name, message.data, message.start)
+                elif resend.may_send and message.start is not None:
+                    self.cases["parked and resent"] += parked_count
+                    self._accept(self._begin(message, session), message.name, message.data, None)
+                else:
+                    self._park_message(message)
+                    parked_count += 1
+            if parked_count:
+                self.state.parkings.append((resend.messages[0].session_id, theme, parked_count))
 
-            if session is None:
-                state.last_session_id += 1
-                name, data, start = messages[0]
-                messages[0] = name, data, None
-                chunks = [start] if start else []
-                session = ModelSession(
-                    state.last_session_id, theme, key, chunks, PRIORITY_DEFAULT, self.now_ms
-                )
-                session.epoch = state.key_epoch
-                state.sessions[session.session_id] = session
-                self._emit(EventKind.CREATED, session)
-                if self.phase(session) is Phase.READY:
-                    self._emit(EventKind.READY, session)
-            for message in messages:
-                self._accept(session, *message)
+    def _begin(self, message: ParkedMessage, result: ModelSession | None) -> ModelSession:
+        if result is not None:
+            self.cases["resend beside a result"] += 1
+            result.lost_key = result.key if self.level >= VERDICTS_LEVEL else None
+            self._free_key(result)
+        self.cases["resend in a full state"] += self.size_bytes > self.limits.state_bytes
+
+        session = self._add_session(message.theme_id, message.key, message.start)
+        session.epoch = self.state.key_epoch
+        self._emit(EventKind.CREATED, session)
+        if self.phase(session) is Phase.READY:
+            self._emit(EventKind.READY, session)
+        return session
+
+    def _park_message(self, message: ParkedMessage) -> None:
+        self.cases["parked message"] += 1
+        self.names.setdefault(UNRECEIVED, "ritornello.unreceived")
+        self._open_theme(UNRECEIVED)
+        parked = self._add_session(UNRECEIVED, None, parked_messages.encode(message))
+        parked.phase = Phase.DONE
+        parked.due_ms = self.now_ms + 30 * DAY_MS
+        parked.lost_key = b"%x" % message.session_id
+        parked.is_message = True
+        self._emit(EventKind.CREATED, parked)
+        self._emit(EventKind.DONE, parked)
+
+    def _add_session(self, theme: int, key: bytes | None, data: bytes | None) -> ModelSession:
+        state = self.state
+        state.last_session_id += 1
+        chunks = [data] if data else []
+        session = ModelSession(
+            state.last_session_id, theme, key, chunks, PRIORITY_DEFAULT, self.now_ms
+        )
+        state.sessions[session.session_id] = session
+        return session
 
     def _remove(self, session: ModelSession, act: Act) -> int:
         source = self.phase(session)
@@ -1250,8 +1363,13 @@ class Model:
         _check_limit("chunk_bytes", len(operation.result), self.limits.chunk_bytes)
         _check_limit("session_bytes", len(operation.result), self.limits.session_bytes)
         seen = operation.seen if self.handled is None else self.handled
+        was_cancelled = any(number in (self.received or ()) for number in session.cancels)
         counts = self._close_inbox(session, Act.FINISH, seen)
         revision = self._finish(session, operation)
+        if was_cancelled and session.key and session.session_id in self.state.sessions:
+            self.cases["freed key"] += 1
+            session.lost_key = session.key
+            self._free_key(session)
         return Dropped(revision, *counts) if any(counts) else revision
 
     def _finish(self, session: ModelSession, operation: Finish) -> int:
@@ -1395,18 +1513,18 @@ class Model:
         if new is not None:
             session = self.state.sessions[self._new(new, is_for_message=True).session_id]
         for resend in self.state.resends[:] if self.level >= VERDICTS_LEVEL else ():
-            if resend[:2] == (session.theme, session.key):
+            if resend.may_send and session.key and resend.target == (session.theme, session.key):
                 self.cases["resend goes first"] += 1
                 self.state.resends.remove(resend)
-                for message in resend[2]:
-                    self._accept(session, *message)
+                for message in resend.messages:
+                    self._accept(session, message.name, message.data, message.start)
         number = self._accept(session, name, data, None if new else operation.start)
         return Sent(session.session_id, number, created=new is not None)
 
     def _keeps_start(self, session: ModelSession) -> bool:
         is_late = session.phase in (Phase.ACTIVE, Phase.PARKED)
         if self.level >= VERDICTS_LEVEL:
-            return is_late or self.is_run(session)
+            return is_late or self.is_run(session) or self.level >= PARKING_LEVEL
         return (
             self.level >= INBOXES_LEVEL
             and is_late
@@ -1776,6 +1894,7 @@ class Model:
                 self._move(Phase.DONE, Act.TICK, session)
                 continue
             if session.phase is Phase.DONE:
+                self._report_discarded(session, is_evicted=False)
                 self._remove(session, Act.TICK)
                 continue
             session.phase = Phase.STORED
@@ -1999,7 +2118,8 @@ class Model:
             session.first_unseen = session.next_message
             session.start = None
         if self.level >= VERDICTS_LEVEL and session.messages and not self.is_run(session):
-            session.starts = []
+            if self.level < PARKING_LEVEL:
+                session.starts = []
             if self.is_in_txn or not self.with_messages:
                 self.cases["holder without messages"] += 1
                 session.first_unseen = max(min(session.messages), self._handled_so_far(session))
@@ -2113,7 +2233,8 @@ def failures_of(result: Result) -> Counter[str]:
 
 
 def _has_epoch(operation: Operation) -> bool:
-    return isinstance(operation, Handled | Link) or getattr(operation, "epoch", None) is not None
+    is_wrapped = isinstance(operation, Handled | Received | Link)
+    return is_wrapped or getattr(operation, "epoch", None) is not None
 
 
 def _repeats(policy: Policy) -> tuple[int, ...]:

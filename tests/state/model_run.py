@@ -493,6 +493,9 @@ class Run:
         assert applied.duplicate == expected.duplicate
         assert applied.raw_events == expected.events
         assert applied.losses == expected.losses
+        assert applied.parkings == expected.parkings
+        discarded = tuple((one.parked_id, one.is_evicted) for one in applied.discarded)
+        assert discarded == expected.discarded
         assert applied.removed_runs == expected.removed_runs
         assert applied.evicted == expected.evicted
         assert set(applied.deleted) == model.deleted(self.index)

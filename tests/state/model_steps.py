@@ -14,8 +14,9 @@ from ritornello_state import LIMITS, Cause, OnConflict, Phase
 from ritornello_state import operations as op
 from ritornello_state.apply.worker_operations import hash_of
 from ritornello_state.errors import Malformed, TxnAborted, UnknownOperation, UnsupportedVersion
-from ritornello_state.levels import LEVEL
+from ritornello_state.levels import LEVEL, PARKING_LEVEL
 from ritornello_state.limits import (
+    DAY_MS,
     LIMIT_RANGES,
     MIB,
     NAME_CHARS_MAX,
@@ -229,6 +230,7 @@ _WEIGHTS: dict[type[Operation] | type[Raw], float] = {
     op.ShortenKeep: 2,
     op.Signed: 3,
     op.Handled: 5,
+    op.Received: 2,
     op.WithoutMessages: 2,
     op.Abandon: 3,
     op.RemoveMany: 2,
@@ -341,8 +343,8 @@ class Writer:
         session = random.choice(held)
         theme, key = target = session.theme, session.key or b""
         starts = random.choices((None, b"", b"start", _CALL), k=random.choice((0, 1, 1, 2, 3)))
-        late = [Send(target, "n", self._data(), start) for start in starts]
-        verdict = self._verdict(session)
+        late = [Send(target, self.mostly("n", 10, CANCEL), self._data(), start) for start in starts]
+        verdict = self._verdict(session, len(late))
         follower = random.choice((New(theme, key), New(theme, key, repeat_after_ms=50), *late))
         grows = Append(target, session.epoch, bytes(random.choice((1, 80_000, 200_000))))
         expiry = SetPolicy(theme, (("keep_parked_ms", 1),))
@@ -354,19 +356,25 @@ class Writer:
             [Txn((*late, verdict, Append(MANY, None, b"")))],
             [expiry, Park(target, session.epoch), Tick(self.model.now_ms + 1)],
             [op.Erase((session.session_id,), 300)],
+            [verdict, op.Erase((session.session_id,), 300)],
+            [verdict, Tick(self.model.now_ms + 30 * DAY_MS)],
+            [follower],
             self._in_full_state(verdict),
             self._in_full_state(Txn((random.choice((follower, grows)), verdict, follower))),
             self._in_full_state(grows),
             self._in_full_state(verdict)[:3],  # the batch ends in a full state
         ]
-        [ending] = random.choices(endings, (6, 4, 2, 4, 3, 3, 1, 1, 1, 0.5, 0.5))
+        [ending] = random.choices(endings, (6, 4, 2, 4, 3, 3, 1, 1, 0.3, 1, 1, 1, 0.5, 0.5))
         return self._send([*late, *ending])
 
-    def _verdict(self, session: ModelSession) -> Operation:
+    def _verdict(self, session: ModelSession, late_count: int = 0) -> Operation:
         held = session.session_id, session.epoch
         verdict = self.random.choice(
             (Remove(*held), Finish(*held), Finish(*held, b"a", 300), Store(*held, self._repeat()))
         )
+        if self.model.level >= PARKING_LEVEL and self.chance(40):
+            numbers = range(session.next_message + late_count)
+            return op.Received(tuple(number for number in numbers if self.chance(60)), verdict)
         handled = self.mostly(self._seen(session), 30, session.first_unseen, None)
         return verdict if handled is None else op.Handled(handled, verdict)
 
@@ -558,6 +566,9 @@ class Writer:
             case "Handled":
                 handled = self.mostly(0, 50, -1, 1, 1, 2)
                 return op.Handled(handled, self._inside((Remove, Finish, Store)))
+            case "Received":
+                numbers = tuple(random.sample(range(-1, 3), self.mostly(0, 50, 1, 2)))
+                return op.Received(numbers, self._inside((Remove, Finish)))
             case "SetLimits":
                 return SetLimits(self._settings(self._limits, _SMALL_LIMITS, LIMIT_RANGES))
             case "ForgetProposer":

@@ -260,6 +260,10 @@ class DeclaringModel(Model):
                 self.is_erasing = True
                 self.do_Remove(operations.Remove(one, epoch))
                 self.is_erasing = False
+            for parked in list(state.sessions.values()):
+                if parked.is_message and parked.lost_key == b"%x" % one:
+                    self.cases["erased message"] += 1
+                    self._remove(parked, Act.REMOVE)
             _, expires_ms = state.deletions.get((one, False), (0, 0))
             state.deletions[one, False] = (
                 self.index,

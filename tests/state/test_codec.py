@@ -96,6 +96,7 @@ from ritornello_state.operations import (
     Park,
     Pause,
     Publish,
+    Received,
     Release,
     Remove,
     RemoveMany,
@@ -227,6 +228,7 @@ OPERATION_SAMPLES: dict[str, Operation] = {
     "Signed": Signed("anna", Remove(1, 2)),
     "ShortenKeep": ShortenKeep((1, 2), 3_600_000),
     "Handled": Handled(3, Remove(1, 2)),
+    "Received": Received((0, 2), Remove(1, 2)),
     "WithoutMessages": WithoutMessages(AcquireSession(1)),
     "RemoveMany": RemoveMany((1, 2), (3, 4)),
 }

@@ -72,8 +72,10 @@ def test_runs_reach_every_operation_failure_and_transition() -> None:
         run.do(step)
 
     coverage = run.coverage
-    for number in (9, 15, 22, 28, 36):
+    for number in (9, 21, 30, 40):
         coverage.add(play(f"everything {number}", STEPS_A_RUN, level=LOWEST_LEVEL))
+    for number in (0, 12, 13):
+        coverage.add(play(f"everything {number}", STEPS_A_RUN))
     assert coverage.missing() == []
 
 

@@ -36,6 +36,7 @@ incarnation=2 sequence=7 term=3`. Times count from the start of the scenario.
     messages s1        with their times       links         all, with their state
     values s1          with their times       functions     with their declarations
     deletions          from the history       losses        of messages, in the last batch
+    parked-messages    with their origins
 
     checkpoint         write the changes      checkpoint begin, checkpoint end: the same, but with
     restart            load them, replay      commands in between
@@ -117,6 +118,7 @@ _WRAPPERS = (
     "idempotent",
     "signed",
     "handled",
+    "received",
     "without-messages",
 )  # another operation follows them
 _RAW = re.compile(r"((?:[0-9a-f]{2})+)(?:\*(\d+))?")
@@ -337,6 +339,7 @@ class Runner:
             "limits": self._show_limits,
             "links": self._show_links,
             "losses": self._show_losses,
+            "parked-messages": self._show_parked_messages,
             "messages": self._show_messages,
             "operation": self._operation,
             "queue": self._show_queue,
@@ -631,6 +634,17 @@ class Runner:
         return [
             f"s{loss.session_id} theme={loss.theme_id} dropped_messages={loss.dropped_messages}"
             for loss in self._last[1].losses
+        ] or ["none"]
+
+    def _show_parked_messages(self, command: Command) -> list[str]:
+        _no_arguments(command)
+        ids = sorted(session.session_id for session in self._machine.sessions())
+        messages = {id: self._machine.parked_message(id) for id in ids}
+        return [
+            f"s{id}: {message.name} {bytes_text(message.data)}".strip()
+            + f" of s{message.session_id}"
+            for id, message in messages.items()
+            if message is not None
         ] or ["none"]
 
     def _show_values(self, command: Command) -> list[str]:

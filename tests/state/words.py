@@ -43,6 +43,7 @@ from ritornello_state.operations import (
     Leave,
     NameTheme,
     Pause,
+    Received,
     Release,
     Renew,
     ResetPolicy,
@@ -346,6 +347,10 @@ def operation(command: Command, arguments: Arguments | None = None) -> Operation
         return Signed(by, operation(Command(command.line, inner, command.children)))
     if kind is WithoutMessages:  # `without-messages acquire 7`
         return WithoutMessages(operation(Command(command.line, command.rest, command.children)))
+    if kind is Received:  # `received 0,2 remove s1 epoch=1`, or `received none ...`
+        numbers, _, inner = command.rest.partition(" ")
+        received = () if numbers == "none" else tuple(map(int, numbers.split(",")))
+        return Received(received, operation(Command(command.line, inner, command.children)))
     if kind is Handled:  # `handled 2 remove s1 epoch=1`
         handled, _, inner = command.rest.partition(" ")
         return Handled(int(handled), operation(Command(command.line, inner, command.children)))
@@ -486,7 +491,7 @@ def _relative(failure: Failure) -> Failure:
 
 def result_lines(asked: Operation | None, result: Result) -> list[str]:
     """The lines for the result of the operation `asked`, or None if it was given as bytes."""
-    while isinstance(asked, Idempotent | Signed | Handled | WithoutMessages):
+    while isinstance(asked, Idempotent | Signed | Handled | Received | WithoutMessages):
         asked = asked.operation
     match result:
         case None:

@@ -500,6 +500,8 @@ class Lifecycle:
             done.due_ms = tables.now_ms + PARKED_MESSAGE_KEEP_MS
             tables.keep(done)
             tables.add(tables.as_superseded(done, parked_messages.former_key(resend.session_id)))
+            self.emit(_CREATED, done)
+            self.emit(_DONE, done)
         self.inboxes.parkings.append(Parking(resend.session_id, resend.theme_id, count))
 
     def _new_session(self, theme: Theme, key: bytes | None, data: bytes) -> Session:

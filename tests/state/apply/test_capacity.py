@@ -38,7 +38,7 @@ def renew(driver: Driver, start: bytes = b"") -> int:
     """Begin a session with the busy key, and finish it. Returns its id."""
     driver.succeed(op.Send(KEY, "m", start=start))
     session_id, epoch, _ = driver.succeed(op.AcquireSession(KEY))
-    driver.succeed(op.Finish(KEY, epoch, bytes(100_000), DAY_MS))
+    driver.succeed(op.Handled(1, op.Finish(KEY, epoch, bytes(100_000), DAY_MS)))
     return int(session_id)
 
 
