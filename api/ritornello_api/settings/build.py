@@ -258,6 +258,8 @@ class _Builder:
                     QueueSettings(**self._group("queue")),
                     CheckpointSettings(**self._group("checkpoint")),
                     **self._group("reaper"),
+                    # A node without peers waits for nobody, and its workers need the new level.
+                    agreement_ms=ReplicaSettings().agreement_ms if len(peers) > 1 else 0,
                     holds_level=self._value("node.hold_level"),
                     is_standby=self._value("node.standby"),
                 ),

@@ -77,8 +77,6 @@ async def _receive(
     activation = task.activation
     if timeout is not None:
         wait.length_ms = operations.length_ms(task, timeout, "timeout")
-    if not belongs_to_question(wait.names[0]):
-        activation.receives = True
     look(activation, wait)
     activation.ask(wait)
     await activation.wait(wait)

@@ -48,7 +48,7 @@ async def test_a_worker_takes_no_session_until_the_level_has_risen(
             assert (await client.get(created.id)).attempts == 0
             (warning,) = warnings()
             assert warning.code == "level_too_low"
-            assert "has level 13, and workers need level 14" in warning.getMessage()
+            assert "has level 14, and workers need level 15" in warning.getMessage()
             assert caplog.text.count("connected") <= 2  # not at each retry
 
             level = LEVEL_MIN

@@ -260,9 +260,8 @@ class Function(FunctionBase, StartBase[P, Coroutine[Any, Any, Run[R]]], Generic[
         If there is no such run, or it has returned, a new run is started with the arguments in
         `start`. Without `start`, `RunNotFound` or `WrongPhase` is raised.
 
-        A message with `start` also begins the next run if it arrives after the function's last
-        wait, such as during its last step. The earlier run's result remains available under its id.
-        Other messages that a run has not received are dropped when it ends, with a warning.
+        If the run ends without receiving the message, one with `start` begins the next run, and
+        the earlier result remains available under its id. A message that no run takes is parked.
 
         Calls with the same `idempotency_key` within 24 hours send only one message. Use this key
         for webhooks, which may arrive twice. A different message with that key raises

@@ -38,6 +38,7 @@ class Life(RunBackend):
         self.stopping_ms: int | None = None  # since when
         self.has_restarted = False
         self.verdict: Verdict | None = None  # once the cluster has it
+        self.received: list[int] = []  # the messages that the end of the run covers
         self.error: Exception | None = None  # of a failed attempt
         self.held_ms = stage.clock.now_ms  # since when it holds the run
         self._skew_ms = stage.weather.skew_ms()
@@ -182,6 +183,9 @@ class Life(RunBackend):
             self.has_restarted = True
 
         await self.change(replace)
+
+    def cover(self, received: list[int]) -> None:
+        self.received = received
 
     async def give(self, verdict: Verdict) -> None:
         await self.change(partial(self._give, verdict))

@@ -43,6 +43,7 @@ class Durable(Stage):
         self._cleaning: set[Life] = set()  # workers with a cancelled step that has not ended
         self._lives: dict[Life, tuple[Page, int]] = {}  # with the time of the beginning
         self._result: object = None  # once the function has returned
+        self._received: list[int] = []  # the messages that the last verdict has covered
         self._cancel_ms: int | None = None
         root = self.define(self._root, "root", final=Declined, undo=script.cancel_ms is not None)
         self.session = self.start(root, *Past(), key=None, after_s=0)
@@ -76,6 +77,12 @@ class Durable(Stage):
             if found != sent[: len(found)]:
                 raise Wrong(f"the function got the messages {found} of {sent}")
 
+        # The end deletes exactly these. The cluster passes the others on.
+        for message in self.session.messages:
+            is_covered = message.number in self._received
+            if message.name in names and is_covered != (int(message.data) in got):
+                raise Wrong(f"the end covers {self._received}, which is wrong for {message}")
+
     def unexcused_ms(self, begin_ms: int, end_ms: int) -> int:
         """How much of a period the run could have used."""
         free_ms = 0
@@ -106,6 +113,7 @@ class Durable(Stage):
 
     def judge(self, own: Life, verdict: Verdict) -> Verdict:
         """Before the run ends, let another worker replay its whole journal."""
+        self._received = own.received
         if own.error is not None and not _is_passing(own.error):
             self.wrong.append(f"an attempt has failed with {own.error!r}")
         if not isinstance(verdict, Finish) or not self.script.is_sealed:

@@ -1,4 +1,4 @@
-"""Each message of a run is received, begins the next run, or is reported as dropped."""
+"""Each message of a run is received, begins the next run, or is parked."""
 
 import asyncio
 import random
@@ -8,15 +8,16 @@ import pytest
 import ritornello
 from ritornello.errors import RunNotFound
 from tests.sdk.functions.working import working
+from tests.sdk.unreceived import parked
 from tests.support.waiting import until
 
 pytestmark = pytest.mark.live
 
 
-def dropped(shown) -> str:
-    (warning,) = shown
-    assert warning.category is ritornello.UsageWarning  # which fails no strict test
-    return str(warning.message)
+@pytest.fixture
+def parked_messages(ritornello_sync_client):
+    """Read the parked messages, without blocking the test's event loop."""
+    return lambda: asyncio.to_thread(parked, ritornello_sync_client)
 
 
 @pytest.mark.parametrize(
@@ -52,9 +53,12 @@ async def test_a_start_during_the_last_step_begins_the_next_run(ritornello_serve
     assert not shown
 
 
+@pytest.mark.parametrize("ignores", [False, True])
 @pytest.mark.parametrize("kills", [False, True])
 @pytest.mark.parametrize("wait", ["sleep", "timer", "timeout", "child", "sleep and restart"])
-async def test_a_function_can_wait_to_ignore_messages(ritornello_server, app, shown, wait, kills):
+async def test_a_start_during_a_wait_begins_the_next_run_unless_it_is_received(
+    ritornello_server, app, parked_messages, *, wait, kills, ignores
+):
     alerts = []
 
     async def alert(level: int) -> None:
@@ -78,6 +82,8 @@ async def test_a_function_can_wait_to_ignore_messages(ritornello_server, app, sh
                 await (await pause.start()).result()
             else:
                 await app.sleep("5m")
+            while ignores and await app.receive("full", timeout=0) is not None:
+                pass
             if wait == "sleep and restart":
                 app.restart(level)
         await app.step(alert, level)
@@ -89,24 +95,115 @@ async def test_a_function_can_wait_to_ignore_messages(ritornello_server, app, sh
             await throttle.send("disk", "full", level, start=())
             await running.advance("1m")
         await running.advance("1h")
-    assert alerts == [0, 9]
-    assert "run disk of throttle has ended, and dropped 2 message(s)" in dropped(shown)
+    assert alerts == ([0, 9] if ignores else [0, 1, 2, 9])
+    assert await parked_messages() == []
 
 
-async def test_a_function_that_never_receives_runs_once(ritornello_server, app, shown):
+async def test_a_function_that_never_receives_runs_once_for_each_start(
+    ritornello_server, app, parked_messages
+):
     built = []
 
     @app.function
-    async def build(key: str) -> None:
-        await app.step(lambda: built.append(key) or build.send(key, "poke", start=(key,)))
+    async def build(version: int) -> None:
+        await app.step(built.append, version)
 
     async with ritornello_server.run(app) as running:
-        await build.start("a", key="a")
+        for version in range(3):
+            await build.send("site", "poke", version, start=(version,))
         await running.advance("1m")
-        await build.send("b", "poke", start=("b",))
+    assert built == [0, 1, 2]
+    assert await parked_messages() == [("poke", b"0"), ("poke", b"1"), ("poke", b"2")]
+
+
+@pytest.mark.quick
+async def test_a_message_during_the_step_after_a_timeout_is_parked(
+    ritornello_server, app, parked_messages
+):
+    async def remind() -> None:
+        await order.send("o-1", "paid", 100)
+
+    @app.function
+    async def order() -> str:
+        if await app.receive("paid", timeout="1h"):
+            return "paid"
+        await app.step(remind)
+        return "expired"
+
+    async with ritornello_server.run(app):
+        assert await (await order.start(key="o-1")).result() == "expired"
+    assert await parked_messages() == [("paid", b"100")]
+
+
+@pytest.mark.parametrize("restarts", [False, True])
+async def test_a_skipped_name_is_parked(ritornello_server, app, parked_messages, restarts):
+    @app.function
+    async def order(amount: int = 0) -> int:
+        if not amount:
+            amount = await app.receive("paid") + await app.receive("paid")
+            if restarts:
+                app.restart(amount)
+        return amount
+
+    async with ritornello_server.run(app):
+        run = await order.start(key="o-1")
+        for name, data in [("paid", 1), ("note", 0), ("paid", 2)]:
+            await run.send(name, data)
+        assert await run.result() == 3
+    assert await parked_messages() == [("note", b"0")]
+
+
+async def test_a_start_during_a_run_without_messages_begins_the_next_run(ritornello_server, app):
+    async def greet(name: str) -> None:
+        if name == "ann":
+            await visit.send("door", "ring", start=("bob",))
+
+    @app.function
+    async def visit(name: str) -> str:
+        await app.step(greet, name)
+        return name
+
+    async with ritornello_server.run(app):
+        assert await (await visit.start("ann", key="door")).result() == "ann"
+        assert await (await visit.get("door")).result() == "bob"
+
+
+@pytest.mark.parametrize("has_callback", [False, True])
+async def test_a_removal_at_the_deadline_parks_only_the_unreceived(
+    ritornello_server, app, parked_messages, has_callback
+):
+    @app.function
+    async def alert(_cause: ritornello.GivenUp) -> None:
+        pass
+
+    @app.function(deadline="1h", in_order=1, on_give_up=alert if has_callback else None)
+    async def order() -> str:
+        await app.receive("paid")
+        return await app.receive("shipped")
+
+    async with ritornello_server.run(app) as running:
+        run = await order.start(key="o-1", group="ann")
+        await run.send("paid", 1)
+        await run.send("note", 2)
+        await running.advance("2h")
+    assert await parked_messages() == [("note", b"2")]
+
+
+async def test_a_run_that_returns_after_cancelled_frees_its_key(ritornello_server, app):
+    @app.function(undo=True)
+    async def order(seconds: int) -> str:
+        try:
+            await app.sleep(seconds)
+        except ritornello.Cancelled:
+            return "cancelled"
+        return "shipped"
+
+    async with ritornello_server.run(app) as running:
+        first = await order.start(3600, key="o-1")
         await running.advance("1m")
-    assert built == ["a", "b"]
-    assert "dropped 1 message(s) that it had not received: poke" in dropped(shown)
+        await first.cancel()
+        assert await first.result() == "cancelled"
+        assert await (await order.start(1, key="o-1")).result() == "shipped"
 
 
 async def test_an_entity_that_closes_gets_each_message_once_and_in_order(app, shown):
@@ -132,7 +229,7 @@ async def test_an_entity_that_closes_gets_each_message_once_and_in_order(app, sh
 
 
 async def test_only_a_start_after_a_cancellation_begins_the_next_run(
-    ritornello_server, app, shown, caplog
+    ritornello_server, app, parked_messages
 ):
     async def refund() -> None:
         await order.send("o-1", "note")
@@ -156,11 +253,12 @@ async def test_only_a_start_after_a_cancellation_begins_the_next_run(
         with pytest.raises(RunNotFound):
             await run.result()
         assert await (await order.get("o-1")).result() == "after"
-    assert "ends without receiving note, which came after its cancellation" in caplog.text
-    assert "dropped 2 message(s)" in dropped(shown)
+    assert await parked_messages() == [("note", b"true")]
 
 
-async def test_a_start_after_a_deadline_begins_the_next_run(ritornello_server, app, shown):
+async def test_a_start_after_a_deadline_begins_the_next_run(
+    ritornello_server, app, parked_messages
+):
     @app.function(undo=True, deadline="1h")
     async def order() -> str:
         try:
@@ -171,10 +269,9 @@ async def test_a_start_after_a_deadline_begins_the_next_run(ritornello_server, a
 
     async with ritornello_server.run(app):
         await order.send("o-1", "note", start=())
-        await order.send("o-1", "note", start=())
         assert await (await order.get("o-1")).result() == "expired"
         assert await (await order.get("o-1")).result() == "late"
-    assert "dropped 2 message(s)" in dropped(shown)
+    assert await parked_messages() == [("note", b"true")]
 
 
 async def test_a_clean_up_keeps_the_large_arguments_of_the_next_run(ritornello_server, tmp_path):
