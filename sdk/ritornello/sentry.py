@@ -118,10 +118,9 @@ def _handler_scope(sessions: Sequence[HeldSession]) -> Iterator["_Events"]:
         try:
             yield events
         except Exception as error:
-            # A lost session, a late message or `Later` is no failure of the handler.
+            # A lost session or `Later` is no failure of the handler.
             is_lost = isinstance(error, LeaseLost) and any(session.is_lost for session in sessions)
-            is_overtaken = any(session._inbox.is_overtaken(error) for session in sessions)
-            if not (is_lost or is_overtaken or is_only(error, Later)):
+            if not (is_lost or is_only(error, Later)):
                 events.fail(error)
             raise
 

@@ -92,7 +92,8 @@ Handled = Annotated[
 ]
 Received = Annotated[
     list[WholeNumber],
-    Meta(max_length=65_536, description="The numbers of the messages that you have received."),
+    # As many as the highest `session_chunks` allows.
+    Meta(max_length=1_000_000, description="The numbers of the messages that you have received."),
 ]
 MessageName = Annotated[str, Meta(min_length=1, max_length=4096)]
 Group = Annotated[str, Meta(min_length=1, max_length=NAME_CHARS_MAX)]

@@ -19,7 +19,6 @@ from ritornello.functions.backend.testing import KILLED, Killed, in_test
 from ritornello.functions.hooks import AroundHandler
 from ritornello.functions.log import HandledBatch, handled_session
 from ritornello.functions.needs import hand_back_for
-from ritornello.sessions.inbox import OVERTAKEN
 from ritornello.sessions.session_base import HeldSession, NotAVerdict
 from ritornello.verdicts import Park, Store, Verdict
 from ritornello.workers.batches.collector import Batching
@@ -213,7 +212,7 @@ class _Call:
             return Store(0, KILLED, "shutdown")
         if unreachable := hand_back_for(error):
             return unreachable.verdict
-        return OVERTAKEN if session._inbox.is_overtaken(error) else store_for(error, session)
+        return store_for(error, session)
 
 
 def _as_exception(error: BaseException) -> Exception:

@@ -228,7 +228,7 @@ class Operations(LazyBase):
         self._own = {linked.id for linked in request.results[-1].linked if linked.own}
         self._cancelled = {result.id for result in request.results if result.cancelled}
         for session in dict.fromkeys(self._sessions):
-            session._keep_up(self._fields, request.results)
+            session._keep_up(self._fields)
         return self.results
 
     def _check_open(self) -> None:
@@ -366,12 +366,7 @@ class Operations(LazyBase):
         self._add("touch", session, {})
 
     def remove(self, session: HeldSession | Target) -> None:
-        """Delete a session.
-
-        After `Session.receive`, a later message without `start` aborts the transaction. If you let
-        `TxnAborted` propagate, the session is due immediately with all its messages, without a
-        failure. From the fourth time in a row, it counts as a failure.
-        """
+        """Delete a session."""
         self._add("remove", session, {})
 
     def store(

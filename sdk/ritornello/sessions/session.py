@@ -72,11 +72,7 @@ class Session(HeldSession):
         await self._ask(self._request({"op": "reset_failures"}, timeout))
 
     async def remove(self, *, timeout: Seconds | None = None) -> None:
-        """Verdict: acknowledge the work as done, and delete the session.
-
-        After `receive`, a later message without `start` keeps the session open for another
-        delivery.
-        """
+        """Verdict: acknowledge the work as done, and delete the session."""
         await self._end(self._verdict_request(Remove(), timeout))
 
     async def store(

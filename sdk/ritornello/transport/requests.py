@@ -197,7 +197,7 @@ class Held:
     # Whether messages may have arrived since the user has last reset this. It is only reliable
     # if the server pushes messages: see `Credit.subscribe`.
     has_mail: bool = False
-    next_message: int = 0  # messages with lower numbers came with the session
+    next_message: int = 0  # messages with lower numbers came with the session, or were pushed
     on_mail: Callable[[], None] | None = None  # called when `has_mail` is set
 
     is_resumed: bool = True  # whether the current connection holds the session

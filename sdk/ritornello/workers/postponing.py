@@ -30,7 +30,7 @@ def store_for(error: BaseException | None, session: HeldSession) -> Store | None
 
     after_s = max(delay_of(later), _DELAY_MIN_S)
     if after_s > _USUAL_MAX_S:
-        session._inbox.warn_once(_TOO_LONG, code="delay_too_long")
+        session._warn_once(_TOO_LONG, code="delay_too_long")
 
     reason = f"{CONTINUES_LATER}: {later.reason}" if later.reason else CONTINUES_LATER
     if later.group:
@@ -47,4 +47,4 @@ def check_group_pause(verdict: Verdict | None, session: HeldSession) -> None:
 
 
 def _warn_of_no_group(session: HeldSession) -> None:
-    session._inbox.warn_once(_NO_GROUP, code="group_not_paused")
+    session._warn_once(_NO_GROUP, code="group_not_paused")

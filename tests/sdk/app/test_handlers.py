@@ -117,31 +117,6 @@ async def test_threads_that_hang_after_a_timeout_delay_no_other_session(ritornel
         released.set()
 
 
-@pytest.mark.live
-def test_hooks_commit_nothing_when_a_late_message_aborts_the_end(app, ritornello_server):
-    committed = []
-    client = app.client()
-
-    class Committing(Hooks):
-        @contextmanager
-        def handling(self, session):
-            yield
-            committed.extend(message.name for message in session.receive())
-
-    @app.handler("cart")
-    def cart(session):
-        if len(session.receive()) == 1:
-            client.send(session.id, "pen")
-        with client.txn() as txn:
-            txn.remove(session)
-
-    app.add_hooks(Committing())
-    with ritornello_server.run(app):
-        client.send(("cart", "a"), "book", start="")
-        until_sync(lambda: "pen" in committed)
-    assert committed == ["book", "pen"]
-
-
 def test_hooks_may_use_the_name_handling_until_the_app_has_handlers(app):
     class Older(Hooks):
         handling = "strict"

@@ -21,6 +21,7 @@ from tests.api.servers import in_a_thread, server
 from tests.sdk.apps import connections_of
 from tests.sdk.cli.commands import LONG_S, Result, Shell
 from tests.sdk.cli.outcomes import finished
+from tests.sdk.unreceived import parked
 from tests.support.waiting import until_sync
 
 pytestmark = pytest.mark.live
@@ -59,9 +60,12 @@ def test_the_exit_status_is_the_verdict(shell: Shell, client: Client, theme: int
         assert (view.phase == "parked") == (became == "parked")
 
 
-def test_deleted_messages_are_reported(shell: Shell, client: Client, theme: int) -> None:
+def test_a_command_without_the_option_deletes_no_message(
+    shell: Shell, client: Client, theme: int
+) -> None:
     client.send((theme, "ann"), "said", "hello", start="")
-    assert "messages that its handler did not read" in run(shell, theme, "cat").errors
+    run(shell, theme, "cat")
+    assert parked(client) == [("said", b"hello")]
 
 
 def test_a_command_can_receive_messages(shell: Shell, client: Client, theme: int) -> None:

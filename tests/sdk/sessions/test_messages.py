@@ -1,4 +1,4 @@
-"""A verdict covers only the messages that the handler got."""
+"""A verdict deletes only the messages that the handler has received, and an end always ends."""
 
 import asyncio
 import random
@@ -9,12 +9,14 @@ import pytest
 import ritornello
 import ritornello.sync
 from ritornello import Finish, Options, Park, Remove, Store, WorkerOptions
-from ritornello.errors import SessionNotFound, TxnAborted, UnseenMessages
+from ritornello.errors import SessionNotFound, UnseenMessages
 from tests.api.processes import processes
+from tests.sdk.apps import connections_of
 from tests.sdk.functions.working import in_a_task
 from tests.sdk.proxy import proxy
 from tests.sdk.transport.nodes import kill
-from tests.support.waiting import PATIENCE_S
+from tests.sdk.unreceived import parked
+from tests.support.waiting import PATIENCE_S, until_sync
 
 pytestmark = pytest.mark.live
 
@@ -29,8 +31,8 @@ def client(ritornello_server, ritornello_sync_client):
     return ritornello_sync_client
 
 
-def one_turn(client, verdict, *, reads="receive", late=False, start=None):
-    """Let a worker handle Ann's session once. With `late`, a message comes meanwhile."""
+def one_turn(client, verdict, *, reads="receive", later=False, start=None):
+    """Let a worker handle Ann's session once. With `later`, a message comes meanwhile."""
     worker = ritornello.sync.Worker(client, concurrency=1)
     outcomes = []
     worker.on_handled(outcomes.append)
@@ -40,8 +42,8 @@ def one_turn(client, verdict, *, reads="receive", late=False, start=None):
         worker.stop()
         if reads:
             assert session.receive() if reads == "receive" else session.messages
-        if late:
-            client.send(ANN, "said", "late", start=start)
+        if later:
+            client.send(ANN, "said", "later", start=start)
         if isinstance(verdict, Exception):
             raise verdict
         return verdict(session) if callable(verdict) else verdict
@@ -62,18 +64,94 @@ def warnings_in(caplog):
 
 @pytest.mark.parametrize("reads", ["receive", "messages"])
 @pytest.mark.parametrize("verdict", [Remove(), Finish("bye", keep=60)], ids=repr)
-def test_a_late_message_with_start_begins_a_new_session(client, caplog, verdict, reads):
-    ended = one_turn(client, verdict, reads=reads, late=True, start="new")
-    assert state_of(client) == ("ready", b"new", [b"late"])
+def test_a_later_message_with_start_begins_a_new_session(client, caplog, verdict, reads):
+    ended = one_turn(client, verdict, reads=reads, later=True, start="new")
+    assert state_of(client) == ("ready", b"new", [b"later"])
     if isinstance(verdict, Finish):
         assert client.get(ended.session_id).data == b"bye"
     assert not warnings_in(caplog)
 
 
-@pytest.mark.parametrize("verdict", [Remove(), Finish(), Store("1h"), Store()], ids=repr)
-def test_after_receive_a_late_message_gets_its_own_turn(client, caplog, verdict):
-    assert one_turn(client, verdict, late=True).error is None
-    assert state_of(client) == ("ready", b"old", [b"late"])
+@pytest.mark.quick
+@pytest.mark.parametrize("reads", ["receive", "messages"])
+def test_a_later_message_without_start_is_parked_and_the_result_stays(client, reads):
+    outcome = one_turn(client, Finish("receipt", keep=60), reads=reads, later=True)
+    assert (outcome.verdict, outcome.error) == (Finish("receipt", keep=60), None)
+    assert state_of(client)[:2] == ("done", b"receipt")
+    assert parked(client) == [("said", b"later")]
+
+
+def test_a_second_checkout_makes_no_second_order(client):
+    one_turn(client, Remove(), later=True)
+    assert not list(client.list("chat"))
+    assert parked(client) == [("said", b"later")]
+
+
+@pytest.mark.parametrize("verdict", [Remove(), Finish()], ids=repr)
+def test_unread_messages_are_sent_again_or_parked(client, verdict):
+    client.send(ANN, "said", "second", start="new")
+    one_turn(client, verdict, reads=None, later=True)
+    assert state_of(client) == ("ready", b"new", [b"second", b"later"])
+    assert parked(client) == [("said", b"first")]
+
+
+@pytest.mark.parametrize("in_transaction", [False, True])
+def test_an_acquired_session_keeps_its_unread_messages(client, in_transaction):
+    with client.acquire("chat") as session:
+        if in_transaction:
+            with client.txn() as txn:
+                txn.remove(session)
+        else:
+            session.remove()
+    assert parked(client) == [("said", b"first")]
+
+
+def test_a_resumed_session_covers_the_messages_that_it_has_read(client):
+    session = client.acquire("chat").__enter__()
+    client.send(ANN, "said", "second")
+    with client.resume(session.id, session.epoch) as resumed:
+        assert [message.data for message in resumed.messages] == [b"first", b"second"]
+        resumed.remove()
+    session.__exit__(ValueError, ValueError(), None)
+    assert parked(client) == []
+
+
+READS = {
+    "a whole loop": (list, 3),
+    "a loop that is left": (lambda got: any(message.data == b"second" for message in got), 2),
+    "a second loop": (lambda got: ([*got], next(iter(got))), 3),
+    "truth": (bool, 3),
+    "length": (len, 3),
+    "nothing": (lambda _: None, 3),
+    "the first": (lambda got: got[0], 1),
+    "the last": (lambda got: got[-1], 3),
+    "a slice": (lambda got: got[:2], 2),
+    "backwards": (lambda got: next(reversed(got)), 3),
+}
+
+
+@pytest.mark.parametrize("verdict", [Remove(), Store("1h")], ids=repr)
+@pytest.mark.parametrize(("read", "count"), READS.values(), ids=READS)
+def test_receive_covers_the_messages_that_were_reached(client, verdict, read, count):
+    client.send(ANN, "said", "second")
+    client.send(ANN, "said", "third")
+
+    def handle(session):
+        read(session.receive())
+        return verdict
+
+    assert one_turn(client, handle).error is None
+    rest = [b"first", b"second", b"third"][count:]
+    if verdict == Remove():
+        assert [data for _, data in parked(client)] == rest
+    else:
+        assert state_of(client) == ("ready" if rest else "stored", b"old", rest)
+
+
+@pytest.mark.parametrize("verdict", [Store("1h"), Store()], ids=repr)
+def test_after_receive_a_later_message_gets_its_own_turn(client, caplog, verdict):
+    assert one_turn(client, verdict, later=True).error is None
+    assert state_of(client) == ("ready", b"old", [b"later"])
     assert [entry.cause for entry in client.get(ANN).history] == ["requested"]
     assert not warnings_in(caplog)
 
@@ -104,8 +182,8 @@ def test_a_stored_conversation_wakes_for_a_message_or_its_time(ritornello_server
     ids=repr,
 )
 def test_received_messages_come_again_after_unfinished_work(client, verdict):
-    one_turn(client, verdict, late=True, start="new")
-    assert state_of(client)[1:] == (b"old", [b"first", b"late"])
+    one_turn(client, verdict, later=True, start="new")
+    assert state_of(client)[1:] == (b"old", [b"first", b"later"])
 
 
 def test_received_messages_come_again_after_a_pause_of_the_group(ritornello_sync_client):
@@ -119,82 +197,54 @@ def test_received_messages_come_again_after_a_pause_of_the_group(ritornello_sync
 def test_a_transaction_covers_the_received_messages(client):
     with client.acquire("chat") as session:
         session.receive()
-        client.send(ANN, "said", "late")
-        with pytest.raises(TxnAborted, match="a later message"), client.txn() as txn:
-            txn.remove(session)
+        client.send(ANN, "said", "later")
         with client.txn() as txn:
             txn.replace(session, "answered")
             txn.store(session, "1h")
-    assert state_of(client) == ("ready", b"answered", [b"late"])
+    assert state_of(client) == ("ready", b"answered", [b"later"])
 
 
-def test_a_transaction_that_a_message_aborts_is_no_failure(client, caplog):
-    client.set_policy("chat", max_attempts=1)
-
+def test_a_later_message_does_not_abort_a_transaction(client):
     def remove(session):
         with client.txn() as txn:
+            txn.new("orders", key="ann")
             txn.remove(session)
 
-    outcome = one_turn(client, remove, late=True)
-    assert state_of(client) == ("ready", b"old", [b"first", b"late"])
-    assert (type(outcome.verdict), outcome.error, caplog.text) == (Store, None, "")
-
-
-def test_the_fourth_abort_in_a_row_is_a_failure(client, caplog):
-    def remove(session):
-        with client.txn() as txn:
-            txn.remove(session)
-
-    # A completed delivery resets the count.
-    for verdict in (remove, Store(), remove, remove, remove):
-        assert one_turn(client, verdict, late=True).error is None
-
-    client.set_policy("chat", max_attempts=1)
-    assert isinstance(one_turn(client, remove, late=True).error, TxnAborted)
-    assert client.get(ANN).phase == "parked"
-    assert "Send them with `start`" in caplog.text
-
-
-def test_a_hook_gets_the_verdict_that_was_applied(client):
-    assert one_turn(client, Remove(), late=True).verdict == Store()
-    assert one_turn(client, Remove()).verdict == Remove()
-
-
-def test_resent_messages_are_not_called_deleted(client, caplog):
-    one_turn(client, Remove(), reads=None, late=True, start="new")
-    (warning,) = warnings_in(caplog)
-    assert ("begin a new session" in warning, "deleted" in warning) == (True, False)
+    assert one_turn(client, remove, later=True).error is None
+    assert [view.key for view in client.list("orders")] == ["ann"]
+    assert parked(client) == [("said", b"later")]
 
 
 def test_a_transaction_can_give_the_key_to_a_session_of_its_own(client):
     with client.acquire("chat") as session, client.txn() as txn:
-        client.send(ANN, "said", "late", start="new")
+        session.receive()
+        client.send(ANN, "said", "later", start="new")
         txn.remove(session)
         txn.new("chat", "next stage", key="ann")
-    assert state_of(client) == ("ready", b"next stage", [b"late"])
+    assert state_of(client) == ("ready", b"next stage", [b"later"])
 
 
 @pytest.mark.parametrize(
-    ("verdict", "operation", "start"),
-    [(Remove(), "remove", "old"), (Remove(), "remove", None), (Store(), "store", None)],
+    ("verdict", "operation", "start"), [(Remove(), "remove", "old"), (Store(), "store", None)]
 )
 def test_a_lost_answer_neither_repeats_nor_drops_a_message(
     ritornello_server, client, verdict, operation, start
 ):
     with ritornello_server.faults.drop(of=operation) as fault:
-        assert one_turn(client, verdict, late=True, start=start).error is None
+        assert one_turn(client, verdict, later=True, start=start).error is None
     assert fault.happened == 1
-    assert state_of(client) == ("ready", b"old", [b"late"])
+    assert state_of(client) == ("ready", b"old", [b"later"])
 
 
 def test_without_receive_a_stored_session_sleeps_on(client):
-    one_turn(client, Store("1h"), reads="messages", late=True)
-    assert state_of(client) == ("stored", b"old", [b"first", b"late"])
+    one_turn(client, Store("1h"), reads="messages", later=True)
+    assert state_of(client) == ("stored", b"old", [b"first", b"later"])
 
 
-def test_a_late_message_is_no_failure_of_finish_with_seen(client):
-    assert one_turn(client, Finish(seen=1), reads="messages", late=True).error is None
-    assert state_of(client) == ("ready", b"old", [b"first", b"late"])
+def test_a_later_message_is_no_failure_of_finish_with_seen(client):
+    outcome = one_turn(client, Finish(seen=1), reads="messages", later=True)
+    assert (outcome.verdict, outcome.error) == (Store(seen=1), None)
+    assert state_of(client) == ("ready", b"old", [b"first", b"later"])
     assert isinstance(one_turn(client, Finish(seen=1), reads="messages").error, UnseenMessages)
 
 
@@ -205,45 +255,49 @@ def test_a_failure_with_seen_is_a_failure(ritornello_server, client):
     assert view.due_ms < ritornello_server.clock.now_ms + 60_000
 
 
-@pytest.mark.parametrize(
-    ("verdict", "how", "words", "times"),
-    [
-        (Remove(), {"reads": "messages", "late": True}, "dropped 1 message", 2),
-        (Remove(), {"reads": None}, "did not read", 1),
-        (Finish("bye"), {}, "`keep` is 0", 1),
-        (Finish("bye", keep=60), {"late": True}, "result of its `Finish` is dropped", 1),
-    ],
-)
-def test_what_a_verdict_drops_is_logged(client, caplog, verdict, how, words, times):
+def test_a_result_without_keep_is_logged_once(client, caplog):
     for _ in range(2):
-        one_turn(client, verdict, **how)
+        one_turn(client, Finish("bye"))
         client.send(ANN, "said", "again", start="")
-    assert [words in text for text in warnings_in(caplog)] == [True] * times
-
-
-def test_what_a_transaction_drops_is_logged(client, caplog):
-    with client.acquire("chat") as session, client.txn() as txn:
-        assert session.messages
-        client.send(ANN, "said", "late")
-        txn.remove(session)
     (warning,) = warnings_in(caplog)
-    assert f"session {session.id} of theme chat has ended, and dropped 1 message" in warning
+    assert "`keep` is 0" in warning
 
 
-def test_a_run_does_not_begin_again_for_a_late_message(ritornello_server, caplog, shown):
+@pytest.mark.parametrize("is_async", [False, True])
+@pytest.mark.parametrize("how", ["plain", "prefetch", "batch"])
+def test_each_message_of_an_app_is_received_once_or_parked(ritornello_server, is_async, how):
+    """Many sessions end together. Half of them begin without messages, like most sessions."""
     app = ritornello.sync.App(ritornello_server.url)
+    client = app.client()
+    received = []
 
-    @app.function(keep="1h")
-    def ship() -> str:
-        app.step(lambda: ship.send("order-1", "paid", start=()))
-        return "shipped"
+    def end(sessions):
+        for session in sessions if how == "batch" else [sessions]:
+            if session.data == b"job":
+                client.send(session.id, "during", session.key)
+            for message in session.receive():
+                received.append(message.data)
+                break
+        return Remove()
 
-    with ritornello_server.run(app):
-        ship.send("order-1", "paid", start=())
-        assert ship.get("order-1").result() == "shipped"
-        assert [view.phase for view in app.client().list("ship")] == ["done"]
-    assert not warnings_in(caplog)
-    assert "dropped 2 message(s)" in str(shown[0].message)
+    async def end_async(sessions):
+        return await asyncio.to_thread(end, sessions)
+
+    view = app.aio if is_async else app
+    options = {"batch": 10} if how == "batch" else {}
+    view.handler("chat", **options)(end_async if is_async else end)
+
+    keys = [str(number) for number in range(10)]
+    texts = [f"{key}.{part}".encode() for key in keys for part in range(3)]
+    for key in keys:
+        client.new("chat", "job", key=key, after=0)
+    for text in texts:
+        client.send(("chat", f"talk {text[:1].decode()}"), "said", text, start="talk")
+    with app.working(2, prefetch=4 if how == "prefetch" else 0):
+        until_sync(lambda: len(received) >= len(texts) and not list(client.list("chat")))
+    assert sorted(received) == texts
+    assert sorted(parked(client)) == [("during", key.encode()) for key in keys]
+    connections_of(app).close()
 
 
 async def test_conversations_survive_killed_nodes_and_lost_answers(tmp_path):
@@ -252,7 +306,7 @@ async def test_conversations_survive_killed_nodes_and_lost_answers(tmp_path):
     sent = {f"user-{number}": [] for number in range(6)}
 
     async def chat(session):
-        messages = session.receive()
+        messages = session.receive()[: chance.randint(1, 20)]
         await asyncio.sleep(chance.random() / 20)
         if chance.random() < 1 / 7:
             raise ValueError("the model does not answer")

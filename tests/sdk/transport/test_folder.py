@@ -18,7 +18,6 @@ from contextlib import ExitStack, closing, suppress
 from pathlib import Path
 from typing import Any
 
-import psutil
 import pytest
 import requests
 
@@ -177,23 +176,29 @@ def test_a_worker_warns_of_another_scripts_function_with_the_same_name(python: P
 
 
 @pytest.mark.needs("history")
-@pytest.mark.parametrize("is_server_old", [True, False])
-def test_a_program_of_the_release_shares_the_folder(
-    python: Python, tmp_path: Path, *, is_server_old: bool
+def test_a_program_takes_over_the_folder_of_the_release_and_shares_it(
+    python: Python, tmp_path: Path
 ) -> None:
     parts = ("sdk", "api", "cluster", "state")
     unpack_commit(RELEASE, tmp_path, *parts)
-    path = os.pathsep.join(str(tmp_path / one) for one in parts)
-    old = os.environ | {"PYTHONPATH": path}
-    first = python(env=old if is_server_old else None)
-    assert works(first, 1)
+    old = os.environ | {"PYTHONPATH": os.pathsep.join(str(tmp_path / one) for one in parts)}
+    before = python(env=old)
+    assert works(before, 1)
+    before.communicate()
+    until_sync(lambda: not server())
+
+    # The level must rise sooner than in a cluster, which takes a minute.
+    at_once = "with app.working(): double.start(2).result(timeout=50)"
+    assert python("-c", f"from shop import *\n{at_once}").wait(LONG_S) == 0
+
+    first = python()
+    assert works(first, 3)
     started = server()
-    assert (psutil.Process(started).environ().get("PYTHONPATH") == path) == is_server_old
-    second = python(env=None if is_server_old else old)
-    assert works(second, 2)
+    second = python(env=old)
+    assert works(second, 4)
     first.communicate()
     time.sleep(3)  # an unused server would end
-    assert works(second, 3)
+    assert works(second, 5)
     assert server() == started
     second.communicate()
     until_sync(lambda: not server())
