@@ -160,6 +160,11 @@ class Channel(virtual.Channel):
         revoked = internals.revoked_by(exchange, message)
         self._inplace_augment_message(message, exchange, routing_key)
 
+        # Workers forget revocations when they restart, so mark the sessions of the tasks too. Do
+        # that first, because a mark that arrives just before a task's removal is parked.
+        if revoked is not None:
+            queues.revoke(self.broker, revoked)
+
         if not exchange:
             self._put(routing_key, message, timeout_s)
         elif exchange == internals.WORKER_EXCHANGE:
@@ -171,9 +176,8 @@ class Channel(virtual.Channel):
         else:
             self._route(message, exchange, routing_key or "", timeout_s)
 
-        # Workers forget revocations when they restart, so mark the sessions of the tasks too.
         if revoked is not None:
-            queues.revoke(self.broker, revoked)
+            queues.revocations.note(revoked)
 
     def _route(
         self, message: Envelope, exchange: str, routing_key: str, timeout_s: float | None

@@ -63,7 +63,7 @@ class Delivery:
 
     def acknowledge(self) -> None:
         if not self.is_handed_over:
-            self._end({"op": "remove"})
+            self._remove()
         elif not self.held.is_gone:
             self.core.post(lambda held: held.consumer.bound(held, FOREVER, _HAND_OVER_S), self.held)
 
@@ -77,10 +77,16 @@ class Delivery:
 
     def drop(self, reason: str) -> None:
         _log.warning("%s is dropped: %s", self.name, reason, extra={"code": "celery_task_dropped"})
-        self._end({"op": "remove"})
+        self._remove()
 
     def give_back(self, after: build.Seconds | None = 0, reason: str = "") -> None:
         self._end(build.store({"op": "store"}, after, "shutdown", reason))
+
+    def _remove(self) -> None:
+        fields: build.Fields = {"op": "remove"}
+        if self.held.has_mail:  # the mark of a later revocation would be parked
+            fields["handled"] = self.held.next_message
+        self._end(fields)
 
     def _end(self, verdict: build.Fields) -> None:
         held = self.held
@@ -140,7 +146,7 @@ class Receiver:
             self._core.rest(defaults, ThemeView, self._core.options.timeout_s).result()
         self._queues |= themes
         if self._core.is_open:
-            self._intake.subscribe(themes, prefetch or _PREFETCH_MAX)
+            self._intake.subscribe(themes, prefetch or _PREFETCH_MAX, messages=True)
 
     def close(self) -> None:
         """Wait for the verdicts, and give all other sessions back without counting a failure."""

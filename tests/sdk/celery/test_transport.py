@@ -287,7 +287,7 @@ def test_a_sender_waits_only_with_tasks_that_it_has_just_revoked(app, monkeypatc
 
     pauses = []
     monkeypatch.setattr(queues, "_HEAD_START_S", 3600)
-    monkeypatch.setattr(queues, "_revocations", queues._Revocations())
+    monkeypatch.setattr(queues, "revocations", queues._Revocations())
     monkeypatch.setattr(queues, "time", SimpleNamespace(sleep=pauses.append))
     app.control.revoke_by_stamped_headers({"order": "7"})
     app.send_task("a", stamped_headers=["order"], order="7")

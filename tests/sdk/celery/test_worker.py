@@ -6,6 +6,7 @@ import time
 import pytest
 
 from tests.sdk.app.kinds import lose_worker
+from tests.sdk.unreceived import parked
 from tests.support.waiting import PATIENCE_S, until_sync
 
 pytestmark = pytest.mark.live
@@ -121,6 +122,7 @@ def test_gevent_kills_tasks_but_only_a_revoked_one_ends(client, url, app, shop):
     shop.wait_for("revoked", "killed")
     app.control.revoke("revoked", terminate=True)
     until_sync(lambda: "revoked" not in phases(client))
+    assert parked(client) == []  # the mark of the revocation
     worker.send_signal(signal.SIGQUIT)
     worker.wait(PATIENCE_S)
     assert [*phases(client)] == ["killed"]
