@@ -95,7 +95,9 @@ class FrontEnd:
         self.warnings.loop_lag = self.metrics.loop_lag
         self.dropped_messages = DroppedMessages(gateway, self.warnings.is_celery_queue)
         self.evictions = Evictions(gateway)
-        gateway.work_watchers.extend((self.dropped_messages, self.evictions))
+        gateway.work_watchers.extend(
+            (self.dropped_messages, self.evictions, self.warnings.parked_messages)
+        )
 
         self.tracing: Tracing | None = None  # None if tracing is off
         # A server for a local folder gives this token to all requests over its Unix socket.

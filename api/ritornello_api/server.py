@@ -194,10 +194,11 @@ class Server:
         self._is_serving = True
         self.gateway.on_outage(self._front.move_all)
         metrics.loop_lag.start()
-        for monitor in (self._front.activity, self._front.warnings):
+        warnings = self._front.warnings
+        for monitor in (self._front.activity, warnings, warnings.parked_messages):
             self._tasks.append(asyncio.create_task(monitor.run()))
         if age_max_ms := operation.backup_age_max_ms:
-            backup = self._front.warnings.last_backup
+            backup = warnings.last_backup
             directory = self.settings.node.data_directory
             self._tasks.append(asyncio.create_task(backup.watch(directory, age_max_ms)))
 

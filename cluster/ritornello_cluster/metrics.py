@@ -16,6 +16,7 @@ from typing import NamedTuple
 
 from ritornello_cluster.histogram import Histogram, HistogramValues  # noqa: F401 - its old place
 from ritornello_state import StateMachine
+from ritornello_state.parked_messages import UNRECEIVED
 from ritornello_state.records import Theme
 from ritornello_state.transitions import ACTIVE, DONE, PARKED, READY
 
@@ -156,7 +157,7 @@ async def survey(machine: StateMachine, now_ms: int, *, busiest: int) -> Survey:
     stored = ready = active = parked = done = oldest_ms = 0
     # Each row has the three values that rank a theme, then the theme and its oldest wait.
     best: list[tuple[int, int, int, Theme, int]] = []
-    themes = list(machine.themes())
+    themes = [theme for theme in machine.themes() if theme.theme_id != UNRECEIVED]
     turn_s = perf_counter()
     for theme in themes:
         if perf_counter() > turn_s + _TURN_S:

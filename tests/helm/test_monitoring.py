@@ -98,6 +98,7 @@ FIRING = {
     ),
     "nothing, a function's theme": {THEME_FAILED % "ship": "0+10x20"},
     "RitornelloSessionsParked": {'ritornello_sessions{phase="parked"}': "1x20"},
+    "RitornelloMessagesParked": {'ritornello_theme_parked_messages{theme="cart"}': "1x20"},
     "RitornelloFunctionFailing": {ATTEMPTS % "failed": {FOLLOWER: "0+10x20"}},
     "RitornelloFunctionFailing, at once": {ATTEMPTS % "parked": "0+10x20"},
     "RitornelloFunctionWaits": {QUEUE % "300.0": "0+5x20"},

@@ -10,6 +10,7 @@ from ritornello_api.routes.runs.table import QUESTION_ROUTES, RUN_ROUTES
 from ritornello_api.routes.sessions.table import (
     CONSUMER_ROUTES,
     EVENT_ROUTES,
+    MESSAGE_ROUTES,
     SESSION_ROUTES,
     THEME_ROUTES,
 )
@@ -20,6 +21,7 @@ ROUTES: tuple[Route, ...] = (
     *SESSION_ROUTES,
     *RUN_ROUTES,
     *QUESTION_ROUTES,
+    *MESSAGE_ROUTES,
     *CONSUMER_ROUTES,
     *ACCESS_ROUTES,
     *THEME_ROUTES,

@@ -31,8 +31,8 @@ from ritornello_api.schemas.identifiers import (
     THEME_PATTERN,
     session_number,
 )
-from ritornello_api.schemas.problems import NoRecipient, bad_request
-from ritornello_api.schemas.reserved import check_message
+from ritornello_api.schemas.problems import NoRecipient, bad_request, refusal
+from ritornello_api.schemas.reserved import RESERVED_THEME, check_message
 from ritornello_api.schemas.times import TIME_PATTERN, is_date
 from ritornello_state import Cause, OnConflict, Operation, encode_fields
 from ritornello_state import operations as op
@@ -46,6 +46,7 @@ from ritornello_state.limits import (
     THEME_MAX,
 )
 from ritornello_state.operations import Target
+from ritornello_state.parked_messages import UNRECEIVED
 from ritornello_system.times import DURATION_PATTERN
 
 Fields = tuple[Any, ...]
@@ -257,6 +258,8 @@ class New(Request, tag="new", kw_only=True):
     def fields(self, consumer: bytes | None) -> Fields:
         if self.until_used and self.idempotency_key is None:
             raise bad_request("`until_used` needs an `idempotency_key`")
+        if self.theme == UNRECEIVED:
+            raise refusal("forbidden", RESERVED_THEME)
         group = () if self.group is None else (self.group,)
         return (
             self.theme,
@@ -443,6 +446,8 @@ class Send(Targeted, tag="send", kw_only=True):
     def fields_on(self, target: Target, _consumer: bytes | None) -> Fields:
         if self.start is not None and isinstance(target, int):
             raise bad_request("`start` needs `theme` and `key`: an `id` cannot name a new session")
+        if isinstance(target, tuple) and target[0] == UNRECEIVED:
+            raise refusal("forbidden", RESERVED_THEME)
         data = chunk_of(self.data, self.text)
         check_message(self.name, data)
         return target, self.name, data, self.start

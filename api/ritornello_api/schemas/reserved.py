@@ -1,10 +1,16 @@
-"""The messages that only the server sends, so that their readers can trust them."""
+"""The messages and the theme that only the server uses, so that their readers can trust them."""
 
 import msgspec
 
 from ritornello_api.schemas.problems import bad_request
 from ritornello_runs.questions import ANSWER, question_of
 from ritornello_runs.records import CANCEL, CANCELLED_BY, ENDED
+from ritornello_state.parked_messages import UNRECEIVED_NAME
+
+RESERVED_THEME = (
+    f"the theme {UNRECEIVED_NAME} is reserved for parked messages: use `ritornello messages`, or "
+    "/v1/parked_messages"
+)
 
 _decode_closing = msgspec.json.Decoder(dict[str, None]).decode
 

@@ -31,7 +31,7 @@ class RevisionAnswer(_Numbered, kw_only=True):
     """Response to a change of a session, or to Touch."""
 
     revision: int
-    dropped_messages: int | UnsetType = UNSET  # deleted with the session; no verdict covered them
+    dropped_messages: int | UnsetType = UNSET  # discarded by a removal without an epoch
     resent_messages: int | UnsetType = UNSET  # sent again, to the next session with the key
     note: str | UnsetType = UNSET
 

@@ -7,8 +7,10 @@ from enum import IntEnum
 from hashlib import sha256
 
 from ritornello_api.schemas.identifiers import theme_number
+from ritornello_api.schemas.reserved import RESERVED_THEME
 from ritornello_api.security.errors import Forbidden
 from ritornello_state.limits import THEME_MAX
+from ritornello_state.parked_messages import UNRECEIVED
 
 
 class Scope(IntEnum):
@@ -77,7 +79,8 @@ class Principal:
         return scope <= self.scope
 
     def may_theme(self, theme: int) -> bool:
-        return self.themes is None or theme in self.themes
+        # No client may use the theme of parked messages, because each belongs to another theme.
+        return theme != UNRECEIVED and (self.themes is None or theme in self.themes)
 
     @property
     def may_all_themes(self) -> bool:
@@ -104,7 +107,8 @@ class Principal:
         """Raise `Forbidden` unless the client may use these themes."""
         for theme in themes:
             if not self.may_theme(theme):
-                raise Forbidden(f"this token is not for theme {theme}")
+                refused = f"this token is not for theme {theme}"
+                raise Forbidden(RESERVED_THEME if theme == UNRECEIVED else refused)
 
     def require_all_themes(self) -> None:
         """Raise `Forbidden` if the client is limited to some themes."""

@@ -1,7 +1,6 @@
-"""Logs and counts the messages that a session's end has dropped.
+"""Logs and counts the messages that a removal without an epoch, or an erasure, has dropped.
 
-The answer to the request says so too. But earlier clients ignore that, an answer can get lost, and
-a parked session expires without a request.
+At level 14, other ends drop messages too.
 """
 
 import asyncio
@@ -17,15 +16,10 @@ from ritornello_state.apply.inboxes import Loss, RemovedRun
 
 _log = logging.getLogger(__name__)
 
-_UNCOVERED = (
-    "theme %s has dropped %d message(s) that no verdict covered, because their session has ended "
-    "(last: %s). That is expected if it has expired, or somebody has erased it or removed it "
-    "without holding it; the count then includes messages that a holder read but did not delete. "
-    "Otherwise send such messages with `start`, or let the holder use `receive()` or `handled`"
-)
+_UNCOVERED = "theme %s has dropped %d message(s), because their session was removed (last: %s)"
 _UNRECEIVED = (
-    "function %s has dropped %d message(s) that a run had not received when it was cancelled, "
-    "erased or removed at its deadline, or when it expired (last: %s)"
+    "function %s has dropped %d message(s) that a run had not received when it was removed "
+    "(last: %s)"
 )
 
 

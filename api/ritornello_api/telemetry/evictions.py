@@ -5,6 +5,7 @@ from collections import Counter
 
 from ritornello_api.node.gateway import Gateway
 from ritornello_state import Applied
+from ritornello_state.parked_messages import UNRECEIVED
 
 _log = logging.getLogger(__name__)
 
@@ -24,7 +25,8 @@ class Evictions:
             return
 
         now_ms = self._gateway.state.now_ms
-        for theme_id, count in Counter(theme_id for _, theme_id in applied.evicted).items():
+        themes = (theme_id for _, theme_id in applied.evicted if theme_id != UNRECEIVED)
+        for theme_id, count in Counter(themes).items():
             self.counts[theme_id] += count
             if now_ms >= self._next_log_ms.get(theme_id, 0):
                 self._next_log_ms[theme_id] = now_ms + _LOG_PERIOD_MS

@@ -34,6 +34,7 @@ Code = Literal[
     "leases_lost",
     "login_failing",
     "member_unreachable",
+    "messages_parked",
     "no_workers",
     "node_unavailable",
     "other_cluster",
@@ -418,6 +419,17 @@ def of_results(name: str, size_bytes: int, left_ms: int | None, keep_ms: float) 
         text,
         f'Give the function `keep="{keep}"`, or the nodes more memory. For existing results, run '
         f"`ritornello runs shorten-keep {name} {keep}`. That also frees their keys earlier.",
+        theme=name,
+    )
+
+
+def of_parked_messages(name: str, count: int) -> ClusterWarning:
+    return ClusterWarning(
+        "messages_parked",
+        "warn",
+        f"{many(count, 'message')} to {name} {'is' if count == 1 else 'are'} parked",
+        f"Their sessions or runs ended without receiving them. `ritornello messages list {name}` "
+        "shows them. Resend or delete them before they expire.",
         theme=name,
     )
 

@@ -193,6 +193,14 @@ groups:
           summary: "{{ $value }} sessions are parked, usually because they failed too often."
           description: "`ritornello status` names their themes. Fix the cause, and unpark or remove them."
           runbook: docs/operations.md#warnings
+      - alert: RitornelloMessagesParked
+        expr: max by (theme) (ritornello_theme_parked_messages{SELECTOR}) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $value }} messages to {{ $labels.theme }} are parked, because their sessions ended first."
+          description: "`ritornello messages list` shows them. Resend or delete them before they expire."
+          runbook: docs/operations.md#parked-messages
 
       # Functions fail, or wait.
       - alert: RitornelloFunctionFailing

@@ -1,4 +1,4 @@
-"""The routes of sessions, consumers, themes and events."""
+"""The routes of sessions, parked messages, consumers, themes and events."""
 
 from typing import Any
 
@@ -28,6 +28,7 @@ from ritornello_api.routes.sessions import (
     operate,
     operations,
     output,
+    parked_messages,
     themes,
 )
 from ritornello_api.schemas import requests
@@ -286,6 +287,44 @@ SESSION_ROUTES = (
         headers=("Ritornello-Consumer",),
         replies=(Reply(200, TxnAnswer, "All operations were applied."),),
         problems=_STORING,
+    ),
+)
+
+MESSAGE_ROUTES = (
+    read_route(
+        "/v1/parked_messages",
+        "messages_show_all",
+        parked_messages.show_all,
+        Reply(200, parked_messages.ParkedMessagesAnswer, "A page."),
+        Option("theme", str, "Only messages that were sent to this theme or function."),
+        Option("key", str, "Only messages that were sent to this key."),
+        *PAGING,
+        CONSISTENCY,
+        problems=READ_PROBLEMS,
+    ),
+    read_route(
+        "/v1/parked_messages/{id}",
+        "messages_show",
+        parked_messages.show,
+        Reply(200, parked_messages.ParkedMessageView, "The message."),
+        problems=(404, *READ_PROBLEMS),
+    ),
+    Route(
+        "POST /v1/parked_messages/{id}/resend",
+        "messages_resend",
+        parked_messages.resend,
+        Scope.OPERATE,
+        fields=parked_messages.ResendFields,
+        replies=(Reply(200, SentAnswer, "The message was sent, and is no longer parked."),),
+        problems=(404, 409, *WRITE_PROBLEMS, 507),
+    ),
+    Route(
+        "DELETE /v1/parked_messages/{id}",
+        "messages_delete",
+        parked_messages.delete,
+        Scope.OPERATE,
+        replies=(Reply(200, parked_messages.ParkedMessageView, "The deleted message."),),
+        problems=(404, *WRITE_PROBLEMS),
     ),
 )
 
