@@ -43,6 +43,7 @@ COMMANDS = (
     "sessions",
     "functions",
     "runs",
+    "messages",
     "new",
     "run",
     "check",
