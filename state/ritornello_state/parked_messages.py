@@ -23,7 +23,7 @@ class ParkedMessage(NamedTuple):
     name: str
     data: bytes
     sent_ms: int
-    start: bytes | None
+    start: bytes | None  # of consecutive messages with one `start`, only the first has it
 
 
 class Discarded(NamedTuple):

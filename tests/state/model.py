@@ -894,6 +894,13 @@ class Model:
         self._resend()
         return result
 
+    def _has_epoch(self, operation: Operation) -> bool:
+        if isinstance(operation, Received):
+            return self._is_known(operation)
+        return (
+            isinstance(operation, Handled | Link) or getattr(operation, "epoch", None) is not None
+        )
+
     def _is_known(self, operation: Operation) -> bool:
         """Whether the cluster's level has this operation."""
         return operation.since <= self.level
@@ -915,13 +922,14 @@ class Model:
         results: list[Result] = []
         self.is_in_txn = True
         self.is_of_run = any(
-            isinstance(one, Link | Handled | Received)
+            isinstance(one, Link | Handled)
+            or (isinstance(one, Received) and self._is_known(one))
             or (isinstance(one, Park | Remove | Replace) and one.epoch is not None)
             for one in operation.operations
         )
         self.txn = operation.operations
         before_bytes, fitting = self.size_bytes, 0
-        if self.level >= VERDICTS_LEVEL and any(map(_has_epoch, operation.operations)):
+        if self.level >= VERDICTS_LEVEL and any(map(self._has_epoch, operation.operations)):
             self.excesses = []
         try:
             for one in operation.operations:
@@ -1014,7 +1022,9 @@ class Model:
             if is_full:
                 _raise_exceeded("receipts", len(self.receipts) + 1, limits.receipts)
             asked = operation.operation
-            held = [*filter(_has_epoch, asked.operations if isinstance(asked, Txn) else [asked])]
+            held = [
+                *filter(self._has_epoch, asked.operations if isinstance(asked, Txn) else [asked])
+            ]
             if not (self.level >= VERDICTS_LEVEL and any(one.ends for one in held)):
                 is_held = bool(held) or isinstance(asked, AcquireSession | Unpark | Resume)
                 self._check_share(RECEIPT_OVERHEAD_BYTES + len(key), is_held=is_held)
@@ -1165,7 +1175,7 @@ class Model:
         _check_limit("chunk_bytes", len(data), self.limits.chunk_bytes)
         new = replace_chunks(session, [data] if data else [])
         self._check_own_bytes(new)
-        self._check_share(new.size_bytes - session.size_bytes, is_held=_has_epoch(operation))
+        self._check_share(new.size_bytes - session.size_bytes, is_held=self._has_epoch(operation))
         source = self.phase(session)
         self._forget_key_if_used(session, operation.epoch)
         self._revise(session)
@@ -1239,6 +1249,9 @@ class Model:
 
         first = self._first_uncovered(session, seen)
         may_send = first is not None or not self.is_run(session)
+        cancels = session.cancels
+        if act is Act.FINISH:
+            cancels = [number for number in cancels if number in (self.received or ())]
         unreceived = []
         for number in self._open_numbers(session, 0):
             if self.received is not None:
@@ -1246,7 +1259,7 @@ class Model:
                 self.cases["skipped message"] += not is_received and number < seen
             else:
                 is_received = number < (first or 0)
-            is_cancelled = any(number <= cancel for cancel in session.cancels)
+            is_cancelled = number in session.cancels or any(number < one for one in cancels)
             self.cases["discarded by a cancel"] += is_cancelled and not is_received
             if not is_received and not is_cancelled:
                 unreceived.append(self._as_parked(session, number))
@@ -1303,7 +1316,8 @@ class Model:
                     self.cases["parked and resent"] += parked_count
                     self._accept(self._begin(message, session), message.name, message.data, None)
                 else:
-                    self._park_message(message)
+                    is_repeated = position and message.start == resend.messages[position - 1].start
+                    self._park_message(message._replace(start=None) if is_repeated else message)
                     parked_count += 1
             if parked_count:
                 self.state.parkings.append((resend.messages[0].session_id, theme, parked_count))
@@ -1460,7 +1474,9 @@ class Model:
                 new.values[name] = self.now_ms, data
         if new.size_bytes > session.size_bytes:
             self._check_own_bytes(new)
-            self._check_share(new.size_bytes - session.size_bytes, is_held=_has_epoch(operation))
+            self._check_share(
+                new.size_bytes - session.size_bytes, is_held=self._has_epoch(operation)
+            )
         self._forget_key_if_used(session, operation.epoch)
         self._renew_if_active(session)
         session.values = new.values
@@ -2120,6 +2136,8 @@ class Model:
         if self.level >= VERDICTS_LEVEL and session.messages and not self.is_run(session):
             if self.level < PARKING_LEVEL:
                 session.starts = []
+            else:
+                session.first_unseen = session.next_message
             if self.is_in_txn or not self.with_messages:
                 self.cases["holder without messages"] += 1
                 session.first_unseen = max(min(session.messages), self._handled_so_far(session))
@@ -2230,11 +2248,6 @@ def failures_of(result: Result) -> Counter[str]:
         found[result.code] += 1
         result = result.cause if isinstance(result, TxnAborted) else None
     return found
-
-
-def _has_epoch(operation: Operation) -> bool:
-    is_wrapped = isinstance(operation, Handled | Received | Link)
-    return is_wrapped or getattr(operation, "epoch", None) is not None
 
 
 def _repeats(policy: Policy) -> tuple[int, ...]:

@@ -12,6 +12,7 @@ import pytest
 
 from ritornello_state import Cause, Failure, Operation, Phase, load
 from ritornello_state import operations as op
+from ritornello_state.events import EventKind
 from ritornello_state.levels import LEVEL
 from ritornello_state.limits import DAY_MS, MIB
 from ritornello_state.records import CANCEL
@@ -71,7 +72,9 @@ class Books:
         reported = {int(one.message.data) for one in applied.discarded}
         newly_parked = (parked | reported) - parked_before
         gone = (before.keys() | parked_before) - after.keys() - parked
-        excused = {*received, *reported, *cancelled, *(before if discards else ())}
+        is_too_late = any(one.kind is EventKind.DONE and one.key for one in applied.events())
+        excused = {*received, *reported, *(before if discards else ())}
+        excused |= set() if is_too_late else cancelled
         self.counts.update(
             sent=len(after.keys() - before.keys()),
             received=len(gone & {*received}),

@@ -363,3 +363,50 @@ def test_dropped_is_the_revision_and_a_pair() -> None:
     assert (dropped, dropped + 1, json.dumps(dropped), f"{dropped}") == (1, 2, "1", "1")
     assert dropped == Dropped(1, 1) == (1, 1) == (*dropped,) == copy.deepcopy(dropped)
     assert dropped != Dropped(1, 2)
+
+
+def test_parking_does_not_multiply_a_start() -> None:
+    driver = Driver()
+    start = CALL % 0 + b" " * 200_000
+    driver.results(DECLARE, op.New(*CHAT, CALL % 0))
+    for _ in range(50):
+        driver.succeed(op.Send(CHAT, "said", start=start))
+    driver.succeed(op.Remove(CHAT, 1))
+    assert [message.start for message in parked_messages(driver.machine)] == [start, *[None] * 49]
+
+
+def test_a_verdict_covers_delivered_messages_from_below_level_12() -> None:
+    driver = Driver(level=11)
+    driver.results(op.New(*CHAT, repeat_after_ms=0), op.Send(CHAT, "said"))
+    driver.raise_level(LEVEL)
+    driver.results(op.AcquireSession(CHAT), op.Remove(CHAT, 1))
+    assert driver.machine.session_count == 0
+
+
+def test_a_cancellation_that_comes_too_late_discards_nothing() -> None:
+    driver = Driver()
+    driver.results(op.New(*CHAT), op.Send(CHAT, "said"), op.Send(CHAT, "ritornello.cancel"))
+    driver.succeed(op.Received((), op.Finish(CHAT, 1, b"result", 1000)))
+    assert [message.name for message in parked_messages(driver.machine)] == ["said"]
+    assert driver.machine.session(CHAT).data == b"result"
+
+
+def test_a_parent_finds_its_cancelled_child_by_the_generated_key() -> None:
+    driver = Driver()
+    parent = driver.new(THEME)
+    target = THEME, b"%x-0123456789abcdef0123" % parent
+    child = driver.succeed(op.Txn((op.New(*target), op.Link(parent, (target,))))).results[0]
+    again = op.New(*target, on_conflict=op.OnConflict.RETURN_EXISTING)
+
+    driver.succeed(op.Send(target, "ritornello.cancel"))
+    assert driver.succeed(again).session_id == child.session_id
+    driver.succeed(op.Received((0,), op.Finish(target, child.epoch, b"undone", 1000)))
+    assert driver.succeed(again).session_id == child.session_id
+
+
+def test_at_level_14_received_gets_no_headroom() -> None:
+    """Nodes of 0.11.0 do not know it, and all nodes must report the same failure."""
+    driver = Driver(level=14)
+    driver.results(op.SetLimits((("state_bytes", 2**20),)), op.New(*CHAT, bytes(900_000)))
+    txn = op.Txn((op.New(THEME, data=bytes(200_000)), op.Received((), op.Remove(CHAT, 1))))
+    assert driver.do(txn).cause.code == "limit_exceeded"

@@ -17,6 +17,7 @@ from ritornello_state import limits
 from ritornello_state import operations as op
 from ritornello_state.errors import LimitExceeded, Refused
 from ritornello_state.events import EventKind, RawEvent
+from ritornello_state.levels import PARKING_LEVEL
 from ritornello_state.old_levels import HEADROOM_LEVEL, OVERFLOW_LEVEL
 from ritornello_state.records import Theme
 from ritornello_state.tables import Tables
@@ -59,7 +60,7 @@ class Capacity:
             raise Refused(failure)
         if self.excess is not None:
             self._excess_percent = min(self._excess_percent, percent)
-        elif tables.change_tracker.undo is not None and _has_epoch(self.txn, _OF_HOLDERS):
+        elif tables.change_tracker.undo is not None and self.has_epoch(self.txn, _OF_HOLDERS):
             self.excess = failure
             self._excess_percent = percent
         elif not has_headroom or size_bytes > self._admitted_bytes(limits.HOLDERS_PERCENT):
@@ -70,8 +71,8 @@ class Capacity:
         is_txn = tuple(map(type, operation)) == (int, tuple) and operation[0] == op.Txn.code
         operations: tuple[Any, ...] = operation[1] if is_txn else (operation,)
         # Only the number of receipts limits those of verdicts, as outside of a transaction.
-        if self._tables.level < HEADROOM_LEVEL or not _has_epoch(operations, _VERDICTS):
-            has_headroom = _has_epoch(operations, _OF_HOLDERS) or operation[:1] in _UNBLOCKING
+        if self._tables.level < HEADROOM_LEVEL or not self.has_epoch(operations, _VERDICTS):
+            has_headroom = self.has_epoch(operations, _OF_HOLDERS) or operation[:1] in _UNBLOCKING
             self.check(growth_bytes, has_headroom=has_headroom)
 
     def take_excess(self) -> LimitExceeded | None:
@@ -132,7 +133,7 @@ class Capacity:
             return False
         operations = [one for one in self.txn if type(one) is tuple and one[1:2] == (target,)]
         takes = sum(one[0] == op.AcquireSession.code for one in operations)
-        return takes <= sum(_has_epoch((one,), _WITHOUT_RESULT) for one in operations)
+        return takes <= sum(self.has_epoch((one,), _WITHOUT_RESULT) for one in operations)
 
     def end_overflows(self) -> None:
         """Resume the themes that need not wait any longer. Call this after each batch."""
@@ -167,10 +168,13 @@ class Capacity:
         exempt_bytes += tables.histories_bytes
         return state_bytes * percent // 100 + growth_bytes + exempt_bytes
 
-
-def _has_epoch(operations: tuple[Any, ...], codes: tuple[int, ...]) -> bool:
-    """Whether an operation with one of these codes has an epoch. A wrong epoch fails later."""
-    return any(
-        type(operation) is tuple and operation[2:3] not in ((), (None,)) and operation[0] in codes
-        for operation in operations
-    )
+    def has_epoch(self, operations: tuple[Any, ...], codes: tuple[int, ...]) -> bool:
+        """Whether an operation with one of these codes has an epoch. A wrong epoch fails later."""
+        for operation in operations:
+            if type(operation) is not tuple or operation[2:3] in ((), (None,)):
+                continue
+            # At level 14, nodes that do not know `Received` must report the same failure.
+            is_known = operation[0] != op.Received.code or self._tables.level >= PARKING_LEVEL
+            if is_known and operation[0] in codes:
+                return True
+        return False

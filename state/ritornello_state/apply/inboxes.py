@@ -168,6 +168,8 @@ class Inboxes:
         if messages and tables.level >= VERDICTS_LEVEL and not self._is_run(session):
             if tables.level < PARKING_LEVEL:
                 tables.drop_starts(session_id)
+            elif session_id not in tables.inboxes:  # its messages are from below level 12
+                tables.add(Inbox(session_id, 0))
             if not with_messages:
                 self._put(Inbox(session_id, max(messages[0].number, self._handled(session_id))))
                 return
@@ -237,7 +239,13 @@ class Inboxes:
             )
 
     def close(
-        self, session: Session, seen: int | None, *, is_verdict: bool, may_resend: bool
+        self,
+        session: Session,
+        seen: int | None,
+        *,
+        is_verdict: bool,
+        may_resend: bool,
+        has_result: bool = False,
     ) -> tuple[int, int]:
         """Settle the messages of a session that ends. Returns how many are dropped, and resent.
 
@@ -250,7 +258,10 @@ class Inboxes:
             return 0, 0
 
         if may_resend and tables.level >= PARKING_LEVEL:
-            counts = 0, self._pass_on(session, inbox, seen, is_verdict=is_verdict)
+            counts = (
+                0,
+                self._pass_on(session, inbox, seen, is_verdict=is_verdict, has_result=has_result),
+            )
         else:
             uncovered = self._uncovered(session, inbox, seen, is_verdict=is_verdict)
             counts = self._drop(session, uncovered, may_resend=may_resend)
@@ -261,7 +272,13 @@ class Inboxes:
         return counts
 
     def _pass_on(
-        self, session: Session, inbox: Inbox | None, seen: int | None, *, is_verdict: bool
+        self,
+        session: Session,
+        inbox: Inbox | None,
+        seen: int | None,
+        *,
+        is_verdict: bool,
+        has_result: bool,
     ) -> int:
         """Collect the unreceived messages. Returns their count from the first with `start` on."""
         is_certain = True
@@ -273,8 +290,12 @@ class Inboxes:
         elif seen is None:
             seen = inbox.first_unseen if inbox is not None and is_verdict else 0
 
-        first_number = max([seen, *self.cancellations(session)])
+        # A cancellation has no effect if it was too late to change the result.
         received = self.received or frozenset()
+        cancellations = [
+            number for number in self.cancellations(session) if number in received or not has_result
+        ]
+        first_number = max([seen, *cancellations])
         messages = [
             message
             for message in self._messages_from(session, first_number)

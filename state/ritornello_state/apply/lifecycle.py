@@ -493,7 +493,10 @@ class Lifecycle:
         origin = resend.session_id, resend.theme_id, resend.key, resend.group
         for position in range(count):
             message = resend.messages[position]
+            # Equal starts were stored once, and must not multiply now.
             start = resend.starts[position]
+            if position and start == resend.starts[position - 1]:
+                start = None
             parked = ParkedMessage(*origin, message.name, message.data, message.at_ms, start)
             done = self._new_session(theme, None, parked_messages.encode(parked))
             done.phase = DONE

@@ -231,26 +231,13 @@ class SessionOperations:
 
     def _is_for_open_run(self) -> bool:
         """Whether the current transaction links children, or gives up a run that it holds."""
-        if self._change_tracker.undo is None:
-            return False
-
-        for operation in self._capacity.txn:
-            if type(operation) is not tuple or not operation[2:]:
-                continue
-            # The third field has the children, the epoch, or a holder's verdict.
-            if operation[0] in _OPEN_RUN_CODES and operation[2] is not None:
-                return True
-        return False
+        is_in_txn = self._change_tracker.undo is not None
+        return is_in_txn and self._capacity.has_epoch(self._capacity.txn, _OPEN_RUN_CODES)
 
     def _new_with_held_key(self, existing: Session, data: bytes, on_conflict: int) -> Created:
         """Apply a New whose key is taken: return that session, refuse, or bring it forward."""
         # A cancelled session will not do the work, so it must not be taken for the new one.
-        is_open = existing.phase is not DONE
-        if (
-            is_open
-            and self._tables.level >= PARKING_LEVEL
-            and self._inboxes.cancellations(existing)
-        ):
+        if self._cancellations(existing):
             raise Refused(KeyConflict(existing.session_id, _CANCELLED))
         if on_conflict == OnConflict.RETURN_EXISTING:
             return Created(existing.session_id, 0, existing.revision, False)  # noqa: FBT003
@@ -278,6 +265,16 @@ class SessionOperations:
             self._lifecycle.emit(_APPENDED, existing)
         self._lifecycle.emit_stored(existing)
         return Created(existing.session_id, 0, existing.revision, False)  # noqa: FBT003
+
+    def _cancellations(self, session: Session) -> list[int]:
+        """The numbers of the messages that make a session give up its key.
+
+        A key that a parent has generated stays, or the parent's replay would start a second child.
+        """
+        if self._tables.level < PARKING_LEVEL or session.phase is DONE:
+            return []
+        numbers = self._inboxes.cancellations(session)
+        return [] if numbers and self._links.holds_key(session.session_id, session.key) else numbers
 
     def acquire(self, operation: tuple[Any, ...]) -> tuple[Acquired, ...]:
         _, theme_ids, count, consumer_id = operation
@@ -670,8 +667,10 @@ class SessionOperations:
             return self._finish(session, epoch, result_data, keep_ms)
 
         received = self._inboxes.received or frozenset()
-        was_cancelled = not received.isdisjoint(self._inboxes.cancellations(session))
-        dropped, resent = self._inboxes.close(session, seen, is_verdict=True, may_resend=True)
+        was_cancelled = not received.isdisjoint(self._cancellations(session))
+        dropped, resent = self._inboxes.close(
+            session, seen, is_verdict=True, may_resend=True, has_result=True
+        )
         revision = self._finish(session, epoch, result_data, keep_ms)
         if was_cancelled and session.phase is DONE and session.key is not None:
             self._lifecycle.free_key(session, keeps_result=True)
