@@ -4,25 +4,21 @@ The real client code executes it. Its runs also fail, restart, and are parked, c
 """
 
 import json
-import re
-from contextlib import AbstractContextManager
 from contextvars import ContextVar
 from typing import TYPE_CHECKING
-from unittest.mock import patch
 
 import ritornello
 from ritornello.errors import UnseenMessages
-from ritornello.functions.attempts import unreceived
 from ritornello.functions.attempts.attempt import Attempt
 from ritornello.verdicts import Finish, Store, Verdict
 from ritornello_state import Failure
 from ritornello_state import operations as ask
-from ritornello_state.old_levels import VERDICTS_LEVEL
+from ritornello_state.levels import PARKING_LEVEL
 from tests.simulation.checks import ViolationError
 from tests.simulation.conversations import FUNCTION, RUNS, Account, Turn
 from tests.simulation.functions import LOST, Died, Execution, Held
 from tests.simulation.node import SimNode
-from tests.simulation.talkers import TROUBLE, Talker, count_dropped
+from tests.simulation.talkers import TROUBLE, Talker
 
 if TYPE_CHECKING:
     from tests.simulation.cluster import Cluster
@@ -31,15 +27,6 @@ PARTS = ("receive", "receive", "receive", "step", "sleep", "restart")
 PARKS = 0.1  # share of turns that park the run
 
 _held: ContextVar["HeldRun"] = ContextVar("held")
-
-
-def counting_warnings() -> AbstractContextManager[object]:
-    """Count each warning of dropped messages, although a worker logs only a function's first."""
-
-    def count(_subject: object, text: str, *_: object, **__: object) -> None:
-        _held.get().account.by_worker += int(re.findall(r"dropped (\d+)", text)[0])
-
-    return patch.object(unreceived, "warn_once", count)
 
 
 class Listener(Talker):
@@ -69,16 +56,13 @@ class Listener(Talker):
                         messages.append(message)
                         self.conversations.received(message, held.turn)
                 case "step":
-                    await app.step(self.work, is_last=count == len(shape) and "receive" in shape)
+                    await app.step(self.work)
                 case "sleep":
                     await app.sleep(0.2)
                 case "restart":
                     app.restart(shape[count:], messages)
 
-    def work(self, *, is_last: bool) -> None:
-        held = _held.get()
-        if is_last and held.level >= VERDICTS_LEVEL and held.account.last_step_s is None:
-            held.account.last_step_s = self.cluster.world.now_s
+    def work(self) -> None:
         if self.random.random() < TROUBLE:
             raise ConnectionError
 
@@ -94,6 +78,11 @@ class Listener(Talker):
     def acquisition(self, node: SimNode) -> ask.Operation:  # noqa: ARG002
         return ask.Acquire((RUNS,))
 
+    async def hold(self) -> None:
+        """Like a real worker, take no work before the cluster has today's level."""
+        if all(node.replica.machine.level >= PARKING_LEVEL for node in self.cluster.up()):
+            await super().hold()
+
     async def take_turn(self, node: SimNode, turn: Turn) -> None:
         if self.random.random() < PARKS:
             await self.park(turn)
@@ -101,7 +90,6 @@ class Listener(Talker):
 
         session_id, epoch = turn
         held = HeldRun(self, node, node.replica.machine.session(session_id))
-        held.level = node.replica.machine.level
         held.account.last_epoch = max(held.account.last_epoch, epoch)
         _held.set(held)
         try:
@@ -112,7 +100,9 @@ class Listener(Talker):
 
 
 class HeldRun(Held):
-    """A run whose worker lives to see the response to its end, so that it can warn."""
+    """A run whose end lists the messages that it has received."""
+
+    received: tuple[int, ...] | None = None
 
     @property
     def turn(self) -> Turn:
@@ -122,33 +112,25 @@ class HeldRun(Held):
     def account(self) -> Account:
         return self.program.conversations.accounts[self.id]
 
+    def cover(self, received: list[int]) -> None:
+        self.received = tuple(received)
+
     async def give(self, verdict: Verdict | None) -> None:
-        if isinstance(verdict, Finish):
-            await self._finish(verdict, None)
-        else:
+        if not isinstance(verdict, Finish):
             await super().give(verdict)
+            return
 
-    async def end(self, verdict: Finish, handled: int) -> int | None:
-        if self.node.replica is None:
-            raise Died
-        if self.node.replica.machine.level >= VERDICTS_LEVEL:
-            return await self._finish(verdict, handled)
-        self.account.is_exempt = self.program.conversations.from_level >= VERDICTS_LEVEL
-        return await super().end(verdict, handled)
-
-    async def _finish(self, verdict: Finish, handled: int | None) -> int:
         program = self.program
-        await program.pause(program.random.uniform(0, 0.3))  # lets more messages come late
+        await program.pause(program.random.uniform(0, 0.3))  # lets more messages come
         operation: ask.Operation = ask.Finish(*self.turn, b"null", 500, verdict.seen)
-        if handled is not None:
-            operation = ask.Handled(handled, operation)
+        if self.received is not None:
+            operation = ask.Received(self.received, operation)
 
         answer = await program.insist(operation)
         if not isinstance(answer, Failure):
-            self.account.by_response = count_dropped(answer)
-            return count_dropped(answer)
+            return
         if answer.code in LOST:
             raise Died
-        if answer.code == "unseen_messages" and handled is None:
+        if answer.code == "unseen_messages" and verdict.seen is not None:
             raise UnseenMessages({"outcome": "not_applied"})
         raise ViolationError(f"{operation}: {answer}")

@@ -9,9 +9,10 @@ from typing import TYPE_CHECKING, Any
 
 from ritornello_state import Backoff, Cause, Failure, Phase, Sent, StateMachine
 from ritornello_state import operations as ask
+from ritornello_state.levels import PARKING_LEVEL
 from ritornello_state.limits import DAY_MS
 from ritornello_state.old_levels import INBOXES_LEVEL, VERDICTS_LEVEL
-from ritornello_state.results import Done, Dropped
+from ritornello_state.results import Done
 from tests.simulation.checks import ViolationError
 from tests.simulation.conversations import CHATS, KEYS, Fate, Turn
 from tests.simulation.functions import LOST, NO_RUN, STALL_S, Caller, Waiting, is_unsure, play
@@ -30,6 +31,7 @@ ENDINGS = (*("store", "remove", "finish") * 4, "park", "fail", "shutdown", "abor
 TROUBLE = 0.03  # probability that a holder dies, and that it outlasts its lease
 CANCELS = 0.03  # probability in each round that a session is cancelled or erased
 WITHOUT_MESSAGES = 0.15  # share of turns whose holder gets no messages
+IGNORES = 0.15  # share of turns whose holder reads no message
 LOST_ANSWERS = 0.1  # share of answers that do not reach the client
 
 
@@ -71,15 +73,12 @@ class Talker(Caller):
         finally:
             self.conversations.calls -= 1
 
-    async def insist(self, operation: ask.Operation, fate: Fate | None = None) -> Any:
+    async def insist(self, operation: ask.Operation) -> Any:
         """Repeat an operation at random nodes, until one of them answers."""
         once = ask.Idempotent(self.random.randbytes(8), DAY_MS, operation)
         while True:
             answer = await self.answer(self.node(), once)
-            if is_unsure(answer):
-                if fate is not None:
-                    fate.may_arrive = True
-            elif self.random.random() >= LOST_ANSWERS:
+            if not is_unsure(answer) and self.random.random() >= LOST_ANSWERS:
                 return answer
             await self.pause(0.1)
 
@@ -87,7 +86,7 @@ class Talker(Caller):
         return self.random.choice((b"", b"start"))
 
     def new_message(self, key: bytes, start: bytes | None) -> tuple[ask.Send, Fate]:
-        fate = Fate((self.theme, key), start is not None, self.cluster.world.now_s)
+        fate = Fate((self.theme, key), start is not None)
         data = b"%d" % len(self.conversations.fates)
         self.conversations.fates.append(fate)
         return ask.Send(fate.target, "said", data, start), fate
@@ -95,7 +94,7 @@ class Talker(Caller):
     async def send(self) -> None:
         start = self.random.choice((None, self.start_data()))
         operation, fate = self.new_message(self.random.choice(KEYS), start)
-        answer = await self.insist(operation, fate)
+        answer = await self.insist(operation)
         if isinstance(answer, Sent):
             fate.session_id = max(fate.session_id, answer.session_id)
         elif fate.has_start or answer.code not in NO_RUN:
@@ -109,7 +108,7 @@ class Talker(Caller):
             return
 
         session_id = session.session_id
-        self.conversations.accounts[session_id].may_drop_starts = True
+        self.conversations.accounts[session_id].may_be_discarded = True
         # To cancel an active run, a client uses the epoch that it has read.
         epoch = session.epoch if session.phase is Phase.ACTIVE and self.theme != CHATS else None
         operations = ask.Remove(session_id, epoch), ask.Erase((session_id,), 30 * DAY_MS)
@@ -119,9 +118,9 @@ class Talker(Caller):
         """An Acquire, now and then in a form whose response has no messages."""
         acquire = ask.Acquire((CHATS,))
         level = node.replica.machine.level
-        if level < self.conversations.from_level or self.random.random() >= WITHOUT_MESSAGES:
+        if level < VERDICTS_LEVEL or self.random.random() >= WITHOUT_MESSAGES:
             return acquire
-        if level >= VERDICTS_LEVEL and self.random.random() < 0.5:
+        if self.random.random() < 0.5:
             return ask.WithoutMessages(acquire)
         return ask.Txn((acquire,))
 
@@ -147,14 +146,18 @@ class Talker(Caller):
         if isinstance(operation, ask.Acquire):
             await self.take_turn(node, turn)
         else:
-            self.conversations.accounts[acquired.session_id].may_drop_starts = True
             await self.end_turn(turn, None)
 
     async def take_turn(self, node: SimNode, turn: Turn) -> None:
-        handled = self.receive(node.replica.machine, turn)
+        machine = node.replica.machine
+        ignores = machine.level >= PARKING_LEVEL and self.random.random() < IGNORES
+        handled = 0 if ignores else self.receive(machine, turn)
         stalls = self.random.random() < TROUBLE
         await self.pause(STALL_S if stalls else self.random.uniform(0, 0.3))
-        await self.end_turn(turn, self.random.choice((handled, None)))
+        if ignores:
+            await self.complete(turn, ask.Remove(*turn), 0)
+        else:  # a worker of 0.11.0 may send no `handled`
+            await self.end_turn(turn, self.random.choice((handled, None)))
 
     def receive(self, machine: StateMachine, turn: Turn) -> int:
         """Get the messages that a front end would hand out. Returns the value for `Handled`."""
@@ -208,11 +211,11 @@ class Talker(Caller):
                 send, fate = self.new_message(account.target[1], b"again")  # reuses the key
                 operations.append(send)
             operation = ask.Txn(tuple(operations))
-        answer = await self.insist(operation, fate)
+        answer = await self.insist(operation)
 
         if isinstance(answer, Failure):
             code = answer.cause.code if answer.code == "txn_aborted" else answer.code
-            if code == "unseen_messages" and handled is not None:
+            if code == "unseen_messages" and account.level < PARKING_LEVEL:
                 await self.complete(turn, ask.Store(*turn, DAY_MS), handled)
             elif code not in LOST:
                 raise ViolationError(f"{operation}: {answer}")
@@ -221,15 +224,6 @@ class Talker(Caller):
         self.conversations.completed.add(turn)
         if fate is not None:
             fate.session_id = max(fate.session_id, answer.results[-1].session_id)
-        dropped = count_dropped(answer.results[1] if isinstance(answer, Done) else answer)
-        if dropped and handled is not None:
-            raise ViolationError(f"{operation} has dropped a message that it does not cover")
-        if not isinstance(verdict, ask.Store):
-            account.by_response = dropped
-
-
-def count_dropped(answer: object) -> int:
-    return answer.dropped_messages if isinstance(answer, Dropped) else 0
 
 
 def _covering(verdict: ask.Operation, handled: int | None) -> ask.Operation:

@@ -5,8 +5,8 @@
             await place.make(move)
             ...  # use `place.url`, with the app's new code if `place.is_new`
 
-A deployment or a rollback changes both the node and the app. The earlier node is today's code with
-the level of 0.11.0, because 0.11.0 itself may have the bugs that the generators look for.
+A deployment or a rollback changes only the app, because today's workers need today's level.
+`tests/crash/test_messages.py` upgrades the nodes too.
 
 Each generator has the mark `data`, by which `make search` finds it.
 """
@@ -29,18 +29,16 @@ from ritornello.testing.ports import free_ports
 from ritornello_api.memory.server import MemoryServer
 from ritornello_api.process.statuses import ExitStatus
 from ritornello_cluster import Address, Node
-from ritornello_state.levels import LEVEL, SERVED_LEVEL
 from ritornello_state.operations import Tick
 from tests.api.commands.disks import die, run
 from tests.api.servers import HTTP, REPLICA, one_node, running
 from tests.support.profiles import IS_LONG, SEED
-from tests.support.waiting import until
 
 
 class Move(StrEnum):
-    TRIAL = auto()  # a deployment that holds the level
-    ROLLBACK = auto()  # of the app alone, if a restore has raised the level
-    DEPLOYMENT = auto()  # lets the level rise
+    TRIAL = auto()  # a deployment that is rolled back
+    ROLLBACK = auto()
+    DEPLOYMENT = auto()
     RESTART = auto()
     KILL = auto()  # a restart without a last checkpoint
     RESTORE = auto()  # from a backup or by a salvage, into a new directory
@@ -74,7 +72,7 @@ class Place:
     def __init__(self, root: Path, chance: Random) -> None:
         self._root, self._chance = root, chance
         self._http = replace(HTTP, bind=Address("127.0.0.1", free_ports(1)[0]))
-        self._replica = replace(REPLICA, level=SERVED_LEVEL, agreement_ms=0, skips_ids=True)
+        self._replica = replace(REPLICA, skips_ids=True)
         self._numbers = count(1)
         self._stack = AsyncExitStack()
         self.url = f"http://{self._http.bind}"
@@ -109,8 +107,6 @@ class Place:
         (self.running,) = await self._stack.enter_async_context(
             running([replace(settings, node=node)])
         )
-        if not self._replica.holds_level:
-            await until(lambda: self.node.status().level == self._replica.level)
 
     async def stop(self) -> None:
         await self._stack.aclose()
@@ -127,10 +123,8 @@ class Place:
         match move:
             case Move.TRIAL | Move.DEPLOYMENT:
                 self.is_new = True
-                self._replica = replace(self._replica, level=LEVEL, holds_level=move is Move.TRIAL)
             case Move.ROLLBACK:
                 self.is_new = False
-                self._replica = replace(self._replica, level=self.node.status().level)
             case Move.KILL:
                 await self._kill()
             case Move.RESTORE:
