@@ -36,6 +36,7 @@ from ritornello_state.operations import (
     New,
     Park,
     Publish,
+    Received,
     Remove,
     Replace,
     Send,
@@ -144,6 +145,7 @@ async def live(directory: Path) -> None:
         await node.submit(Park(served[0].session_id, served[0].epoch, "expires"))
         await _converse(node)
         await _hand_back(node)
+        await _park_message(node)
         index = node.machine.applied_index
         while node.status().checkpoint_index < index:  # noqa: ASYNC110 - there is no event
             await asyncio.sleep(0.01)
@@ -179,6 +181,14 @@ async def _hand_back(node: Node) -> None:
         await node.submit(New(SUSPECTS, key, repeat_after_ms=0))
     held: Any = await node.submit(Acquire((SUSPECTS,)))
     await node.submit(Store(*held[0][:2], HOUR_MS, Cause.SHUTDOWN, UNSTARTED))
+
+
+async def _park_message(node: Node) -> None:
+    """Leave a message that its session has not received."""
+    ended: Any = await node.submit(New(CHATS, b"ended", group="customer"))
+    for name in ("skipped", "paid"):
+        await node.submit(Send(ended.session_id, name, b"data"))
+    await node.submit(Received((1,), Remove(ended.session_id, ended.epoch)))
 
 
 def write(folder: Path) -> None:
