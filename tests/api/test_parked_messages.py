@@ -204,6 +204,20 @@ async def test_an_erasure_takes_the_messages_of_its_runs(http, query, count, has
     assert await parked_data(http) == [b"ann", b"ann", b"bob", b"bob", b"no run"][2 * count :]
 
 
+async def test_an_erasure_finds_the_key_that_a_result_has_lost(http):
+    parent = await http.stored()
+    new = (await http.post("/v1/themes/ship/sessions?key=ann", b'{"function":"ship"}')).json
+    path = f"/v1/sessions/{new['id']}"
+    await http.post(f"/v1/sessions/{parent}/link?to={new['id']}")
+    await http.post(f"{path}/send?name=paid")
+    await http.post(f"{path}/finish?keep=0&received=", epoch=new["epoch"])
+    await http.delete(f"/v1/runs/{new['id']}/history")
+    assert (await http.get(path)).json["phase"] == "done"  # the parent needs it
+
+    assert await erased_count(http, "function=ship&key=ann") == 1
+    assert await parked(http) == []
+
+
 async def test_no_file_has_an_erased_message(caller, tmp_path):
     secret, other = marker(), marker()
     await park(caller, secret.encode(), query=f"key={secret}")

@@ -30,6 +30,7 @@ LOGGED = {
     op.Store: ("active", "store", {}, "store"),
     op.Await: ("active", "store", {"seen": 0}, "store"),
     op.Handled: ("active", "store", {"handled": 0}, "store"),
+    op.Received: ("active", "finish", {"received": []}, "finish"),
     op.Touch: ("active", "touch", {}, "touch"),
     op.Claim: ("active", "resume", {}, "resume"),
     op.Park: ("active", "park", {}, "park"),
