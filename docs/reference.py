@@ -36,7 +36,7 @@ _OPTION_GROUPS = {
         "take_turns",
         "in_order",
     ),
-    "Cancellation": ("undo", "cancel_children", "cancel_descendants", "deadline"),
+    "Cancellation": ("cancel_children", "deadline"),
     "Stored data": ("history", "keep_steps", "sealed"),
 }
 _BEFORE_OPTIONS = "def function(\n    *,\n"

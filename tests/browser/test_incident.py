@@ -55,7 +55,7 @@ async def shop(running: Running, app: ritornello.App) -> AsyncIterator[Shop]:
     await until(lambda: running.front.activity.is_counting)
     found = Shop(running.url)
 
-    @app.function(attempts=1, undo=True, keep_steps=True)
+    @app.function(attempts=1, keep_steps=True)
     async def pay(order: int) -> None:
         await app.step(found.reserve, order)
         try:
@@ -138,7 +138,7 @@ async def test_removing_runs_leads_to_cancelling_them_with_undo(shop: Shop, page
     await expect(dialog).to_contain_text("skip their undo steps")
     await dialog.get_by_role("link", name="cancel them under Runs").click()
     await page.get_by_role("button", name="Cancel these 3").click()
-    await expect(dialog).to_contain_text("runs that undo their steps: pay (3)")
+    await expect(dialog).to_contain_text("runs that clean up, and cancel their children: pay (3)")
     await dialog.get_by_role("button", name="Cancel 3").click()
     await until(lambda: sorted(shop.released) == [17, 18, 19])
 

@@ -174,7 +174,7 @@ test("a change whose answer is lost is done once", async () => {
   const later = await all(client.runs({ function: "later", limit: 1 }));
   assert.equal(later.map((one) => one.phase).join(), "planned,planned");
   await unlucky.run(later[0].id).cancel({ force: true });
-  await unlucky.run(later[1].id).cancel({ undo: true });
+  await unlucky.run(later[1].id).cancel();
   assert.equal(count, 14);
 });
 

@@ -49,7 +49,7 @@ def working(urls: str) -> Iterator[None]:
     def divide(by: int) -> float | None:
         return None if by == 1 else app.step(lambda: 1 / by)
 
-    @app.function(undo=True)
+    @app.function
     def book(room: str) -> object:
         return app.ask(f"Book {room}?")
 

@@ -42,6 +42,7 @@ class Case:
 ERROR = "ConnectionError: the bank is closed"
 BOTH, CHARGE = ("reserve", "charge"), ("charge",)
 GONE, CANCELLED = Then("gone"), Then("cancelled")
+REFUNDED = Then("cancelled", ("refund",))
 NOT_FOUND, ENDED = Refused("run_not_found"), Refused("run_ended")
 WRONG_PHASE, BAD_REQUEST = Refused("wrong_phase"), Refused("bad_request")
 
@@ -60,7 +61,7 @@ CASES = (
     Case("running", "unpark", WRONG_PHASE),
     Case("running", "bring_forward", WRONG_PHASE),
     Case("running", "rewind", Then("returned", BOTH), to=0),
-    Case("running", "cancel", CANCELLED),
+    Case("running", "cancel", Then("cancelled", ("charge", "refund"))),
     Case("running", "delete", WRONG_PHASE),
     Case("running", "erase", GONE),
     Case("sleeping", "show", Shown("sleeping")),
@@ -74,16 +75,12 @@ CASES = (
     Case("waiting", "rewind", Then("waiting", CHARGE), to=1),
     Case("waiting", "rewind", Then("waiting", CHARGE), to="charge"),
     Case("waiting", "rewind", BAD_REQUEST, to="refund"),
-    Case("waiting", "cancel", CANCELLED),
+    Case("waiting", "cancel", REFUNDED),
     Case("waiting", "delete", WRONG_PHASE),
     Case("racing", "bring_forward", Then("returned")),
-    Case("undoable", "cancel", Then("returned", ("refund",))),
-    Case("undoable", "erase", GONE),
-    # Only the worker's code has `undo=True` in these three.
-    Case("undoable_by_worker", "cancel", Then("returned", ("refund",))),
-    Case("undoable_parked", "cancel", Then("returned", ("refund",))),
-    Case("undoable_returned", "cancel", ENDED, unless={"python": Then("returned")}),
+    Case("returning", "cancel", Then("returned", ("refund",))),
     Case("failing", "show", Shown("failing", 1, ERROR)),
+    Case("failing", "cancel", REFUNDED),
     Case("failing", "unpark", WRONG_PHASE),
     Case("failing", "bring_forward", Then("returned", CHARGE)),
     Case("parked", "list", ["parked"]),
@@ -92,7 +89,7 @@ CASES = (
     Case("parked", "unpark", Then("returned", CHARGE)),
     Case("parked", "bring_forward", WRONG_PHASE),
     Case("parked", "rewind", Then("returned", BOTH), to=0),
-    Case("parked", "cancel", CANCELLED),
+    Case("parked", "cancel", REFUNDED),
     Case("parked", "delete", WRONG_PHASE),
     Case("parked", "erase", GONE),
     Case("returned", "list", ["returned"]),
@@ -101,8 +98,7 @@ CASES = (
     Case("returned", "unpark", ENDED),
     Case("returned", "bring_forward", ENDED),
     Case("returned", "rewind", ENDED, to=0),
-    # Python has always promised that this deletes the result. The history still has the run.
-    Case("returned", "cancel", ENDED, unless={"python": Then("returned")}),
+    Case("returned", "cancel", ENDED),
     Case("returned", "delete", GONE),
     Case("returned", "erase", GONE),
     Case("cancelled", "list", ["cancelled"]),

@@ -84,9 +84,6 @@ class Console:
             if title.endswith("…"):
                 self._page.get_by_role("dialog").locator(".primary").click()
         assert answer.value.ok
-        if verb == "cancel" and "left" in answer.value.json():
-            self._main.locator(".title .phase", has_text="cancelled").wait_for()
-            return self._page.get_by_role("dialog", name="leaves something").inner_text()
         return None
 
     def _way_to_rewind(self, to: int | str) -> str:

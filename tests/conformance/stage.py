@@ -11,7 +11,7 @@ from itertools import count
 from pathlib import Path
 from typing import Any, NamedTuple
 
-from ritornello import App, Cancelled, Later
+from ritornello import App, Cancelled, Later, current_run
 from ritornello_api.schemas.identifiers import theme_number
 from tests.api.servers import Running, server
 from tests.conformance.cases import Then
@@ -28,7 +28,6 @@ class State(NamedTuple):
     phase: str
     options: dict[str, Any] = {}  # noqa: RUF012 - never changed
     errors: tuple[Exception, ...] = ()  # of the first attempts to charge
-    of_workers: dict[str, Any] = {}  # noqa: RUF012 - options that the callers' copies lack
 
 
 STATES = {
@@ -38,10 +37,7 @@ STATES = {
     "waiting": State("waiting"),
     "racing": State("waiting"),  # for a message, and for the end of a sleep
     "holding": State("waiting"),  # with a child, and before a clean-up
-    "undoable": State("waiting", {"undo": True}),
-    "undoable_by_worker": State("waiting", of_workers={"undo": True}),
-    "undoable_parked": State("parked", {"attempts": 1}, (_CLOSED,), {"undo": True}),
-    "undoable_returned": State("returned", of_workers={"undo": True}),
+    "returning": State("waiting"),  # it returns after `Cancelled`
     "failing": State("failing", {"pause": "1h"}, (_CLOSED,)),
     "parked": State("parked", {"attempts": 1}, (_CLOSED,)),
     "returned": State("returned"),
@@ -118,21 +114,23 @@ class Stage:
             if attempt < len(errors):
                 raise errors[attempt].with_traceback(None)
             if state == "running" and not attempt:
-                await self._ending.wait()
+                await until(lambda: self._ending.is_set() or current_run().is_cancelled, 1e6)
             self._done[key].append("charge")
 
-        @app.function(name=state, **STATES[state].options, **STATES[state].of_workers)
+        @app.function(name=state, **STATES[state].options)
         async def order(key: str, has_restarted: bool = False) -> None:  # noqa: FBT002
             await app.step(reserve, key)
             try:
                 await app.step(charge, key)
+                if state == "running":
+                    await app.sleep(0)
             except Cancelled:
                 await app.step(refund, key)
-                return
+                raise
             if state == "sleeping":
                 await app.sleep("1h")
             elif state == "holding":
-                await self._functions["planned"].start("child", after="1d")
+                await self._functions["planned"].start("child", key=key, after="1d")
                 try:
                     await app.receive("paid")
                 finally:
@@ -147,6 +145,8 @@ class Stage:
                     await app.receive("paid")
                 except Cancelled:
                     await app.step(refund, key)
+                    if state != "returning":
+                        raise
 
         self._functions[state] = order
 
@@ -168,7 +168,7 @@ class Stage:
             assert settled(lambda: self._attempts[key], 1)
         if state == "cancelled":
             assert settled(lambda: self.phase(run), "waiting") == "waiting"
-            request(self.url, "POST", f"/v1/runs/{run.id}/cancel")
+            request(self.url, "POST", f"/v1/runs/{run.id}/cancel", {"force": True})
         assert settled(lambda: self.phase(run), STATES[state].phase) == STATES[state].phase
         self._done[key].clear()
         return run

@@ -6,13 +6,13 @@ from contextlib import nullcontext
 import pytest
 
 from tests.api.servers import in_a_thread
-from tests.conformance.cases import CASES, Case, Refused, Then
+from tests.conformance.cases import CASES, REFUNDED, Case, Refused, Then
 from tests.conformance.command import Command
 from tests.conformance.console import console
 from tests.conformance.door import EXPERT_WORDS, Door, RefusalError
 from tests.conformance.plain_http import Http
 from tests.conformance.python import with_asyncio, with_threads
-from tests.conformance.stage import STATES, Run, Stage, settled
+from tests.conformance.stage import STATES, Run, Stage, request, settled
 from tests.conformance.typescript import typescript
 
 pytestmark = [pytest.mark.live, pytest.mark.quick]
@@ -85,9 +85,8 @@ def test_each_door_gives_the_same_answer(
         answer_of(door, case, run)
         assert settled(lambda: stage.outcome(run), expected) == expected
         if case.verb != "erase":  # its lines list many runs
-            verb = "delete" if door.name in case.unless else case.verb
-            assert audited(caplog, run) == [f"runs_{verb}"]
-        if case.verb == "cancel" and door.name not in case.unless:
+            assert audited(caplog, run) == [f"runs_{case.verb}"]
+        if case.verb == "cancel":
             assert settled(lambda: stage.cancelled_by(run), "anybody") == "anybody"
     elif isinstance(expected, Refused):
         run = stage.shared(case.state)
@@ -101,8 +100,9 @@ def test_each_door_gives_the_same_answer(
 
 
 @pytest.mark.slow
-def test_each_door_says_what_a_cancel_leaves(stage: Stage, door: Door, shown: list) -> None:
-    answer = door.change(stage.new("holding"), "cancel", None)
-    told = str(answer or [warning.message for warning in shown])
-    assert "step refund at stage.py:" in told
-    assert "1 child goes on (planned)" in told
+def test_each_door_cancels_the_children(stage: Stage, door: Door) -> None:
+    run = stage.new("holding")
+    child = request(stage.url, "GET", f"/v1/functions/planned/keys/{run.key}")
+    door.change(run, "cancel", None)
+    assert settled(lambda: stage.outcome(run), REFUNDED) == REFUNDED
+    assert stage.phase(run._replace(id=child["id"])) == "cancelled"

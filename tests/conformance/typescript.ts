@@ -4,8 +4,6 @@ import { createInterface } from "node:readline";
 import { Client, RitornelloError } from "ritornello";
 
 const client = new Client({ urls: process.argv[2] });
-const warnings: string[] = [];
-console.warn = (text) => warnings.push(text);
 
 async function all<Item>(...lists: AsyncIterable<Item>[]): Promise<Item[]> {
   const found: Item[] = [];
@@ -23,7 +21,7 @@ for await (const line of createInterface({ input: process.stdin })) {
     unpark: () => run.unpark(),
     bring_forward: () => run.bringForward(),
     rewind: () => run.rewind(to),
-    cancel: () => run.cancel().then(() => warnings.splice(0)),
+    cancel: () => run.cancel(),
     delete: () => run.delete(),
     erase: () => run.erase(),
   };

@@ -43,7 +43,7 @@ class Shop:
 
     def define(self, name: str) -> Any:
         call: Callable[..., Awaitable[Any]] = getattr(self, name)
-        options = {"undo_in_task": {"undo": True}, "paged": {"keep_steps": True}}.get(name, {})
+        options = {"keep_steps": True} if name == "paged" else {}
         return self.app.function(name=name, attempts=4, keep="1000d", **options)(call)
 
     async def work(self, what: str) -> str:

@@ -100,7 +100,7 @@ async def record(cluster: Cluster) -> None:
 
 if __name__ == "__main__":
     sys.path.append(str(Path(__file__).parents[2]))
-    from tests.support.archives import pack
+    from tests.archives import pack
 
     with TemporaryDirectory() as name:
         with Cluster(1, directory=Path(name)) as cluster:

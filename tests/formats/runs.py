@@ -17,6 +17,7 @@ from typing import Any
 
 import ritornello
 from ritornello.errors import DeadlineExceeded, RunParked
+from ritornello.functions.options import FunctionOptions
 from ritornello.testing import LocalServer
 
 CREATED_MS = 4_102_444_800_000  # of each run, because step keys depend on it
@@ -78,7 +79,9 @@ class Shop:
                 await ended(call.__name__)
             return found
 
-        how = {"undo": True} if call in {self.undo, self.interrupted} else {}
+        # Release 0.11.0 needs an option to raise `Cancelled`.
+        has_option = "undo" in FunctionOptions.__annotations__
+        how = {"undo": True} if has_option and call in {self.undo, self.interrupted} else {}
         return self.app.function(name=call.__name__, attempts=2, keep="1000d", **how)(function)
 
     # Steps

@@ -83,7 +83,7 @@ def test_a_call_of_format_8_keeps_its_context(ritornello_server: LocalServer) ->
 def test_a_call_of_format_10_outlives_its_parent(ritornello_server: LocalServer) -> None:
     app = ritornello.sync.App()
 
-    @app.function(cancel_descendants=True)
+    @app.function
     def count(number: int) -> int:
         app.sleep("1h")
         if number:

@@ -1,4 +1,4 @@
-"""From format 14 on, the step that cancels a child says if the child undoes its steps."""
+"""In formats 14 to 20, the step that cancels a child may have the field `undoes`."""
 
 import json
 from pathlib import Path
@@ -28,17 +28,19 @@ def shop(app):
 
 
 @pytest.mark.parametrize("case", ["saved", "earlier"])
-async def test_a_replay_leaves_the_key_to_a_child_that_undoes_its_steps(ritornello_server, case):
+async def test_a_run_continues_after_it_has_cancelled_a_child(ritornello_server, case):
     call, start, cancel = json.loads(SAVED.read_text())["change_seat"]
     if case == "earlier":
         del cancel["undoes"]
     app = ritornello.App()
     hold, change_seat = shop(app)
     async with ritornello_server.run(app):
-        assert (await hold.start("14C", key="seat")).id == start["value"]
+        child = await hold.start("14C", key="seat")
+        assert child.id == start["value"]
+        await child.cancel()
         client = await app._opened()  # noqa: SLF001
         run = await client.new("change_seat", json.dumps(call), key="a", after="1m")
         for record in (start, cancel):
             await client.append(run.id, json.dumps(record))
         await change_seat.send("a", "go")
-        assert await (await change_seat.get("a")).result() == (case == "earlier")
+        assert await (await change_seat.get("a")).result()

@@ -1,4 +1,4 @@
-"""From format 19 on, a note names the step that a cancellation would skip."""
+"""Formats 19 and 20 have notes that name a cleanup step. They are read as empty notes."""
 
 import json
 from pathlib import Path
@@ -23,11 +23,11 @@ def shop(app):
     return hold
 
 
-async def test_a_saved_note_is_told_and_its_run_continues(ritornello_server, shown):
+async def test_a_run_with_such_a_note_continues_or_cleans_up(ritornello_server, capsys):
     call, *records = json.loads(SAVED.read_text())["hold"]
     app = ritornello.App()
     hold = shop(app)
-    async with ritornello_server.run(app):
+    async with ritornello_server.run(app) as running:
         client = await app._opened()  # noqa: SLF001
         for key in ("cancelled", "paid"):
             run = await client.new("hold", json.dumps(call), key=key, after="1m")
@@ -35,6 +35,7 @@ async def test_a_saved_note_is_told_and_its_run_continues(ritornello_server, sho
                 await client.append(run.id, json.dumps(record))
 
         await (await hold.get("cancelled")).cancel()
-        assert "the step print at test_clean_ups.py:21 is skipped" in str(shown[0].message)
+        await running.advance(0)
+        assert capsys.readouterr().out == "\n"
         await hold.send("paid", "paid", "cash")
         assert await (await hold.get("paid")).result() == "cash"

@@ -93,7 +93,7 @@ async def test_a_run_with_large_values_a_question_and_a_cancellation_continues(
     def draft() -> str:
         pytest.fail("the step is recorded")
 
-    @app.function(undo=True)
+    @app.function
     async def book(what: str) -> list[str | None]:
         found = [what, await app.step(draft), await app.ask("Sign?")]
         try:

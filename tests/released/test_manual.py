@@ -12,7 +12,16 @@ from tests.support.releases import RELEASE
 pytestmark = pytest.mark.needs("history")
 
 # The name of each released test that must fail, and a quote from its upgrade step.
-EXCEPTIONS: dict[str, str] = {}
+EXCEPTIONS: dict[str, str] = {
+    f"test_the_output_of_a_recipe_for_functions_is_correct[{title}]": "Remove the options `undo`"
+    for title in (
+        "Compensation: undo a cancelled run",
+        "Start again after a cancel",
+        "Cancel children",
+        "Cancel all descendants",
+        "Stop a long step",
+    )
+}
 
 STEPS = upgrade_steps((ROOT / "CHANGELOG.md").read_text(encoding="utf-8"))
 INTERFACE = "tests/sdk/interface.txt"

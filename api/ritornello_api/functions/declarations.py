@@ -42,7 +42,7 @@ class Schedule(Struct, frozen=True, kw_only=True):
 class Declaration(Struct, frozen=True, kw_only=True):
     """One version of a function.
 
-    `attempts` is null if there is no limit. With `undo`, a cancelled run undoes its steps.
+    `attempts` is null if there is no limit. `undo` is false only for old workers.
     `history` says how long the details of ended runs are kept: not at all (`summary`), for
     `keep_ms` (`keep`), or as long as the summary (`full`). `minimal` is like `summary`, but keeps
     only the types of errors. `schema` is a JSON Schema of the arguments, for forms and validation.

@@ -32,8 +32,8 @@ _BY_CODE = _describe(
     id=(_TEXT, "The session that the error is about."),
     holder=(_TEXT, "With `key_conflict`: the session that has the key."),
     phase=(
-        _TEXT | {"enum": sorted(get_args(PhaseName))},
-        "With `key_conflict` and `wrong_phase`: the session's phase.",
+        _TEXT | {"enum": sorted((*get_args(PhaseName), "cancelled"))},
+        "With `key_conflict` and `wrong_phase`: the session's phase, or `cancelled`.",
     ),
     operation=(
         {"anyOf": [_TEXT, _INTEGER]},

@@ -22,7 +22,6 @@ class CreatedAnswer(_Numbered, kw_only=True):
     epoch: int
     revision: int
     created: bool
-    cancelled: bool | UnsetType = UNSET  # true if the existing session is a cancelled run
     lease_ms: int | UnsetType = UNSET
     note: str | UnsetType = UNSET  # a hint, if the request may be a mistake
 

@@ -11,7 +11,7 @@ from ritornello_api.node.gateway import Gateway, Outline
 from ritornello_api.schemas import requests
 from ritornello_api.schemas.identifiers import session_text
 from ritornello_runs.questions import belongs_to_question, question_of
-from ritornello_runs.records import CANCEL, DESCENDANTS, call_of, record_of
+from ritornello_runs.records import CANCEL, call_of, record_of
 from ritornello_state import Phase
 from ritornello_state.operations import Target
 
@@ -129,8 +129,7 @@ def _acts(gateway: Gateway, session: Outline, operation: requests.Request) -> It
         case requests.Remove():
             yield "runs_cancel", {"undo": False}
         case requests.Send() if operation.name == CANCEL:
-            below = {"descendants": True} if _data(operation) == DESCENDANTS else {}
-            yield "runs_cancel", {"undo": True, **below}
+            yield "runs_cancel", {"undo": True}
         case requests.Store(epoch=None, repeat_after=0) | requests.New():
             yield "runs_bring_forward", {}
         case requests.Append():

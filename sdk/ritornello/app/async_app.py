@@ -28,7 +28,6 @@ from ritornello.functions.backend.routes import Routes
 from ritornello.functions.backend.testing import run_backend_of
 from ritornello.functions.calling.actions import change_runs, query_for
 from ritornello.functions.calling.function import Function
-from ritornello.functions.calling.leftovers import warn_canceller
 from ritornello.functions.calling.lists import RunFilter, RunSummary, checked_queries, list_runs
 from ritornello.functions.calling.results import Ends, results_of
 from ritornello.functions.calling.run import Run, as_step, check_value_name, step_for, until_ms_of
@@ -53,7 +52,6 @@ from ritornello.functions.values.arguments import Arguments
 from ritornello.runs import questions
 from ritornello.runs.answers import RunAction, RunChanges, RunCounts
 from ritornello.runs.calls import NO_ACTION_BY_ARGUMENT
-from ritornello.runs.leftovers import texts_of
 from ritornello.sessions.client import Client
 from ritornello.sessions.session import Session
 from ritornello.values.encoding import write_plain
@@ -160,7 +158,7 @@ class App(AppBase):
         if task is None:
             return publish()
         access = task.activation.definition.access
-        step = step_for(task, access, "app.publish", publish, (name,), passes_in_finally=True)
+        step = step_for(task, access, "app.publish", publish, (name,))
         return task.activation.awaitable(operations.do(step), "app.publish")
 
     def now(self) -> Coroutine[Any, Any, datetime]:
@@ -281,11 +279,7 @@ class App(AppBase):
         if keep is not None:
             fields["keep_ms"] = round(duration_of(keep, "keep") * 1000)
         routes = Routes(self._access.client)
-        changes = await change_runs(routes, query, fields, per_second, progress)
-
-        if action == "cancel" and not (dry_run or force):
-            warn_canceller(self._parts, texts_of(changes.effects), operations.calling_line())
-        return changes
+        return await change_runs(routes, query, fields, per_second, progress)
 
     async def clean_large_values(self, keep: Seconds = "7d") -> Cleaned:
         """Garbage-collect this app's large values that no run or result references.

@@ -50,7 +50,7 @@ def receive(
     accepted = tuple(sorted(kinds))  # a set has no stable order
     record = Record(task.count(), task.path, receive=" or ".join(accepted))
     # A wait for a message may never end. So it is shielded from a cancellation only if the task is
-    # already undoing its steps because of that cancellation.
+    # already undoing its steps because of that cancellation, or is in `finally`.
     wait = Wait(For.MESSAGE, task, record, None, task.is_undoing() and task.undoes, accepted)
     return _receive(task, wait, timeout, kinds, has_one=isinstance(names, str))
 
@@ -78,7 +78,7 @@ async def _receive(
     if timeout is not None:
         wait.length_ms = operations.length_ms(task, timeout, "timeout")
     look(activation, wait)
-    activation.ask(wait)
+    operations.ask(activation, wait)
     await activation.wait(wait)
 
     number = operations.event_of(activation, wait).message
@@ -88,9 +88,8 @@ async def _receive(
         activation.unused.append(number)
 
     message = activation.inbox[number]
-    if activation.gets_cancelled:
-        activation.new_messages = activation.new_messages or []
-        activation.new_messages.append(message)
+    activation.new_messages = activation.new_messages or []
+    activation.new_messages.append(message)
 
     reference = reference_in(message.data)
     json = message.data if reference is None else activation.large_value(reference)

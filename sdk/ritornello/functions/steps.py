@@ -117,9 +117,8 @@ class StepBase:
         not block other runs. `False` executes it on the event loop. The default is the app's
         `thread_steps`.
 
-        With `always`, the step executes even if the run is cancelled. Use it for cleanup in
-        `__exit__` or `__aexit__`: after a block without an error, the step would otherwise raise
-        `Cancelled`. A step in `finally` needs it only if the worker lacks the source file.
+        With `always`, the step executes even if the run is cancelled. A step in `finally`, in
+        `except`, or at the exit of a context manager does not need it.
         """
         try:
             _check_options(name, attempts)

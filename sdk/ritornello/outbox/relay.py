@@ -32,6 +32,7 @@ from ritornello.common.names import OUTBOX_THEME
 from ritornello.errors import (
     BadRequest,
     Forbidden,
+    KeyConflict,
     LimitExceeded,
     RequestError,
     RevisionMismatch,
@@ -46,7 +47,6 @@ from ritornello.limits import pages_of
 from ritornello.models import SessionView
 from ritornello.outbox.marks import UNKNOWN, Marker, error_of, mark_in
 from ritornello.outbox.rows import TABLE, Row, Table, name_row, start_in, wall_ms
-from ritornello.runs.leftovers import ignored_start
 from ritornello.runs.records import Call
 from ritornello.runs.values import is_sealed
 from ritornello.sessions.bridge import run
@@ -58,6 +58,7 @@ _PAGE_BYTES = 1 << 20
 _OTHER_PLACES = 32  # a receipt keeps the places that started rows most recently
 _TIMEOUT_S = 10.0
 _ROW_PAUSE_MS = 30_000  # after a refusal that concerns one row
+_KEY_PAUSE_MS = 1_000  # while a cancelled run still has the key of a row
 _FUNCTION_PAUSE_S = 1.0  # after a refusal that concerns all rows of a function
 _STRANDED_MS = 600_000  # longer than most deployments
 _REPEAT_S = 60.0  # the least time between log lines about the same problem
@@ -306,13 +307,6 @@ class Relay:
                 return len(page) // 2
             self._refuse(page[0][0], error)
         else:
-            for (row, _), result in zip(page, request.results[1:], strict=True):
-                if result.cancelled:
-                    _log.warning(
-                        "%s",
-                        ignored_start(row.function, result.id),
-                        extra={"code": "start_ignored"},
-                    )
             self._table.delete(sorted(uids))  # all relays lock rows in the same order
             self._just_deleted = {*uids}
             self._end_pauses()
@@ -324,7 +318,10 @@ class Relay:
         is_general = isinstance(error, RequestError) and (
             error.retryable or not isinstance(error, BadRequest | LimitExceeded)
         )
-        retry_ms = max(wall_ms(), self._due_ms) + _ROW_PAUSE_MS  # the clock can go back
+        waits_for_key = isinstance(error, KeyConflict) and error.phase == "cancelled"
+        is_general = is_general and not waits_for_key
+        pause_ms = _KEY_PAUSE_MS if waits_for_key else _ROW_PAUSE_MS
+        retry_ms = max(wall_ms(), self._due_ms) + pause_ms  # the clock can go back
         in_ascii = why.encode("ascii", "backslashreplace").decode()  # fits any character set
         self._table.update(
             [row.uid],
@@ -336,6 +333,8 @@ class Relay:
             self._paused[row.function] = now_s() + _FUNCTION_PAUSE_S
         else:
             self._resume_functions()  # this row is out of the way, so the drain still advances
+        if waits_for_key:
+            return
 
         self.complain(
             row.function,

@@ -51,6 +51,11 @@ def is_unstarted(end: Cause) -> bool:
     return end.cause == "shutdown" and end.reason.startswith(UNSTARTED)
 
 
+def is_suspension(end: Cause) -> bool:
+    """Whether a worker has stored a run that sleeps or waits."""
+    return end.cause == "requested" and end.reason in {SLEEPS, ""}
+
+
 def failures_in_a_row(
     history: Sequence[Cause], attempts: int, noted: tuple[int, int] | None = None
 ) -> int:
@@ -60,7 +65,7 @@ def failures_in_a_row(
     """
     times = 1
     for entry in reversed(history):
-        if noted and entry.cause == "requested" and entry.reason in {SLEEPS, ""}:
+        if noted and is_suspension(entry):
             before, attempt = noted
             # If the worker has died after the note, the history has the earlier failures too.
             return before + min(times, max(attempts - attempt, 0) + 1)

@@ -14,11 +14,11 @@ from msgspec.structs import replace
 
 from .answers import Effects
 from .checksums import amounts_of, variants_of
-from .failures import FAILURES
+from .failures import FAILURES, is_suspension
 from .lines import one_line
 from .old_formats import anew_of
 from .questions import question_of
-from .records import CANCEL, SCHEDULE, SLEEPS, Record
+from .records import CANCEL, SCHEDULE, Record
 from .sessions import Session
 from .status import OpenRun
 from .steps import asked_by
@@ -30,9 +30,6 @@ CHANGED = frozenset(("lease_lost", "revision_mismatch", "session_not_found", "wr
 FULL = frozenset(("session_chunks", "session_bytes"))  # limits that a long journal can reach
 DONE_AGAIN = "steps that are done again"  # an effect
 LEFT_RUNNING = "runs that were started by forgotten steps, and are not stopped"  # an effect
-COMES_BACK = (  # an effect
-    "schedules that the next deployment brings back (`ritornello themes pause` keeps them off)"
-)
 
 _REASON_CHARS = 256
 _encode = msgspec.json.encode
@@ -195,6 +192,8 @@ def forget(run: OpenRun, number: int, *, unparks: bool) -> list[Operation]:
     if message is None:
         numbers = ", ".join(map(str, islice(run.steps.messages, 100))) or "none"
         raise RefusedError(f"the run has no message {number}: it has {numbers}")
+    if message.name == CANCEL:
+        raise RefusedError(f"message {number} has cancelled the run, which cannot be taken back")
     if number in timeline.call.received:
         raise RefusedError(f"the run has restarted since it received or dropped message {number}")
 
@@ -235,41 +234,19 @@ def waking(session: Session) -> Operation:
     return {"op": "store", **target, "repeat_after": 0.0}
 
 
-def cancellation(session: Session, *, undoes: bool) -> list[Operation]:
-    """Ask an open run to undo its steps, or else remove it.
-
-    The request to undo is a message. A run that `is_at_rest` is also woken, on condition that its
-    revision is unchanged. Any other run gets only the message, and may fail or be parked just
-    before it arrives. So the caller must read the run again, and wake it if it is at rest by then.
-    """
-    if undoes:
-        request = {"op": "send", "id": session.id, "name": CANCEL}
-        return [waking(session), request] if is_at_rest(session) else [request]
-    # With `epoch` or `if_revision`, the removal fails if the run has just returned. Otherwise it
-    # would delete the result.
-    if session.phase == "active":
-        return [{"op": "remove", "id": session.id, "epoch": session.epoch}]
-    return [{"op": "remove", "id": session.id, "if_revision": session.revision}]
-
-
-def is_at_rest(session: Session) -> bool:
-    """Whether a run is neither due nor with a worker. A message alone may not wake it."""
-    return session.phase in {"parked", "stored"}
-
-
 def bring_forward(run: OpenRun, now_ms: int) -> list[Operation]:
     """Let a run go on now. For a run that sleeps, this ends the sleep that would end first."""
     session = run.session
     phase = run.phase
     if phase == "ready":
         return []
-    if phase == "planned" and _is_schedule(run):
+    if phase == "planned" and is_schedule(run):
         return run_now(run, now_ms)
 
     waits = (entry for entry in run.timeline.entries if not run.steps.is_over(entry))
     sleeps = [entry.last for entry in waits if entry.last.sleep is not None]
     # No record can end a timer of asyncio.
-    is_timer = bool(session.history) and session.history[-1].reason == SLEEPS
+    is_timer = bool(session.history) and is_suspension(session.history[-1])
     is_put_off = phase == "sleeping" and not sleeps and not is_timer  # a step has raised `Later`
     if phase in {"planned", "failing"} or is_put_off:
         return [waking(session)]
@@ -287,12 +264,10 @@ def run_now(run: OpenRun, now_ms: int) -> list[Operation]:
     """Replace the planned call of a schedule with one for now."""
     session = run.session
     call = run.timeline.call
-    if call.at is None or not _is_schedule(run):
+    if call.at is None or not is_schedule(run):
         raise RefusedError("the function has no schedule", "run_not_found")
 
-    has_failed = bool(session.history) and session.history[-1].cause in FAILURES
-    is_planned = session.phase in {"stored", "ready"} and not run.timeline.records
-    if not is_planned or call.restarted or has_failed:
+    if not awaits_round(run):
         summary = run.view(with_details=False).summary
         raise RefusedError(f"the scheduled run has begun: {summary}", "run_begun")
 
@@ -304,8 +279,16 @@ def run_now(run: OpenRun, now_ms: int) -> list[Operation]:
     ]
 
 
-def _is_schedule(run: OpenRun) -> bool:
+def is_schedule(run: OpenRun) -> bool:
     return run.session.key == SCHEDULE and run.timeline.call.at is not None
+
+
+def awaits_round(run: OpenRun) -> bool:
+    """Whether the next round of a schedule has not begun."""
+    session = run.session
+    has_failed = bool(session.history) and session.history[-1].cause in FAILURES
+    has_begun = bool(run.timeline.records) or run.timeline.call.restarted or has_failed
+    return session.phase in {"stored", "ready"} and not has_begun
 
 
 def _check_known(run: OpenRun) -> None:

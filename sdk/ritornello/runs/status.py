@@ -299,7 +299,7 @@ def add_details(run: Run, timeline: Timeline, note: Record | None, causes: Seque
 def add_canceller(run: Run, timeline: Timeline, messages: Iterable[Message]) -> None:
     """Say who has first cancelled a run."""
     # A function never receives a cancellation as a message. So if a cancellation is in `received`,
-    # a repair has dropped it.
+    # it belongs to an earlier round of a schedule.
     signed = (
         message
         for message in messages

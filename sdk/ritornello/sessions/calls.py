@@ -201,7 +201,6 @@ class Operations(LazyBase):
         self._sessions: list[HeldSession] = []
         self.results: tuple[Created | Stored | int, ...] = ()
         self._own: set[str] = set()  # sessions that the parent of `link` has created
-        self._cancelled: set[str] = set()  # cancelled runs that `new` has found
         self._is_committed = False
 
     async def _commit(self) -> tuple[Created | Stored | int, ...]:
@@ -226,7 +225,6 @@ class Operations(LazyBase):
 
         self.results = tuple(map(_result, self._fields, request.results))
         self._own = {linked.id for linked in request.results[-1].linked if linked.own}
-        self._cancelled = {result.id for result in request.results if result.cancelled}
         for session in dict.fromkeys(self._sessions):
             session._keep_up(self._fields)
         return self.results

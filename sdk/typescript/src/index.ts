@@ -44,7 +44,7 @@ export class Client {
     fields: types.StartFields = {},
     options: ChangeOptions = {},
   ): Promise<
-    Run<Result> & { created: boolean; cancelled?: boolean; declared: boolean; note?: string }
+    Run<Result> & { created: boolean; declared: boolean; note?: string }
   > {
     const path = `/v1/functions/${segment(name)}/runs`;
     // The server refuses a date with an idempotency key. Seconds stay the same in our retries, but
@@ -52,9 +52,9 @@ export class Client {
     const after = options.idempotencyKey === undefined ? fromNow(fields.after) : fields.after;
     const ask = { ...options, body: { ...fields, args: withoutDefaults(fields.args), after } };
     const found = await this.#nodes.call<Answer<"runs_start">>(path, ask);
-    const { id, created, cancelled, declared, note } = found;
+    const { id, created, declared, note } = found;
     if (note) warnOnce(note);
-    return Object.assign(this.run<Result>(id), { created, cancelled, declared, note });
+    return Object.assign(this.run<Result>(id), { created, declared, note });
   }
 
   /** Start the planned run of a function's schedule now. */
@@ -130,7 +130,6 @@ export class Client {
       onProgress?.(sums);
       if (page.cursor) await pause((1000 * page.count) / rate, signal);
     }
-    if (!fields.dry_run && !fields.force) warnOfLeftovers(sums.effects);
     return sums;
   }
 
@@ -191,15 +190,10 @@ class Run<Result = unknown> {
     await this.#nodes.call(`${this.#path}/messages/${segment(name)}`, { ...options, body: value });
   }
 
-  /** Cancel the run. `undoes` says if it runs undo steps first; `left` is what it leaves behind. */
+  /** Cancel the run. `undoes` is true if it is still open, because it cleans up first. */
   async cancel(fields: types.CancelFields = {}, options: ChangeOptions = {}) {
     const ask = { ...options, body: fields };
-    const answer = await this.#nodes.call<Answer<"runs_cancel">>(`${this.#path}/cancel`, ask);
-    if (!fields.force) {
-      // Texts that differ only in a count or an id have one subject.
-      for (const text of answer.left ?? []) warnOnce(text, text.replace(/\b[0-9a-f]+\b/g, ""));
-    }
-    return answer;
+    return this.#nodes.call<Answer<"runs_cancel">>(`${this.#path}/cancel`, ask);
   }
 
   /** Resume a parked (dead-lettered) run. */
@@ -223,7 +217,7 @@ class Run<Result = unknown> {
     await this.#nodes.call(this.#path, { ...options, method: "DELETE" });
   }
 
-  /** Erase the run with all its descendants. Open runs end immediately, without undo steps. */
+  /** Erase the run with all its descendants. Open runs end immediately, without their cleanup. */
   erase(options: CallOptions = {}): Promise<types.RunChanges> {
     return this.#nodes.call(`${this.#path}/erase`, { ...options, body: {} });
   }
@@ -319,15 +313,7 @@ function addUnsearched(sums: types.Unsearched[], more: types.Unsearched): void {
   else sums.push(more);
 }
 
-function warnOnce(text: string, subject = text): void {
-  if (!warned.has(subject)) console.warn(`ritornello: ${text}`);
-  warned.add(subject);
-}
-
-function warnOfLeftovers(effects: types.RunChanges["effects"]): void {
-  for (const [effect, counts] of Object.entries(effects)) {
-    if (/^(clean-ups that are skipped|children that go on)/.test(effect)) {
-      warnOnce(`${effect}: ${JSON.stringify(counts)}`, `${effect} ${Object.keys(counts).sort()}`);
-    }
-  }
+function warnOnce(text: string): void {
+  if (!warned.has(text)) console.warn(`ritornello: ${text}`);
+  warned.add(text);
 }

@@ -1,6 +1,5 @@
 """Count runs by cause, and change all runs that pass a filter, over HTTP."""
 
-import json
 import logging
 from dataclasses import replace
 from pathlib import Path
@@ -182,7 +181,7 @@ async def test_cancelled_runs_undo_their_steps_and_are_started_again_once(
     seats: list[str] = []
     is_broken = True
 
-    @app.function(undo=True, attempts=1)
+    @app.function(attempts=1)
     async def ship(name: str) -> str:
         await app.step(seats.append, name)
         try:
@@ -201,10 +200,10 @@ async def test_cancelled_runs_undo_their_steps_and_are_started_again_once(
         await ship.start("asleep")
         await running.advance(1)
         done = await act(http, "since=2020-01-01", "cancel")
-        assert done["effects"] == {"runs that undo their steps": {"ship": 2}}
+        assert done["effects"] == {"runs that clean up, and cancel their children": {"ship": 2}}
         assert done["skipped"] == {"the run is a schedule, which is cancelled only by its key": 1}
         by_key = await act(http, "key=schedule", "cancel")
-        assert any("themes pause" in effect for effect in by_key["effects"])
+        assert any("themes pause" in reason for reason in by_key["skipped"])
         await running.advance(1)
         assert seats == []
         is_broken = False
@@ -292,17 +291,6 @@ async def test_a_rewind_starts_no_run_before_its_time(http: Client) -> None:
     assert done["skipped"] == {"the run has not begun": 1}
 
 
-async def test_a_forgotten_cancellation_does_not_count(http: Client) -> None:
-    id = await parked(http)
-    await http.post(f"/v1/runs/{id}/cancel", json={"undo": True})
-    await park(http, id)
-    (message,) = (await http.get(f"/v1/sessions/{id}")).json["messages"]
-    forgotten = await http.post(f"/v1/runs/{id}/forget", json={"message": message["number"]})
-    assert forgotten.status == 200
-    assert (await act(http, "function=ship", "cancel", undo=True))["count"] == 1
-    assert len((await http.get(f"/v1/sessions/{id}")).json["messages"]) == 2
-
-
 async def test_a_child_is_started_again_only_by_choice_and_keeps_its_parent(
     ritornello_server: LocalServer, http: Client, app: ritornello.App
 ) -> None:
@@ -310,7 +298,7 @@ async def test_a_child_is_started_again_only_by_choice_and_keeps_its_parent(
     async def pack() -> None:
         await app.sleep("1d")
 
-    @app.function(cancel_children=True)
+    @app.function
     async def ship() -> None:
         await (await pack.start()).result()
 
@@ -406,7 +394,6 @@ async def test_a_cancellation_says_why_it_leaves_runs_out(
     ritornello_server.clock.advance(1)
     await http.post("/v1/functions/ship/runs")
     assert (await act(http, "function=ship", "cancel", id=plan["id"]))["skipped"] == {
-        "no worker has declared the function, so the action needs `undo` or `force`": 1,
         "the run is newer than this action": 1,
     }
 
@@ -427,18 +414,3 @@ async def test_a_filter_that_may_mean_months_is_refused(ritornello_server):
     app = ritornello.App(ritornello_server.url)
     with pytest.raises(ValueError, match="'7M' can mean minutes or months"):
         await app.change_runs("cancel", "ship", older_than="7M", dry_run=True)
-
-
-async def test_a_cancel_counts_only_the_children_that_its_token_may_read(tmp_path: Path) -> None:
-    async with token_holders(tmp_path, all="operate", bill='operate ["bill"]') as (_, every, bill):
-        parent = (await every.post("/v1/functions/bill/runs", json={})).json["id"]
-        for number, function in enumerate(("ship", "bill"), 1):
-            call = {"function": function, "parent": parent}
-            child = await every.post(
-                f"/v1/themes/{function}/sessions?repeat_after=60", json.dumps(call).encode()
-            )
-            start = {"n": number, "step": f"{function}.start", "value": child.json["id"]}
-            await every.post(f"/v1/sessions/{parent}/append", json.dumps(start).encode())
-
-        answer = await bill.post(f"/v1/runs/{parent}/cancel", json={"force": True})
-        assert answer.json["left"][0].startswith("1 child goes on (bill)")

@@ -20,7 +20,7 @@ async def test_a_cancelled_run_undoes_its_steps_even_if_it_is_parked(
 ) -> None:
     done: list[str] = []
 
-    @app.function(undo=True, attempts=1)
+    @app.function(attempts=1)
     async def ship(name: str) -> None:
         try:
             await (app.step(int, "x") if name == "parked" else app.sleep("1d"))
@@ -34,18 +34,28 @@ async def test_a_cancelled_run_undoes_its_steps_even_if_it_is_parked(
             await running.advance(0)
             run = f"/v1/functions/ship/keys/{name}"
             assert (await http.get(run)).json["phase"] == name
-            assert (await http.post(f"{run}/cancel", json={"undo": True})).json["undoes"]
+            assert (await http.post(f"{run}/cancel")).json["undoes"]
             await running.advance(0)
     assert done == ["sleeping", "parked"]
 
 
-async def test_without_a_declaration_the_caller_says_how_to_cancel(http: Client) -> None:
-    await http.post(START)
+async def test_a_cancelled_run_refuses_its_key_until_it_is_forced(http: Client) -> None:
+    await http.post(START, json={"key": "a"})
     await http.post("/v1/sessions/1/acquire")
-    assert (await http.post("/v1/runs/1/cancel")).problem == (400, "undo_unknown")
-    assert (await http.post("/v1/runs/1/cancel", json={"undo": True, "force": True})).status == 400
+    assert (await http.post("/v1/runs/1/cancel")).json == {"id": "1", "undoes": True}
+    refused = await http.post(START, json={"key": "a"})
+    assert (refused.problem, refused.json["phase"]) == ((409, "key_conflict"), "cancelled")
+
+    await http.post("/v1/runs/1/messages/paid")
     answer = await http.post("/v1/runs/1/cancel", json={"force": True})
     assert answer.json == {"id": "1", "undoes": False}
+    assert (await http.get("/v1/sessions")).json["sessions"] == [], "no message is parked"
+    assert (await http.post(START, json={"key": "a"})).status == 201
+
+
+async def test_a_run_that_has_not_begun_needs_no_worker_to_be_cancelled(http: Client) -> None:
+    await http.post(START, json={"after": "7d"})
+    assert (await http.post("/v1/runs/1/cancel")).json == {"id": "1", "undoes": False}
     assert (await http.get("/v1/sessions/1")).status == 404
 
 
@@ -154,8 +164,9 @@ async def test_a_schedule_runs_now_unless_its_run_has_begun(
         await http.post(f"{run}/messages/go")
         await running.advance(0)
         assert (done, (await http.get(run)).json["planned_ms"]) == ([1], planned_ms)
-        await http.post(f"{run}/cancel")
-        assert "no schedule, or it was cancelled" in (await http.post(now)).json["detail"]
+        assert (await http.post(f"{run}/cancel")).problem == (409, "wrong_phase")
+    assert (await http.post(f"{run}/cancel")).json["undoes"] is False  # it has no worker any more
+    assert "has no schedule" in (await http.post(now)).json["detail"]
 
 
 async def test_a_schedule_that_is_due_early_shows_its_planned_time(

@@ -121,18 +121,6 @@ async def test_a_start_cannot_take_the_key_of_a_schedule_or_pass_an_order(http: 
     assert [(await http.post(START, json=one)).status for one in ({}, {"group": "a"})] == [400, 201]
 
 
-async def test_a_cancel_undoes_if_any_live_declaration_can(http: Client) -> None:
-    async def undoes(**fields: bool) -> Any:
-        run = (await http.post(START)).json["id"]
-        return (await http.post(f"/v1/runs/{run}/cancel", json=fields)).json.get("undoes")
-
-    await declare(http, "old", declaration(undo=True))
-    await declare(http, "new", declaration())
-    assert (await undoes(), await undoes(force=True)) == (True, False)
-    await http.delete("/v1/workers/old")
-    assert (await undoes(), await undoes(undo=True)) == (False, None)
-
-
 async def test_bring_forward_adds_only_records_to_a_run(http: Client) -> None:
     async def add(key: str, data: bytes) -> int:
         query = f"key={key}&repeat_after=1h&on_conflict=bring_forward"

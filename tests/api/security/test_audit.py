@@ -143,12 +143,10 @@ async def test_each_change_of_a_run_is_logged_once_and_the_run_says_who_cancelle
         await ops.ask("send", **cancel)
         assert of_runs(caplog) == [("worker", "runs_cancel", True), ("ops", "runs_cancel", True)]
         assert (await ask("GET", f"/runs/{id}"))["cancelled_by"] == "worker"
-        await ask("POST", f"/runs/{id}/forget", json={"message": first["number"]})
-        assert (await ask("GET", f"/runs/{id}"))["cancelled_by"] == "ops"
 
         await worker.ask("remove", id=id)
-        assert of_runs(caplog)[1:] == [("worker", "runs_cancel", False)]
-        assert (await ask("GET", f"/runs/{id}"))["cancelled_by"] == "ops"
+        assert of_runs(caplog) == [("worker", "runs_cancel", False)]
+        assert (await ask("GET", f"/runs/{id}"))["cancelled_by"] == "worker"
 
 
 async def test_a_cancellation_is_logged_even_in_the_process_of_the_worker(

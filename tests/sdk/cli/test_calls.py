@@ -61,7 +61,7 @@ def shell(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Shell]:
             app.step(invert, 2)
             return app.restart(number + 1) if number < 1 else number
 
-        @app.function(cron="0 6 1 1 *", undo=True)
+        @app.function(cron="0 6 1 1 *")
         def yearly() -> None:
             pass
 
@@ -224,13 +224,11 @@ def test_an_earlier_round_is_shown(shell: Shell) -> None:
     assert (len(short.rows), "more than 1 ended" in short.errors) == (1, True)
 
 
-def test_a_function_without_a_declaration_needs_a_choice_to_cancel(shell: Shell) -> None:
+def test_a_function_without_a_declaration_is_started_and_cancelled(shell: Shell) -> None:
     started = shell.good("runs", "start", "nobody", "--key", "a", "--after", "1h")
     assert "declared" in started.errors
     assert "has no history" in shell.good("runs", "list", "nobody", "--failed").errors
-    refused = shell("runs", "cancel", "nobody/a")
-    assert (refused.status, "--force" in refused.errors) == (2, True)
-    shell.good("runs", "cancel", "nobody/a", "--force")
+    shell.good("runs", "cancel", "nobody/a")
     assert shell("runs", "show", "nobody/a").status == 3
 
 

@@ -73,7 +73,7 @@ def slow(how, seconds):
     app.step(block, how, seconds)
     return os.getpid()
 
-@function(undo=True)
+@function
 def undoing(how, seconds):
     try:
         app.step(block, how, seconds)
@@ -282,13 +282,13 @@ def test_a_cancelled_run_is_killed(shop: Shop, shell: Shell, how: str) -> None:
     run = shop.start("slow", how, 20)
     with shop.run("--isolate") as process:
         wait_for_line(process, "begun")
-        shell.good("runs", "cancel", run)
+        shell.good("runs", "cancel", run, "--force")
         wait_for_line(process, f"killed run {run} of .*: it was cancelled")
         assert shop.is_quiet
         assert shop.ended(shop.start("quick")).phase == "done"
 
 
-def test_a_cancelled_run_with_undo_is_not_killed(shop: Shop, shell: Shell) -> None:
+def test_a_cancelled_run_without_force_is_not_killed(shop: Shop, shell: Shell) -> None:
     run = shop.start("undoing", "gil", 3)
     with shop.run("--isolate") as process:
         worker = wait_for_line(process, r"begun (\d+)")[1]

@@ -142,7 +142,7 @@ def test_many_runs_are_counted_cancelled_and_started_again(
     assert shell.good("runs", "unpark", "--parked", name, "--older-than", "2h").out[:6] == "0 of 0"
     assert "has not ended" in shell("runs", "start-again", found[0].id).errors
     plan = shell.good("runs", "cancel", "--function", name, "--cause", row[5], "--dry-run")
-    assert f"runs that end at once, without undo steps: 3 {name}" in plan.errors
+    assert f"runs that end at once, without a cleanup: 3 {name}" in plan.errors
     app = App(node.url)
     seen: list[int] = []
     begin_s = time.monotonic()

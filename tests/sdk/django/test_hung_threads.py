@@ -155,7 +155,7 @@ def test_a_run_that_is_cancelled_while_it_hangs_frees_its_place(ritornello_serve
         try:
             run = ask.start()
             until_sync(lambda: provider.calls)
-            run.cancel()
+            run.cancel(force=True)
             last.start().result(LONG_S / 2)
         finally:
             provider.recover()

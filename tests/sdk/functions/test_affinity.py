@@ -188,12 +188,12 @@ async def test_an_erased_run_gives_nothing_to_the_next_one_with_its_key(chat: Ch
         await until(lambda: not chat.here)
 
 
-@pytest.mark.parametrize("undo", [False, True])
-async def test_a_cancelled_run_does_not_go_on(app: ritornello.App, *, undo: bool) -> None:
-    chat = Chat(app, "async", undo=undo)
+@pytest.mark.parametrize("force", [False, True])
+async def test_a_cancelled_run_does_not_go_on(app: ritornello.App, *, force: bool) -> None:
+    chat = Chat(app, "async")
     async with working(app):
         run = await chat.start("a", "hi")
-        await run.cancel()
+        await run.cancel(force=force)
         await ended(app, run)
         assert await chat.end(await chat.start("a", "anew")) == ["anew"]
     assert chat.steps == ["hi", "anew"]
@@ -219,7 +219,7 @@ async def test_a_cancellation_interrupts_a_step_after_a_stay(app: ritornello.App
     async with stored_run(app, one, key="a") as run:
         await one.send("a", "go")
         await until(lambda: "step" in events)
-        await run.cancel()
+        await run.cancel(force=True)
         await until(lambda: "interrupted" in events)
     assert events == ["top", "step", "interrupted"]
 

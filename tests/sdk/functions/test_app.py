@@ -634,7 +634,7 @@ async def test_a_result_is_available_until_it_expires(
                 await call()
 
 
-async def test_a_cancelled_run_stops_at_once(app: ritornello.App) -> None:
+async def test_a_forced_cancel_stops_a_run_at_once(app: ritornello.App) -> None:
     begun, cancelled = asyncio.Event(), asyncio.Event()
 
     async def wait() -> None:
@@ -652,7 +652,7 @@ async def test_a_cancelled_run_stops_at_once(app: ritornello.App) -> None:
     async with working(app):
         run = await ship.start()
         await begun.wait()
-        await run.cancel()
+        await run.cancel(force=True)
         await asyncio.wait_for(cancelled.wait(), 60)
         with pytest.raises(SessionNotFound, match=f"<run {run.id} of ship> was cancelled"):
             await run.result()

@@ -151,7 +151,7 @@ async def test_the_token_of_a_function_is_enough_for_its_runs(
     async with server(tmp_path, tokens=tokens) as node:
         app = ritornello.App(node.url, token=token, large_values=tmp_path / "large")
 
-        @app.function(keep_steps=True, max_active=5, cancel_children=True)
+        @app.function(keep_steps=True, max_active=5)
         async def pay(parts: int) -> str | None:
             if not parts:
                 return await app.step(str.upper, "part")

@@ -130,7 +130,7 @@ def test_both_kinds_share_the_concurrency_and_the_record_of_their_worker(
 def test_a_parent_cancels_its_children_of_the_other_kind(ritornello_server: LocalServer) -> None:
     app, undone = ritornello.sync.App(), []
 
-    @app.function(undo=True)
+    @app.function
     def inner() -> None:
         try:
             app.sleep("1d")
@@ -138,11 +138,11 @@ def test_a_parent_cancels_its_children_of_the_other_kind(ritornello_server: Loca
             app.step(undone.append, "inner")
             raise
 
-    @app.aio.function(cancel_children=True)
+    @app.aio.function
     async def middle() -> None:
         await (await inner.aio.start()).result()
 
-    @app.function(cancel_children=True)
+    @app.function
     def outer() -> None:
         middle.sync.start().result()
 

@@ -1,85 +1,384 @@
-"""The workers' code decides about undo too, and a cancellation reaches runs that are busy."""
+"""A cancel is a request: what it does to functions without any option."""
 
 import asyncio
+import os
+import sys
+import threading
+from subprocess import PIPE, Popen
 
 import pytest
 
 import ritornello
+import ritornello.sync
+from ritornello import Later, Park
+from ritornello.errors import RunNotFound, RunParked, WrongPhase
 from tests.sdk.functions.working import working
-from tests.support.waiting import until
+from tests.support.archives import unpack_commit
+from tests.support.releases import RELEASE
+from tests.support.waiting import until, until_sync
 
 pytestmark = pytest.mark.live
 
 
-def booking(app, seats):
-    @app.function(undo=True)
-    async def hold(seat: str) -> str:
-        await app.step(seats.append, seat)
-        try:
-            await app.receive("paid")
-        except ritornello.Cancelled:
-            await app.step(seats.remove, seat)
-        return seat
-
-    return hold
-
-
-def copy_in(app):
-    """`hold` as a caller may have it."""
+@pytest.mark.quick
+@pytest.mark.parametrize("force", [False, True])
+async def test_a_cancelled_run_cleans_up(ritornello_server, app, force):
+    done = []
 
     @app.function
-    async def hold(seat: str) -> str: ...
+    async def hold() -> None:
+        try:
+            await app.step(done.append, "reserve")
+            await app.receive("paid")
+        finally:
+            await app.step(done.append, "release")
 
-    return hold
+    async with ritornello_server.run(app) as running:
+        run = await hold.start()
+        await running.advance("1m")
+        await run.cancel(force=force)
+        with pytest.raises(RunNotFound):
+            await run.result()
+    assert done == (["reserve"] if force else ["reserve", "release"])
 
 
-@pytest.mark.parametrize("how", ["cancel_all", "cancel_children", "def", "force"])
-async def test_a_run_undoes_its_steps_although_the_callers_copy_cannot(node, how):
-    seats = []
-    app, shop = ritornello.App(node.url), ritornello.App(node.url)
-    booking(app, seats)
-    hold = copy_in(ritornello.App(node.url))
+@pytest.mark.parametrize("options", [{}, {"cancel_children": False}])
+async def test_a_cancelled_order_does_not_ship(ritornello_server, app, options):
+    done = []
 
-    @shop.function(cancel_children=True)
-    async def trip() -> None:
-        await (await hold.start("14C", key="a")).result()
+    @app.function
+    async def ship() -> None:
+        await app.sleep("1h")
+        await app.step(done.append, "ship")
 
-    @shop.sync.function
-    def change_seat() -> None:
-        child = hold.sync.start("14C", key="a")
-        shop.sync.receive("change")
-        child.cancel()
-        hold.sync.start("14C", key="a")
+    @app.function(**options)
+    async def order() -> None:
+        await (await ship.start()).result()
 
-    async with working(app), working(shop):
-        parent = await (change_seat.aio if how == "def" else trip).start()
-        await until(lambda: seats)
-        child = await hold.get("a")
-        if how == "force":
-            assert await hold.cancel_all(force=True) == 1
-            with pytest.raises(ritornello.errors.RunNotFound):
-                await child.result(30)
-            assert seats == ["14C"]
-            return
-        if how == "cancel_all":
-            assert await hold.cancel_all() == 1
-        elif how == "cancel_children":
-            await parent.cancel()
+    async with ritornello_server.run(app) as running:
+        run = await order.start()
+        await running.advance("1m")
+        await run.cancel()
+        await running.advance("1d")
+    assert done == (["ship"] if options else [])
+
+
+@pytest.mark.parametrize("force", [False, True])
+async def test_a_late_cancel_does_not_charge_twice(ritornello_server, app, force):
+    charges = []
+
+    @app.function
+    async def pay() -> str:
+        await app.step(charges.append, 100)
+        return "paid"
+
+    async with ritornello_server.run(app):
+        run = await pay.start(key="order-1")
+        await run.result()
+        with pytest.raises(WrongPhase, match="has returned already"):
+            await run.cancel(force=force)
+        assert await (await pay.start(key="order-1")).result() == "paid"
+    assert charges == [100]
+
+
+def test_the_next_run_of_a_group_waits_for_a_blocking_step(ritornello_server):
+    app = ritornello.sync.App()
+    done = []
+    has_begun, may_end = threading.Event(), threading.Event()
+
+    def write(text: str) -> None:
+        has_begun.set()
+        if text == "first":
+            assert may_end.wait(60)
+        done.append(text)
+
+    @app.function(in_order=True)
+    def save(text: str) -> None:
+        app.step(write, text)
+
+    with ritornello_server.run(app):
+        first, second = (save.start(text, group="ann") for text in ("first", "second"))
+        assert has_begun.wait(60)
+        first.cancel()
+        assert (first.status().phase, second.status().phase) == ("running", "ready")
+        may_end.set()
+        second.result()
+    assert done == ["first", "second"]
+
+
+@pytest.mark.parametrize(
+    "first", [None, ConnectionError(), Park("no address"), Later("1d")], ids=repr
+)
+@pytest.mark.parametrize("by_message", [False, True])
+async def test_a_cancel_does_not_start_a_run_without_steps(
+    ritornello_server, app, first, by_message
+):
+    calls = []
+
+    @app.function(pause="1h")
+    async def mail() -> None:
+        calls.append("mail")
+        if first is not None and len(calls) == 1:
+            raise first
+
+    async with ritornello_server.run(app) as running, ritornello_server.client() as client:
+        run = await mail.start(after=0 if first else "7d")
+        await running.advance("1m")
+        calls_before = len(calls)
+        if by_message:  # as a client of 0.11.0 does it
+            await client.send(run.id, "ritornello.cancel")
+            if isinstance(first, Park):
+                await run.unpark()
         else:
-            await parent.send("change")
-            await parent.result(30)
-        assert (await child.result(30), seats) == ("14C", [])
+            await run.cancel()
+        with pytest.raises(RunNotFound):
+            await run.result()
+    assert len(calls) == calls_before == bool(first)
 
 
-@pytest.mark.parametrize("undo", [False, True])
+@pytest.mark.parametrize("error", [ConnectionError(), Park("no seat"), Later("1d")], ids=repr)
+async def test_a_first_step_without_a_result_is_undone(ritornello_server, app, error):
+    done = []
+
+    def reserve() -> None:
+        raise error
+
+    @app.function(pause="1h")
+    async def hold() -> None:
+        try:
+            await app.step(reserve)
+        finally:
+            await app.step(done.append, "release")
+
+    async with ritornello_server.run(app) as running:
+        run = await hold.start()
+        await running.advance("1m")
+        await run.cancel()
+        with pytest.raises(RunNotFound):
+            await run.result()
+    assert done == ["release"]
+
+
+def test_a_cancel_ends_a_run_that_only_restarts(ritornello_server):
+    app = ritornello.sync.App()
+
+    @app.function
+    def count(number: int) -> None:
+        if number == 2:
+            outsider.get("all").cancel()
+        assert number < 9
+        app.restart(number + 1)
+
+    outsider = ritornello.sync.App(ritornello_server.url).function(name="count")(lambda _: None)
+    with ritornello_server.run(app), pytest.raises(RunNotFound):
+        count.start(0, key="all").result()
+
+
+def test_a_cleanup_needs_no_source_file(ritornello_server):
+    app = ritornello.sync.App()
+    done = []
+
+    def reserve() -> None:
+        hold.get("a").cancel()
+        until_sync(lambda: ritornello.current_run().is_cancelled)
+
+    source = """
+def hold():
+    try:
+        app.step(reserve)
+    finally:
+        app.step(done.append, "release")
+    app.step(done.append, "confirm")
+"""
+    names = {"app": app, "reserve": reserve, "done": done}
+    exec(compile(source, "<no file>", "exec"), names)  # noqa: S102
+    hold = app.function(names["hold"])
+    with ritornello_server.run(app), pytest.raises(RunNotFound):
+        hold.start(key="a").result()
+    assert done == ["release"]
+
+
+@pytest.mark.parametrize("waits_in", ["sleep", "receive", "result"])
+async def test_a_cancel_does_not_interrupt_a_cleanup(ritornello_server, app, waits_in):
+    done = []
+
+    @app.function
+    async def work(what: str, after: str) -> None:
+        await app.sleep(after)
+        await app.step(done.append, what)
+
+    @app.function
+    async def book() -> None:
+        try:
+            await work.start("ship", "30m")
+        finally:
+            refund = await work.start("refund", "1h")
+            if waits_in == "sleep":
+                await app.sleep("2h")
+            elif waits_in == "receive":
+                await app.receive("refunded", timeout="2h")
+            else:
+                await refund.result()
+            await app.step(done.append, "apologise")
+        await app.step(done.append, "confirm")
+
+    async with ritornello_server.run(app) as running:
+        run = await book.start()
+        await running.advance("1m")
+        await run.cancel()
+        with pytest.raises(RunNotFound):
+            await run.result()
+    assert done == ["refund", "apologise"]
+
+
+async def test_a_cleanup_whose_step_is_rejected_parks_the_run(ritornello_server, app, caplog):
+    def release() -> object:
+        return object()  # cannot be stored
+
+    @app.function
+    async def book() -> None:
+        try:
+            await app.step(str, "reserve")
+        finally:
+            await app.step(release)
+            await app.step(str, "apologise")
+
+    async with ritornello_server.run(app) as running:
+        run = await book.start()
+        await running.advance("1m")
+        await run.cancel()
+        with pytest.raises(RunParked):
+            await run.result()
+    assert "is cancelled, but stays parked" in caplog.text
+
+
+async def test_a_cancel_cannot_be_forgotten(ritornello_server, app):
+    @app.function
+    async def hold() -> None:
+        try:
+            await app.receive("paid")
+        finally:
+            await app.sleep("1d")
+
+    async with ritornello_server.run(app) as running:
+        run = await hold.start()
+        await running.advance("1m")
+        await run.cancel()
+        with pytest.raises(ValueError, match="cannot be taken back"):
+            await run.forget(0)
+
+
+@pytest.mark.parametrize("force", [False, True])
+def test_a_cancel_ends_only_the_round_of_a_schedule(ritornello_server, force):
+    app = ritornello.sync.App()
+    done = []
+
+    @app.function(every="1h")
+    def report() -> None:
+        try:
+            app.sleep("30m")
+            app.step(done.append, "report")
+        finally:
+            app.step(done.append, "tidy")
+
+    with ritornello_server.run(app) as running:
+        running.advance("10m")
+        report.get("schedule").cancel(force=force)
+        running.advance("1m")
+        running.advance("1m")
+        assert done == ([] if force else ["tidy"])
+
+        done.clear()
+        with pytest.raises(WrongPhase, match="ritornello themes pause report"):
+            report.get("schedule").cancel(force=force)
+        running.advance("95m")
+        assert done == ["report", "tidy"]
+
+    with ritornello_server.run(app) as running:  # a deployment
+        running.advance("1h")
+    assert done == ["report", "tidy"] * 2
+
+
+def test_a_cancel_after_its_round_does_not_reach_the_next_one(ritornello_server):
+    app = ritornello.sync.App()
+    done = []
+
+    @app.function(every="1h")
+    def report() -> None:
+        app.step(done.append, "report")
+
+    with ritornello_server.run(app) as running, ritornello_server.sync_client() as client:
+        running.advance("10m")
+        client.send(("report", "schedule"), "ritornello.cancel")
+        client.store(("report", "schedule"), after=0)
+        running.advance("2h")
+    assert done == ["report"] * 3
+
+
+RELEASED_WORKER = """
+import sys
+import ritornello.sync
+
+app = ritornello.sync.App(sys.argv[1])
+
+@app.function
+def hold() -> None:
+    try:
+        app.receive("paid")
+    finally:
+        app.step(print, "release")
+
+with app.working():
+    sys.stdin.read()
+"""
+
+
+@pytest.mark.slow
+@pytest.mark.needs("history")
+def test_a_released_worker_hands_a_cancelled_run_back(node, tmp_path):
+    app = ritornello.sync.App(node.url)
+    done = []
+    is_busy, may_go_on = threading.Event(), threading.Event()
+
+    @app.function
+    def hold() -> None:
+        try:
+            app.receive("paid")
+        finally:
+            app.step(done.append, "release")
+
+    @app.function
+    def block() -> None:
+        is_busy.set()
+        assert may_go_on.wait(120)
+
+    unpack_commit(RELEASE, tmp_path, "sdk")
+    command = [sys.executable, "-c", RELEASED_WORKER, node.url]
+    environment = os.environ | {"PYTHONPATH": str(tmp_path / "sdk")}
+    with Popen(command, env=environment, stdin=PIPE), app.working(concurrency=1):  # noqa: S603
+        try:
+            block.start()  # so only the released worker can take the run
+            assert is_busy.wait(60)
+            run = hold.start()
+            until_sync(lambda: run.status().phase == "waiting")
+            run.cancel()
+            until_sync(lambda: "code fits" in run.status().summary)
+        finally:
+            may_go_on.set()
+        with pytest.raises(RunNotFound):
+            run.result(60)
+    assert done == ["release"]
+
+
+@pytest.mark.parametrize("force", [False, True])
 @pytest.mark.parametrize("how", ["change_runs", "cancel_all"])
-async def test_all_busy_runs_are_cancelled(node, how, undo):
+async def test_all_busy_runs_are_cancelled(node, how, force):
     app, polled = ritornello.App(node.url), set()
 
     async def look(number: int) -> None:
         polled.add(number)
 
-    @app.function(undo=undo)
+    @app.function
     async def poll(number: int) -> None:
         while True:
             await app.step(look, number)
@@ -89,9 +388,9 @@ async def test_all_busy_runs_are_cancelled(node, how, undo):
         runs = [await poll.start(number) for number in range(100)]
         await until(lambda: len(polled) == len(runs))
         if how == "cancel_all":
-            assert await poll.cancel_all() == len(runs)
+            assert await poll.cancel_all(force=force) == len(runs)
         else:
-            done = await app.change_runs("cancel", "poll")
+            done = await app.change_runs("cancel", "poll", force=force)
             assert (done.count, done.skipped) == (len(runs), {})
         ends = await asyncio.gather(*(one.result(60) for one in runs), return_exceptions=True)
     assert {type(one) for one in ends} == {ritornello.errors.RunNotFound}

@@ -54,7 +54,7 @@ async def test_another_argument_may_mean_changed_code(ritornello_server: LocalSe
 async def test_a_removed_named_step_changes_nothing_else(ritornello_server: LocalServer) -> None:
     app, is_new = ritornello.App(), False
 
-    @app.function(undo=True)
+    @app.function
     async def sell() -> list[object]:
         if not is_new:
             await app.step.options(name="audit")(str)

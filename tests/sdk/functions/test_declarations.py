@@ -40,7 +40,7 @@ class Address(pydantic.BaseModel):
 async def test_a_worker_declares_its_functions_while_it_runs(
     app: ritornello.App, ritornello_server: LocalServer
 ) -> None:
-    @app.function(attempts=3, keep="2h", undo=True, history="full", cron="@daily")
+    @app.function(attempts=3, keep="2h", history="full", cron="@daily")
     async def ship(id: int = 1, /, note="", *more: int, fast: bool = False, **rest: int) -> None:
         """
         Ship an order.

@@ -236,22 +236,6 @@ def test_a_worker_gets_its_round_after_another_has_handed_it_back_or_removed_it(
     assert runs == [runs[0], runs[0] + timedelta(minutes=1)]
 
 
-@pytest.mark.parametrize("undo", [False, True])
-def test_a_cancelled_schedule_stays_off_until_a_worker_starts(
-    ritornello_server: LocalServer, undo: bool
-) -> None:
-    app = ritornello.sync.App()
-    report = app.function(name="report", every="1h", undo=undo)(lambda: None)
-    for _ in range(2):
-        with ritornello_server.run(app) as running:
-            running.advance(1)
-            report.get("schedule").cancel()
-            running.advance(30)
-            running.advance(30)
-            with pytest.raises(SessionNotFound):
-                view_of(ritornello_server)
-
-
 @pytest.mark.parametrize("seed", range(4, 9))
 def test_no_deployment_loses_a_schedule_or_leaves_it_at_old_times(seed: int) -> None:
     play(seed)

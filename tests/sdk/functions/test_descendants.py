@@ -1,10 +1,11 @@
-"""Cancels random trees of runs that have `cancel_descendants` at their root.
+"""Cancels random trees of runs.
 
-A node starts its children, and then sleeps, returns, parks or restarts. A *late* node is in the
-middle of a start until the root has passed the cancellation on. These things must never happen:
+A node starts its children, and then sleeps, parks or restarts. A leaf may return. A *late* node is
+in the middle of a start until the root has passed the cancellation on. These things must never
+happen:
 
 - a descendant continues, or stays open;
-- an open descendant with `undo` does not undo its step, or does so twice;
+- an open descendant does not undo its step, or does so twice;
 - a run that undoes something is cancelled, or its child;
 - a run of another tree is cancelled.
 """
@@ -30,12 +31,7 @@ from tests.suite.tiers import slow_except
 pytestmark = pytest.mark.live
 
 
-OPTIONS: dict[str, Any] = {
-    "plain": {"keep": 0},
-    "undo": {"undo": True},
-    "children": {"cancel_children": True},
-    "descendants": {"cancel_descendants": True},
-}
+OPTIONS: dict[str, Any] = {"plain": {}, "unkept": {"keep": 0}}
 
 
 @dataclass
@@ -47,7 +43,9 @@ class Node:
 
 
 def tree(chance: random.Random, name: str, depth: int) -> Node:
-    then = chance.choice(["sleep", "sleep", "return", "park", "restart", "late"])
+    then = chance.choice(
+        ["sleep", "sleep", "sleep" if depth else "return", "park", "restart", "late"]
+    )
     style = "def" if then == "late" else chance.choice(["def", "async"])
     count = chance.randint(1, 2) if depth else 0
     children = [tree(chance, f"{name}.{one}", depth - 1) for one in range(count)]
@@ -139,7 +137,7 @@ def park() -> None:
 
 async def cancel_tree(server: LocalServer, root: Node, chance: random.Random) -> Stage:
     stage = Stage()
-    other = Node("other", "undo_async", "sleep", [Node("other.0", "plain_def", "sleep", [])])
+    other = Node("other", "plain_async", "sleep", [Node("other.0", "plain_def", "sleep", [])])
     async with server.run(stage.app) as running:
         if chance.random() < 0.5:
             running.kill()
@@ -158,7 +156,7 @@ async def cancel_tree(server: LocalServer, root: Node, chance: random.Random) ->
     nodes = [root]
     for one in nodes:
         nodes += one.children
-        if ("reserve", one.name) in stage.done and not one.function.startswith("plain"):
+        if ("reserve", one.name) in stage.done:
             assert (("release", one.name) in stage.done) != (("return", one.name) in stage.done)
     return stage
 
@@ -167,17 +165,17 @@ async def cancel_tree(server: LocalServer, root: Node, chance: random.Random) ->
 async def test_random_trees(ritornello_server: LocalServer, seed: int) -> None:
     chance = random.Random(seed)
     children = [tree(chance, f"root.{one}", 2) for one in range(2)]
-    root = Node("root", f"descendants_{chance.choice(['def', 'async'])}", "sleep", children)
+    root = Node("root", f"plain_{chance.choice(['def', 'async'])}", "sleep", children)
     await cancel_tree(ritornello_server, root, chance)
 
 
 @pytest.mark.quick
-@pytest.mark.parametrize("function", slow_except(["plain_def", "undo_def"], "plain_def"))
+@pytest.mark.parametrize("function", slow_except(["plain_def", "unkept_def"], "plain_def"))
 async def test_a_child_that_is_being_started_does_not_escape(
     ritornello_server: LocalServer, function: str
 ) -> None:
     late = Node("late", function, "late", [Node("last", "plain_async", "sleep", [])])
-    root = Node("root", "descendants_async", "sleep", [Node("gone", "plain_def", "return", [late])])
+    root = Node("root", "plain_async", "sleep", [Node("middle", "plain_def", "sleep", [late])])
     stage = await cancel_tree(ritornello_server, root, random.Random(0))
     assert stage.late_starts
 
@@ -186,7 +184,7 @@ def test_a_look_for_a_cancellation_loses_no_message(ritornello_server: LocalServ
     app = ritornello.sync.App()
     sent: list[str] = []
 
-    @app.function(cancel_descendants=True)
+    @app.function
     def collect() -> Any:
         found = app.receive("item", timeout=0)
         if found is None and not sent:  # the message comes just before the function returns
@@ -202,7 +200,7 @@ def test_a_look_for_a_cancellation_loses_no_message(ritornello_server: LocalServ
 def test_a_check_passes_no_cancellation_on(ritornello_server: LocalServer) -> None:
     app = ritornello.sync.App(ritornello_server.url)
 
-    @app.function(cancel_descendants=True)
+    @app.function
     def tour(is_root: bool) -> None:
         if is_root:
             tour.start(False, key="child")  # noqa: FBT003

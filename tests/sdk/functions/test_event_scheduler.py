@@ -346,7 +346,7 @@ async def test_a_cancellation_cannot_be_overlooked(
 ) -> None:
     done: list[str] = []
 
-    @app.function(undo=True)
+    @app.function
     async def ship() -> str:
         try:
             if way == "gather":

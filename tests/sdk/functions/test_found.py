@@ -29,7 +29,7 @@ async def test_a_helper_undoes_steps_after_it_has_caught_an_error(
                 await other
         return await asyncio.gather(app.step(str.upper, "car"))
 
-    @app.function(undo=True)
+    @app.function
     async def book() -> list[str]:
         other = asyncio.create_task(asyncio.Event().wait())
         try:
@@ -78,7 +78,7 @@ async def test_an_old_message_does_not_overtake_a_cancellation_in_a_replay(
             await asyncio.sleep(0.005)
         await asyncio.sleep(0.005)
 
-    @app.function(undo=True)
+    @app.function
     async def book() -> str:
         try:
             await app.step(reserve)

@@ -14,6 +14,7 @@ import pytest
 from msgspec.structs import replace
 
 from ritornello.functions import steps
+from ritornello.functions.calling import creation
 from ritornello.functions.core import suspension
 from ritornello.functions.core.event_scheduler import EventScheduler
 from ritornello.functions.core.journal import Entry, Journal
@@ -24,13 +25,16 @@ from ritornello.functions.event_loop.cancelling import Cancellation
 from ritornello.functions.event_loop.loop import WatchedLoop
 from ritornello.functions.event_loop.tasks import TaskActivation
 from ritornello.functions.event_loop.timers import Timers
+from ritornello.functions.execution import operations
 from ritornello.functions.execution.activation import Activation
+from ritornello.functions.execution.children import Children
 from ritornello.functions.execution.context import Work
 from ritornello.functions.values.arguments import Arguments, Known
 from tests.sdk.functions.generator import endings
 from tests.sdk.functions.generator.changed import trials as changed
 from tests.sdk.functions.generator.changed.programs import Part
 from tests.sdk.functions.generator.clock import Wrong
+from tests.sdk.functions.generator.cluster import Cluster, Session
 from tests.sdk.functions.generator.oracle import trials as oracle
 
 pytestmark = pytest.mark.usefixtures("shown")
@@ -137,6 +141,11 @@ def _timeouts_are_written(real: Any, unwritten: Unwritten, item: Item) -> None:
     real(unwritten, replace(item, is_firm=True))
 
 
+def _cancelled_runs_keep_their_keys(real: Any, cluster: Cluster, fields: Any) -> Any:
+    with patch.object(Session, "is_cancelled", new=False):
+        return real(cluster, fields)
+
+
 def _random_key(work: Work) -> str:
     """Runs and messages get a random key."""
     return uuid4().hex if "." in (work.record.step or "") else _real_key(work)
@@ -191,6 +200,14 @@ RULES: dict[str, tuple[Any, Check, int]] = {
         endings.check,
         115,
     ),
+    "8: cleanups": (patch.object(operations, "works_for_clean_up", bool), endings.check, 0),
+    "8: children": (_around(Children, "cancel", _ten_rounds), endings.check, 0),
+    "8: children of cleanups": (
+        patch.object(creation, "works_for_clean_up", bool),
+        endings.check,
+        0,
+    ),
+    "taken keys": (_around(Cluster, "_new", _cancelled_runs_keep_their_keys), endings.check, 0),
     "9: leaving": (patch.object(suspension, "_is_soon", lambda *_: True), oracle.check, 5),
     "10: stops": (patch.object(Activation, "_check_leaving", lambda _: None), changed.check, 0),
     "as_completed": (patch.object(internals, "maker_of", lambda it: ("", it)), oracle.check, 7),

@@ -42,9 +42,9 @@ async def test_a_function_reads_its_key_attempt_and_time(ritornello_server: Loca
         current_run()
 
 
-@pytest.mark.parametrize("undo", [False, True])
+@pytest.mark.parametrize("force", [False, True])
 def test_a_step_in_a_thread_sees_its_cancellation(
-    ritornello_server: LocalServer, *, undo: bool
+    ritornello_server: LocalServer, *, force: bool
 ) -> None:
     app, begun, ended = ritornello.sync.App(), threading.Event(), threading.Event()
 
@@ -53,7 +53,7 @@ def test_a_step_in_a_thread_sees_its_cancellation(
         until_sync(lambda: current_run().is_cancelled)
         ended.set()
 
-    @app.function(undo=undo)
+    @app.function
     def film() -> None:
         app.step(render)
 
@@ -61,7 +61,7 @@ def test_a_step_in_a_thread_sees_its_cancellation(
         run = film.start()
         begun.wait()
         assert not ended.is_set()
-        run.cancel()
+        run.cancel(force=force)
         assert ended.wait(60)
 
 

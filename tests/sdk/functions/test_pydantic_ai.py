@@ -325,7 +325,7 @@ async def test_a_cancelled_run_can_undo_what_its_agent_did(ritornello_server, ap
     async def wait_for_payment():
         await app.receive("paid")
 
-    @app.function(attempts=1, undo=True)
+    @app.function(attempts=1)
     async def support():
         try:
             await agent.run("Go")
@@ -392,7 +392,7 @@ async def test_cancelling_a_run_cancels_its_background_job(ritornello_server, ap
     model = Background()
     agent = agent_of(app, model)
 
-    @app.function(attempts=1, undo=True)
+    @app.function(attempts=1)
     async def support():
         await agent.run("Go")
 

@@ -156,7 +156,7 @@ async def test_a_forgotten_answer_is_asked_for_again(ritornello_server: LocalSer
 async def test_a_question_is_closed_when_its_run_no_longer_waits(
     app: ritornello.App, ritornello_server: LocalServer, way: str
 ) -> None:
-    @app.function(undo=True)
+    @app.function
     async def refund(*, is_first: bool = True) -> None:
         try:
             if is_first:

@@ -242,10 +242,10 @@ def test_a_timeout_lets_the_step_in_progress_end(ritornello_server: LocalServer)
         assert [one.name for one in run.steps()] == ["work"] * len(done)
 
 
-@pytest.mark.parametrize("undo", [False, True])
+@pytest.mark.parametrize("force", [False, True])
 @pytest.mark.parametrize("front", [ritornello, ritornello.sync])
 async def test_a_cancelled_run_makes_no_further_attempt(
-    ritornello_server: LocalServer, front: Any, *, undo: bool
+    ritornello_server: LocalServer, front: Any, *, force: bool
 ) -> None:
     app, calls, is_over = front.App(ritornello_server.url), [], threading.Event()
     step = app.step.options(attempts=5, pause="50s")
@@ -266,15 +266,15 @@ async def test_a_cancelled_run_makes_no_further_attempt(
         finally:
             is_over.set()
 
-    app.function(name="pay", undo=undo)(with_loop if front is ritornello else without)
+    app.function(name="pay")(with_loop if front is ritornello else without)
     caller = ritornello.App(ritornello_server.url)
-    run = await caller.function(name="pay", undo=undo)(with_loop).start()
+    run = await caller.function(name="pay")(with_loop).start()
     worker = app.worker()
     running = asyncio.ensure_future(
         worker.run() if front is ritornello else asyncio.to_thread(worker.run)
     )
     await until(caller, run, lambda _: bool(calls))
-    await run.cancel()
+    await run.cancel(force=force)
     await until(caller, run, lambda _: is_over.is_set(), 20)
     await ended(caller, run)
     worker.stop()

@@ -105,8 +105,6 @@ def test_a_failing_run_can_give_way_to_its_next_time(
     ("how", "why"),
     [
         ({"give_way": True}, "either `every` or `cron`"),
-        ({"every": "1h", "give_way": True, "undo": True}, "cannot be used with undo"),
-        ({"every": "1h", "give_way": True, "cancel_children": True}, "cannot be used with undo"),
         ({"history": False}, "summary, keep or full"),
     ],
 )

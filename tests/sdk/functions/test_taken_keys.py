@@ -7,24 +7,21 @@ import pytest
 import ritornello
 import ritornello.sync
 from ritornello import Cancelled, Store
+from ritornello.errors import KeyConflict
 from ritornello.functions.backend.interface import Interrupted
 from ritornello.functions.backend.testing import VirtualTimeBackend
-from ritornello.functions.calling import creation
 from tests.sdk.cli.commands import Shell
-from tests.sdk.functions.working import stored, working
 
 pytestmark = pytest.mark.live
 
-IGNORED = "was cancelled, but still had the key"
 
-
-def holding(app, *, returns=False, **options):
-    @app.function(**options)
+def holding(app, *, returns=False):
+    @app.function
     async def hold() -> str:
         try:
             await app.receive("paid")
         except Cancelled:
-            await app.step(asyncio.sleep, 0.01)
+            await app.sleep("1h")
             if not returns:
                 raise
             return "released"
@@ -33,72 +30,52 @@ def holding(app, *, returns=False, **options):
     return hold
 
 
-async def test_a_start_waits_for_the_cancelled_run_with_its_key(app, ritornello_server, caplog):
-    holding(app, undo=True)
-    hold = holding(ritornello.App(ritornello_server.url))  # the caller's copy lacks the option
-    async with working(app):
-        run = await hold.start(key="14C")
-        await stored(app, run)
-        for _ in range(20):
-            await run.cancel()
-            run = await hold.start(key="14C")
-            assert run.created
-        assert not (await hold.start(key="14C")).created
-        await run.send("paid")
-        assert await run.result() == "sold"
-    assert IGNORED not in caplog.text
-
-
+@pytest.mark.quick
 @pytest.mark.parametrize("returns", [False, True])
-async def test_a_cancelled_run_that_returns_keeps_its_key(app, ritornello_server, caplog, returns):
-    hold = holding(app, returns=returns, undo=True)
-    async with ritornello_server.run(app):
-        await (await hold.start(key="14C")).cancel()
-        assert (await hold.start(key="14C")).created != returns
-        await hold.start(key="14C")
-    assert caplog.text.count(IGNORED) == 2 * returns
+async def test_a_cancelled_run_holds_its_key_until_it_ends(app, ritornello_server, returns):
+    hold = holding(app, returns=returns)
+    async with ritornello_server.run(app) as running:
+        run = await hold.start(key="14C")
+        await running.advance("1m")
+        await run.cancel()
+        with pytest.raises(KeyConflict, match=f"run {run.id} is cancelled") as caught:
+            await hold.start(key="14C")
+        assert caught.value.phase == "cancelled"
+        with pytest.raises(KeyConflict):
+            await hold.start_many({"14B": (), "14C": ()})
+
+        await running.advance("2h")
+        assert (await hold.start(key="14C")).created
+        if returns:
+            assert await run.result() == "released"
 
 
-def test_each_caller_learns_of_an_ignored_start(ritornello_server, caplog, monkeypatch):
-    monkeypatch.setattr(creation, "_UNDO_S", 0.01)
-    app = ritornello.sync.App(ritornello_server.url)
-    without_worker = ritornello.sync.App(ritornello_server.url)
-
-    @without_worker.function(undo=True)
-    def hold() -> None: ...
-
-    @app.function
-    def parent() -> bool:
-        return hold.start(key="14C").created
-
-    def command():
-        return Shell(ritornello_server.url)("runs", "start", "hold", "--key", "14C").errors
-
-    run = hold.start(key="14C")
-    run.cancel()
-    assert hold.start(key="14C") == run
-    assert hold.start_many({"14B": (), "14C": ()})[1] == run
-    with app.working():
-        assert not parent.start().result()
-    assert caplog.text.count(f"run {run.id} of hold {IGNORED}") == 3
-    assert IGNORED in command()
-
-    run.forget(0)  # takes the cancellation back
-    assert IGNORED not in command()
+async def test_the_command_line_refuses_the_key_of_a_cancelled_run(app, ritornello_server):
+    hold = holding(app)
+    async with ritornello_server.run(app) as running:
+        run = await hold.start(key="14C")
+        await running.advance("1m")
+        await run.cancel()
+        shell = Shell(ritornello_server.url)
+        answer = await asyncio.to_thread(shell, "runs", "start", "hold", "--key", "14C")
+    assert f"run {run.id} is cancelled" in answer.errors
 
 
-async def test_a_cancelled_run_ends_in_the_same_batch_as_a_start(app, ritornello_server):
-    hold = holding(app, undo=True)
-    async with ritornello_server.run(app):
-        pass  # declares the function
-    run = await hold.start(key="14C")
-    await run.cancel()
-    client = await app._opened()
-    txn = client.txn()
-    txn.new("hold", key="14C", on_conflict="return_existing")
-    txn.remove(await client.take(run.id))
-    await txn.commit()
-    assert txn._cancelled == {run.id}
+@pytest.mark.parametrize("kills", [False, True])
+async def test_a_start_in_a_function_waits_for_the_key(app, run_to_end, kills):
+    hold = holding(app)
+
+    @app.function(attempts=1)
+    async def change_seat() -> str:
+        first = await hold.start(key="14C")
+        await app.sleep("1m")
+        await first.cancel()
+        second = await hold.start(key="14C")
+        assert second.created
+        await second.send("paid")
+        return await second.result()
+
+    assert await run_to_end(app, change_seat, kills=kills) == "sold"
 
 
 @pytest.mark.parametrize("how", ["loop", "gather", "start_many"])
@@ -139,14 +116,14 @@ def test_a_cancel_reaches_a_child_whose_start_was_rewound(ritornello_server, to,
     app = ritornello.sync.App()
     keys = ["second", "first"]
 
-    @app.function(undo=True)
+    @app.function
     def child() -> str:
         try:
             return app.receive("never")
         except Cancelled:
             return "undone"
 
-    @app.function(cancel_children=True)
+    @app.function
     def parent(restarts: bool) -> None:
         child.start(key="spared")
         if restarts:
@@ -161,9 +138,11 @@ def test_a_cancel_reaches_a_child_whose_start_was_rewound(ritornello_server, to,
         running.advance("1m")
         run.rewind(to)
         running.advance("1m")
+        spared, *others = map(child.get, ("spared", "first", "second"))
         run.cancel()
-        assert [child.get(key).result("1m") for key in ("first", "second")] == ["undone"] * 2
-        assert child.get("spared").status().phase == "waiting"
+        assert [other.result("1m") for other in others] == ["undone"] * 2
+        # The parent has created it only if it restarts.
+        assert spared.status().phase == ("returned" if restarts else "waiting")
 
 
 async def test_a_rewound_fan_out_gets_no_stale_results(app, ritornello_server, monkeypatch):

@@ -195,7 +195,7 @@ async def test_the_log_says_that_a_thread_outlives_its_cancelled_run(app, caplog
     async with working(app):
         run = await job.start()
         await waiting.until(lambda: gate.notes)
-        await run.cancel()
+        await run.cancel(force=True)
         await waiting.until(lambda: "cannot be interrupted" in caplog.text)
         gate.is_open.set()
     assert "current_run().is_cancelled" in caplog.text

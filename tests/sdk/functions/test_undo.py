@@ -28,7 +28,7 @@ async def test_a_waiting_run_undoes_its_steps(
 ) -> None:
     done: list[str] = []
 
-    @app.function(undo=True)
+    @app.function
     async def book() -> None:
         await app.step(done.append, "reserve")
         try:
@@ -66,7 +66,7 @@ async def test_steps_in_progress_end_first_and_no_other_begins(
         await asyncio.sleep(seconds)
         del what
 
-    @app.function(undo=True)
+    @app.function
     async def book() -> list[str]:
         reserved: list[str] = []
 
@@ -89,34 +89,11 @@ async def test_steps_in_progress_end_first_and_no_other_begins(
         assert await run.result() == ["CAR", "HOTEL"]
 
 
-@pytest.mark.parametrize("raises", [True, False])
-async def test_a_message_after_the_cancellation_is_logged(app, ritornello_server, caplog, raises):
-    @app.function(undo=True)
-    async def chat():
-        try:
-            await app.sleep("1d")
-        except Cancelled:
-            await app.receive("refunded")
-            if raises:
-                raise
-
-    async with ritornello_server.run(app) as running:
-        run = await chat.start(key="a")
-        await run.send("early")
-        await running.advance(0)
-        await run.cancel()
-        await running.advance(0)
-        await chat.send("a", "said", start=())
-        await run.send("refunded")
-        await running.advance(0)
-    assert "ends without receiving said, which came after" in caplog.text
-
-
 def test_a_function_without_an_event_loop_undoes_its_steps(ritornello_server: LocalServer) -> None:
     app = ritornello.sync.App()
     done: list[str] = []
 
-    @app.function(undo=True)
+    @app.function
     def book(what: str) -> None:
         try:
             with suppress(Exception):
@@ -140,7 +117,7 @@ def test_a_function_without_an_event_loop_undoes_its_steps(ritornello_server: Lo
 async def test_a_function_cannot_ignore_its_cancellation(ritornello_server: LocalServer) -> None:
     app = ritornello.App()
 
-    @app.function(undo=True)
+    @app.function
     async def book() -> None:
         with suppress(Cancelled):
             await app.sleep("1d")
@@ -156,7 +133,7 @@ async def test_a_function_cannot_ignore_its_cancellation(ritornello_server: Loca
 async def test_a_parked_run_undoes_its_steps(ritornello_server: LocalServer) -> None:
     app = ritornello.App()
 
-    @app.function(undo=True, attempts=1)
+    @app.function(attempts=1)
     async def book() -> str:
         try:
             return str(await app.step(divmod, 1, 0))
@@ -169,7 +146,7 @@ async def test_a_parked_run_undoes_its_steps(ritornello_server: LocalServer) -> 
             await run.result()
         await run.cancel()
         assert await run.result() == "undone"
-        with pytest.raises(WrongPhase, match="has returned already, so it cannot undo"):
+        with pytest.raises(WrongPhase, match="has returned already, so it cannot be cancelled"):
             await run.cancel()
         assert await run.result() == "undone"
 
@@ -182,7 +159,7 @@ async def test_a_run_that_waits_for_another_can_cancel_it(app: ritornello.App) -
         waits.set()
         await app.receive("packed")
 
-    @app.function(undo=True)
+    @app.function
     async def ship() -> str:
         child = await pack.start(key="child")
         try:
@@ -230,7 +207,7 @@ async def test_each_step_that_was_done_is_undone_once(
             await (await book.get(key)).cancel()
         await asyncio.sleep(random.Random(name + key).choice([0, 0.002]))
 
-    @app.function(undo=True, attempts=1)
+    @app.function(attempts=1)
     async def book(plan: list[Any], key: str, last: str) -> None:
         mine: list[str] = []
 
@@ -282,7 +259,7 @@ async def test_a_step_that_fails_during_the_cancellation_does_not_delay_the_undo
         await (await ship.get("a")).cancel()
         raise error
 
-    @app.function(undo=True, attempts=1, final=Declined)
+    @app.function(attempts=1, final=Declined)
     async def ship() -> None:
         try:
             await app.step(done.append, "charge")
@@ -302,7 +279,7 @@ async def test_an_endless_run_is_undone_once(ritornello_server: LocalServer, way
     app = ritornello.App()
     done: list[str] = []
 
-    @app.function(undo=True, every="1h" if way == "schedule" else None)
+    @app.function(every="1h" if way == "schedule" else None)
     async def watch() -> None:
         try:
             await app.sleep("50m")
@@ -318,23 +295,8 @@ async def test_an_endless_run_is_undone_once(ritornello_server: LocalServer, way
         (found,) = [one async for one in client.list("watch")]
         await client.send(found.id, "ritornello.cancel")
         await running.advance("1d")
-        assert not [one async for one in client.list("watch")]
+        assert len([one async for one in client.list("watch")]) == (way == "schedule")
     assert done == ["undone"]
-
-
-async def test_a_worker_that_cannot_undo_does_not_go_on(ritornello_server: LocalServer) -> None:
-    app = ritornello.App()
-
-    @app.function(attempts=1)
-    async def ship() -> None:
-        await app.receive("paid")
-
-    async with ritornello_server.run(app) as running:
-        run = await ship.start(key="a")
-        await running.advance(0)
-        await ship.send("a", "ritornello.cancel")
-        with pytest.raises(RunParked, match="has no undo=True"):
-            await run.result()
 
 
 def _park() -> None:
@@ -347,11 +309,14 @@ _CAUSES = [
 ]
 
 
-@pytest.mark.parametrize(
-    ("cause", "option"), [*((one, "cancel_children") for one in _CAUSES), ("park", "undo")]
-)
-def test_a_parked_run_is_cancelled_whatever_has_parked_it(
-    ritornello_server: LocalServer, caplog: pytest.LogCaptureFixture, cause: str, option: str
+# The function stops before it can get `Cancelled`. An error runs `finally`, but no other handler.
+_OWN_ERRORS = {"park", "final", "error", "final in step", "parked child"}
+
+
+@pytest.mark.parametrize("block", ["except", "finally", "none"])
+@pytest.mark.parametrize("cause", _CAUSES)
+def test_a_parked_run_is_cancelled_unless_that_would_skip_its_cleanup(
+    ritornello_server: LocalServer, cause: str, block: str
 ) -> None:
     app = ritornello.sync.App()
     undone: list[str] = []
@@ -374,24 +339,38 @@ def test_a_parked_run_is_cancelled_whatever_has_parked_it(
         "timeout": lambda: child.start().result(timeout=0),
     }
 
-    @app.function(attempts=2, final=KeyError, deadline="1d", **{option: True})
-    def parent() -> Any:
+    def without_block() -> Any:
+        child.start(key="a")
+        return ways[cause]()
+
+    def with_except() -> Any:
         try:
-            child.start(key="a")
-            return ways[cause]()
+            return without_block()
         except Cancelled:
             app.step(undone.append, "undone")
             raise
+
+    def with_finally() -> Any:
+        try:
+            return without_block()
+        finally:
+            app.step(undone.append, "undone")
+
+    call = {"except": with_except, "finally": with_finally, "none": without_block}[block]
+    parent = app.function(name="parent", attempts=2, final=KeyError, deadline="1d")(call)
+    is_rejected = cause == "lost result of step" and block != "none"
+    stays = is_rejected or (block == "except" and cause in _OWN_ERRORS)
 
     with ritornello_server.run(app) as running, ritornello_server.sync_client() as client:
         run = parent.start()
         with pytest.raises(RunParked):
             run.result()
         run.cancel()
-        running.advance(0)
-        assert not [*client.list("parent")]
-        assert bool([*client.list("child")]) == (option == "undo")
-    assert len(undone) + caplog.text.count("was cancelled without undoing its steps") == 1
+        running.advance("1h")
+        assert [view.phase for view in client.list("parent")] == ["parked"] * stays
+        assert not [*client.list("child")]
+    has_left_try = block == "except" and cause == "lost result"
+    assert len(undone) == (block != "none" and not stays and not has_left_try)
 
 
 @pytest.mark.parametrize("cause", ["error", "missing await", "arguments"])
@@ -402,7 +381,7 @@ async def test_a_parked_run_with_an_event_loop_is_cancelled(
     async def child() -> None:
         await app.sleep("30d")
 
-    @app.function(attempts=2, cancel_children=True)
+    @app.function(attempts=2)
     async def parent(number: int) -> None:
         await asyncio.gather(child.start(), child.start())
         if cause == "error":
@@ -432,7 +411,7 @@ async def test_a_cancelled_run_is_parked_if_a_repair_lets_it_undo(
         assert "step" not in broken
         return "refunded"
 
-    @app.function(undo=True, attempts=1, final=KeyError)
+    @app.function(attempts=1, final=KeyError)
     async def book() -> str:
         assert "early" not in broken
         await app.step(repr if "changed code" in broken else str, "charge")
@@ -481,7 +460,7 @@ async def test_steps_in_finally_are_done_before_a_task_group_ends(app, run_to_en
             await asyncio.gather(clean_up("hotel"))
         await app.step(done.append, "confirm")
 
-    @app.function(undo=True)
+    @app.function
     async def book() -> None:
         async with asyncio.TaskGroup() as group:
             group.create_task(app.sleep("1d"))
@@ -493,8 +472,13 @@ async def test_steps_in_finally_are_done_before_a_task_group_ends(app, run_to_en
     assert "in a clean-up" not in caplog.text
 
 
+async def _cancel_from_step(function: Any) -> None:
+    await (await function.get(id=ritornello.current_run().id)).cancel()
+    await until(lambda: ritornello.current_run().is_cancelled)
+
+
 @pytest.mark.parametrize("way", ["exit", "start"])
-async def test_other_clean_ups_raise_cancelled_and_warn(app, ritornello_server, caplog, way):
+async def test_exits_and_starts_are_part_of_a_cleanup(app, ritornello_server, way):
     done = []
 
     class Transaction:
@@ -503,34 +487,41 @@ async def test_other_clean_ups_raise_cancelled_and_warn(app, ritornello_server, 
         async def __aexit__(self, *_):
             await app.step(done.append, "commit")
 
-    @app.function(cancel_children=True)
+    @app.function
+    async def commit() -> None:
+        await app.step(done.append, "commit")
+
+    @app.function
     async def book() -> None:
         if way == "exit":
             async with Transaction():
-                return
-        try:
-            return
-        finally:
-            done.append(await book.start(after="1d"))
+                await app.step(_cancel_from_step, book)
+        else:
+            try:
+                await app.step(_cancel_from_step, book)
+            finally:
+                await commit.start(after="1h")
+        await app.step(done.append, "confirm")
 
     async with ritornello_server.run(app) as running:
-        await (await book.start(after="1d")).cancel()
-        await running.advance(0)
-    assert not done
-    assert "raises Cancelled in a clean-up" in caplog.text
+        await book.start()
+        await running.advance("2h")
+    assert done == ["commit"]
 
 
 @pytest.mark.parametrize("is_handled", [False, True])
 async def test_a_message_whose_step_is_cancelled_is_named(
     app, ritornello_server, caplog, is_handled
 ):
-    @app.function(undo=True)
+    @app.function
     async def chat() -> None:
         text = await app.receive("said")
         await app.step.options(always=is_handled)(str, text)
         await app.step(print)
 
-    run = await chat.start(key="a")
+    async with ritornello_server.run(app) as running:
+        run = await chat.start(key="a")
+        await running.advance(0)
     await run.send("said")
     await run.cancel()
     async with ritornello_server.run(app) as running:
@@ -544,17 +535,17 @@ async def test_a_task_is_shielded_only_until_its_finally_block_ends(app, ritorne
     async def work(what: str) -> None:
         await app.step(done.append, what)
 
-    @app.function(undo=True)
+    @app.function
     async def copy() -> None:
         try:
-            pass
+            await app.step(_cancel_from_step, copy)
         finally:
             await asyncio.wait_for(work("release"), 60)  # a task in Python 3.11
             resumed = asyncio.create_task(work("copy the rest"))
         await resumed
 
     async with ritornello_server.run(app) as running:
-        await (await copy.start(after="1d")).cancel()
+        await copy.start()
         await running.advance(0)
     assert done == ["release"]
     assert "raises Cancelled in a clean-up" in caplog.text
@@ -575,7 +566,7 @@ def test_a_clean_up_that_fails_after_the_cancel_parks_the_run(ritornello_server,
         if broken - {"bug"}:
             raise Declined if cause == "final" else ConnectionError
 
-    @app.function(undo=True, attempts=2, final=Declined)
+    @app.function(attempts=2, final=Declined)
     def book() -> str:
         try:
             app.step(lambda: _cancel_own_run(book))
@@ -603,21 +594,21 @@ def test_a_clean_up_that_fails_after_the_cancel_parks_the_run(ritornello_server,
         assert repaired.result() == "released"
 
 
-def test_a_fallback_that_fails_after_the_cancel_removes_the_run(ritornello_server):
+def test_a_fallback_that_fails_after_the_cancel_parks_the_run(ritornello_server):
     app = ritornello.sync.App()
 
     def fallback() -> None:
         _cancel_own_run(book)
         raise ConnectionError
 
-    @app.function(undo=True)
+    @app.function
     def book() -> None:
         try:
             app.step.options(attempts=1)(int, "x")
         except ritornello.errors.StepFailed:
             app.step.options(attempts=2)(fallback)
 
-    with ritornello_server.run(app), pytest.raises(SessionNotFound):
+    with ritornello_server.run(app), pytest.raises(RunParked):  # it may be a compensation
         book.start().result()
 
 
@@ -625,7 +616,7 @@ def test_a_fallback_that_fails_after_the_cancel_removes_the_run(ritornello_serve
 def test_a_cancel_that_only_finally_follows_is_logged(ritornello_server, caplog, sleeps, expected):
     app = ritornello.sync.App()
 
-    @app.function(undo=True)
+    @app.function
     def book() -> str:
         try:
             try:
@@ -643,31 +634,23 @@ def test_a_cancel_that_only_finally_follows_is_logged(ritornello_server, caplog,
     assert ("call app.sleep(0) after" in caplog.text) != sleeps
 
 
-@pytest.mark.parametrize("fails", ["work", "earlier cleanup"])
-def test_a_cancel_removes_a_run_with_another_recorded_error(ritornello_server, caplog, fails):
+@pytest.mark.parametrize(("fails", "end"), [("work", SessionNotFound), ("cleanup", RunParked)])
+def test_a_cancel_removes_a_failed_run_only_after_its_cleanup(ritornello_server, fails, end):
     app = ritornello.sync.App()
 
-    def work() -> None:
-        if fails == "work":
-            _cancel_own_run(book)
-            raise Declined
-
-    @app.function(undo=True, final=(Declined, ValueError))
+    @app.function(final=ValueError)
     def book() -> None:
         try:
-            app.step(work)
+            app.step(int, "x" if fails == "work" else "1")
         finally:
-            app.step(int, "1" if fails == "work" else "x")
+            app.step(int, "x" if fails == "cleanup" else "1")
 
     with ritornello_server.run(app) as running:
         run = book.start()
         running.advance(0)
-        if fails != "work":
-            run.cancel()
-        with pytest.raises(SessionNotFound):
+        run.cancel()
+        with pytest.raises(end):
             run.result()
-    assert "without undoing" not in caplog.text
-    assert "cleanup belongs in `finally`" in caplog.text
 
 
 @pytest.mark.parametrize("cancel_in", ["step", "sleep"])
@@ -683,7 +666,7 @@ def test_finally_publishes_sends_and_starts_inside_a_step(ritornello_server, can
         done.append("start")
         return refund.start(key=ritornello.step_key()).key
 
-    @app.function(cancel_children=True)
+    @app.function
     def book() -> None:
         try:
             app.step(lambda: _cancel_own_run(book))
@@ -712,7 +695,7 @@ def test_a_cancel_reaches_a_loop_around_finally(ritornello_server, has_other_ste
         if page == 2:
             _cancel_own_run(copy)
 
-    @app.function(undo=True)
+    @app.function
     def copy() -> None:
         for page in range(9):
             try:
@@ -727,7 +710,9 @@ def test_a_cancel_reaches_a_loop_around_finally(ritornello_server, has_other_ste
             running.kill()
         with pytest.raises(SessionNotFound):
             copy.start().result()
-    assert done == ([0, 0, 1, 1, 2, 2, 3] if has_other_step else [0, 1, 2])
+    # Without a replay, the loop is noticed only in the first iteration after the cancellation.
+    alone = [0, 1, 2] if kills else [0, 1, 2, 3]
+    assert done == ([0, 0, 1, 1, 2, 2, 3] if has_other_step else alone)
 
 
 def test_a_clean_up_finishes_its_own_loops(ritornello_server):
@@ -744,7 +729,7 @@ def test_a_clean_up_finishes_its_own_loops(ritornello_server):
         finally:
             release(seat)
 
-    @app.function(undo=True)
+    @app.function
     def book() -> None:
         try:
             with ExitStack() as stack:
@@ -776,7 +761,7 @@ def test_a_long_loop_in_finally_warns_after_a_cancel(
         polls.append(None)
         return len(polls) > before + after
 
-    @app.function(undo=True)
+    @app.function
     def book() -> str:
         try:
             return "booked"

@@ -190,7 +190,7 @@ async def test_a_removal_at_the_deadline_parks_only_the_unreceived(
 
 
 async def test_a_run_that_returns_after_cancelled_frees_its_key(ritornello_server, app):
-    @app.function(undo=True)
+    @app.function
     async def order(seconds: int) -> str:
         try:
             await app.sleep(seconds)
@@ -235,7 +235,7 @@ async def test_only_a_start_after_a_cancellation_begins_the_next_run(
         await order.send("o-1", "note")
         await order.send("o-1", "paid", start=("after",))
 
-    @app.function(undo=True)
+    @app.function
     async def order(when: str) -> str:
         try:
             await app.sleep("1d")
@@ -259,7 +259,7 @@ async def test_only_a_start_after_a_cancellation_begins_the_next_run(
 async def test_a_start_after_a_deadline_begins_the_next_run(
     ritornello_server, app, parked_messages
 ):
-    @app.function(undo=True, deadline="1h")
+    @app.function(deadline="1h")
     async def order() -> str:
         try:
             return await app.receive("paid")

@@ -248,11 +248,17 @@ def test_endless_refusals_do_not_prolong_the_pause_of_a_function(opened, monkeyp
 
 
 @pytest.mark.parametrize("opened", each("sqlite")[:1], indirect=True)
-def test_a_row_whose_key_a_cancelled_run_has_is_logged(opened, caplog):
+def test_a_row_waits_for_the_cancelled_run_with_its_key(opened, caplog):
     with opened() as shop:
         run = shop.pay.start("old", key="a")
         shop.client.send(run.id, "ritornello.cancel")
         with shop.transaction():
             shop.start(shop.pay.options(key="a"), "new")
-        assert shop.settled() == ["old"]
-    assert f"run {run.id} of pay was cancelled, but still had the key" in caplog.text
+        until_sync(
+            lambda: any("is cancelled" in (row.error or "") for row in shop.app.hooks[0].rows())
+        )
+
+        run.cancel(force=True)
+        with shop.app.hooks[0].worker():
+            assert shop.settled() == ["new"]
+    assert "cannot start" not in caplog.text

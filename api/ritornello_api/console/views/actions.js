@@ -1,7 +1,7 @@
 // Buttons that change a run, and dialogs that say first what will happen.
 
 import { html, useState } from "../vendor/preact.js";
-import { change, find, may, path } from "../app/api.js";
+import { change, may, path } from "../app/api.js";
 import { Confirm, Dialog } from "../app/dialogs.js";
 import { useLive } from "../app/live.js";
 import { Act, Final, Loaded } from "../app/parts.js";
@@ -58,20 +58,14 @@ export function Actions({ run, reload }) {
 /** @param {{ run: Api.Run, reload: () => void }} props */
 export function FinalActions({ run, reload }) {
   const [isCancelling, setCancelling] = useState(false);
-  const [left, setLeft] = useState(/** @type {string[] | undefined} */ (undefined));
   const close = () => {
     setCancelling(false);
     reload();
   };
-  const cancelled = (answer) => {
-    setLeft(answer.left);
-    close();
-  };
   const mayCancel = may("operate") && !hasEnded(run);
   return html`<${Final}>
     ${mayCancel && html`<button type="button" class="danger" onClick=${() => setCancelling(true)}>Cancel the run…</button>`}
-    ${mayCancel && isCancelling && html`<${Cancel} run=${run} close=${close} after=${cancelled} />`}
-    ${left && html`<${Leftovers} texts=${left} close=${() => setLeft(undefined)} />`}
+    ${mayCancel && isCancelling && html`<${Cancel} run=${run} close=${close} />`}
     ${may("admin") && hasEnded(run) && html`<${Delete} run=${run} reload=${reload} />`}
     ${may("admin") && html`<${Erase} run=${run} reload=${reload} />`}
   <//>`;
@@ -100,33 +94,16 @@ function Erase({ run, reload }) {
     act=${() => change("POST", path`v1/runs/${run.id}/erase`)}>Erase the run…<//>`;
 }
 
-/** @param {{ texts: string[], close: () => void }} props */
-function Leftovers({ texts, close }) {
-  return html`<${Dialog} title="The cancelled run leaves something behind" close=${close} leave="Close">
-    <ul class="follows">${texts.map((text) => html`<li>${text}</li>`)}</ul>
-  <//>`;
-}
-
-/** @param {{ run: Api.Run, close: () => void, after: (answer: any) => void }} props */
-function Cancel({ run, close, after }) {
+/** @param {{ run: Api.Run, close: () => void }} props */
+function Cancel({ run, close }) {
   const isSchedule = run.key === "schedule" && run.planned_ms !== undefined;
-  const live = useLive(() => find(path`v1/functions/${run.function}`), [], 0);
-  const button = (json, text) => html`<${Act} kind="primary danger" after=${after} done="Cancelled"
+  const button = (kind, json, text) => html`<${Act} kind=${kind} after=${close} done="Cancelled"
     act=${() => change("POST", path`v1/runs/${run.id}/cancel`, { json })}>${text}<//>`;
-  const undoes = live.value?.declarations.some(
-    (one) => (one.decides || one.worker_count) && one.declaration.undo,
-  );
-  const buttons = live.value
-    ? button({}, "Cancel the run")
-    : live.value === null && [button({ undo: true }, "Run undo steps"), button({ force: true }, "End immediately")];
+  const buttons = [button("danger", { force: true }, "End immediately"), button("primary danger", {}, "Cancel the run")];
   return html`<${Dialog} title=${`Cancel ${nameOf(run)}?`} close=${close} leave="Keep it" buttons=${buttons}>
-    <${Loaded} live=${live}>${(declared) => html`<p>${
-      !declared
-        ? `No worker has declared ${run.function}, so the cluster does not know whether it undoes its steps.`
-        : undoes
-          ? "The function is notified, and undoes its steps before it ends."
-          : "The run ends immediately. Its completed steps are not undone."
-    }${isSchedule && " The schedule is restored when a worker that declares it starts, as in the next deployment. To keep it off, pause the function instead."}</p>`}<//>
+    <p>The run finishes its current step, cancels its children, and cleans up. Ending it immediately skips all that.${
+      isSchedule && " This ends only a round that has begun. To stop the schedule, pause the function."
+    }</p>
   <//>`;
 }
 

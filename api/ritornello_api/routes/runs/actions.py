@@ -21,7 +21,6 @@ from ritornello_api.http.calls import Call, flag_in
 from ritornello_api.http.cursors import cursor_in, cursor_text
 from ritornello_api.routes.runs import cancel_and_repair, history, lists, retention
 from ritornello_api.routes.runs.erasing import IS_NEWER, Erasure, partial_match
-from ritornello_api.routes.runs.leftovers import left_by
 from ritornello_api.routes.runs.requests import ActionFields, fields_of
 from ritornello_api.runs.journals import Pacer
 from ritornello_api.schemas import conversions, requests
@@ -29,7 +28,7 @@ from ritornello_api.schemas.identifiers import key_text
 from ritornello_api.schemas.problems import Refusal, bad_request, refusal
 from ritornello_api.telemetry.audit import DONE
 from ritornello_cluster.history import rows
-from ritornello_runs import records, repairs
+from ritornello_runs import cancellation, records, repairs
 from ritornello_runs.answers import (
     FOR_ENDED,
     NO_LONGER_PASSES,
@@ -39,7 +38,7 @@ from ritornello_runs.answers import (
     RunChanges,
 )
 from ritornello_runs.calls import NO_ACTION_BY_ARGUMENT
-from ritornello_runs.records import CANCEL, SCHEDULE, call_of
+from ritornello_runs.records import CANCEL, call_of
 from ritornello_runs.repairs import RefusedError
 from ritornello_runs.status import OpenRun
 from ritornello_runs.values import is_sealed
@@ -47,8 +46,6 @@ from ritornello_runs.values import is_sealed
 # The function makes the change, and may raise `RefusedError`.
 Change = tuple[Callable[[], Awaitable[object]], Effects]
 
-_UNDO_UNKNOWN = "no worker has declared the function, so the action needs `undo` or `force`"
-_END_AT_ONCE = "runs that end at once, without undo steps"
 _NOT_SEALED = (
     "the function is now sealed, but the run is not: start a new one from Python, or with "
     "`ritornello runs start`"
@@ -245,8 +242,6 @@ async def _plan_repair(
         if fields.action == "cancel":
             await cancel_and_repair.wake_cancelled(call, id, latest, is_logged=False)
 
-    if _END_AT_ONCE in effects:
-        effects |= await left_by(call, run, filters)
     if filters.search:
         effects = partial_match(filters, run.view(with_details=False)) | effects
     return repair, effects
@@ -288,12 +283,9 @@ def _plan(
         operations = repairs.rewind(run, to)
         effects = repairs.effects_of(run, to)
     else:
-        is_schedule = session.key == SCHEDULE and run.timeline.call.at is not None
-        if is_schedule and filters.key is None:
+        if repairs.is_schedule(run) and filters.key is None:
             raise RefusedError("the run is a schedule, which is cancelled only by its key")
         operations, effects = _plan_cancellation(call, fields, run)
-        if is_schedule:
-            effects[repairs.COMES_BACK] = {run.timeline.call.function: 1}
     return operations, effects
 
 
@@ -302,26 +294,19 @@ def _plan_cancellation(
 ) -> tuple[list[repairs.Operation], Effects]:
     session = run.session
     function_count = {run.timeline.call.function: 1}
-    try:
-        undoes = cancel_and_repair.undoes_steps(call, run, fields)
-    except Refusal as error:
-        # The text of `undo_unknown` names a JSON body, which suits only HTTP clients.
-        is_unknown = error.problem.code == "undo_unknown"
-        raise RefusedError(_UNDO_UNKNOWN if is_unknown else error.problem.detail) from error
-
-    operations = repairs.cancellation(session, undoes=undoes)
-    if not undoes:
-        return operations, {_END_AT_ONCE: function_count}
+    operations = cancel_and_repair.plan_cancellation(call, run, force=fields.force)
+    if not cancellation.is_request(operations):
+        return operations, {"runs that end at once, without a cleanup": function_count}
 
     cancel_numbers = {
         message.number for message in session.messages or () if message.name == CANCEL
     }
-    # Ignore the cancellations that a repair has dropped. Their numbers are in `received`.
+    # Ignore the cancellations of a schedule's earlier rounds. Their numbers are in `received`.
     if cancel_numbers - run.timeline.received:
         if session.phase != "parked":
             raise RefusedError("the run is cancelled already")
         operations = repairs.unpark(run)
-    return operations, {"runs that undo their steps": function_count}
+    return operations, {"runs that clean up, and cancel their children": function_count}
 
 
 async def _plan_new_run(call: Call, filters: lists.Filters, run: Run, began_ms: int) -> Change:

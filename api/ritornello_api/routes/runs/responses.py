@@ -9,11 +9,9 @@ class StartedRun(Run, kw_only=True):
     """The new run, or the existing run with that key.
 
     If no worker has `declared` the function, its name and the arguments were not checked.
-    `cancelled` is true if the run with the key was cancelled, so that the work may not be done.
     """
 
     created: bool
-    cancelled: bool | UnsetType = UNSET
     declared: bool
     note: Text = UNSET
 
@@ -51,15 +49,10 @@ class RunSentAnswer(Struct, kw_only=True):
 
 
 class RunCancelledAnswer(Struct, kw_only=True):
-    """If the run `undoes` its steps, it is still open. A repeated request may get no `id`.
-
-    `left` describes what a removed run leaves behind: skipped cleanup, and children that keep
-    running. The response to a repeated request omits it.
-    """
+    """If the run `undoes` its steps, it is still open. A repeated request may get no `id`."""
 
     id: Text = UNSET
     undoes: bool
-    left: list[str] | UnsetType = UNSET
 
 
 class RunDeletedAnswer(Struct, kw_only=True):

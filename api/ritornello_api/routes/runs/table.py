@@ -126,7 +126,7 @@ def _of_a_run(path: str) -> tuple[Route, ...]:
             "runs_cancel",
             cancel_and_repair.cancel,
             requests.CancelFields,
-            Reply(200, responses.RunCancelledAnswer, "The run has ended, or will undo its steps."),
+            Reply(200, responses.RunCancelledAnswer, "The run has ended, or will clean up."),
         ),
         _post(
             f"{path}/rewind", "runs_rewind", cancel_and_repair.rewind, requests.RewindFields, _RUN

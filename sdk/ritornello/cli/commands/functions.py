@@ -81,7 +81,6 @@ def _say_details(function: dict[str, Any]) -> None:
         "call": f"{function['name']}({parameters})",
         "doc": declaration["doc"] or None,
         "attempts": declaration["attempts"],
-        "undo": declaration["undo"],
         "keep": output.duration(declaration["keep_ms"]),
         "history": function["history"],
     }

@@ -78,7 +78,7 @@ class Killer:
     async def _poll_for_cancel(self) -> None:
         """While the worker is silent, ask the cluster whether its run was cancelled.
 
-        A cancelled run with `undo` is only asked to stop. It still exists, so it is not killed.
+        Without `force`, a run is only asked to stop. It still exists, so it is not killed.
         """
         while True:
             await asyncio.sleep(_SILENT_S)

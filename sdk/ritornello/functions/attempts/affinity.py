@@ -2,10 +2,10 @@
 
 from itertools import chain
 
-from ritornello.functions.attempts import leftovers, open_questions
+from ritornello.functions.attempts import open_questions
 from ritornello.functions.execution.activation import Activation
-from ritornello.functions.execution.clean_ups import is_guarded
 from ritornello.functions.execution.frames import callers
+from ritornello.functions.execution.guarded import is_guarded
 from ritornello.models import SessionView
 from ritornello.runs import questions
 from ritornello.runs.records import (
@@ -30,6 +30,4 @@ async def stay(activation: Activation, verdict: Store) -> SessionView | None:
     if questions.QUESTION in activation.heard:
         await open_questions.close_all(activation, but=activation.questions)
     await run_backend.close_output()
-    if activation.journal.clean_up:  # the function has left that block
-        await leftovers.note_clean_up(activation)
     return await run_backend.stay(verdict, fits)

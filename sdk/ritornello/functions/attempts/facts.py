@@ -12,7 +12,7 @@ from ritornello.functions.core.journal import Diverged
 from ritornello.functions.core.reports import Misfit, Report
 from ritornello.functions.definition import Definition, time_text
 from ritornello.functions.execution.activation import Activation
-from ritornello.functions.execution.clean_ups import is_from_finally
+from ritornello.functions.execution.clean_ups import has_passed_cancel_handler, is_from_clean_up
 from ritornello.models import Policy, SessionMessage
 from ritornello.runs.records import (
     CANCEL,
@@ -44,8 +44,10 @@ async def others_for(
 
 
 async def has_cancel(activation: Activation) -> bool:
-    """Whether a message asks the function to undo its steps."""
-    if not activation.definition.can_undo or activation.run_backend.loss is not None:
+    """Whether a message cancels the run."""
+    run_backend = activation.run_backend
+    has_messages = run_backend.view.messages or activation.inbox or run_backend.has_mail
+    if not has_messages or run_backend.loss is not None:
         return False
     return is_cancel_in(await _messages_of(activation), activation.journal.taken)
 
@@ -57,10 +59,10 @@ async def _messages_of(activation: Activation) -> tuple[SessionMessage, ...]:
 
 
 async def has_missed_cancel(activation: Activation | None, error: Exception | None) -> bool:
-    """Whether the run is cancelled, but its function has stopped before it could be told.
+    """Whether the run is cancelled, and its function has stopped without skipping a cleanup.
 
     This is false if a step has failed or has raised `Park`, if a cleanup has failed, or if the code
-    does not fit the journal. Then a repair lets the function undo its steps.
+    does not fit the journal. Then a retry or a repair lets the function clean up.
     """
     if activation is None or not await has_cancel(activation):
         return False
@@ -68,22 +70,20 @@ async def has_missed_cancel(activation: Activation | None, error: Exception | No
     scheduler = activation.scheduler
     if scheduler.has_raised_cancelled or scheduler.failure is not None or scheduler.is_replaying:
         return False
-    # If the cleanup had failed before, the cancellation is meant to remove the failed run.
-    if error is not None and scheduler.has_reached_cancel and _is_from_clean_up(activation, error):
+    if activation.skips_clean_up or (error is not None and _leaves_clean_up(activation, error)):
         return False
     return scheduler.end is None or scheduler.end is activation.own_refusal
 
 
-def _is_from_clean_up(activation: Activation, error: Exception) -> bool:
-    """Whether an error comes from a `finally` block, or from a step with `always`.
-
-    A step in an `except` block is shielded too, but it may be a fallback that does the run's work.
-    """
+def _leaves_clean_up(activation: Activation, error: Exception) -> bool:
+    """Whether an error comes from a cleanup, or may have skipped an `except Cancelled`."""
     step = activation.step_with(error)
-    if is_from_finally(error) or (step is not None and step.work.tries.always):
+    if step is not None and step.is_spared:
+        return True
+    if is_from_clean_up(error) or has_passed_cancel_handler(error):
         return True
     members = error.exceptions if isinstance(error, ExceptionGroup) else ()
-    return any(_is_from_clean_up(activation, member) for member in members)
+    return any(_leaves_clean_up(activation, member) for member in members)
 
 
 def why_overdue(activation: Activation) -> str:

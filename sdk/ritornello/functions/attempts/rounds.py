@@ -14,10 +14,18 @@ from ritornello.functions.definition import Definition
 from ritornello.functions.execution.activation import Activation
 from ritornello.functions.schedules.times import Schedule
 from ritornello.runs.lines import one_line
-from ritornello.runs.records import HANDED_BACK, NO_VALUE, Call, Round
+from ritornello.runs.records import CANCEL, HANDED_BACK, NO_VALUE, Call, Round
 from ritornello.values.encoding import encode
 
 _RESULT_BYTES = 4_096
+
+
+def drop_cancel(activation: Activation) -> None:
+    """Count a cancellation as received, so that it does not reach the next round."""
+    messages = (*activation.run_backend.view.messages, *activation.messages)
+    activation.journal.taken.update(
+        message.number for message in messages if message.name == CANCEL
+    )
 
 
 class Rounds:
@@ -90,6 +98,12 @@ class Rounds:
         call = Call(name, at=at_ms, received=journal.left, last=last, failing=failing)
         if at_ms < now_ms:
             call = replace(call, made_up=now_ms)
+        return msgspec.json.encode(self._definition.as_stored(call))
+
+    def without_cancel(self, activation: Activation) -> bytes:
+        """Encode the call of a planned round again, without the cancellation of an earlier one."""
+        drop_cancel(activation)
+        call = replace(activation.journal.call, received=activation.journal.left)
         return msgspec.json.encode(self._definition.as_stored(call))
 
     def catch_up_call(self, missed: Journal, ending: AttemptEnding) -> bytes:

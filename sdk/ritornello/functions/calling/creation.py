@@ -1,8 +1,7 @@
 """Starts runs. In a function, that is a step, and the runs are children of the function's run."""
 
 from collections.abc import Callable, Iterable, Mapping
-from contextlib import suppress
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from typing import Any, NamedTuple, TypeVar
 
 from msgspec.structs import replace
@@ -12,17 +11,21 @@ from ritornello.common.times import seconds_of
 from ritornello.errors import (
     BadRequest,
     Forbidden,
+    KeyConflict,
     LimitExceeded,
-    RitornelloError,
     SessionNotFound,
     TxnAborted,
 )
 from ritornello.fields import Seconds
 from ritornello.functions.backend.access import Access
+from ritornello.functions.backend.interface import RunBackend
 from ritornello.functions.calling.repeats import has_other_arguments, warn_of_other_arguments
 from ritornello.functions.calling.run import RunBase, step_for
 from ritornello.functions.calling.stray_starts import warn_if_stray
+from ritornello.functions.core.ending import last_end
+from ritornello.functions.core.interruptions import Later
 from ritornello.functions.definition import Definition, time_text
+from ritornello.functions.execution.clean_ups import works_for_clean_up
 from ritornello.functions.execution.context import Task, Work, current, current_step
 from ritornello.functions.execution.leaks import (
     hand_back_before,
@@ -32,19 +35,18 @@ from ritornello.functions.execution.leaks import (
 from ritornello.functions.execution.operations import do
 from ritornello.functions.execution.own_thread import refuse_elsewhere
 from ritornello.functions.hooks import carried_by
-from ritornello.functions.log import log
 from ritornello.limits import pages_of
 from ritornello.models import Created
-from ritornello.runs.leftovers import ignored_start
-from ritornello.runs.records import SCHEDULE, Call
+from ritornello.runs.records import SCHEDULE, WAITS_FOR_KEY, Call
 from ritornello.sessions.client import Client
 
 # By default, a transaction has up to 128 operations. One of them links the runs to their parent.
 _PAGE_RUNS = 127
 _PAGE_BYTES = 1 << 20
 _LISTED_MAX = 20_000  # more ids are recorded as ranges
-_UNDO_S = 5.0  # how long a start waits for a cancelled run that has its key
-_LATE_S = 1.0  # added to the timeout of that wait, so that its response can arrive
+# The pause between two tries of a start whose key a cancelled run has
+_KEY_PAUSE_MIN_S = 0.25
+_KEY_PAUSE_MAX_S = 60.0
 
 R = TypeVar("R", bound=RunBase)
 
@@ -89,7 +91,6 @@ class Start:
     is_one: bool
     _parent: str = ""  # the id of the run that the new runs are linked to
     _differs: bool = False  # whether an existing run has other arguments
-    _cancelled: set[str] = field(default_factory=set)  # existing runs that were cancelled
 
     async def runs(
         self,
@@ -117,8 +118,12 @@ class Start:
         async def start() -> Any:  # noqa: ANN401 - an id, or a list of them
             work: Work = step.work
             await hand_back_before(self._definition)
-            await self._free_keys(task, firsts)
-            outcomes = await self._create_children(task, firsts, keys_of(work.key)[1])
+            try:
+                outcomes = await self._create_children(task, firsts, keys_of(work.key)[1])
+            except KeyConflict as error:
+                if error.phase != "cancelled":
+                    raise
+                raise Later(_key_pause_s(task.activation.run_backend), WAITS_FOR_KEY) from None
 
             # With a generated key, only an earlier attempt can have created the run.
             existed = [
@@ -143,8 +148,9 @@ class Start:
 
         self._parent = "" if step.record.cluster else task.activation.run_backend.view.id
 
-        # A run that is started to undo steps must outlive the cancellation of its parent.
-        outlives = self._parent if task.undoes else task.activation.journal.call.outlives
+        # A run that a cleanup starts must outlive the cancellation of its parent.
+        is_clean_up = task.is_undoing() or works_for_clean_up()
+        outlives = self._parent if is_clean_up else task.activation.journal.call.outlives
         family = {"parent": self._parent, "outlives": self._parent and outlives}
         firsts = [first._replace(call=replace(first.call, **family)) for first in firsts]
         try:
@@ -161,7 +167,7 @@ class Start:
             make(id, first.key, created=id not in existed)
             for first, id in zip(firsts, ids, strict=True)
         ]
-        self._adopt(task, runs)
+        self._adopt(task, runs, is_clean_up=is_clean_up)
         return runs
 
     async def _create_children(
@@ -174,8 +180,6 @@ class Start:
         pairs = zip(firsts, keys, strict=True)
         missing = [first._replace(key=key) for first, key in pairs if key not in found]
         new = iter(await self._create(missing))
-        if chosen_keys:
-            self._warn_of_cancelled()
         return [(found[key], True) if key in found else next(new) for key in keys]
 
     async def _without_parent(self, firsts: list[First], make: Callable[..., R]) -> list[R]:
@@ -183,12 +187,6 @@ class Start:
             refuse_elsewhere()
         warn_if_stray(self._access.backend, self._definition.name)
         created = await self._create(firsts)
-        if self._cancelled and self.is_one:
-            fields = {"op": "get", "id": self._cancelled.pop()}
-            with suppress(RitornelloError):  # above all, the run is gone
-                await self._access.client._ask(fields, _UNDO_S, _UNDO_S + _LATE_S)
-            created = await self._create(firsts)
-        self._warn_of_cancelled()
 
         outcomes = [*zip(firsts, created, strict=True)]
         for first, (id, is_created) in outcomes:
@@ -199,39 +197,17 @@ class Start:
                 break
         return [make(id, first.key, created=is_created) for first, (id, is_created) in outcomes]
 
-    def _warn_of_cancelled(self) -> None:
-        for id in sorted(self._cancelled):
-            log.warning(
-                "%s", ignored_start(self._definition.name, id), extra={"code": "start_ignored"}
-            )
-
     async def _compare(self, id: str, first: First) -> bool:
-        if id in self._cancelled:  # that has its own warning
-            return False
         return await has_other_arguments(self._access, self._definition, id, first.call)
 
-    async def _free_keys(self, task: Task, firsts: list[First]) -> None:
-        """Delete the results of cancelled children whose keys the function uses again."""
-        cancelled = task.activation.children.cancelled
-        if not cancelled:
-            return
-        for first in firsts:
-            delete = cancelled.get(
-                (self._access.backend.addresses, self._definition.name, first.key)
-            )
-            if delete is not None:
-                with suppress(SessionNotFound):
-                    await delete()
-
-    def _adopt(self, task: Task, runs: list[R]) -> None:
+    def _adopt(self, task: Task, runs: list[R], *, is_clean_up: bool) -> None:
         """Note new runs as children of the current one, so that its cancellation reaches them."""
         started = task.activation.children.started
         if self._parent:
             task.activation.children.unrecorded.known.update(run.id for run in runs)
         for run in runs:
             run.created = run.created and run not in started
-            # A run that is started to undo steps after a cancellation must not be cancelled itself.
-            started.setdefault(run, self._definition if run.created and not task.undoes else None)
+            started.setdefault(run, self._definition if run.created and not is_clean_up else None)
 
     async def _create(self, firsts: list[First]) -> list[tuple[str, bool]]:
         """Returns the id of each run, and whether this call or its parent has created the run."""
@@ -264,8 +240,6 @@ class Start:
                     self._definition.theme, chunk, trace=client._current_trace(), **options
                 )
                 answer = await client._once(fields, None)
-                if answer.cancelled:
-                    self._cancelled.add(answer.id)
                 outcomes.append((answer.id, answer.created))
             else:
                 outcomes += await self._commit(client, page)
@@ -279,8 +253,12 @@ class Start:
             txn.new(self._definition.theme, chunk, **self._options_for(first))
         if self._parent:
             txn._link(self._parent)
-        answers = [answer for answer in await txn.commit() if isinstance(answer, Created)]
-        self._cancelled |= txn._cancelled
+        try:
+            answers = [answer for answer in await txn.commit() if isinstance(answer, Created)]
+        except TxnAborted as error:
+            if isinstance(error.cause, KeyConflict):
+                raise error.cause from None
+            raise
         return [(answer.id, answer.created or answer.id in txn._own) for answer in answers]
 
     def _options_for(self, first: First) -> dict[str, Any]:
@@ -291,6 +269,14 @@ class Start:
             "group": first.group,
             "on_conflict": "reject" if first.key is None else "return_existing",
         }
+
+
+def _key_pause_s(run_backend: RunBackend) -> float:
+    """The longer a cleanup has taken so far, the less often a start asks for its key."""
+    last = last_end(run_backend.view)
+    has_waited = last is not None and last.reason == WAITS_FOR_KEY
+    waited_s = (run_backend.now_ms - last.first_ms) / 1000 if last and has_waited else 0
+    return min(max(waited_s / 4, _KEY_PAUSE_MIN_S), _KEY_PAUSE_MAX_S)
 
 
 def _pack_ids(ids: list[str]) -> list[str]:

@@ -5,10 +5,9 @@ from typing import TYPE_CHECKING, Any, Generic, ParamSpec, TypeVar, Unpack, cast
 
 from ritornello.fields import Seconds
 from ritornello.functions.backend.access import Access
-from ritornello.functions.backend.other_runs import cancel_these, with_journals
+from ritornello.functions.backend.other_runs import PAGE, cancel_many
 from ritornello.functions.backend.routes import Routes
 from ritornello.functions.calling.creation import First, Start, check_group, check_key, delay_of
-from ritornello.functions.calling.leftovers import left_by, warn_canceller
 from ritornello.functions.calling.lists import RunFilter, RunSummary, list_runs
 from ritornello.functions.calling.run import (
     CallerBase,
@@ -23,19 +22,12 @@ from ritornello.functions.calling.starter import StartBase, Starter
 from ritornello.functions.definition import Definition
 from ritornello.functions.execution.context import current
 from ritornello.functions.execution.leaks import refuse_plain_caller
-from ritornello.functions.execution.operations import calling_line
-from ritornello.models import SessionView
-from ritornello.runs.answers import RunChanges
-from ritornello.runs.leftovers import texts_of
-from ritornello.runs.records import SCHEDULE
 
 if TYPE_CHECKING:
     import ritornello.sync
 
 P = ParamSpec("P")
 R = TypeVar("R")
-
-_PAGE_CANCELLED = 500
 
 
 # The class of each style, by `is_async`. `ritornello.sync` adds its own, as it imports this module.
@@ -209,36 +201,26 @@ class Function(FunctionBase, StartBase[P, Coroutine[Any, Any, Run[R]]], Generic[
         `progress` is called repeatedly with the number of cancelled runs. Results of finished runs,
         and the function's schedule, are kept. `force` is the same as in `Run.cancel`.
         """
-        backend = self._access.backend
-        line = calling_line()
 
         async def cancel() -> int:
             client = self._access.client
-            undoes = await self._undoes(force=force)
-            warns = backend.has_guard and not undoes and not force
-            sums = RunChanges("")
-            page: list[SessionView] = []
+            count = 0
+            page: list[str] = []
 
             async def cancel_page() -> None:
-                views = await with_journals(client, page) if warns else page
-                cancelled = await cancel_these(client, views, undoes=undoes)
-                sums.add(len(cancelled))
-                if warns:
-                    begun = (view for view in cancelled if view.chunks)
-                    sums.add(effects=await left_by(client, begun, but=self._definition.name))
+                nonlocal count
+                count += await cancel_many(client, page, force=force)
                 page.clear()
                 if progress is not None:
-                    progress(sums.count)
+                    progress(count)
 
             async for view in client.list(self._definition.theme):
-                is_schedule = view.key == SCHEDULE and self._definition.schedule is not None
-                if view.phase != "done" and not is_schedule:
-                    page.append(view)
-                if len(page) == _PAGE_CANCELLED:
+                if view.phase != "done":
+                    page.append(view.id)
+                if len(page) == PAGE:
                     await cancel_page()
             await cancel_page()
-            warn_canceller(backend, texts_of(sums.effects), line)
-            return sums.count
+            return count
 
         return await as_step(self._access, f"{self.__name__}.cancel_all", cancel)
 

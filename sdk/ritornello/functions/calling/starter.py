@@ -185,9 +185,8 @@ class StartBase(Generic[P, T]):
         Its `created` is then False. `after`, `priority` and `group` are the same as in
         `Client.new`. Raises TypeError if the arguments do not match the function's signature.
 
-        If the run with this key was cancelled and is still undoing its steps, a call outside a
-        function waits up to five seconds for it to end. If the key is still in use, a warning is
-        logged.
+        Raises `KeyConflict` if the run with this key is cancelled, and has not ended yet. In a
+        function, the call waits for its end instead.
 
         Type checkers check the function's arguments only in calls without these options. Use
         `options` to have both.

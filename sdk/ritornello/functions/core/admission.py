@@ -2,8 +2,9 @@
 
     The run                                                    The worker
     must not share this process: see `ritornello.workers.poison_isolation`     hands it back
+    is cancelled, and has not begun                            removes it, or ends its round
     is a round of a schedule that
-        is cancelled, and has nothing to undo                  removes it
+        is not due yet, and has a late cancellation            drops that message
         is not due yet                                         stores it until its time
         this code lacks, and is under way or cancelled         goes on below
         this code lacks                                        hands it back, or ends the schedule
@@ -13,7 +14,6 @@
         has missed the next time too                           goes on below, with a new round
 
     has used up its attempts: see `retry_budget`                  gives it up
-    is cancelled, and this code cannot undo                    reports a misfit
     is anything else                                           calls the function
 
 In the upper rows there is no attempt, so hooks see nothing. The lower rows are attempts, and
@@ -27,23 +27,20 @@ from ritornello.functions.core.ending import (
     Next,
     Times,
     Timetable,
+    after_cancel,
     last_end,
     store_until,
     without_schedule,
 )
 from ritornello.functions.core.journal import Journal
-from ritornello.functions.core.reports import Misfit, Report
+from ritornello.functions.core.reports import Report
 from ritornello.functions.core.retry_budget import RetryBudget
 from ritornello.models import SessionView
 from ritornello.runs.failures import LOSS, PAUSES
 from ritornello.runs.records import in_a_row
-from ritornello.verdicts import Remove, Store
+from ritornello.verdicts import Store
 
 _MISSED = "it missed its time"
-_CANNOT_UNDO = (
-    "the run was asked to undo its steps, but this worker's function has no undo=True: deploy "
-    "that, or end the run with cancel(force=True)"
-)
 
 
 class Arrival(Struct, frozen=True):
@@ -52,7 +49,6 @@ class Arrival(Struct, frozen=True):
     view: SessionView
     failures: int  # failed attempts in a row, if this attempt fails too
     retry_budget: RetryBudget
-    can_undo: bool
     hand_back: Store | None  # set if it must not share this process
     has_cancel: bool
     times: Timetable | None  # None unless the run is a round of a schedule
@@ -65,12 +61,14 @@ def turned_away(run: Arrival, journal: Journal) -> AttemptEnding | None:
         return AttemptEnding(Next.VERDICT, run.hand_back)
 
     times = run.times
+    is_early = times is not None and times.now_ms < times.at_ms
+    if run.has_cancel and not is_early and not journal.may_have_effects(run.view.history):
+        return after_cancel(is_scheduled=times is not None)
     if times is None:
         return None
-    if times.has_cancel and not journal.length:
-        return AttemptEnding(Next.VERDICT, Remove())
-    if times.now_ms < times.at_ms:  # a worker died after planning this round, before storing it
-        return AttemptEnding(Next.VERDICT, store_until(times.at_ms, times.now_ms))
+    if is_early:  # a worker died after planning this round, or a cancellation has woken it
+        next_step = Next.DROP_CANCEL if times.has_cancel else Next.VERDICT
+        return AttemptEnding(next_step, store_until(times.at_ms, times.now_ms))
     if times.plan is not None and times.is_own:
         return _if_late(run, journal, times, times.plan)
 
@@ -107,8 +105,6 @@ def refusal_of(run: Arrival) -> Report | None:
     # a check after the call is never reached.
     if failed and run.retry_budget.is_spent(last_end(run.view), failed):
         return Report(spent=in_a_row(failed, _last_failure(run.view)))
-    if run.has_cancel and not run.can_undo:
-        return Report(TypeError(_CANNOT_UNDO), Misfit.CODE)
     return None
 
 

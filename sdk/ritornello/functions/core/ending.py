@@ -6,6 +6,7 @@
     lacks its task                has not failed, for 10 minutes  is handed back
 
     has any error                 was cancelled meanwhile         comes back at once, to undo
+    has any error                 has missed its cancellation     is removed
     has raised `Park`                                             is parked
     cannot reach its database     the worker never has            is handed back
     has raised `Later`                                            is stored
@@ -20,15 +21,14 @@
     has ended with `Cancelled`    somebody has cancelled it       is removed
     has ended with `Cancelled`    is late, and its group waits    leaves its group
     has ended with `Cancelled`                                    is given up
+    has called `restart`          was cancelled before            is removed
     has called `restart`                                          restarts
     has returned a verdict                                        is parked
     has returned                                                  finishes, or ends its round
 
 To *give up* a run is to park it. A schedule only ends its round, because the next one is another
-chance. A run that has *missed its cancellation* is removed instead of parked: its function stops
-before it can get `Cancelled`, so each further cancellation would park it again. If a cancellation
-has just unparked it, its first failure is enough. A run whose cleanup fails after the cancellation
-has not missed it.
+chance. The same holds if it is removed. A run has *missed its cancellation* if its function stops
+before it can get `Cancelled`, and certainly skips no cleanup by that.
 
 Some facts cost a request, so the table returns a `Need` when it gets to them.
 """
@@ -48,6 +48,7 @@ from ritornello.functions.values.final import is_final, summary_of
 from ritornello.models import Cause, Policy, SessionView
 from ritornello.runs.choices import Choices
 from ritornello.runs.records import CONTINUES_LATER, HANDED_BACK, NEEDS_SECRET, in_a_row, own_reason
+from ritornello.runs.status import WAS_CANCELLED
 from ritornello.verdicts import Park, Remove, Store, Verdict
 
 HAND_BACK_S = 600  # how long a schedule or a task waits for a worker that has its code
@@ -76,6 +77,7 @@ class Circumstances(Struct):
     final: tuple[type[Exception], ...]
     pause_s: float | None  # the pause before a retry; None if the theme's policy decides
     fits_nobody: bool  # whether it is certain that no worker has code for the run
+    has_cancel: bool = False  # whether the run was cancelled before this attempt
     answer: object = None  # the function's return value
     deadline_ms: int | None = None
     is_late: bool = False  # whether the deadline has passed
@@ -98,7 +100,6 @@ class Next(Choices):
     PARK = auto()
     VERDICT = auto()  # the worker only gives the verdict
     REMOVE = auto()  # it was cancelled
-    ABANDON = auto()  # it was cancelled, and is removed without undoing its steps
     LEAVE_GROUP = auto()  # the reason is recorded as its error, before the verdict
 
     # Only for schedules
@@ -106,6 +107,7 @@ class Next(Choices):
     GIVE_WAY = auto()  # like `END_ROUND`, for a failing round whose successor is due
     CATCH_UP = auto()  # a new round replaces the missed ones, in the same attempt
     PUT_OFF = auto()  # a record precedes the verdict, so the round does not count as missed
+    DROP_CANCEL = auto()  # the cancellation came after its round had ended
     END_SCHEDULE = auto()
 
 
@@ -163,10 +165,13 @@ def ending_of(report: Report, run: Circumstances) -> AttemptEnding | Need:
         return _without_error(report, run)
 
     if report.has_new_cancel:
-        return _put_off(Store(0, "it was cancelled"), run)
+        return _put_off(Store(0, WAS_CANCELLED), run)
+    if run.has_cancel and (instead := _if_cancel_missed(error, run)):
+        return instead
     if parked := found_in(error, Park):
         reason = own_reason(parked.reason)
-        return _park_unless_cancelled(parked if reason == parked.reason else Park(reason), run)
+        verdict = parked if reason == parked.reason else Park(reason)
+        return AttemptEnding(Next.PARK, verdict, cause=verdict)
     if later := found_in(error, Later):
         return _put_off(_store_for(later, run), run)
     return _after_failure(error, report.misfit, run)
@@ -180,18 +185,9 @@ def _after_failure(
     is_hopeless = is_final(error, run.final) or (misfit is Misfit.TYPES and run.fits_nobody)
     is_last = is_hopeless or run.failures >= run.attempts
 
-    previous_end = last_end(run.view)
-    # A cancellation unparks a run, so a run that was parked may be here to get `Cancelled`.
-    was_parked = previous_end is not None and previous_end.cause == "parked"
-    parks = is_last and not run.is_scheduled
-    if parks or was_parked:
-        instead = _if_cancel_missed(error, summary, run)
-        if instead:
-            return instead
-
     if is_last:
         reason = summary if is_hopeless else in_a_row(run.failures, summary)
-        if parks:
+        if not run.is_scheduled:
             return AttemptEnding(Next.PARK, Park(reason), failure=error, is_final=is_hopeless)
         return AttemptEnding(Next.END_ROUND, reason=reason, failure=error, is_final=is_hopeless)
 
@@ -216,7 +212,9 @@ def _without_error(report: Report, run: Circumstances) -> AttemptEnding | Need:
 
     # A cancelled run must not restart: it would be cancelled again and again.
     if report.is_cancelled or (report.restarts and report.has_raised_cancelled):
-        return _after_deadline(report.overdue, run) if report.overdue else _REMOVE
+        return _after_deadline(report.overdue, run) if report.overdue else _cancelled(run)
+    if report.restarts and run.has_cancel:  # the function has no step that could raise `Cancelled`
+        return _cancelled(run)
     if report.restarts:
         return AttemptEnding(Next.RESTART)
     if isinstance(run.answer, Verdict):
@@ -246,20 +244,25 @@ def _give_up(reason: str, run: Circumstances) -> AttemptEnding | Need:
 
 
 def _park_unless_cancelled(verdict: Park, run: Circumstances) -> AttemptEnding | Need:
-    instead = _if_cancel_missed(verdict, verdict.reason, run)
+    instead = _if_cancel_missed(verdict, run)
     return instead or AttemptEnding(Next.PARK, verdict, cause=verdict)
 
 
-def _if_cancel_missed(
-    cause: Exception, reason: str, run: Circumstances
-) -> AttemptEnding | Need | None:
+def _if_cancel_missed(cause: Exception, run: Circumstances) -> AttemptEnding | Need | None:
     if run.has_missed_cancel is None:
         return Need.MISSED_CANCEL
-    return (
-        AttemptEnding(Next.ABANDON, Remove(), reason, cause=cause)
-        if run.has_missed_cancel
-        else None
-    )
+    return _cancelled(run)._replace(cause=cause) if run.has_missed_cancel else None
+
+
+def _cancelled(run: Circumstances) -> AttemptEnding:
+    return after_cancel(is_scheduled=run.is_scheduled)
+
+
+def after_cancel(*, is_scheduled: bool) -> AttemptEnding:
+    """End a cancelled run that has nothing left to clean up."""
+    if is_scheduled:
+        return AttemptEnding(Next.END_ROUND, reason=WAS_CANCELLED, is_skipped=True)
+    return _REMOVE
 
 
 def _put_off(verdict: Store, run: Circumstances) -> AttemptEnding:
@@ -318,8 +321,8 @@ class Timetable(NamedTuple):
 
 def after_round(ending: AttemptEnding, times: Timetable) -> AttemptEnding | int:
     """The time of the next round. Or the ending, if this worker plans none."""
-    if times.has_cancel:
-        return AttemptEnding(Next.VERDICT, Remove())
+    if times.has_cancel and times.plan is None and not times.is_declared:
+        return _REMOVE
     if times.plan is None:  # a worker with the schedule replays this round, and plans the next one
         return without_schedule(times)
     if ending.reason and not ending.is_skipped and times.give_way_ms:

@@ -49,10 +49,10 @@ class Unreachable(Later):
 
 
 class Cancelled(BaseException):
-    """The run was cancelled. Only functions with `undo=True` get this exception.
+    """The run was cancelled, or has passed its `deadline`.
 
-    The `cancel_children` and `deadline` options also enable it. It is raised instead of the next
-    step, sleep or wait. Undo the earlier steps in an `except` block, where steps work as usual.
+    It is raised instead of the next step, sleep or wait. Undo the earlier steps in `finally` or in
+    an `except` block, where steps work as usual.
     Like `asyncio.CancelledError`, this is not an `Exception`.
     """
 

@@ -94,8 +94,8 @@ class Wait(Struct, eq=False):
     text: str = ""  # names the awaited runs for people
     is_repeatable: bool = False  # whether the step does no harm if it is done twice
     until_ms: int | None = None  # the deadline; in a replay, `EventScheduler` sets the recorded one
-    is_in_finally: bool = False  # whether the step comes before a cancellation
-    place: object = None  # identifies the call of such a step, unless the cleanup may repeat it
+    is_in_finally: bool = False  # whether the wait is part of a cleanup, so it is shielded
+    place: object = None  # identifies the call of such a wait, unless the cleanup may repeat it
 
     # For the code that executes the function:
     work: Any = None

@@ -38,7 +38,7 @@ from ritornello.functions.event_loop.thread_steps import (
 from ritornello.functions.event_loop.timers import Timers
 from ritornello.functions.event_loop.unread_errors import Unread
 from ritornello.functions.execution.activation import Activation, C
-from ritornello.functions.execution.clean_ups import pass_on_finally
+from ritornello.functions.execution.clean_ups import pass_on_clean_up
 from ritornello.functions.execution.context import Left, Task, Work, current
 from ritornello.functions.execution.frames import frames_of, stack_of_task, stack_of_thread
 from ritornello.functions.execution.unrecorded import warn_of_left_task
@@ -86,7 +86,6 @@ class TaskActivation(Activation):
 
     _main: asyncio.Task[Any] | None = None
     _is_simple = True  # whether the function has had one task, and no timer
-    _is_inline = False  # whether the function's only task drives the run now
     is_stirred = False  # whether a callback of the function was scheduled
     # The path of the task that made the last call, if the call is new and no event has followed
     _caller: str | None = None
@@ -181,7 +180,7 @@ class TaskActivation(Activation):
         while True:
             # While the function's only task drives the run, the worker's task just waits.
             if self._is_inline or (self._is_simple and not main.done() and self.is_open):
-                await (self._stand_by(main) if self.gets_cancelled else self._idle(None))
+                await (self._stand_by(main) if self.may_be_cancelled else self._idle(None))
                 continue
             if self._is_simple and self.is_blank:
                 return
@@ -198,19 +197,14 @@ class TaskActivation(Activation):
                 return
             await self._perform(decision)
 
-    @property
-    def _may_be_cancelled(self) -> bool:
-        has_time = self._scheduler is not None and self._scheduler.cancel_ms is not None
-        return has_time or self.deadline_ms is not None or self.run_backend.has_mail
-
     async def _stand_by(self, main: asyncio.Task[Any]) -> None:
-        """Wait while the only task of a function that can get `Cancelled` drives the run."""
-        if self._is_inline and self.definition.can_undo and self.run_backend.has_mail:
+        """Wait while the only task of a function that may be cancelled drives the run."""
+        if self._is_inline and self.run_backend.has_mail:
             # Read messages during a step, so that `CurrentRun.is_cancelled` is up to date.
             with suppress(RitornelloError):
                 await self._read()
                 return
-        if self._is_inline or not self._may_be_cancelled:
+        if self._is_inline:
             await self._idle(None)
             return
         await asyncio.sleep(0)
@@ -244,6 +238,7 @@ class TaskActivation(Activation):
 
     async def _cancel_all(self, main: asyncio.Task[Any]) -> None:
         """End the function and its steps. Other tasks end when they use the run."""
+        self.note_interruption()
         # Cancel blocked tasks too. Otherwise the garbage collector would run their `finally`
         # blocks, outside of the run.
         stranded = [
@@ -439,7 +434,7 @@ class TaskActivation(Activation):
                 return await super().wait(wait)
             finally:
                 self._is_inline = False
-                is_watched = self.gets_cancelled and self._may_be_cancelled
+                is_watched = self.may_be_cancelled
                 if is_watched or self._timers or self._waiting or self.scheduler.end is not None:
                     self._wake()
 
@@ -547,7 +542,7 @@ class TaskActivation(Activation):
             self._hidden.update(tasks.values())
             return self._made.pop(work)
 
-        if maker == "TaskGroup.create_task" and self.gets_cancelled:
+        if maker == "TaskGroup.create_task":
             internals.unwrap_in(argument)
 
         # Only Python 3.11 makes a task for `wait_for`. The run decides whether it gets a number.
@@ -572,8 +567,7 @@ class TaskActivation(Activation):
 
     def _new_context(self) -> Context:
         context = copy_context()
-        if self.gets_cancelled:
-            pass_on_finally(context)
+        pass_on_clean_up(context)
         return context
 
     def _add(

@@ -17,8 +17,6 @@ from contextvars import copy_context
 from functools import cache, partial
 from typing import Any
 
-from ritornello.functions.execution.context import current_step
-
 THREADS_PER_RUN = 16  # each may have a connection to a database
 
 _Ended = tuple[Any, BaseException | None]  # futures cannot hold all errors, such as StopIteration
@@ -97,12 +95,6 @@ class InThread:
             jobs.discard(job)
             if not jobs:
                 _busy.pop(run, None)
-
-        # The activation will see only the cancellation, although the thread has done the step.
-        if cancel is not None and not job.cancelled() and self._awaiting is None:
-            work = current_step.get()
-            if work is not None:
-                work.activation.note_if_outliving(work)
 
         answer, failure = self._ended
         self._ended = None, None

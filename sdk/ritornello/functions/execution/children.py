@@ -73,8 +73,6 @@ class Children:
 
         # Runs that the function has started. A run without a definition is not cancelled with it.
         self.started: dict[OtherRun, Definition | None] = {}
-        # Calls that free the keys of cancelled children, by cluster, function and key
-        self.cancelled: dict[tuple[str, str, str | None], Callable[[], Awaitable[None]]] = {}
         self.unrecorded = UnrecordedChildren(run_backend, access)
         self._passed_on: set[OtherRun] = set()
         self.ended: dict[OtherRun, Linked] = {}  # runs that `as_completed` has just returned
@@ -230,8 +228,6 @@ class Children:
 
         for definition, ids in by_function.items():
             client = definition.access.in_style(is_async=self._access.is_async).client
-            await self._run_backend.cancel_runs(
-                client, definition.name, ids, can_undo=definition.can_undo
-            )
+            await self._run_backend.cancel_runs(client, ids)
         if not self._scheduler.has_raised_cancelled:
-            await self.unrecorded.cancel_rewound()
+            await self.unrecorded.cancel_forgotten()

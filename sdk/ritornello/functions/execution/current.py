@@ -84,8 +84,7 @@ class CurrentRun:
         loss = activation.run_backend.loss
         if loss is not None:
             return loss.cause == "removed"
-        if activation.scheduler.can_undo:
-            activation.refresh()
+        activation.refresh()
         cancel_ms = activation.scheduler.cancel_ms
         return cancel_ms is not None and cancel_ms <= activation.clock_ms
 

@@ -36,7 +36,7 @@ from ritornello.functions.execution.frames import (
 from ritornello.functions.execution.guard.watching import Finding, warn
 from ritornello.functions.execution.own_thread import this_thread
 from ritornello.functions.log import never_failing
-from ritornello.runs.records import SLEEPS
+from ritornello.runs.failures import is_suspension
 from ritornello.sessions.bridge import running_loop
 
 _REPEATED = (
@@ -152,7 +152,7 @@ def _on_effect(action: str, find_line: Callable[[Activation], Line] | None = Non
     # A function without operations is never replayed: it is like one step. Most tasks of Django
     # are such functions. So the first effect is only kept, until an operation follows.
     # As in `asyncio.sleep`
-    has_slept = any(end.reason == SLEEPS for end in run.run_backend.view.history)
+    has_slept = any(map(is_suspension, run.run_backend.view.history))
     is_replayed = run.has_operations or run.journal.has_operations or has_slept
     if not is_replayed and run.early_effect is not None:
         return

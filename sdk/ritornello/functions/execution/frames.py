@@ -68,6 +68,10 @@ def variables_of(frame: FrameType) -> Mapping[str, Any]:
     return frame.f_locals
 
 
+def globals_of(frame: FrameType) -> Mapping[str, Any]:
+    return frame.f_globals
+
+
 def peek_at_variables(frame: FrameType) -> Mapping[str, Any]:
     """Read the variables of a user's frame.
 
@@ -108,6 +112,14 @@ def is_of_program(frame: FrameType, package: str) -> bool:
 
 def package_of(frame: FrameType) -> str:
     return module_of(frame).partition(".")[0]
+
+
+def way_of(error: BaseException) -> Iterator[tuple[FrameType, int]]:
+    """The frames that an error has passed, each with the offset at which the error arose there."""
+    entry = error.__traceback__
+    while entry is not None:
+        yield entry.tb_frame, entry.tb_lasti
+        entry = entry.tb_next
 
 
 # The running task

@@ -24,8 +24,8 @@ from ritornello.functions.execution.children import Awaited
 from ritornello.functions.execution.clean_ups import (
     cleans_up,
     created_in,
-    place_in_finally,
-    works_for_finally,
+    place_in_clean_up,
+    works_for_clean_up,
 )
 from ritornello.functions.execution.context import Task, Work, refuse
 from ritornello.functions.execution.frames import (
@@ -58,9 +58,8 @@ from ritornello.verdicts import Park
 
 OF_RUNS = (RunParked, SessionNotFound, DeadlineExceeded)  # errors of a wait for other runs
 _SKIPPED = (
-    "%s of run %s raises Cancelled in a clean-up (%s, line %d), so it is skipped. For a step, "
-    "write app.step.options(always=True). Wrap calls on other runs in a step, and pass "
-    "key=ritornello.step_key() to start()"
+    "%s of run %s raises Cancelled in a clean-up (%s, line %d), because it might never end. For a "
+    "step, write app.step.options(always=True)"
 )
 _UNHANDLED = (
     "run %s has received %s, but %s after that raises Cancelled. So that work is not done, unless "
@@ -68,8 +67,7 @@ _UNHANDLED = (
 )
 _STILL_SHIELDED = (
     "run %s is cancelled, but has since begun %d steps in a `finally` block, the last being %s. A "
-    "cancellation does not interrupt these. If the block loops forever, cancel with force=True, "
-    "and add app.sleep(0) to the loop"
+    "cancellation does not interrupt these. If the block loops forever, cancel with force=True"
 )
 _NAMED_MAX = 5
 _SHIELDED_MAX = 20  # more steps than a usual clean-up has
@@ -89,7 +87,6 @@ def step_of(
     name: str | None = None,
     cluster: str | None = None,
     tries: Tries = ONCE,
-    passes_in_finally: bool = True,
 ) -> Wait:
     """Create the wait for a step, for `do`. `cluster` is for a step that uses runs."""
     activation = task.activation
@@ -104,17 +101,28 @@ def step_of(
 
     record = Record(n, task.path, step, args.checksums, name, *args[1:4], cluster=cluster)
     work = Work(activation, call, tries, type_of_answer(call), values=args.values)
-    wait = Wait(For.STEP, task, record, is_spared=task.is_undoing() or tries.always, work=work)
-    if activation.gets_cancelled:
-        wait.is_in_finally = passes_in_finally and not wait.is_spared and works_for_finally()
-        if wait.is_in_finally:
-            wait.place = place_in_finally()
-            _count_shielded(activation, step)
-        activation.has_shielded_steps |= wait.is_spared or wait.is_in_finally
-    return wait
+    return Wait(For.STEP, task, record, is_spared=task.is_undoing() or tries.always, work=work)
 
 
-def _count_shielded(activation: Activation, step: str) -> None:
+def ask(activation: Activation, wait: Wait) -> None:
+    """Tell the activation about a wait, and shield the wait if it is part of a cleanup."""
+    if activation.may_be_cancelled:
+        _shield_clean_up(activation, wait)
+        activation.ask(wait)
+    else:
+        activation.ask(wait)
+        if wait.state is not State.RECORDED:  # the search would only slow a replay down
+            _shield_clean_up(activation, wait)
+
+
+def _shield_clean_up(activation: Activation, wait: Wait) -> None:
+    wait.is_in_finally = not wait.is_spared and works_for_clean_up()
+    if wait.is_in_finally and activation.scheduler.cancel_ms is not None:
+        wait.place = place_in_clean_up()
+        _count_shielded(activation, wait.record)
+
+
+def _count_shielded(activation: Activation, operation: Record) -> None:
     """Warn if a `finally` block keeps a cancelled run going, because it may loop for ever."""
     scheduler = activation.scheduler
     if not scheduler.has_reached_cancel or scheduler.is_replaying:
@@ -124,7 +132,7 @@ def _count_shielded(activation: Activation, step: str) -> None:
         view = activation.run_backend.view
         run = f"{one_line(view.key or view.id)} of {activation.definition.name}"
         log.warning(
-            _STILL_SHIELDED, run, _SHIELDED_MAX, one_line(step), extra={"code": "cancel_delayed"}
+            _STILL_SHIELDED, run, _SHIELDED_MAX, operation, extra={"code": "cancel_delayed"}
         )
 
 
@@ -141,9 +149,11 @@ async def do(step: Wait) -> Any:  # noqa: ANN401 - any result
 
     try:
         if is_usable and activation.begin_alone(step):
+            if work.tries is not ONCE:  # a cancellation may come between two attempts
+                _shield_clean_up(activation, step)
             await activation.do_alone(step)
         else:
-            activation.ask(step)
+            ask(activation, step)
             if step.state is State.NEW:
                 try:
                     check_kind(work.kind, f"the result of the step {step.record.step}")
@@ -210,10 +220,7 @@ def event_of(activation: Activation, wait: Wait) -> Record:
 
 
 def _warn_if_clean_up(activation: Activation, operation: Record) -> None:
-    """Warn if an operation that raises `Cancelled` is called on the way out of a block.
-
-    Except for a step in `finally`, it is shielded only if the block has raised an error.
-    """
+    """Warn if an operation in a cleanup raises `Cancelled`, as in a loop around `finally`."""
     frame = next(filter(cleans_up, chain(callers(), *activation.frames()[:1])), None)
     if frame is not None:
         log.warning(
@@ -317,7 +324,7 @@ def sleep(task: Task, time: Seconds) -> Coroutine[Any, Any, None]:
 async def _sleep(task: Task, wait: Wait, time: Seconds) -> None:
     wait.length_ms = length_ms(task, time, "time")
     look(task.activation, wait)
-    task.activation.ask(wait)
+    ask(task.activation, wait)
     await task.activation.wait(wait)
     event_of(task.activation, wait)
 
@@ -328,9 +335,8 @@ async def await_runs(task: Task, step: str, args: Arguments, awaited: Awaited) -
     n = task.count()
     record = Record(n, task.path, step, args.checksums, None, *args[1:4], cluster=awaited.cluster)
 
-    # With `undo` alone, a child may be the step that undoes others after an error.
-    is_strict = activation.definition.cancels_children or activation.deadline_ms is not None
-    is_spared = task.is_undoing() and (task.undoes or not is_strict)
+    # A child may be what undoes steps after an error. But a deadline must end the wait for it.
+    is_spared = task.is_undoing() and (task.undoes or activation.deadline_ms is None)
 
     text = awaited.text
     if text and awaited.cluster:  # ids repeat between clusters
@@ -342,7 +348,7 @@ async def await_runs(task: Task, step: str, args: Arguments, awaited: Awaited) -
         wait.alarm = awaited.alarm
         wait.late = awaited.late(record)
 
-    activation.ask(wait)
+    ask(activation, wait)
     await activation.wait(wait)
     if activation.children.has_heard_sealed:
         warn_if_plain_run(activation, "a sealed value of another run")

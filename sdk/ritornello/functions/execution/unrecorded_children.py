@@ -4,7 +4,7 @@ An interrupted attempt may have started a child without recording that. The next
 start, and gets the child by its key. But a key that the user has chosen is free after the child's
 `keep`. Then the history has the child's id, and the parent's link still keeps its result.
 
-A rewind drops the records of starts, although their children go on.
+A rewind or a restart drops the records of starts, although their children go on.
 """
 
 import asyncio
@@ -20,7 +20,8 @@ from ritornello.functions.backend.other_runs import children_to_cancel, list_chi
 from ritornello.functions.backend.routes import Routes
 from ritornello.functions.definition import Definition
 from ritornello.functions.log import log
-from ritornello.runs.records import decoded
+from ritornello.models import Cause
+from ritornello.runs.records import WAITS_FOR_KEY, decoded
 from ritornello.runs.steps import all_started_by
 from ritornello.transport.frames import Linked
 
@@ -35,6 +36,11 @@ async def link_all(run_backend: RunBackend, targets: Sequence[str | Fields]) -> 
             break
         states += linked  # large results cut the response short
     return states
+
+
+def _is_wait(end: Cause) -> bool:
+    """Whether an attempt has ended in a wait, with all its starts recorded."""
+    return end.cause == "requested" and end.reason != WAITS_FOR_KEY
 
 
 class UnrecordedChildren:
@@ -57,7 +63,7 @@ class UnrecordedChildren:
     async def find(self, definition: Definition, keys: Collection[str]) -> dict[str, str]:
         """The ids of the children that an interrupted attempt has started with these keys."""
         history = self._run_backend.view.history
-        if not keys or not history or history[-1].cause == "requested":
+        if not keys or not history or _is_wait(history[-1]):
             return {}
 
         name = definition.name
@@ -87,7 +93,7 @@ class UnrecordedChildren:
     async def _list_ended(self, function: str) -> dict[str, str]:
         view = self._run_backend.view
         # A run records all its starts before it waits.
-        waits_ms = (end.last_ms for end in view.history if end.cause == "requested")
+        waits_ms = (end.last_ms for end in view.history if _is_wait(end))
         since_ms = max(waits_ms, default=view.created_ms)
         ids: dict[str, str] = {}
         with suppress(RitornelloError):  # a run must be able to continue without a history
@@ -98,16 +104,18 @@ class UnrecordedChildren:
                     ids.setdefault(run.key, run.id)
         return ids
 
-    async def cancel_rewound(self) -> None:
-        """If the run was rewound, cancel its remaining children. A rewind to 0 leaves no ids."""
+    async def cancel_forgotten(self) -> None:
+        """Cancel the children whose records a rewind or a restart has dropped."""
         run_backend = self._run_backend
         call, records = decoded(run_backend.view.chunks)
-        if run_backend.is_check or all(record.rewind is None for record in records):
+        was_rewound = any(record.rewind is not None for record in records)
+        if run_backend.is_check or not (was_rewound or call.restarted):
             return
 
         client = self._access.client
-        has_rounds = call.restarted or call.at is not None
-        for function, ids in (await children_to_cancel(client, run_backend.view)).items():
-            if has_rounds:  # spare the children of earlier rounds
-                ids[:] = [state.id for state in await link_all(run_backend, ids) if state.own]
-            await run_backend.cancel_runs(client, function, ids, can_undo=False)
+        # The children of a schedule's earlier rounds are spared.
+        since_ms = call.due_ms if call.at is not None else None
+        ids = await children_to_cancel(
+            client, run_backend.view.id, since_ms or run_backend.view.created_ms
+        )
+        await run_backend.cancel_runs(client, ids)

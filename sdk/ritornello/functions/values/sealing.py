@@ -20,6 +20,7 @@ from ritornello.runs.questions import ASK
 from ritornello.runs.records import (
     RESTARTS,
     SLEEPS,
+    WAITS_FOR_KEY,
     Call,
     Raised,
     Record,
@@ -38,11 +39,11 @@ _READABLE = (
     *("n", "task", "step", "name", "cluster", "large", "took", "cancelled", "caught", "outside"),
     *("sleep", "wait", "until", "receive", "message", "timers", "deadlines", "threads", "wait_for"),
     *("of", "failed", "failures", "patch", "unpatched", "overlooked", "quiet", "anew"),
-    *("begun", "line", "awaits", "warnings", "clean_up", "of_name", "tried"),
+    *("begun", "line", "awaits", "warnings", "of_name", "tried"),
 )
 _OWN_REASON = re.compile(
     f"|{RESTARTS}|{SLEEPS}|{LOSS}|its worker is stopping|it was cancelled|killed by its test"
-    "|it continues later|it has paused its group|it has another message to receive"
+    f"|{WAITS_FOR_KEY}|it continues later|it has paused its group|it has another message to receive"
     "|it waits for its next scheduled time|it missed its time|its result could not be stored yet"
     "|not done within [0-9.]+ s|it has not ended within its deadline of [0-9.]+[smhd]"
 )

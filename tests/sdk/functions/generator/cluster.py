@@ -6,11 +6,11 @@ from typing import Any
 
 from ritornello.errors import _request_error
 from ritornello.models import Cause, SessionMessage, SessionView
-from ritornello.runs.records import ENDED
+from ritornello.runs.records import CANCEL, ENDED
 from ritornello.transport.frames import Linked, Message, Result
 from ritornello.transport.requests import Request
-from ritornello.verdicts import Finish, Park, Store, Verdict
-from tests.sdk.functions.generator.clock import Clock, Wrong
+from ritornello.verdicts import Finish, Park, Remove, Store, Verdict
+from tests.sdk.functions.generator.clock import Clock
 
 
 @dataclass(eq=False)
@@ -39,7 +39,15 @@ class Session:
 
     @property
     def has_ended(self) -> bool:
-        return self.phase in {"done", "parked"}
+        return self.phase in {"done", "parked", "removed"}
+
+    @property
+    def is_cancelled(self) -> bool:
+        return any(message.name == CANCEL for message in self.messages)
+
+    @property
+    def revision(self) -> int:
+        return len(self.journal) + self.attempts
 
     def view(self) -> SessionView:
         return SessionView(
@@ -48,7 +56,7 @@ class Session:
             key=self.key,
             phase=self.phase,  # type: ignore[arg-type]
             epoch=self.epoch,
-            revision=len(self.journal),
+            revision=self.revision,
             attempts=self.attempts,
             priority=0,
             created_ms=self.created_ms,
@@ -97,6 +105,11 @@ class Cluster:
         return answer
 
     def _txn(self, operations: list[dict[str, Any]]) -> list[Result]:
+        if operations[0]["op"] != "new":
+            for fields in operations:
+                getattr(self, f"_{fields['op']}")(fields)
+            return []
+
         link = operations[-1] if operations[-1]["op"] == "link" else None
         if link is not None and self.is_old:
             raise _refused("bad_request")
@@ -112,7 +125,7 @@ class Cluster:
 
     def _find(self, fields: dict[str, Any]) -> Session:
         found = self.sessions.get(fields["id"]) if "id" in fields else self._by_key(fields)
-        if found is None:
+        if found is None or found.phase == "removed":
             raise _refused("session_not_found")
         return found
 
@@ -122,6 +135,8 @@ class Cluster:
     def _new(self, fields: dict[str, Any]) -> Message:
         found = self._by_key(fields)
         if found is not None:
+            if found.is_cancelled and found.phase != "done":
+                raise _refused("key_conflict", phase="cancelled")
             if fields.get("on_conflict") != "return_existing":
                 raise _refused("key_conflict")
             return Message(id=found.id)
@@ -142,14 +157,29 @@ class Cluster:
     def _get(self, fields: dict[str, Any]) -> Message:
         return Message(session=self._find(fields).view())
 
+    def _at_rest(self, fields: dict[str, Any]) -> Session:
+        """Find a run that no worker has had since it was read."""
+        found = self._find(fields)
+        if found.phase in {"active", "done"} or fields["if_revision"] != found.revision:
+            raise _refused("revision_mismatch")
+        return found
+
+    def _store(self, fields: dict[str, Any]) -> Message:
+        self._schedule(self._at_rest(fields), fields["repeat_after"])
+        return Message()
+
+    def _remove(self, fields: dict[str, Any]) -> Message:
+        self.give(self._at_rest(fields), Remove())
+        return Message()
+
     def _send(self, fields: dict[str, Any]) -> Message:
-        found = self._by_key(fields)
+        found = None if "id" in fields else self._by_key(fields)
         if "start" in fields and (found is None or found.phase == "done"):
             self.new(fields["theme"], fields["key"], fields["start"], 0)
         found = self._find(fields)
         if found.phase == "done":
             raise _refused("wrong_phase", phase="done")
-        return Message(number=self.send(found, fields["name"], fields["data"]))
+        return Message(number=self.send(found, fields["name"], fields.get("data", b"")))
 
     def send(self, session: Session, name: str, data: bytes) -> int:
         """Add a message to a run, and return the number of the message."""
@@ -214,13 +244,15 @@ class Cluster:
                 self._note(session, "parked", reason)
                 self._end(session, "parked")
             case Store():
-                self._store(session, verdict)
+                self._put_aside(session, verdict)
             case _:
-                raise Wrong(f"a run ends with {verdict}")
+                self._keys.pop((session.theme, session.key or ""), None)
+                session.epoch += 1  # cancels what was scheduled
+                self._end(session, "removed")
         session.on_mail = None
         self.changes += 1
 
-    def _store(self, session: Session, verdict: Store) -> None:
+    def _put_aside(self, session: Session, verdict: Store) -> None:
         self._note(session, verdict.cause, verdict.reason)
         after_s: Any = verdict.after
         seen = session.seen = verdict.seen

@@ -5,11 +5,15 @@ their runs end:
 
 - A run that returns has done each of its steps.
 - A cancelled run ends, even if it waits for ever. It has released each seat that it has reserved.
+- Each `finally` block, and each exit of a context manager, has run to its end.
+- No child of a cancelled run continues, except those that a cleanup has started.
+- A start with the key of a cancelled child starts a new run.
 - No recorded step is done again, and no attempt fails without a failed step.
 """
 
 import asyncio
 from collections.abc import Iterator
+from contextlib import AsyncExitStack
 from dataclasses import replace
 from itertools import count
 from random import Random
@@ -26,18 +30,23 @@ from tests.sdk.functions.generator.lives import Life, life
 from tests.sdk.functions.generator.oracle.scripts import Part
 from tests.sdk.functions.generator.stage import Stage, Weather, deaths_of
 
-_LEAVES = ("step", "step", "flaky", "sleep", "nap", "receive")
+_LEAVES = ("step", "step", "flaky", "sleep", "nap", "receive", "child", "again")
 _ENDLESS = ("event", "queue", "lock", "future", "long_nap", "never", "anyio_event")
-_BLOCKS = ("seat", "seat", "each", "gather", "group", "wait", "pool", "completed", "wait_for")
+_BLOCKS = (
+    *("seat", "seat", "hold", "hold", "manage"),
+    *("each", "gather", "group", "wait", "pool", "completed", "wait_for"),
+)
 _SCALE_MS = 100_000
 
 
-def _part_of(random: Random, depth: int, leaves: tuple[str, ...], ids: Iterator[int]) -> Part:
+def _part_of(
+    random: Random, depth: int, leaves: tuple[str, ...], blocks: list[str], ids: Iterator[int]
+) -> Part:
     time_ms = random.randint(200, _SCALE_MS)
     if not depth or (depth < 3 and random.random() < 0.3):
         return Part(random.choice(leaves), str(next(ids)), time_ms)
-    parts = [_part_of(random, depth - 1, leaves, ids) for _ in range(random.randint(1, 3))]
-    return Part(random.choice(_BLOCKS), str(next(ids)), time_ms, parts=tuple(parts))
+    parts = [_part_of(random, depth - 1, leaves, blocks, ids) for _ in range(random.randint(1, 3))]
+    return Part(random.choice(blocks), str(next(ids)), time_ms, parts=tuple(parts))
 
 
 class _Function:
@@ -45,6 +54,7 @@ class _Function:
 
     def __init__(self, run: "_Run") -> None:
         self._app, self._work = run.app, run.work
+        self._run = run
 
     async def do(self, part: Part) -> None:
         await getattr(self, f"_{part.kind}")(part)
@@ -94,6 +104,31 @@ class _Function:
             await self._app.step(self._work, "release", part.id, part.time_ms // 10)
             raise
         await self._app.step.options(always=True)(self._work, "use", part.id, 100)
+
+    async def _hold(self, part: Part) -> None:
+        try:
+            await self._app.step(self._work, "take", part.id, 100)
+            await self._each(part)
+        finally:
+            await self._app.sleep(part.time_ms / 10_000)
+            await self._run.child.start(f"refund {part.id}", part.time_ms, key=f"refund {part.id}")
+            await self._app.step(self._work, "return", part.id, part.time_ms // 10)
+
+    async def _manage(self, part: Part) -> None:
+        async with AsyncExitStack() as stack:
+            stack.push_async_callback(self._app.step, self._work, "return", part.id, 100)
+            await self._app.step(self._work, "take", part.id, 100)
+            await self._each(part)
+
+    async def _child(self, part: Part) -> None:
+        await (await self._run.child.start(part.id, part.time_ms)).result()
+
+    async def _again(self, part: Part) -> None:
+        first = await self._run.child.start(f"old {part.id}", 10**9, key=part.id)
+        await self._app.sleep(part.time_ms / 10_000)
+        await first.cancel()
+        if not (await self._run.child.start(part.id, part.time_ms, key=part.id)).created:
+            self._run.wrong.append(f"the start {part.id} was swallowed")
 
     async def _each(self, part: Part) -> None:
         for one in part.parts:
@@ -149,7 +184,8 @@ class _Run(Stage):
         self.end: Verdict | None = None
         has_deadline = cancel_ms is not None and random.random() < 0.5
         deadline = cancel_ms / 1000 if cancel_ms and has_deadline else None
-        root = self.define(self._root, "root", undo=True, deadline=deadline)
+        self.child = self.define(self._child, "child")
+        root = self.define(self._root, "root", deadline=deadline)
         self.session = self.start(root, key=None, after_s=0)
         self.clock.call_later(100 * _SCALE_MS, self.wrong.append, "the run hangs")
         sent = [(one.time_ms, one.id) for one in tree if one.kind == "receive"]
@@ -159,9 +195,16 @@ class _Run(Stage):
     async def _root(self) -> None:
         await _Function(self).do(self.tree)
 
+    async def _child(self, id: str, time_ms: int) -> None:
+        try:
+            await self.app.step(self.work, "take", f"child {id}", 100)
+            await self.app.sleep(time_ms / 1000)
+        finally:
+            await self.app.step(self.work, "return", f"child {id}", min(time_ms, _SCALE_MS) // 10)
+
     async def work(self, kind: str, id: str, time_ms: int) -> str:
         name, key = f"{kind} {id}", ritornello.step_key()
-        if any(key.encode() in one for one in self.session.journal):
+        if any(key.encode() in one for one in life.get().session.journal):
             self.wrong.append(f"{name} is done again after it was recorded")
         is_first = name not in self.keys
         self.keys.setdefault(name, set()).add(key)
@@ -173,10 +216,31 @@ class _Run(Stage):
     def judge(self, own: Life, verdict: Verdict) -> Verdict:
         if own.error is not None and not found_in(own.error, ConnectionError):
             self.wrong.append(f"an attempt has failed with {own.error!r}")
+        if own.session is not self.session:
+            if isinstance(verdict, Park):
+                self.wrong.append(f"a child is parked: {verdict.reason}")
+            return verdict
         if isinstance(verdict, Finish | Park | Remove):
             self.end = verdict
             self._check(b"".join(self.session.journal).decode())
+            self._check_children()
         return Park("it was cancelled") if isinstance(verdict, Remove) else verdict
+
+    def _check_children(self) -> None:
+        for child in self.cluster.sessions.values():
+            if child.creator is not self.session:
+                continue
+            if (child.key or "").startswith("refund"):
+                if child.is_cancelled or child.phase == "removed":
+                    self.wrong.append(f"{child.key} was cancelled")
+            elif not (isinstance(self.end, Finish) or child.has_ended or child.is_cancelled):
+                self.wrong.append(f"the child {child.key} continues")
+
+    def run_to_end(self) -> None:
+        self.run_until(lambda: not self.cluster.open)
+        for name in self.keys:
+            if name.startswith("take") and name.replace("take", "return") not in self.keys:
+                raise Wrong(f"the cleanup after {name} was skipped")
 
     def _check(self, journal: str) -> None:
         done = {name for name, keys in self.keys.items() if any(key in journal for key in keys)}
@@ -195,12 +259,16 @@ def _trial_of(seed: int) -> tuple[Part, int | None]:
     random = Random(f"endings {seed}")
     cancel_ms = random.randint(1, 2 * _SCALE_MS) if random.random() < 0.7 else None
     leaves = (*_LEAVES, *(random.sample(_ENDLESS, 2) if cancel_ms else ()))
-    return _part_of(random, 3, leaves, count(1)), cancel_ms
+    # A task group would run a `finally` because of another task's failure, which a retry lacks.
+    left_out = random.choice(({"group"}, {"hold", "manage"}, {"flaky"}))
+    leaves = tuple(kind for kind in leaves if kind not in left_out)
+    blocks = [kind for kind in _BLOCKS if kind not in left_out]
+    return _part_of(random, 3, leaves, blocks, count(1)), cancel_ms
 
 
 def _attempt(tree: Part, cancel_ms: int | None, seed: int) -> _Run:
     run = _Run(tree, cancel_ms, seed)
-    run.run_until(lambda: run.session.has_ended)
+    run.run_to_end()
     return run
 
 
@@ -218,7 +286,7 @@ def explained(seed: int) -> str:
     run = _Run(tree, cancel_ms, seed)
     lines = [str(tree), f"cancelled after {cancel_ms} ms"]
     try:
-        run.run_until(lambda: run.session.has_ended)
+        run.run_to_end()
     except Wrong as error:
         lines.insert(0, f"smallest failure: {error}")
     return "\n".join([*lines, *(one.decode() for one in run.session.journal)])

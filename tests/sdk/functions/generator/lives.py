@@ -9,6 +9,7 @@ from functools import partial
 from types import SimpleNamespace
 from typing import TYPE_CHECKING, Any, TypeVar
 
+from ritornello.errors import RequestError
 from ritornello.functions.attempts.attempt import Attempt
 from ritornello.functions.backend.interface import RunBackend
 from ritornello.models import SessionMessage, SessionView
@@ -245,5 +246,14 @@ class _Core:
         return page
 
     def ask(self, request: Request) -> None:
-        """Read a run. `Bridge.wait` then lets the time for the answer pass."""
-        request.done(life.get().stage.cluster.do(request))
+        """Read or cancel a run. `Bridge.wait` then lets the time for the answer pass."""
+        try:
+            request.done(life.get().stage.cluster.do(request))
+        except RequestError as error:
+            request.done(error)
+
+    def submit(self, request: Request) -> Future[Any]:
+        answer: Future[Any] = Future()
+        request.done = answer.set_result
+        self.ask(request)
+        return answer

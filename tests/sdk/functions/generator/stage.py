@@ -192,6 +192,8 @@ class Stage:
         self.clock.call_later(late_ms, Context().run, self._begin, session)
 
     def _begin(self, session: Session) -> None:
+        if session.phase != "ready":  # it was removed meanwhile
+            return
         if session.attempts > _ATTEMPTS_MAX or session.stalls > _STALLS_MAX:
             self.wrong.append(f"no worker can end the run: {session.history[-1].reason}")
             return

@@ -185,30 +185,3 @@ def test_conditions(ritornello_server, shown):
     with ritornello_server.run(app):
         assert ship.start().result() == 0
     assert_marked_lines_warn(test_conditions, shown)
-
-
-@pytest.mark.parametrize(
-    "options", [{}, {"undo": True}, {"deadline": "1h"}, {"cancel_children": True}]
-)
-def test_except_cancelled(ritornello_server, shown, options):
-    app = ritornello.sync.App()
-
-    def shared_helper():
-        try:
-            app.now()
-        except ritornello.Cancelled:
-            app.step(len, "")
-
-    @app.function(**options)
-    def book():
-        try:
-            shared_helper()
-        except ritornello.Cancelled:  # warns: Give the function undo=True
-            app.step(len, "")
-
-    with ritornello_server.run(app):
-        book.start().result()
-    if options:
-        assert not shown
-    else:
-        assert_marked_lines_warn(test_except_cancelled, shown)

@@ -481,7 +481,7 @@ async def test_variables_count_in_handlers_and_beside_tasks(run_to_end, app, sho
         def save(self):
             self.pk = 1
 
-    @app.function(undo=True)
+    @app.function
     async def bill():
         seat, invoices = next(numbers), [Invoice()]
         try:

@@ -89,7 +89,7 @@ WAITS = {
 async def test_a_cancellation_reaches_each_wait(app, ritornello_server, way, cause):
     done = []
 
-    @app.function(attempts=1, **({"undo": True} if cause == "cancel" else {"deadline": "1h"}))
+    @app.function(attempts=1, **({} if cause == "cancel" else {"deadline": "1h"}))
     async def book() -> None:
         await app.step(done.append, "reserve")
         try:
@@ -119,7 +119,7 @@ async def test_a_cancellation_reaches_a_run_that_stays_on_its_worker(
     monkeypatch.setattr("ritornello.functions.core.event_scheduler._IO_MS", 0)
     has_begun, done = asyncio.Event(), []
 
-    @app.function(undo=True)
+    @app.function
     async def book() -> None:
         await app.step(has_begun.set)
         try:
@@ -148,7 +148,7 @@ async def test_a_deadline_reaches_a_function_without_any_operation(app, run_to_e
 async def test_a_cancelled_run_leaves_a_shared_lock_to_the_others(app, ritornello_server):
     lock, waiting = asyncio.Lock(), asyncio.Queue()
 
-    @app.function(undo=True)
+    @app.function
     async def pack() -> str:
         await app.step(waiting.put_nowait, None)
         async with lock:
@@ -183,7 +183,7 @@ async def test_each_task_undoes_its_steps_before_the_run_ends(
             await app.step(done.append, f"release {name}")
             raise
 
-    @app.function(undo=True, attempts=1)
+    @app.function(attempts=1)
     async def book() -> None:
         await together(app.receive("never"), seat("a"), seat("b"))
 
@@ -197,7 +197,7 @@ async def test_each_task_undoes_its_steps_before_the_run_ends(
 
 
 async def test_a_try_that_follows_a_race_is_still_entered(app, ritornello_server):
-    @app.function(undo=True)
+    @app.function
     async def book() -> str:
         tasks = [asyncio.create_task(app.receive(one)) for one in "ab"]
         await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
@@ -217,7 +217,7 @@ async def test_a_try_that_follows_a_race_is_still_entered(app, ritornello_server
 async def test_a_refund_in_an_except_block_is_not_interrupted(app, run_to_end):
     done = []
 
-    @app.function(undo=True, deadline="1h")
+    @app.function(deadline="1h")
     async def book() -> None:
         try:
             int("declined")
@@ -236,7 +236,7 @@ async def test_a_group_keeps_its_other_errors(app, ritornello_server):
         finally:
             int("the undoing has a bug")
 
-    @app.function(undo=True, attempts=1)
+    @app.function(attempts=1)
     async def book() -> None:
         await in_group(app.receive("never"), seat())
 
@@ -249,7 +249,7 @@ async def test_a_group_keeps_its_other_errors(app, ritornello_server):
 
 
 async def test_a_cancellation_in_an_exception_group_is_logged(app, ritornello_server, caplog):
-    @app.function(undo=True)
+    @app.function
     async def book() -> None:
         async with anyio.create_task_group() as group:
             group.start_soon(lambda: app.receive("paid"))
@@ -264,9 +264,7 @@ async def test_a_cancellation_in_an_exception_group_is_logged(app, ritornello_se
 
 @pytest.mark.parametrize("always", [False, True])
 @pytest.mark.parametrize("way", ["async with", "with", "finally"])
-async def test_a_clean_up_after_the_last_step_is_done_or_logged(
-    app, ritornello_server, caplog, way, always
-):
+async def test_a_clean_up_after_the_last_step_is_done(app, ritornello_server, caplog, way, always):
     done, blocking = [], app.sync
 
     def cancel_own_run() -> None:
@@ -294,13 +292,13 @@ async def test_a_clean_up_after_the_last_step_is_done_or_logged(
         yield
         blocking.step.options(always=always)(done.append, "delete vm")
 
-    @app.function(undo=True)
+    @app.function
     async def build() -> None:
         async with machine():
             await app.step(last_step)
         await app.step(done.append, "publish")
 
-    @blocking.function(undo=True)
+    @blocking.function
     def build_blocking() -> None:
         if way == "with":
             with blocking_machine():
@@ -316,9 +314,8 @@ async def test_a_clean_up_after_the_last_step_is_done_or_logged(
         run = await (build if way == "async with" else build_blocking.aio).start()
         with pytest.raises(SessionNotFound):
             await run.result()
-    is_done = always or way != "with"  # the other two ways have a `finally`
-    assert done == ["delete vm"] * is_done
-    assert caplog.text.count("write app.step.options(always=True)") == (not is_done)
+    assert done == ["delete vm"]
+    assert "in a clean-up" not in caplog.text
 
 
 async def test_a_cancellation_reaches_each_task_in_a_condition(app, ritornello_server):
@@ -333,7 +330,7 @@ async def test_a_cancellation_reaches_each_task_in_a_condition(app, ritornello_s
             await app.step(undone.append, number)
             raise
 
-    @app.function(undo=True, attempts=1)
+    @app.function(attempts=1)
     async def book() -> None:
         condition = asyncio.Condition()
         await listening(app, in_group(*(wait(condition, one) for one in range(3))))

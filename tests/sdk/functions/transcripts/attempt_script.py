@@ -40,6 +40,7 @@ _RECORDS = {
     "step": b'{"n":1,"step":"pay","value":1}',
     "other": b'{"n":1,"step":"pack","value":1}',
     "lost": b'{"n":1,"step":"pay","lost":"too large"}',
+    "begun": b'{"n":0,"begun":"pay"}',
     "patch": b'{"n":0,"patch":"new"}',
     "newer": b'{"n":"format 99"}',
 }
@@ -138,6 +139,11 @@ def _function(app, world, body):
             elif name == "catch":
                 with suppress(Cancelled):
                     step("")
+            elif name == "guard":  # a `try` that the part after the colon leaves
+                try:
+                    raise copy(_ERRORS[error])
+                except Cancelled:
+                    step("")
             elif name == "restart":
                 app.restart(2)
             elif name in _ERRORS:
@@ -201,7 +207,7 @@ class _World(RunBackend):
 
     async def replace(self, call, _):
         fields = json.loads(call)
-        self._say(f"replace the journal: {fields['last']}")
+        self._say(f"replace the journal: {fields.get('last', fields)}")
 
     async def give(self, verdict):
         code, self.given.refuses = self.given.refuses, ""

@@ -25,7 +25,6 @@ from ritornello.functions.backend.routes import (
 )
 from ritornello.functions.values.sealing import Seal
 from ritornello.functions.values.secrets import Secrets
-from ritornello.runs.leftovers import ignored_start
 from ritornello.runs.records import Call
 from ritornello.runs.values import is_sealed
 from ritornello.sessions.bridge import run
@@ -143,10 +142,7 @@ def _start_sealed(routes: Routes, function: str, fields: dict[str, Any]) -> Raw:
     session = run(routes.client._once(build.new(function, chunk, key=key, **options), None))
 
     answer = run(routes.get(path_of(session.id), dict[str, Raw]))
-    outcome: dict[str, object] = {"created": session.created}
-    if session.cancelled:
-        outcome |= {"cancelled": True, "note": ignored_start(function, session.id)}
-    return Raw(msgspec.json.encode(answer | outcome))
+    return Raw(msgspec.json.encode(answer | {"created": session.created}))
 
 
 @click.command()

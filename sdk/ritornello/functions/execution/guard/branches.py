@@ -1,17 +1,15 @@
 """Reads in a function's source which of its branches do not work as they look."""
 
 import ast
-import re
 import sys
 from collections.abc import Iterator
 from functools import lru_cache
 from types import CodeType
 from typing import NamedTuple
 
-from ritornello.functions.execution.guard.origins import FunctionSource, Origin, source_of
+from ritornello.functions.execution.guard.origins import Origin, source_of
 
 _LOGS = {"debug", "info", "warn", "warning", "error", "exception", "critical", "log"}
-_CANCELLED = re.compile(r"ritornello(\..*)?\.Cancelled")
 _LOOPS = (ast.For, ast.AsyncFor, ast.While)
 _NESTED = (ast.FunctionDef, ast.AsyncFunctionDef, ast.ClassDef)
 
@@ -26,27 +24,19 @@ class Condition(NamedTuple):
     following: range  # the lines that the function can reach after it
 
 
-class Branches(NamedTuple):
-    conditions: list[Condition]
-    cancel_handler: int | None  # the line of the first `except Cancelled`
-
-
 @lru_cache(256)
-def branches_in(code: CodeType) -> Branches:
+def branches_in(code: CodeType) -> list[Condition]:
     source = source_of(code)
     if source is None:
-        return Branches([], None)
+        return []
 
     conditions = []
-    cancel_handler = None
     for node, parents in _nodes_in(source.tree, ()):
         if isinstance(node, ast.If | ast.While | ast.Match) and not _only_logs(node):
             test = node.subject if isinstance(node, ast.Match) else node.test
             if origin := source.changing_in(test):
                 conditions.append(Condition(node.lineno, origin, _lines_after(node, parents)))
-        elif isinstance(node, ast.ExceptHandler) and _catches_cancel(node, source):
-            cancel_handler = cancel_handler or node.lineno
-    return Branches(conditions, cancel_handler)
+    return conditions
 
 
 def _nodes_in(parent: ast.AST, above: Parents) -> Iterator[tuple[ast.AST, Parents]]:
@@ -81,10 +71,3 @@ def _only_logs(statement: ast.stmt) -> bool:
             return True
         case _:
             return False
-
-
-def _catches_cancel(handler: ast.ExceptHandler, source: FunctionSource) -> bool:
-    if handler.type is None:
-        return False
-    kinds = handler.type.elts if isinstance(handler.type, ast.Tuple) else [handler.type]
-    return any(_CANCELLED.fullmatch(source.full_name(kind)) for kind in kinds)

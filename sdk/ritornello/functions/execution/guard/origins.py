@@ -14,7 +14,7 @@ from functools import lru_cache
 from types import CodeType
 from typing import NamedTuple
 
-from ritornello.functions.execution.clean_ups import UNREADABLE
+from ritornello.functions.execution.guarded import UNREADABLE
 
 _OF_ENVIRONMENT = "Read it in a step"
 # Patterns for the full names of fresh sources, each with the advice for its warning

@@ -38,7 +38,6 @@ class Site(Struct):
     # Variables of loops that are not read again. They stand for the items that are still to come.
     items: frozenset[str] = frozenset()
     conditions: list[Condition] = []  # the changing conditions that can lead to this site
-    cancel_handler: int | None = None  # see `Branches`
 
 
 class Variable(Struct):
@@ -67,7 +66,7 @@ def variables_in(
         code, offset = place_of(frame)
         site = _sites.get((id(code), offset, package)) or _new_site(frame, package)
         checksum = crc32(site.checksum, checksum)
-        if site.conditions or site.cancel_handler:
+        if site.conditions:
             doubtful_sites.append(site)
 
         names = site.live
@@ -105,7 +104,7 @@ def _new_site(frame: FrameType, package: str) -> Site:
             site.fresh = frozenset(name for name, origin in site.origins.items() if origin.source)
             site.fresh -= site.items
 
-        conditions, site.cancel_handler = branches_in(code)
+        conditions = branches_in(code)
         site.conditions = [
             condition for condition in conditions if site.line.number in condition.following
         ]

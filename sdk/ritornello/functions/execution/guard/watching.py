@@ -13,7 +13,6 @@ The guard only warns: it changes no key, and its own errors never reach the func
 
 from collections.abc import Iterable, Iterator
 from functools import partial
-from inspect import unwrap
 from types import CodeType, FrameType, FunctionType, MethodType
 from typing import NamedTuple, Protocol
 
@@ -63,9 +62,6 @@ _HARMLESS = ". If this does no harm, name the variable _{name}"
 _CONDITION = (
     "a condition in {function} depends on {source}, so a replay can take another path. {cure}. If "
     "this does no harm, put the condition into a variable whose name begins with _"
-)
-_NEVER_CANCELLED = (
-    "{} never gets Cancelled, so a cancel skips this `except` block. Give the function undo=True"
 )
 
 
@@ -251,20 +247,6 @@ def _warn_of_branches(run: Watched, site: Site) -> None:
             text,
             Line(site.line.file, line),
             code="condition_nondeterministic",
-        )
-
-    definition = run.definition
-    if site.cancel_handler is None or definition.can_undo or definition.deadline_s is not None:
-        return
-    # A helper's handler may be meant for its other callers.
-    if site.code is getattr(unwrap(definition.call), "__code__", None):
-        text = _NEVER_CANCELLED.format(function)
-        warn(
-            run,
-            f"Cancelled in {function}",
-            text,
-            Line(site.line.file, site.cancel_handler),
-            code="cancel_needs_undo",
         )
 
 

@@ -45,7 +45,7 @@ class Durable(Stage):
         self._result: object = None  # once the function has returned
         self._received: list[int] = []  # the messages that the last verdict has covered
         self._cancel_ms: int | None = None
-        root = self.define(self._root, "root", final=Declined, undo=script.cancel_ms is not None)
+        root = self.define(self._root, "root", final=Declined)
         self.session = self.start(root, *Past(), key=None, after_s=0)
         self._parts = {one.id: one for tree in (*script.turns, script.undo) for one in tree}
         for number, (time_ms, name) in enumerate(script.messages):
