@@ -193,7 +193,7 @@ async def test_a_refused_verdict_is_a_failure(node, client, is_async, caplog):
     assert caplog.text.count("handler failed") == 3
 
 
-async def test_a_late_message_keeps_its_session_open(node, client, is_async):
+async def test_a_quick_removal_passes_a_later_message_on(node, client, is_async):
     release = threading.Event()
     received = []
 
@@ -201,13 +201,13 @@ async def test_a_late_message_keeps_its_session_open(node, client, is_async):
         received.append([message.name for message in session.receive()])
         return release
 
-    created = await client.new("job", after=0)
+    await client.new("job", key="a", after=0)
     async with working(node, is_async, handle):
         await until(lambda: received)
-        await client.send(created.id, "late")
+        await client.send(("job", "a"), "later", start="")
         release.set()
         await until(lambda: len(received) == 2)
-    assert received == [[], ["late"]]
+    assert received == [[], ["later"]]
 
 
 async def test_groups_keep_their_order(node, client, is_async):
