@@ -1,11 +1,18 @@
 """Reads the messages that a cluster has parked."""
 
+import json
+from base64 import b64decode
+from urllib.request import urlopen
+
 import ritornello.sync
-from ritornello_state.parked_messages import UNRECEIVED_NAME, decode
 
 
 def parked(client: ritornello.sync.Client) -> list[tuple[str, bytes]]:
     """The name and data of each parked message, oldest first."""
-    views = [client.get(listed.id) for listed in client.list(UNRECEIVED_NAME)]
-    messages = [decode(view.data) for view in views]
-    return [(message.name, message.data) for message in messages]
+
+    def get(path: str) -> dict:
+        with urlopen(f"{client._core.urls[0]}/v1/parked_messages{path}") as response:  # noqa: S310 - our own node
+            return json.load(response)
+
+    messages = [get(f"/{listed['id']}") for listed in get("")["messages"]]
+    return [(message["name"], b64decode(message["data"])) for message in messages]
