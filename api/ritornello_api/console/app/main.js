@@ -20,14 +20,15 @@ const VIEWS = new Map([
   ["themes", ["Themes", () => import("../views/themes.js")]],
   ["sessions", ["Sessions", () => import("../views/sessions.js")]],
   ["events", ["Events", () => import("../views/events.js")]],
+  ["messages", ["Parked messages", () => import("../views/parked-messages.js")]],
 ]);
 
 // The views that this cluster has little use for. Their links are in the footer.
 function useSecondaryViews() {
   const hasOnly = useStore(hasOnlyFunctions);
   const hasNone = useStore(hasNoFunctions);
-  if (hasOnly) return ["themes", "sessions", "events"];
-  return hasNone ? ["functions", "runs", "questions"] : [];
+  if (hasOnly) return ["themes", "sessions", "events", "messages"];
+  return hasNone ? ["functions", "runs", "questions", "messages"] : ["messages"];
 }
 
 const link = (name, place) => html`<a href=${href(name ? [name] : [])}
