@@ -65,7 +65,7 @@ async def test_an_end_keeps_the_messages_of_a_run(node):
 async def test_cancelled_runs_clean_up_once(node):
     app, effects = ritornello.App(node.url), []
     functions = program(app, effects.append)
-    async with await app._opened():
+    async with await app._opened():  # noqa: SLF001
         with pytest.raises(KeyConflict):
             await functions.book.start("1A", key="cancelled")
         await (await functions.hold.get("open")).cancel()

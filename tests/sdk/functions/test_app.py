@@ -883,7 +883,7 @@ async def test_another_program_can_get_a_run_by_its_key(
     run = await elsewhere.get("order-1")
     async with working(app):
         assert await run.result(timeout=60) == 42
-    await run.cancel()
+    await run.delete()
     with pytest.raises(SessionNotFound, match="there is no run order-1 of"):
         await elsewhere.get("order-1")
 
@@ -998,13 +998,13 @@ async def test_a_blocking_step_does_not_keep_back_the_records_of_other_runs(
 async def test_a_woken_run_reads_only_later_messages(app: ritornello.App) -> None:
     @app.function
     async def order() -> bool:
-        world = current.get().activation.run_backend
-        must_read = world.has_mail
+        activation = current.get().activation
+        must_read = activation.run_backend.has_mail
         await app.receive("paid")
 
         async def hear_of_another() -> None:
             await order.send("a", "packed")
-            await until(app, run, lambda _: world.has_mail)
+            await until(app, run, lambda _: "packed" in activation.heard)
 
         await app.step(hear_of_another)
         return must_read

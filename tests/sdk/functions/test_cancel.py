@@ -335,8 +335,8 @@ with app.working():
 
 @pytest.mark.slow
 @pytest.mark.needs("history")
-def test_a_released_worker_hands_a_cancelled_run_back(node, tmp_path):
-    app = ritornello.sync.App(node.url)
+def test_a_released_worker_hands_a_cancelled_run_back(ritornello_server, tmp_path):
+    app = ritornello.sync.App(ritornello_server.url)
     done = []
     is_busy, may_go_on = threading.Event(), threading.Event()
 
@@ -353,7 +353,7 @@ def test_a_released_worker_hands_a_cancelled_run_back(node, tmp_path):
         assert may_go_on.wait(120)
 
     unpack_commit(RELEASE, tmp_path, "sdk")
-    command = [sys.executable, "-c", RELEASED_WORKER, node.url]
+    command = [sys.executable, "-c", RELEASED_WORKER, ritornello_server.url]
     environment = os.environ | {"PYTHONPATH": str(tmp_path / "sdk")}
     with Popen(command, env=environment, stdin=PIPE), app.working(concurrency=1):  # noqa: S603
         try:

@@ -40,7 +40,7 @@ def test_steps_are_kept_after_a_key_was_freed(ritornello_server: LocalServer) ->
             run = count.start(key="a")
             run.result()
             assert [one.value for one in run.steps()] == [7]
-            run.cancel()  # from now on, sessions with a key begin with a higher epoch
+            run.delete()  # from now on, sessions with a key begin with a higher epoch
 
 
 async def test_a_long_timeline_is_kept_and_deleted(ritornello_server: LocalServer) -> None:
@@ -60,7 +60,7 @@ async def test_a_long_timeline_is_kept_and_deleted(ritornello_server: LocalServe
         assert [one.value for one in await run.steps()] == [*range(7000)]
         first = msgspec.json.decode((await client.get(("steps.count", run.id))).data)
         assert first[-1]["error"] == f"the entries {len(first):,} to 7,000 are left out"
-        await run.cancel()
+        await run.delete()
         assert [one async for one in client.list("steps.count")] == []
 
 

@@ -210,16 +210,17 @@ class Deployment:
         return max(codes, key=lambda one: one.version, default=None)
 
     def renew(self, worker: Worker) -> None:
-        """After a renewal, the schedule exists and has the right time, unless it was cancelled."""
+        """After a renewal, the schedule exists and has the right time, even if it was removed."""
         assert worker.presence.renew().result()
         worker.renewed_ms = self._now_ms
         code = self.deciding()
         if not worker.code.has_schedule or code is None:
             return
         view = self.view()
-        if (view is None) != self.is_cancelled:
-            raise Wrong("the schedule is lost" if view is None else "a cancelled schedule is back")
-        at_ms = 0 if view is None else view.json()[0]["at"]
+        if view is None:
+            raise Wrong("the schedule is lost")
+        self.is_cancelled = False
+        at_ms = view.json()[0]["at"]
         if at_ms > code.after_ms(self._now_ms):
             raise Wrong("the schedule misses its next time")
         first_ms = code.after_ms(self._now_ms)
