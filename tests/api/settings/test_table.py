@@ -10,6 +10,7 @@ from ritornello_api.settings.kinds import read_text, to_text
 from ritornello_api.settings.sources import CONFIG_VARIABLE
 from ritornello_api.settings.table import Kind, Setting
 from ritornello_cluster import NodeSettings
+from ritornello_cluster.replica import ReplicaSettings
 
 EACH = pytest.mark.parametrize("setting", TABLE, ids=lambda one: one.full_name)
 
@@ -59,7 +60,8 @@ def test_a_secret_is_in_a_file(setting: Setting) -> None:
 
 def test_the_defaults_are_those_of_the_classes() -> None:
     settings = build(read_sources({}, {}))
-    assert settings.node == NodeSettings(Path("data"))
+    # A node without peers does not wait before it raises its level.
+    assert settings.node == NodeSettings(Path("data"), replica=ReplicaSettings(agreement_ms=0))
     assert settings.http == HttpSettings()
     assert settings.operation == OperationSettings()
     assert settings.warnings == ()
