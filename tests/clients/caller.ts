@@ -56,7 +56,7 @@ test("null is a result, and a parked or cancelled run has none", async () => {
   const isIn = (phase: string) => (error: unknown) =>
     error instanceof NoResultError && error.status.phase === phase;
   await assert.rejects(run.result(), isIn("parked"));
-  assert.equal((await run.cancel()).undoes, false);
+  assert.equal((await run.cancel()).undoes, true);
   await assert.rejects(run.result(), isIn("cancelled"));
 });
 

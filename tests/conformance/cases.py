@@ -61,7 +61,7 @@ CASES = (
     Case("running", "unpark", WRONG_PHASE),
     Case("running", "bring_forward", WRONG_PHASE),
     Case("running", "rewind", Then("returned", BOTH), to=0),
-    Case("running", "cancel", Then("cancelled", ("charge", "refund"))),
+    Case("running", "cancel", REFUNDED),
     Case("running", "delete", WRONG_PHASE),
     Case("running", "erase", GONE),
     Case("sleeping", "show", Shown("sleeping")),

@@ -115,6 +115,7 @@ class Stage:
                 raise errors[attempt].with_traceback(None)
             if state == "running" and not attempt:
                 await until(lambda: self._ending.is_set() or current_run().is_cancelled, 1e6)
+                return
             self._done[key].append("charge")
 
         @app.function(name=state, **STATES[state].options)

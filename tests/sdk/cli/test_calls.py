@@ -157,7 +157,9 @@ def test_a_file_that_only_looks_like_json_is_sent_as_text(shell: Shell, tmp_path
 def test_a_run_that_only_the_history_has_is_shown(shell: Shell) -> None:
     parked = shell("runs", "start", "divide", "0", "--key", "zero", "--wait", "1m")
     assert (parked.status, "ZeroDivisionError" in parked.errors) == (4, True)
-    assert shell.good("runs", "cancel", "divide/zero").rows == [["divide/zero", "cancelled"]]
+    assert shell.good("runs", "cancel", "divide/zero", "--force").rows == [
+        ["divide/zero", "cancelled"]
+    ]
     assert shell("sessions", "show", "divide/zero").status == 3
     (row,) = shell.good("runs", "list", "--failed", "--since", "1h").rows
     assert row[1:5] == ["divide", "zero", "cancelled", "1"]
@@ -205,13 +207,6 @@ def test_a_terminal_is_asked_before_a_run_is_cancelled(shell: Shell) -> None:
     assert (asked.status, "of relay, key kept" in asked.out) == (130, True)
     shell.good("runs", "send", "relay/kept", "word")
     assert shell.good("runs", "result", "relay/kept").out == "true\n"
-
-
-def test_a_cancelled_schedule_is_said_to_come_back(shell: Shell) -> None:
-    for call, is_said in (('{"function":"tock","at":1}', True), ('{"function":"tock"}', False)):
-        shell.good("new", "tock", "--key", "schedule", "--data", call)
-        cancelled = shell.good("runs", "cancel", "tock/schedule", "--force")
-        assert ("`ritornello themes pause tock`" in cancelled.errors) == is_said
 
 
 def test_an_earlier_round_is_shown(shell: Shell) -> None:

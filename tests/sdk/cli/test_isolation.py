@@ -73,7 +73,7 @@ def slow(how, seconds):
     app.step(block, how, seconds)
     return os.getpid()
 
-@function
+@function()
 def undoing(how, seconds):
     try:
         app.step(block, how, seconds)

@@ -135,18 +135,20 @@ def test_many_runs_are_counted_cancelled_and_started_again(
     (row,) = shell.good("runs", "count", name).rows
     assert row[:5] == ["3", "3", "0", name, found[0].id]
     assert row[5].startswith("ZeroDivisionError at test_repairs.py:")
-    refused = shell("sessions", "remove", "--parked", name)  # it would skip their undo steps
+    refused = shell("sessions", "remove", "--parked", name)  # it would skip their cleanups
     assert (refused.status, f"runs cancel --function {name}" in refused.errors) == (2, True)
     assert shell("runs", "cancel", found[0].id, "--cause", row[5]).status == 2
     assert shell("runs", "cancel", "--dry-run").status == 2
     assert shell.good("runs", "unpark", "--parked", name, "--older-than", "2h").out[:6] == "0 of 0"
     assert "has not ended" in shell("runs", "start-again", found[0].id).errors
     plan = shell.good("runs", "cancel", "--function", name, "--cause", row[5], "--dry-run")
-    assert f"runs that end at once, without a cleanup: 3 {name}" in plan.errors
+    assert f"runs that clean up, and cancel their children: 3 {name}" in plan.errors
     app = App(node.url)
     seen: list[int] = []
     begin_s = time.monotonic()
-    app.change_runs("cancel", name, per_second=2, progress=lambda one: seen.append(one.count))
+    app.change_runs(
+        "cancel", name, force=True, per_second=2, progress=lambda one: seen.append(one.count)
+    )
     assert (seen, time.monotonic() - begin_s > 1) == ([2, 3], True)
     assert app.count_runs(name, phase="cancelled").total == 3
     assert shell.good("runs", "start-again", f"{name}/order-1").out == "1 of 1 run started again\n"
@@ -191,7 +193,7 @@ def test_an_action_says_that_a_run_has_left_its_filter_since_the_question(
     shell: Shell, pay: Function[[str], int], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     first, _ = parked(pay, "order-1"), parked(pay, "order-2")
-    monkeypatch.setattr(bulk, "confirm", lambda *_, **__: first.cancel())
+    monkeypatch.setattr(bulk, "confirm", lambda *_, **__: first.cancel(force=True))
     done = shell.good("runs", "cancel", "--parked", pay.__name__)
     assert done.out.startswith("1 of 2 parked runs")
     assert "because the run has ended, or no longer passes the filter: 1" in done.errors

@@ -28,8 +28,8 @@ _NO_GROUP = (
 def erase(routes: Routes, *, name: str | None, is_json: bool, **options: Any) -> None:  # noqa: ANN401
     """Erase runs and their descendants, even from disk.
 
-    FUNCTION/KEY means all runs that have had the key. Open runs end immediately, without undo
-    steps. The command first shows the effects. On a terminal, it asks for confirmation.
+    FUNCTION/KEY means all runs that have had the key. Open runs end immediately, without
+    their cleanup. The command first shows the effects. On a terminal, it asks for confirmation.
 
     \b
     Examples:
