@@ -212,10 +212,11 @@ test("many runs are counted and changed", async () => {
     }
   }
   const some = { ...filter, cause: counts[0].value };
-  const plan = await client.changeRuns(some, { action: "cancel", dry_run: true });
+  const plan = await client.changeRuns(some, { action: "cancel", force: true, dry_run: true });
   const seen: number[] = [];
   const options = { perSecond: 2, onProgress: (sums: { count: number }) => seen.push(sums.count) };
-  const done = await client.changeRuns(some, { action: "cancel", id: plan.id }, options);
+  const action = { action: "cancel", force: true, id: plan.id } as const;
+  const done = await client.changeRuns(some, action, options);
   assert.deepEqual([plan.count, seen, done.effects], [3, [2, 3], plan.effects]);
   assert.equal((await client.countRuns(filter)).total, 0);
 });

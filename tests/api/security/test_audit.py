@@ -165,7 +165,7 @@ async def test_a_cancellation_is_logged_even_in_the_process_of_the_worker(
             run = await ship.start()
             await until(lambda: begun)
             await run.send("paid", 1)
-            await run.cancel()
+            await run.cancel(force=True)
             assert (await run.status()).cancelled_by == "anybody"
         planned = await ship.start()
         shell = Shell(running.url)

@@ -95,7 +95,7 @@ def test_a_key_of_several_runs_deletes_none(shell: Shell, pay: Function[[str], i
     name, runs = f"{pay.__name__}/twice", []
     for _ in range(2):
         runs.append(parked(pay, "twice"))
-        runs[-1].cancel()
+        runs[-1].cancel(force=True)
     refused = shell("runs", "delete", name)
     assert (refused.status, f"{runs[1].id} and {runs[0].id}" in refused.errors) == (4, True)
     shell.good("runs", "delete", runs[0].id)

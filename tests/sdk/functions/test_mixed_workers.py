@@ -217,7 +217,7 @@ async def test_the_clock_of_a_test_waits_for_the_worker_that_is_offered_a_run(ri
         assert ritornello_server.clock.now_ms == due_ms
 
         await ask('"session"', op="credit", seq=2, themes=["refund"], count=1)
-        await run.cancel()
+        await run.cancel(force=True)
         await advancing
 
 

@@ -121,7 +121,7 @@ async def test_output_that_ends_without_a_word_may_be_incomplete(
         run = await chat.start()
         chunks = aiter(run.follow(ended=True))
         assert await anext(chunks) == "Hel"
-        await run.cancel()
+        await run.cancel(force=True)
         assert [str(one) async for one in chunks] == ["[output may be missing]", "[removed]"]
 
 

@@ -264,7 +264,7 @@ async def test_steps_are_kept_as_long_as_the_result(
         assert (message.is_over, sleep.is_over) == (True, True)
         again = await ship.start("paris")
         await again.result(timeout=60)
-        await again.cancel()
+        await again.delete()
         ritornello_server.clock.advance(3_601)
         with pytest.raises(SessionNotFound):
             await run.steps()

@@ -64,7 +64,8 @@ def may_clean_up(frame: FrameType) -> bool:
 def pass_on_clean_up(context: Context) -> None:
     """If the caller cleans up, note that in the context of its new task."""
     frame = next(filter(cleans_up, callers()), None)
-    if frame is not None and (owner := asyncio.current_task()) is not None:
+    owner = None if frame is None else asyncio.current_task()
+    if frame is not None and owner is not None:
         context.run(created_in.set, CleanUp(owner, line_of(frame)))
 
 
