@@ -21,7 +21,7 @@ EXCEPTIONS: dict[str, str] = {
         "Cancel all descendants",
         "Stop a long step",
     )
-}
+} | {"test_pages_can_be_followed_with_one_server[runs]": "Each cancel is now a request"}
 
 STEPS = upgrade_steps((ROOT / "CHANGELOG.md").read_text(encoding="utf-8"))
 INTERFACE = "tests/sdk/interface.txt"
