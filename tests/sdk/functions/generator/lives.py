@@ -242,7 +242,7 @@ class _Core:
     def rest(self, *_: object) -> Future[bytes]:
         """List the history. It is empty, because results never expire here."""
         page: Future[bytes] = Future()
-        page.set_result(b'{"runs": []}')
+        page.set_result(b'{"runs": [], "cursor": null}')
         return page
 
     def ask(self, request: Request) -> None:

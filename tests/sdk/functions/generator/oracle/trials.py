@@ -60,6 +60,8 @@ def attempt(script: Script, seed: int) -> str:
     run.run()
     if is_rough(seed):
         return "kept the invariants in rough weather"
+    if script.cancel_ms is not None and not (run.session.journal or run.begun_ms):
+        return "was cancelled before it began"
     plain = Plain(run)
     try:
         plain.compare()
