@@ -1259,7 +1259,7 @@ class Model:
                 self.cases["skipped message"] += not is_received and number < seen
             else:
                 is_received = number < (first or 0)
-            is_cancelled = number in session.cancels or any(number < one for one in cancels)
+            is_cancelled = number in session.cancels or any(number < one for one in cancels[:1])
             self.cases["discarded by a cancel"] += is_cancelled and not is_received
             if not is_received and not is_cancelled:
                 unreceived.append(self._as_parked(session, number))

@@ -50,11 +50,11 @@ class Books:
         return {int(message.data) for message in parked_messages(self.driver.machine)}
 
     def cancelled(self) -> set[int]:
-        """The messages that were sent before a cancellation."""
+        """The messages that were sent before the first cancellation."""
         session = self.driver.machine.session(CHAT)
         messages = self.driver.machine.messages(session.session_id) if session else ()
-        last = max((one.number for one in messages if one.name == CANCEL), default=-1)
-        return {serial for serial, number in self.pending().items() if number < last}
+        first = min((one.number for one in messages if one.name == CANCEL), default=-1)
+        return {serial for serial, number in self.pending().items() if number < first}
 
     def message(self, *, has_start: bool) -> Operation:
         self.serial += 1

@@ -391,6 +391,14 @@ def test_a_cancellation_that_comes_too_late_discards_nothing() -> None:
     assert driver.machine.session(CHAT).data == b"result"
 
 
+def test_a_repeated_cancellation_discards_no_message_of_the_next_session() -> None:
+    driver = Driver()
+    cancel = op.Send(CHAT, "ritornello.cancel")
+    driver.results(op.New(*CHAT), cancel, op.Send(CHAT, "said", start=b"next"), cancel)
+    driver.succeed(op.Received((0, 2), op.Remove(CHAT, 1)))
+    assert driver.machine.session(CHAT).data == b"next"
+
+
 def test_a_parent_finds_its_cancelled_child_by_the_generated_key() -> None:
     driver = Driver()
     parent = driver.new(THEME)

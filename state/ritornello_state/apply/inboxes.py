@@ -295,7 +295,8 @@ class Inboxes:
         cancellations = [
             number for number in self.cancellations(session) if number in received or not has_result
         ]
-        first_number = max([seen, *cancellations])
+        # Only the first counts: a caller that repeats it must not discard the next run's messages.
+        first_number = max([seen, *cancellations[:1]])
         messages = [
             message
             for message in self._messages_from(session, first_number)

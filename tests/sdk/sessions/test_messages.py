@@ -106,6 +106,15 @@ def test_an_acquired_session_keeps_its_unread_messages(client, in_transaction):
     assert parked(client) == [("said", b"first")]
 
 
+def test_counting_all_messages_does_not_cover_those_after_a_loop(client):
+    client.send(ANN, "said", "second")
+    with client.acquire("chat") as session:
+        assert len(session.messages) == 2
+        next(iter(session.receive()))
+        session.remove()
+    assert parked(client) == [("said", b"second")]
+
+
 def test_a_resumed_session_covers_the_messages_that_it_has_read(client):
     session = client.acquire("chat").__enter__()
     client.send(ANN, "said", "second")
