@@ -21,7 +21,10 @@ EXCEPTIONS: dict[str, str] = {
         "Cancel all descendants",
         "Stop a long step",
     )
-} | {"test_pages_can_be_followed_with_one_server[runs]": "Each cancel is now a request"}
+} | {
+    "test_pages_can_be_followed_with_one_server[runs]": "Each cancel is now a request",
+    "test_pages_can_be_followed_with_one_server[sessions]": "no longer fail with `unseen_messages`",
+}
 
 STEPS = upgrade_steps((ROOT / "CHANGELOG.md").read_text(encoding="utf-8"))
 INTERFACE = "tests/sdk/interface.txt"

@@ -82,8 +82,8 @@ BAD_STARTS = {
     b'{"kwarg": null}': "unknown field `kwarg`",
     b"args=%5B1%5D&key=a": "is a form",
     b'--x\r\nContent-Disposition: form-data; name="args"\r\n\r\n1\r\n--x--\r\n': "is a form",
-    b'{"after": "20270101"}': "not a time",
-    b'{"wait": "20270101"}': "not a time",
+    b'{"after": "20270101"}': "has no time zone",
+    b'{"wait": "20270101"}': "has no time zone",
 }
 
 

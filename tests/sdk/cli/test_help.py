@@ -32,7 +32,7 @@ def test_the_list_of_commands_is_complete() -> None:
     assert {words[0] for words in ALL if words} == {
         *("status", "themes", "transfer", "sessions", "new", "tail", "top", "work", "bench"),
         *("run", "runs", "check", "members", "context", "completion", "demo", "functions"),
-        "console",
+        *("console", "messages"),
     }
     subcommands = {words[1] for words in ALL if words[:1] == ("sessions",) and len(words) > 1}
     assert subcommands == {

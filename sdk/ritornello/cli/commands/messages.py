@@ -59,7 +59,12 @@ def messages() -> None:
 @click.option("--key", callback=utf8, help="Only messages that were sent to this key.")
 @with_routes
 def list_(routes: Routes, *, theme: int | None, key: str | None, is_json: bool) -> None:
-    """List parked messages, oldest first. THEME can be a function."""
+    """List parked messages, oldest first. THEME can be a function.
+
+    \b
+    Example:
+      ritornello messages list cart --key ann
+    """
     filters = {"theme": theme, "key": key}
     query = {name: str(value) for name, value in filters.items() if value is not None}
     listed = iterated(routes.listed(_PATH, "messages", query))
@@ -70,7 +75,12 @@ def list_(routes: Routes, *, theme: int | None, key: str | None, is_json: bool) 
 @click.argument("id")
 @with_routes
 def show(routes: Routes, *, id: str, is_json: bool) -> None:
-    """Show a parked message, with its data."""
+    """Show a parked message, with its data.
+
+    \b
+    Example:
+      ritornello messages show 2f
+    """
     with about(id):
         raw = run(routes.get(f"{_PATH}/{segment(id)}", Raw))
     message = parsed(raw, _Message)
@@ -98,6 +108,10 @@ def resend(
     """Send parked messages again, by default to their own theme and key.
 
     If no session takes a message, it stays parked, and the command stops.
+
+    \b
+    Example:
+      ritornello messages resend 2f --to cart/ann
     """
     fields: dict[str, Any] = {}
     if to is not None:
@@ -121,7 +135,12 @@ def resend(
 @click.option("--yes", "-y", "is_sure", is_flag=True, help="Do not ask for confirmation.")
 @with_routes
 def delete(routes: Routes, *, ids: tuple[str, ...], is_sure: bool, is_json: bool) -> None:
-    """Delete parked messages."""
+    """Delete parked messages.
+
+    \b
+    Example:
+      ritornello messages delete 2f 30
+    """
     confirm(f"Delete {len(ids)} parked message(s)?", is_sure=is_sure)
     for id in ids:
         ask = Ask("DELETE", f"{_PATH}/{segment(id)}", is_unsafe_to_retry=True)
