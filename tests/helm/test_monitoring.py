@@ -23,6 +23,7 @@ QUEUE = 'ritornello_function_queue_seconds_bucket{function="ship",le="%s"}'
 
 # Series of each pod over 20 minutes, in promtool's notation: `0+1x20` starts with 0 and grows by 1.
 HEALTHY = {
+    'ritornello_theme_parked_messages{theme="cart"}': "0x20",
     "up": "1x20",
     "ritornello_ready": "1x20",
     "ritornello_is_leader": {LEADER: "1x20"},

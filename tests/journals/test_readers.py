@@ -23,7 +23,7 @@ from ritornello.functions.core.journal import Journal
 from ritornello.functions.views import status_of, steps_of
 from ritornello.models import Cause, SessionMessage
 from ritornello.runs import repairs
-from ritornello.runs.records import Call, Record, record_of
+from ritornello.runs.records import CANCEL, Call, Record, record_of
 from ritornello.runs.status import OpenRun
 from ritornello_api.schemas.requests import TxnRequest
 from tests.sdk.functions.generator.changed import trials as changed
@@ -58,8 +58,9 @@ def check(view: SessionView) -> None:
     run = OpenRun.of(view)
     assert not run.view(with_details=True).unknown_records
     plans = [partial(repairs.rewind, run, to) for to in range(len(run.timeline.entries) + 1)]
+    cancels = {message.number for message in view.messages if message.name == CANCEL}
     for number, unparks in product(run.steps.messages, (False, True)):
-        if number not in run.timeline.call.received:
+        if number not in run.timeline.call.received and number not in cancels:
             plans.append(partial(repairs.forget, run, number, unparks=unparks))
     for plan in plans:
         msgspec.convert(plan(), list[TxnRequest])

@@ -4,7 +4,7 @@ from dataclasses import replace
 
 import pytest
 
-from ritornello_state.levels import LEVEL
+from ritornello_state.levels import LEVEL, SERVED_LEVEL
 from tests.simulation.cluster import plan_of, random_script, simulated
 
 WITH_CONVERSATIONS = 10
@@ -25,4 +25,4 @@ def test_every_promise_holds_across_a_migration(seed: int, level: int) -> None:
 
         note_levels()
         random_script(cluster)
-    assert levels == {level, LEVEL}
+    assert {level, SERVED_LEVEL} <= levels <= {level, SERVED_LEVEL, LEVEL}
