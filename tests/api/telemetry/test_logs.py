@@ -300,6 +300,8 @@ def test_a_full_pipe_costs_lines_and_the_log_says_how_many(
         assert (changed["message"], changed["request_id"]) == ("members: ['node-1']", "4f1c")
         assert failed["exception"][0]["exc_type"] == "ValueError"
         assert [line["message"] for line in rest] == ["act 0", "act 1", "act 2", "the end"]
+        for handler in logging.getLogger().handlers:
+            handler.flush()  # a line counts against the limit until just after its write
         PLAIN.info("later")
         assert json.loads(pipe.readline())["message"] == "later"
 
