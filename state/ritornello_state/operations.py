@@ -584,7 +584,7 @@ class RemoveMany(Operation):
 class Received(Operation):
     """Apply a Remove or Finish that covers only the messages with these numbers, like `Handled`.
 
-    If one of them is a cancellation, a Finish frees the key at once.
+    If a received message is a cancellation, a Finish frees the key at once.
     """
 
     numbers: tuple[int, ...]

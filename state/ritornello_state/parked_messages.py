@@ -1,8 +1,8 @@
 """A *parked message* was not received before its session ended, and no session could take it.
 
 Each is stored as a result without a key, in the theme `UNRECEIVED`. So no client can change it, it
-expires, and a full cluster evicts it like a result that has lost its key: see `superseded`. That
-index finds it by the id of the ended session.
+expires, and a full cluster evicts it like a result that has lost its key: see `superseded`. The
+index of superseded results finds it by the id of the ended session.
 """
 
 from typing import Final, NamedTuple

@@ -438,7 +438,7 @@ class Lifecycle:
         self.inboxes.resends.clear()
 
     def _send_again(self, resend: Resend) -> None:
-        """Apply each message like a Send. Park those that a Send would refuse."""
+        """Apply each message like a Send, or park it if no session takes it."""
         key = resend.key
         session = None if key is None else self.by_key((resend.theme_id, key))
         if session is not None and session.phase is not DONE and resend.is_certain:

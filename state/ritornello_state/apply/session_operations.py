@@ -267,7 +267,7 @@ class SessionOperations:
         return Created(existing.session_id, 0, existing.revision, False)  # noqa: FBT003
 
     def _cancellations(self, session: Session) -> list[int]:
-        """The numbers of the messages that make a session give up its key.
+        """The numbers of the cancellations that make a session give up its key.
 
         A key that a parent has generated stays, or the parent's replay would start a second child.
         """
