@@ -3,6 +3,8 @@
 import asyncio
 import random
 from contextlib import AsyncExitStack
+from copy import deepcopy
+from itertools import islice
 
 import pytest
 
@@ -106,10 +108,10 @@ def test_an_acquired_session_keeps_its_unread_messages(client, in_transaction):
     assert parked(client) == [("said", b"first")]
 
 
-def test_counting_all_messages_does_not_cover_those_after_a_loop(client):
+def test_logging_all_messages_does_not_cover_those_after_a_loop(client):
     client.send(ANN, "said", "second")
     with client.acquire("chat") as session:
-        assert len(session.messages) == 2
+        assert [message.data for message in session.messages] == [b"first", b"second"]
         next(iter(session.receive()))
         session.remove()
     assert parked(client) == [("said", b"second")]
@@ -136,6 +138,8 @@ READS = {
     "the last": (lambda got: got[-1], 3),
     "a slice": (lambda got: got[:2], 2),
     "backwards": (lambda got: next(reversed(got)), 3),
+    "the first, and a copy": (lambda got: (got[0], deepcopy(got)), 3),
+    "a slice beyond the last": (lambda got: got[3:], 3),
 }
 
 
@@ -155,6 +159,22 @@ def test_receive_covers_the_messages_that_were_reached(client, verdict, read, co
         assert [data for _, data in parked(client)] == rest
     else:
         assert state_of(client) == ("ready" if rest else "stored", b"old", rest)
+
+
+@pytest.mark.parametrize("verdict", [Remove(), Store("1h")], ids=repr)
+@pytest.mark.parametrize(
+    "take", [lambda got: got[:0], lambda got: list(islice(got, 0))], ids=["slice", "loop"]
+)
+def test_a_handler_that_has_room_for_no_message_keeps_them(client, verdict, take):
+    def handle(session):
+        take(session.receive())
+        return verdict
+
+    assert one_turn(client, handle).error is None
+    if verdict == Remove():
+        assert parked(client) == [("said", b"first")]
+    else:
+        assert state_of(client) == ("stored", b"old", [b"first"])
 
 
 @pytest.mark.parametrize("verdict", [Store("1h"), Store()], ids=repr)
