@@ -582,7 +582,7 @@ class RemoveMany(Operation):
 
 @_operation(code=46, since=15, ends=True)
 class Received(Operation):
-    """Apply a Remove or Finish that covers only the messages with these numbers, like `Handled`.
+    """Apply a Remove, Abandon or Finish that covers only the messages with these numbers.
 
     If a received message is a cancellation, a Finish frees the key at once.
     """

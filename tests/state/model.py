@@ -976,7 +976,7 @@ class Model:
         self.received = operation.numbers
         self.handled = max((-1, *operation.numbers)) + 1
         try:
-            return self._do_inside(operation.operation, (Remove, Finish))
+            return self._do_inside(operation.operation, (Remove, Finish, Abandon))
         finally:
             self.received = self.handled = None
 
@@ -1189,10 +1189,10 @@ class Model:
 
     def do_Remove(self, operation: Remove) -> Result:  # noqa: N802
         session = self._find_allowed(operation, operation.epoch, Act.REMOVE, operation.if_revision)
-        self._check_handled(session)
+        self._check_handled(session, needs_holder=not isinstance(operation, Abandon))
         self._forget_key_if_used(session, operation.epoch)
         self._renew_if_active(session)
-        if operation.epoch is None or self.is_erasing:
+        if (operation.epoch is None and self.received is None) or self.is_erasing:
             session.start, session.starts = None, []
             counts = self._drop_messages(session, Act.REMOVE, self.handled)
         else:
@@ -1206,11 +1206,12 @@ class Model:
         removals = map(Remove, operation.session_ids, operation.epochs)
         return Done(tuple(map(self._answer, removals)))
 
-    def _check_handled(self, session: ModelSession) -> None:
+    def _check_handled(self, session: ModelSession, *, needs_holder: bool = True) -> None:
         """Within a Handled, a session ends only if all its other messages are sent again."""
         if self.handled is None:
             return
-        if session.phase is not Phase.ACTIVE or not 0 <= self.handled <= session.next_message:
+        lacks_holder = needs_holder and session.phase is not Phase.ACTIVE
+        if lacks_holder or not 0 <= self.handled <= session.next_message:
             raise Fail(MALFORMED)
         late = self._open_numbers(session, self.handled)
         if self.level >= PARKING_LEVEL or (self.level >= VERDICTS_LEVEL and self.is_run(session)):

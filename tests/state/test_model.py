@@ -8,6 +8,7 @@ from collections.abc import Sequence
 import pytest
 
 from ritornello_state import Cause, OnConflict
+from ritornello_state import operations as op
 from ritornello_state.levels import LOWEST_LEVEL
 from ritornello_state.operations import (
     Acquire,
@@ -78,6 +79,16 @@ def test_runs_reach_every_operation_failure_and_transition() -> None:
     for number in (0, 12, 13):
         coverage.add(play(f"everything {number}", STEPS_A_RUN))
     assert coverage.missing() == []
+
+
+@pytest.mark.parametrize("epoch", [1, None])
+def test_an_abandoning_with_received_messages_agrees_with_the_model(epoch: int | None) -> None:
+    run = Run()
+    new = New(1, b"k", repeat_after_ms=None if epoch else 0)
+    sends = Send(1, "received"), Send(1, "parked"), Send((1, b"k"), "resent", start=b"next")
+    for step in _batches([new, *sends], [op.Received((0,), op.Abandon(1, epoch))]):
+        run.do(step)
+    assert run.model.state.last_session_id == 3  # the parked message, and the next session
 
 
 @pytest.mark.parametrize("number", slow_except(range(5), 0))

@@ -2,12 +2,12 @@
 
 from ritornello_api.node.gateway import Gateway
 from ritornello_api.schemas.requests import Remove
-from ritornello_state.operations import Abandon
+from ritornello_state.operations import Abandon, Received
 
 
 def abandon_of(
     gateway: Gateway, request: Remove, held: dict[int, int], cancelled: dict[int, int]
-) -> Abandon | None:
+) -> Abandon | Received | None:
     """The operation, if a connection removes a schedule that it holds without cancelling it."""
     target = request.target
     session_id = target if isinstance(target, int) else gateway.session_id(target)
@@ -18,4 +18,5 @@ def abandon_of(
         cancelled[session_id] = epoch
     if request.epoch != epoch or cancelled.pop(session_id, 0) == epoch or request.idempotency_key:
         return None
-    return Abandon(session_id, epoch, request.if_revision)
+    abandon = Abandon(session_id, epoch, request.if_revision)
+    return abandon if request.received is None else Received(tuple(request.received), abandon)

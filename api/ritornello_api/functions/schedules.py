@@ -19,7 +19,7 @@ from ritornello_api.node.readonly import Worker
 from ritornello_runs.records import Call, call_of, error_in
 from ritornello_state import Cause, Phase
 from ritornello_state.limits import REMOVED_CALL_BYTES_MAX, TIME_MAX_MS
-from ritornello_state.operations import Abandon, New, OnConflict
+from ritornello_state.operations import Abandon, New, OnConflict, Received
 from ritornello_state.records import SCHEDULE_KEY
 
 RemovedBy = Literal["worker", "cancel"]
@@ -78,7 +78,7 @@ async def failing_schedules(gateway: Gateway) -> list[int]:
     return failing
 
 
-def end_unserved(gateway: Gateway, worker: Worker) -> Iterator[Abandon]:
+def end_unserved(gateway: Gateway, worker: Worker) -> Iterator[Abandon | Received]:
     """End the schedules that have waited for long, while only other functions had workers."""
     since_ms = gateway.now_ms - _UNSERVED_MS
     if worker.started_ms > since_ms or worker.worker_id != min(gateway.state.workers):
@@ -95,15 +95,15 @@ def end_unserved(gateway: Gateway, worker: Worker) -> Iterator[Abandon]:
         chunk = gateway.first_chunk(session.session_id)
         call = _call_in(chunk)
         messages = gateway.state.messages(session.session_id)
-        used_bytes = sum(
-            message.size_bytes
-            for message in messages
-            if message.is_notice or message.number in call.received
-        )
+        used = [one for one in messages if one.is_notice or one.number in call.received]
+        used_bytes = sum(message.size_bytes for message in used)
         is_only_call = session.data_bytes - used_bytes == len(chunk) <= REMOVED_CALL_BYTES_MAX
         if call.at and is_only_call and session.phase is Phase.READY:
             _log.warning("ending the schedule of %s, which has no worker", call.function)
-            yield Abandon(session.session_id, None, session.revision)
+            abandon = Abandon(session.session_id, None, session.revision)
+            # A message can still arrive, without changing the revision. `Received` keeps it.
+            received = Received(tuple(message.number for message in used), abandon)
+            yield received if gateway.level >= Received.since else abandon
 
 
 def bring_back(gateway: Gateway, theme: int) -> New | None:

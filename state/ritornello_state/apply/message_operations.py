@@ -114,7 +114,7 @@ class MessageOperations:
         return Sent(session.session_id, number, starts_session)
 
     def _resend_first(self, session: Session) -> None:
-        """Let late messages go ahead of those of a transaction that uses their key again."""
+        """Put unreceived messages ahead of those of a transaction that uses their key again."""
         for resend in list(self._inboxes.resends):
             has_key = resend.key is not None and resend.key == session.key
             if has_key and resend.theme_id == session.theme.theme_id and resend.is_certain:

@@ -617,17 +617,17 @@ class SessionOperations:
         _, target, epoch, if_revision = operation
         session = self._lifecycle.find(target, epoch, _REMOVE, if_revision)
         if self._lifecycle.handled is not None:
-            if epoch is None:
+            if epoch is None and not is_abandoned:
                 raise Refused(Malformed("handled needs an epoch"))
             self._inboxes.check_end(session, self._lifecycle.handled)
         if not self._lifecycle.has_mail(session):
             return self._lifecycle.remove(session, epoch, is_abandoned=is_abandoned)
 
-        is_held = epoch is not None
+        is_verdict = epoch is not None or self._lifecycle.handled is not None
         if self._lifecycle.handled is None:
-            self._inboxes.report_removal(session, may_resend=is_held)
+            self._inboxes.report_removal(session, may_resend=is_verdict)
         dropped, resent = self._inboxes.close(
-            session, self._lifecycle.handled, is_verdict=is_held, may_resend=is_held
+            session, self._lifecycle.handled, is_verdict=is_verdict, may_resend=is_verdict
         )
         revision = self._lifecycle.remove(session, epoch, is_abandoned=is_abandoned)
         self._lifecycle.settle_messages()
