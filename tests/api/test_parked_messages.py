@@ -2,7 +2,8 @@
 
 import asyncio
 import logging
-from base64 import b64decode
+from base64 import b64decode, b64encode
+from contextlib import asynccontextmanager
 
 import pytest
 
@@ -12,6 +13,7 @@ from tests.api.http.client import client, token_holders
 from tests.api.in_memory import in_memory
 from tests.api.parked import PARKED, park, parked, parked_data
 from tests.api.runs.calls import act, declaration, declare
+from tests.api.websocket.clients import connect
 from tests.support.markers import files_in, marker, places_in
 from tests.support.waiting import until
 
@@ -78,6 +80,23 @@ async def test_a_message_keeps_its_start(http):
     assert (await http.get(ANN)).json["chunks"] == ["W10="]
 
 
+async def test_a_function_gets_no_start_that_is_not_its_call(http):
+    await declare(http, "w", declaration())
+    await park(http, b"own", theme="ship")
+    await park(http, b"other")
+    own, other = await paths(http)
+    for path, recipient in ((own, {}), (other, {"theme": "ship", "key": "ann"})):
+        for start in (b"", b"[]", b'{"function":"mail"}'):
+            fields = {**recipient, "start": b64encode(start).decode()}
+            refused = await http.post(f"{path}/resend", json=fields)
+            assert "is not a call of it" in refused.json["detail"]
+    assert await parked_data(http) == [b"own", b"other"]
+    assert (await http.get("/v1/themes/ship/keys/ann")).status == 404
+
+    start = b64encode(b'{"function":"ship"}').decode()
+    assert (await http.post(f"{own}/resend", json={"start": start})).json["created"]
+
+
 async def test_a_message_without_a_key_needs_a_recipient(http):
     await park(http, b"paid", query="")
     (path,) = await paths(http)
@@ -141,6 +160,53 @@ async def test_a_token_has_only_the_messages_of_its_themes(tmp_path):
         await admin.get_until("/v1/cluster", lambda answer: b"messages_parked" in answer.body)
         assert b"messages_parked" not in (await other.get("/v1/cluster")).body
         assert (await chat.delete(path)).status == 200
+
+
+@asynccontextmanager
+async def http_and_websocket(node, token):
+    async with client(node, token=token) as http, connect(node, token=token) as ws:
+        yield http, ws
+
+
+async def test_the_id_of_a_message_gives_no_token_more_rights(tmp_path):
+    rights = {
+        "admin": "admin",
+        "reader": "read",
+        "caller": "call",
+        "other": f'admin ["mail", "{UNRECEIVED_NAME}"]',
+    }
+    async with token_holders(tmp_path, http_and_websocket, **rights) as (_, (admin, _), *others):
+        other, other_ws = others[-1]
+        await park(admin, b"secret")
+        id = (await parked(admin))[0]["id"]
+        own = (await other.post("/v1/themes/mail/sessions")).json
+        changes = [
+            {"op": "remove", "id": id},
+            {"op": "replace", "id": id, "text": ""},
+            {"op": "take", "id": id},
+            {"op": "link", "id": own["id"], "to": [id]},
+        ]
+
+        for http, ws in others:
+            answers = [
+                await http.delete(f"/v1/sessions/{id}"),
+                await http.post(f"/v1/sessions/{id}/acquire"),
+                await http.post(f"/v1/sessions/{own['id']}/link?to={id}"),
+                await http.delete(f"/v1/runs/{id}"),
+                await http.post(f"/v1/runs/{id}/cancel"),
+                await http.post(f"/v1/runs/{id}/erase"),
+                *[await http.post("/v1/txn", json={"operations": [one]}) for one in changes],
+            ]
+            assert {answer.status for answer in answers} <= {403, 404, 405}
+            for change in changes:
+                assert (await ws.error(**change))["code"] == "forbidden", change
+                assert (await ws.error("txn", operations=[change]))["code"] == "forbidden"
+
+        for path in ("", "/values", "/output", "?wait=1", "?consistency=stale"):
+            assert (await other.get(f"/v1/sessions/{id}{path}")).status == 403
+        for op in ("get", "follow"):
+            assert (await other_ws.error(op, id=id))["code"] == "forbidden"
+        assert await parked_data(admin) == [b"secret"]
 
 
 async def test_the_reserved_theme_is_hidden_and_closed(caller, ws):
@@ -239,6 +305,18 @@ async def test_the_warning_and_the_gauge_last_while_messages_are_parked(caller):
         await caller.delete(path)
     await caller.get_until("/v1/cluster", lambda answer: b"messages_parked" not in answer.body)
     assert b"ritornello_messages_parked_total 2" in (await caller.get("/metrics")).body
+
+
+async def test_only_the_marks_of_celery_are_not_counted(caller):
+    await caller.post("/v1/themes/shop._bindings/sessions?repeat_after=1h")
+    task = (await caller.post("/v1/themes/shop.celery/sessions")).json
+    await caller.post(f"/v1/sessions/{task['id']}/send?name=revoked")
+    await caller.delete(f"/v1/sessions/{task['id']}", epoch=task["epoch"])
+    await park(caller, b"lamp", theme="shop.cart")  # a handler's theme, with Celery's prefix
+
+    status = await caller.get_until("/v1/cluster", lambda answer: b"to shop.cart" in answer.body)
+    assert b"to shop.celery" not in status.body
+    assert b"ritornello_messages_parked_total 1" in (await caller.get("/metrics")).body
 
 
 def logged_count(caplog, words):

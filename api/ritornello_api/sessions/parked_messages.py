@@ -51,12 +51,14 @@ async def page(
     return [*filter(None, messages)], place.after if place else 0
 
 
-async def count_by_theme(gateway: Gateway) -> Counter[int]:
+async def count_by_theme(
+    gateway: Gateway, is_wanted: Callable[[ParkedMessage], bool]
+) -> Counter[int]:
     """Count the messages by the theme that they were sent to. This reads them all."""
     counts: Counter[int] = Counter()
     query = listing.Query(listing.ListPosition(UNRECEIVED), limit=0)
     for ids in listing.ids_of(gateway, UNRECEIVED, query):
-        messages = map(gateway.state.parked_message, ids)
-        counts.update(message.theme_id for message in messages if message is not None)
+        messages = filter(None, map(gateway.state.parked_message, ids))
+        counts.update(message.theme_id for message in messages if is_wanted(message))
         await asyncio.sleep(0)
     return counts

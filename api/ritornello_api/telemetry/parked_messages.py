@@ -8,14 +8,16 @@ from collections.abc import Callable
 
 from ritornello_api.node.gateway import Gateway
 from ritornello_api.schemas.identifiers import session_text
-from ritornello_api.sessions.parked_messages import count_by_theme
+from ritornello_api.sessions.parked_messages import count_by_theme, first_of
 from ritornello_state import Applied
+from ritornello_state.parked_messages import ParkedMessage
 
 _log = logging.getLogger(__name__)
 
 LOG_PERIOD_S = 10.0
 _COUNT_PERIOD_S = 2.0
 _COUNT_SHARE = 0.02  # counting takes at most this share of the time
+_REVOKED = "revoked"  # the name of the message with which the broker for Celery marks a task
 
 # The texts have no keys, names or data, which an erasure could not remove from the log.
 _TEXTS = {
@@ -47,10 +49,13 @@ class ParkedMessageMeters:
             return
 
         for session_id, theme, count in applied.parkings:
-            self._add(("parked", theme), session_id, count)
+            first = first_of(self._gateway.state, session_id)
+            if first is None or self._matters(first.message):
+                self._add(("parked", theme), session_id, count)
         for _, message, is_evicted in applied.discarded:
-            event = "evicted" if is_evicted else "expired"
-            self._add((event, message.theme_id), message.session_id, 1)
+            if self._matters(message):
+                event = "evicted" if is_evicted else "expired"
+                self._add((event, message.theme_id), message.session_id, 1)
         for topic in self._unlogged.keys() - self._quiet:
             self._write(topic)
 
@@ -61,20 +66,19 @@ class ParkedMessageMeters:
         """Keep `by_theme` up to date, until the task is cancelled."""
         while True:
             begin_s = time.monotonic()
-            counts = await count_by_theme(self._gateway)
-            self.by_theme = Counter({key: counts[key] for key in filter(self._matters, counts)})
+            self.by_theme = await count_by_theme(self._gateway, self._matters)
             await asyncio.sleep(max(_COUNT_PERIOD_S, (time.monotonic() - begin_s) / _COUNT_SHARE))
 
-    def _matters(self, theme: int) -> bool:
-        # Celery's messages only mark revoked tasks, so a task that has ended needs none.
-        return not self._is_celery_queue(self._gateway.state.theme_name(theme))
+    def _matters(self, message: ParkedMessage) -> bool:
+        """False for Celery's mark of a revoked task, which a task that has ended does not need."""
+        theme_name = self._gateway.state.theme_name(message.theme_id)
+        return message.name != _REVOKED or not self._is_celery_queue(theme_name)
 
     def _add(self, topic: _Topic, session_id: int, count: int) -> None:
-        event, theme = topic
-        if self._matters(theme):
-            self.totals[event] += count
-            self._unlogged[topic] += count
-            self._last_ids[topic] = session_id
+        event, _ = topic
+        self.totals[event] += count
+        self._unlogged[topic] += count
+        self._last_ids[topic] = session_id
 
     def _write(self, topic: _Topic) -> None:
         if topic not in self._unlogged:

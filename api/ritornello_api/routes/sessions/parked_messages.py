@@ -13,6 +13,7 @@ from ritornello_api.schemas.problems import Refusal, bad_request, refusal
 from ritornello_api.sessions import parked_messages
 from ritornello_api.sessions.parked_messages import Parked
 from ritornello_api.telemetry.audit import DONE
+from ritornello_runs.records import call_of
 from ritornello_state import Done
 from ritornello_state.parked_messages import ParkedMessage
 
@@ -104,6 +105,8 @@ async def resend(call: Call) -> web.Response:
     txn = requests.Txn(operations=[requests.Remove(id=session_text(parked.id)), send])
     call.front.names.resolve(call.principal, txn)
     await call.authorize(send.target)
+    if fields.start is not None and isinstance(send.theme, int):
+        _check_start(call, send.theme, fields.start)
 
     try:
         done: Done = await call.submit(txn.encoded(None), weight=txn.weight, asked=txn)
@@ -168,6 +171,18 @@ def _send_of(message: ParkedMessage, fields: ResendFields) -> requests.Send:
     if send.start is None:
         send.start = message.start
     return send
+
+
+def _check_start(call: Call, theme: int, start: bytes) -> None:
+    """Refuse to create a session that the theme's function cannot run. Raises `Refusal`."""
+    gateway = call.front.gateway
+    function = gateway.theme_label(theme)
+    run_call = call_of(start)
+    if gateway.is_declared(theme) and (run_call is None or run_call.function != function):
+        raise bad_request(
+            f"{function} is a function, but `start` is not a call of it, so the message stays "
+            "parked. Start a run with the key, and then resend the message without `start`"
+        )
 
 
 def _view(call: Call, parked: Parked) -> ParkedMessageView:
