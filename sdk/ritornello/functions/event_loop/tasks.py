@@ -38,7 +38,7 @@ from ritornello.functions.event_loop.thread_steps import (
 from ritornello.functions.event_loop.timers import Timers
 from ritornello.functions.event_loop.unread_errors import Unread
 from ritornello.functions.execution.activation import Activation, C
-from ritornello.functions.execution.clean_ups import pass_on_clean_up
+from ritornello.functions.execution.clean_ups import context_for_task
 from ritornello.functions.execution.context import Left, Task, Work, current
 from ritornello.functions.execution.frames import frames_of, stack_of_task, stack_of_thread
 from ritornello.functions.execution.unrecorded import warn_of_left_task
@@ -533,8 +533,11 @@ class TaskActivation(Activation):
             # asyncio makes these tasks in the order of a set. So make them all on the first call,
             # in the order of the function's list.
             coroutines = numbering.listed_in(argument)
+            is_unordered = coroutines is None
             tasks = {
-                coroutine: self._start(parent, coroutine, {**how}, is_unordered=coroutines is None)
+                coroutine: self._start(
+                    parent, coroutine, {**how}, caller, is_unordered=is_unordered
+                )
                 for coroutine in coroutines or [work]
             }
             self._made = (self._made or {}) | tasks
@@ -548,27 +551,28 @@ class TaskActivation(Activation):
         # Only Python 3.11 makes a task for `wait_for`. The run decides whether it gets a number.
         is_in_timeout = maker == "wait_for" and argument > 0
         if is_in_timeout and not numbering.counts_as_task(self):
-            return self._add(parent, work, None, how | {"context": self._new_context()})
-        return self._start(parent, work, how)
+            return self._add(parent, work, None, how | {"context": context_for_task(caller)})
+        return self._start(parent, work, how, caller)
 
     def _start(
-        self, parent: Task, work: Coro, how: dict[str, Any], *, is_unordered: bool = False
+        self,
+        parent: Task,
+        work: Coro,
+        how: dict[str, Any],
+        caller: FrameType,
+        *,
+        is_unordered: bool = False,
     ) -> asyncio.Task[Any]:
         self.scheduler.task_begun()
         if how.get("context") is not None:
             return self._add(parent, work, None, how)
         child = Task(self, parent)
-        how["context"] = self._new_context()
+        how["context"] = context_for_task(caller)
         child.is_unordered |= is_unordered
         how["context"].run(current.set, child)
         return self._add(
             parent, work, crc32(f"{self.run_backend.view.id} {child.path}".encode()), how
         )
-
-    def _new_context(self) -> Context:
-        context = copy_context()
-        pass_on_clean_up(context)
-        return context
 
     def _add(
         self, parent: Task, work: Coro, number: int | None, how: dict[str, Any]

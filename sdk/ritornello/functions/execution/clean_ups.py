@@ -4,9 +4,10 @@ A cancellation does not interrupt that. `Task.is_undoing` covers `except` blocks
 """
 
 import asyncio
+import dis
 import threading
 from collections.abc import Hashable
-from contextvars import Context, ContextVar
+from contextvars import Context, ContextVar, copy_context
 from types import FrameType
 from typing import Any, NamedTuple
 
@@ -27,6 +28,7 @@ from ritornello.functions.execution.frames import (
 # Sentry wraps each task in a `with`, which holds nothing but its scope and span.
 _RUNTIME = ("asyncio.", "anyio.", "threading", "ritornello.", "sentry_sdk.integrations.asyncio")
 _EXITS = ("__exit__", "__aexit__")
+_HANDLER = dis.opmap["PUSH_EXC_INFO"]  # begins each handler, so code without it has no `finally`
 
 
 class CleanUp(NamedTuple):
@@ -48,7 +50,7 @@ def cleans_up(frame: FrameType, earlier_offset: int | None = None) -> bool:
     """Whether a frame is, or was, in a `finally` block, or exits a context manager."""
     code, offset = place_of(frame)
     if name_of(frame) not in _EXITS:
-        if not code.co_exceptiontable:
+        if _HANDLER not in code.co_code:
             return False
         if not blocks_of(code).is_in_finally(earlier_offset or offset):
             return False
@@ -61,20 +63,22 @@ def may_clean_up(frame: FrameType) -> bool:
     return cleans_up(frame) or (not is_of_runtime(frame) and blocks_of(code).is_in_try(offset))
 
 
-def pass_on_clean_up(context: Context) -> None:
-    """If the caller cleans up, note that in the context of its new task."""
-    frame = next(filter(cleans_up, callers()), None)
-    owner = None if frame is None else asyncio.current_task()
-    if frame is not None and owner is not None:
-        context.run(created_in.set, CleanUp(owner, line_of(frame)))
+def context_for_task(creator: FrameType) -> Context:
+    """Copy the context for a new task. If the task's creator cleans up, note that there."""
+    context = copy_context()
+    for frame in callers(creator):
+        if cleans_up(frame) and (owner := asyncio.current_task()) is not None:
+            context.run(created_in.set, CleanUp(owner, line_of(frame)))
+            break
+    return context
 
 
-def works_for_clean_up() -> bool:
+def works_for_clean_up(innermost: FrameType | None = None) -> bool:
     """Whether the caller cleans up, or is in a task of a cleanup that still runs.
 
     A task that outlives its block may loop for ever, so a cancellation must reach it.
     """
-    return any(map(cleans_up, _callers_with_owner()))
+    return any(map(cleans_up, _callers_with_owner(innermost)))
 
 
 def place_in_clean_up() -> Hashable | None:
@@ -96,8 +100,8 @@ def place_in_clean_up() -> Hashable | None:
     return tuple(map(place_of, frames))
 
 
-def _callers_with_owner() -> list[FrameType]:
-    frames = callers()
+def _callers_with_owner(innermost: FrameType | None = None) -> list[FrameType]:
+    frames = callers(innermost)
     if (clean_up := created_in.get()) is not None:
         frames += stack_of_task(clean_up.owner, threading.get_ident())
     return frames

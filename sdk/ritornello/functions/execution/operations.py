@@ -30,6 +30,7 @@ from ritornello.functions.execution.clean_ups import (
 from ritornello.functions.execution.context import Task, Work, refuse
 from ritornello.functions.execution.frames import (
     Line,
+    caller,
     callers,
     line_of,
     place_of,
@@ -111,8 +112,9 @@ def ask(activation: Activation, wait: Wait) -> None:
         activation.ask(wait)
     else:
         activation.ask(wait)
-        if wait.state is not State.RECORDED:  # the search would only slow a replay down
-            _shield_clean_up(activation, wait)
+        # A cancellation may still come. The search would only slow a replay down.
+        if wait.state is not State.RECORDED and not wait.is_spared:
+            wait.is_in_finally = works_for_clean_up(caller())
 
 
 def _shield_clean_up(activation: Activation, wait: Wait) -> None:
