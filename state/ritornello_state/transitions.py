@@ -162,6 +162,7 @@ TRANSITIONS: Final[tuple[Transition, ...]] = (
         DONE, Act.TICK, _CLUSTER, DONE, "keep has expired, but linked: it loses a chosen key"
     ),
     Transition(STORED, Act.SEND, _PRODUCER, STORED),
+    Transition(STORED, Act.SEND, _PRODUCER, READY, "cancels a run"),
     Transition(READY, Act.SEND, _PRODUCER, READY),
     Transition(ACTIVE, Act.SEND, _PRODUCER, ACTIVE),
     Transition(PARKED, Act.SEND, _PRODUCER, PARKED),

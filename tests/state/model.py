@@ -189,6 +189,7 @@ CASES = (
     *("parked message", "parked and resent", "end of a run without numbers", "skipped message"),
     *("evicted message", "expired message", "erased message"),
     *("discarded by a cancel", "start of a cancelled key", "freed key"),
+    *("cancel wakes a run", "cancel overrides a delay"),
 )
 
 ModelEvent = tuple[EventKind, int, int, bytes | None, int]
@@ -1536,7 +1537,24 @@ class Model:
                 for message in resend.messages:
                     self._accept(session, message.name, message.data, message.start)
         number = self._accept(session, name, data, None if new else operation.start)
+        if name == CANCEL and self.level >= PARKING_LEVEL and self.is_run(session):
+            self._wake_for_cancel(session, number)
         return Sent(session.session_id, number, created=new is not None)
+
+    def _wake_for_cancel(self, run: ModelSession, number: int) -> None:
+        if self.phase(run) is Phase.STORED:
+            self.cases["cancel wakes a run"] += 1
+            self._revise(run)
+            run.due_ms = run.touched_ms if self._is_handed_back(run) else self.now_ms
+            self._emit_stored(run)
+            self._move(Phase.STORED, Act.SEND, run)
+        elif run.phase is Phase.ACTIVE and run.first_unseen is None:
+            run.first_unseen = number
+
+    def _has_unseen_cancel(self, run: ModelSession) -> bool:
+        if self.level < PARKING_LEVEL or not self.is_run(run) or run.first_unseen is None:
+            return False
+        return run.phase is Phase.ACTIVE and any(n >= run.first_unseen for n in run.cancels)
 
     def _keeps_start(self, session: ModelSession) -> bool:
         is_late = session.phase in (Phase.ACTIVE, Phase.PARKED)
@@ -1681,6 +1699,10 @@ class Model:
         elif self.deadline_ms(session) > self.now_ms:
             raise Fail(NotStale(session.session_id, self.deadline_ms(session)))
         repeat_after_ms = operation.repeat_after_ms
+        is_postponed = repeat_after_ms and operation.cause == Cause.REQUESTED
+        if is_postponed and self._has_unseen_cancel(session):
+            self.cases["cancel overrides a delay"] += 1
+            repeat_after_ms = 0
         return self._store(session, act, repeat_after_ms, operation.cause, operation.reason)
 
     def do_Release(self, operation: Release) -> Result:  # noqa: N802

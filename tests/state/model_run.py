@@ -42,7 +42,7 @@ from ritornello_state.errors import (
     TxnAborted,
 )
 from ritornello_state.indexes.leases import BUCKET_MS
-from ritornello_state.levels import LEVEL, LOWEST_LEVEL
+from ritornello_state.levels import LEVEL, LOWEST_LEVEL, PARKING_LEVEL
 from ritornello_state.operations import (
     OPERATIONS,
     Txn,
@@ -571,7 +571,9 @@ class Run:
         for one in machine.sessions():
             assert _show(machine.session(one.session_id)) == shown[one.session_id]
             modelled = state.sessions[one.session_id]
-            assert machine.first_unseen(one.session_id) == modelled.first_unseen
+            gets_all = model.level >= PARKING_LEVEL and model.is_run(modelled)
+            first_unseen = None if gets_all else modelled.first_unseen
+            assert machine.first_unseen(one.session_id) == first_unseen
             if one.key is not None:
                 assert machine.session((one.theme.theme_id, one.key)).session_id == one.session_id
             if one.key is not None and one.phase is Phase.ACTIVE:

@@ -18,6 +18,7 @@ from ritornello_state.operations import (
     ForgetProposer,
     Heartbeat,
     Idempotent,
+    NameTheme,
     New,
     Operation,
     Release,
@@ -28,6 +29,7 @@ from ritornello_state.operations import (
     Tick,
     Txn,
 )
+from ritornello_state.records import CANCEL
 from tests.state.model_run import (
     Abandon,
     Batch,
@@ -74,6 +76,7 @@ def test_runs_reach_every_operation_failure_and_transition() -> None:
         run.do(step)
 
     coverage = run.coverage
+    coverage.add(_cancelled_run())
     for number in (9, 21, 30, 40):
         coverage.add(play(f"everything {number}", STEPS_A_RUN, level=LOWEST_LEVEL))
     for number in (0, 12, 13):
@@ -89,6 +92,19 @@ def test_an_abandoning_with_received_messages_agrees_with_the_model(epoch: int |
     for step in _batches([new, *sends], [op.Received((0,), op.Abandon(1, epoch))]):
         run.do(step)
     assert run.model.state.last_session_id == 3  # the parked message, and the next session
+
+
+def _cancelled_run() -> Coverage:
+    """A run is cancelled while it is stored, and again while it is held."""
+    run = Run()
+    cancel = Send(1, CANCEL)
+    for step in _batches(
+        [NameTheme(1, "n"), New(1, data=b'{"function":"n"}'), Store(1, 1, 300), cancel],
+        [Acquire((1,)), cancel, Store(1, 2, 300)],
+        [Acquire((1,)), Store(1, 3, 300)],
+    ):
+        run.do(step)
+    return run.coverage
 
 
 @pytest.mark.parametrize("number", slow_except(range(5), 0))

@@ -15,6 +15,7 @@ from ritornello_state.operations import (
     Claim,
     Finish,
     Link,
+    NameTheme,
     New,
     Park,
     Publish,
@@ -29,6 +30,7 @@ from ritornello_state.operations import (
     Unpark,
     field_names,
 )
+from ritornello_state.records import CANCEL
 from ritornello_state.transitions import RULES
 from tests.state.driver import Driver, contents
 
@@ -52,6 +54,7 @@ LEAVE: dict[Phase, Operation] = {
 LAST_ATTEMPT = SetPolicy(THEME, (("max_attempts", 1),))
 PARKED_EXPIRE = SetPolicy(THEME, (("keep_parked_ms", 1),))
 LEASE_ENDS = Tick(LEASE_MS)
+BECOMES_RUN = NameTheme(THEME, "ship"), Replace(1, None, b'{"function":"ship"}')
 
 
 def session_in(phase: Phase) -> Driver:
@@ -96,7 +99,7 @@ ATTEMPTS: dict[Actor, dict[Act, tuple[tuple[Operation, ...], ...]]] = {
         Act.ACQUIRE: ((Acquire((THEME,)),),),
         Act.ACQUIRE_SESSION: ((AcquireSession(1),),),
         Act.UNPARK: ((Unpark(1),),),
-        Act.SEND: ((Send(1, "name"),),),
+        Act.SEND: ((Send(1, "name"),), (*BECOMES_RUN, Send(1, CANCEL))),
         Act.LINK: ((Link(1, (1,)),),),
     },
     CLUSTER: {

@@ -8,7 +8,8 @@
    no session takes it, it is parked: see `parked_messages`.
 
 A run gets messages while it is held. If its end does not say which it has received, all are parked,
-because sending them again could repeat their effects.
+because sending them again could repeat their effects. A run has an `Inbox` only to mark a
+cancellation that came while it was held.
 
 Up to level 14, messages before the first unseen one with `start` are dropped instead of parked, and
 with `handled`, they refuse the end of a plain session. A run's end without `handled` resends
@@ -313,6 +314,22 @@ class Inboxes:
         """The numbers of the messages that cancel a session."""
         messages = self._tables.messages_of(session)
         return [message.number for message in messages if message.name == CANCEL]
+
+    def wakes_for_cancel(self, session: Session) -> bool:
+        """Whether a cancellation makes a session due, although it waits for no message."""
+        return self._tables.level >= PARKING_LEVEL and self._is_run(session)
+
+    def mark_unseen(self, session: Session, number: int) -> None:
+        """Record that the holder of a run did not get this message with the run."""
+        if session.session_id not in self._tables.inboxes:
+            self._tables.add(Inbox(session.session_id, number))
+
+    def has_unseen_cancel(self, session: Session) -> bool:
+        """Whether a run was cancelled after its holder got it."""
+        inbox = self._tables.inboxes.get(session.session_id)
+        if inbox is None or not self.wakes_for_cancel(session):
+            return False
+        return max(self.cancellations(session), default=-1) >= inbox.first_unseen
 
     def _resend_of(self, session: Session, messages: list[Message]) -> Resend:
         starts = [self._start_of(message) for message in messages]

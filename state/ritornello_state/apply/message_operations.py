@@ -111,6 +111,11 @@ class MessageOperations:
             self._resend_first(session)
         self._inboxes.expect_message(session, None if starts_session else start)
         number = self._lifecycle.deliver(session, name, data)
+        if name == CANCEL and self._inboxes.wakes_for_cancel(session):
+            if session.phase is STORED:
+                self._lifecycle.reschedule(session, _SEND, STORED, 0)
+            elif session.phase is ACTIVE:
+                self._inboxes.mark_unseen(session, number)
         return Sent(session.session_id, number, starts_session)
 
     def _resend_first(self, session: Session) -> None:

@@ -489,6 +489,10 @@ class SessionOperations:
             self._lifecycle.renew(session)
             if self._tables.unused and cause != Cause.SHUTDOWN:
                 self._tables.mark_used(session, epoch)
+            # The holder may not know of the cancellation, so its delay does not apply.
+            is_postponed = repeat_after_ms and cause == Cause.REQUESTED
+            if is_postponed and self._inboxes.has_unseen_cancel(session):
+                repeat_after_ms = 0
             return self._store_active(
                 session, _STORE, repeat_after_ms, _STORE_CAUSES[cause], reason
             )

@@ -310,7 +310,6 @@ def test_a_cancel_after_its_round_does_not_reach_the_next_one(ritornello_server)
     with ritornello_server.run(app) as running, ritornello_server.sync_client() as client:
         running.advance("10m")
         client.send(("report", "schedule"), "ritornello.cancel")
-        client.store(("report", "schedule"), after=0)
         running.advance("2h")
     assert done == ["report"] * 3
 

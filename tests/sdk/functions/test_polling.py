@@ -30,7 +30,7 @@ async def test_short_receives_start_no_activations(app: ritornello.App, timeout:
         await look.send("1", "order", 5)
         assert await run.result(timeout=20) == [*[None] * 7, 5]
     begun_s, ended_s, *later = activations
-    assert len(later) <= 2  # one for the message, which could be a cancel, and one for the sleep
+    assert len(later) <= 1  # on a busy machine, the sleep may be over before the run leaves
     assert ended_s - begun_s > 0.6  # the loop gets slower, to spare the cluster
 
 

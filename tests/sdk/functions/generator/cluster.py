@@ -33,6 +33,7 @@ class Session:
     messages: list[SessionMessage] = field(default_factory=list)
     sent: int = 0
     seen: int | None = None  # the run is due as soon as it has more messages than this
+    has_new_cancel: bool = False  # whether it was cancelled after a worker last took it
     on_mail: Callable[[str], None] | None = None  # tells its worker the name of a new message
     creator: "Session | None" = None  # the parent that has created it together with a link
     notified: list["Session"] = field(default_factory=list)  # parents that wait for its end
@@ -187,9 +188,10 @@ class Cluster:
         session.sent += 1
         self.changes += 1
         session.messages.append(SessionMessage(number=number, name=name, data=data, at_ms=at_ms))
+        session.has_new_cancel |= name == CANCEL
         if session.on_mail is not None:
             session.on_mail(name)
-        elif session.phase == "stored" and session.seen is not None:
+        elif session.phase == "stored" and (session.seen is not None or name == CANCEL):
             self._schedule(session, 0)
         return number
 
@@ -197,6 +199,7 @@ class Cluster:
 
     def take(self, session: Session) -> None:
         session.phase = "active"
+        session.has_new_cancel = False
         session.attempts += 1
         session.stalls += 1
         session.updated_ms = self._clock.now_ms
@@ -262,6 +265,8 @@ class Cluster:
             self._drop(session, {one for one in notices if one < seen})
         elif after_s is None:
             after_s = self.retry_ms / 1000
+        elif session.has_new_cancel and verdict.cause == "requested":
+            after_s = 0
         self._schedule(session, after_s)
 
     def _end(self, session: Session, phase: str) -> None:
