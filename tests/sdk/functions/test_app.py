@@ -838,7 +838,8 @@ async def test_a_restarted_run_keeps_the_messages_that_it_has_not_received(
         assert [one.number for one in view.messages] == [3]
         await count.send("all", "stop")
         assert await run.result(timeout=60) == 321
-    assert done == [0, 1, 2, 3]
+        await waiting.until(lambda: len(done) == 5)  # the last number begins the next run
+    assert done == [0, 1, 2, 3, 0]
     with pytest.raises(RuntimeError, match="only a run"):
         await count(0)
 
