@@ -16,6 +16,7 @@ FAILING = (
     '"failures":2},"failing":"no rows","by_hand":true}'
 )
 WITH_CONTEXT = '{"function":"count","args":[1],"context":{"tenant":"acme"}}'
+FOLLOWING = '{"function":"count","args":[1],"parent":"%s","follows":true}'
 OUTLIVING = '{"function":"count","args":[1],"parent":"%s","outlives":"%s"}'
 
 
@@ -78,6 +79,21 @@ def test_a_call_of_format_8_keeps_its_context(ritornello_server: LocalServer) ->
     with ritornello_server.sync_client() as client, ritornello_server.run(app):
         client.new("count", WITH_CONTEXT, key="a", after=0)
         assert count.get("a").result() == {"tenant": "acme"}
+
+
+def test_a_call_of_format_21_is_cancelled_with_its_parent(ritornello_server: LocalServer) -> None:
+    app = ritornello.sync.App(ritornello_server.url)
+
+    @app.function
+    def count(number: int) -> int:
+        return number
+
+    with ritornello_server.sync_client() as client:
+        parent = client.new("count", '{"function":"count","args":[1],"restarted":true}', after=0)
+        client.new("count", FOLLOWING % parent.id, key="new", after=0)
+        client.new("count", CHILD.replace("4f", parent.id), key="old", after=0)
+        count.get(id=parent.id).cancel()
+        assert {view.key for view in client.list("count")} == {None, "old"}
 
 
 def test_a_call_of_format_10_outlives_its_parent(ritornello_server: LocalServer) -> None:

@@ -44,6 +44,12 @@ def request(session: Session) -> list[Operation]:
     return [waking(session), message] if is_at_rest(session) else [message]
 
 
+def interruption(session: Session) -> list[Operation]:
+    """Like `request`, for an active run whose worker does not look for the message."""
+    store = {"op": "store", "id": session.id, "epoch": session.epoch, "repeat_after": 0.0}
+    return [store | {"cause": "shutdown", "reason": "cancelled"}, *request(session)]
+
+
 def is_request(operations: list[Operation]) -> bool:
     """Whether the run is still open after these operations."""
     return any(operation["op"] == "send" for operation in operations)

@@ -57,6 +57,19 @@ class Links:
         links = self.by_child.get(child_id)
         return [] if links is None else [links[parent_id] for parent_id in sorted(links)]
 
+    def children_of(self, parent_id: int) -> list[int]:
+        """The ids of the sessions to which a parent has valid links."""
+        parent = self.parents.get(parent_id)
+        if parent is None:
+            return []
+        generation = parent_id << ID_BITS | parent.generation
+        ids = []
+        place = self.ordered.first_from(generation << ID_BITS)
+        while place is not None and place >> ID_BITS == generation:
+            ids.append(place & ID_MASK)
+            place = self.ordered.first_from(place + 1)
+        return ids
+
     def holds(self, child_id: int) -> bool:
         """Whether a parent needs the result of this session."""
         links = self.by_child.get(child_id)

@@ -4,6 +4,7 @@ import asyncio
 import os
 import sys
 import threading
+import time
 from subprocess import PIPE, Popen
 
 import pytest
@@ -316,6 +317,7 @@ def test_a_cancel_after_its_round_does_not_reach_the_next_one(ritornello_server)
 
 RELEASED_WORKER = """
 import sys
+import time
 import ritornello.sync
 
 app = ritornello.sync.App(sys.argv[1])
@@ -323,9 +325,11 @@ app = ritornello.sync.App(sys.argv[1])
 @app.function
 def hold() -> None:
     try:
+        app.step(time.sleep, float(sys.argv[2]))
+        app.step(print, "charge", flush=True)
         app.receive("paid")
     finally:
-        app.step(print, "release")
+        app.step(print, "release", flush=True)
 
 with app.working():
     sys.stdin.read()
@@ -334,14 +338,18 @@ with app.working():
 
 @pytest.mark.slow
 @pytest.mark.needs("history")
-def test_a_released_worker_hands_a_cancelled_run_back(ritornello_server, tmp_path):
+@pytest.mark.parametrize("phase", ["waiting", "running"])
+def test_a_released_worker_hands_a_cancelled_run_back(ritornello_server, tmp_path, phase):
     app = ritornello.sync.App(ritornello_server.url)
     done = []
     is_busy, may_go_on = threading.Event(), threading.Event()
+    pause_s = 3.0 if phase == "running" else 0.0
 
     @app.function
     def hold() -> None:
         try:
+            app.step(time.sleep, pause_s)
+            app.step(print, "charge", flush=True)
             app.receive("paid")
         finally:
             app.step(done.append, "release")
@@ -352,21 +360,24 @@ def test_a_released_worker_hands_a_cancelled_run_back(ritornello_server, tmp_pat
         assert may_go_on.wait(120)
 
     unpack_commit(RELEASE, tmp_path, "sdk")
-    command = [sys.executable, "-c", RELEASED_WORKER, ritornello_server.url]
+    command = [sys.executable, "-c", RELEASED_WORKER, ritornello_server.url, str(pause_s)]
     environment = os.environ | {"PYTHONPATH": str(tmp_path / "sdk")}
-    with Popen(command, env=environment, stdin=PIPE), app.working(concurrency=1):  # noqa: S603
+    worker = Popen(command, env=environment, stdin=PIPE, stdout=PIPE)  # noqa: S603
+    with worker, app.working(concurrency=1):
         try:
             block.start()  # so only the released worker can take the run
             assert is_busy.wait(60)
             run = hold.start()
-            until_sync(lambda: run.status().phase == "waiting")
+            until_sync(lambda: run.status().phase == phase)
             run.cancel()
             until_sync(lambda: "code fits" in run.status().summary)
         finally:
             may_go_on.set()
         with pytest.raises(RunNotFound):
             run.result(60)
+        printed, _ = worker.communicate(timeout=60)
     assert done == ["release"]
+    assert printed.split() == ([b"charge"] if phase == "waiting" else [])
 
 
 @pytest.mark.parametrize("force", [False, True])
@@ -393,3 +404,135 @@ async def test_all_busy_runs_are_cancelled(node, how, force):
             assert (done.count, done.skipped) == (len(runs), {})
         ends = await asyncio.gather(*(one.result(60) for one in runs), return_exceptions=True)
     assert {type(one) for one in ends} == {ritornello.errors.RunNotFound}
+
+
+@pytest.mark.parametrize("how", ["cancel", "cancel_all"])
+@pytest.mark.parametrize("restarts", [False, True])
+async def test_descendants_stop_although_their_parent_has_no_worker(
+    ritornello_server, app, how, restarts
+):
+    warehouse = ritornello.App(ritornello_server.url)
+    done = []
+
+    @warehouse.function
+    async def pack() -> None:
+        try:
+            await warehouse.sleep("1h")
+            await warehouse.step(done.append, "pack")
+        finally:
+            await warehouse.step(done.append, "clear the table")
+
+    @warehouse.function
+    async def ship() -> None:
+        await pack.start()
+        await warehouse.sleep("1h")
+        await warehouse.step(done.append, "ship")
+
+    @app.function
+    async def order(turn: int = 1) -> None:
+        if turn == 1:
+            await ship.start()
+        if turn == 1 and restarts:
+            app.restart(2)
+        await app.sleep("1d")
+
+    async with ritornello_server.run(warehouse) as running:
+        async with ritornello_server.run(app):
+            run = await order.start()
+            await running.advance("1m")
+        await (run.cancel() if how == "cancel" else order.cancel_all())
+        await running.advance("2h")
+    assert done == ["clear the table"]
+
+
+@pytest.mark.parametrize("child_delay", [0, "1h"])
+async def test_a_parent_gets_its_cancel_before_its_childs_end(ritornello_server, app, child_delay):
+    done = []
+
+    @app.function
+    async def ship() -> None:
+        await app.sleep("1d")
+
+    @app.function
+    async def order() -> None:
+        try:
+            await app.results([await ship.options(after=child_delay).start()])
+        except ritornello.Cancelled:
+            await app.step(done.append, "refund")
+            raise
+
+    async with ritornello_server.run(app) as running:
+        runs = [await order.start() for _ in range(10)]
+        await running.advance("1m")
+        for run in runs[:5]:
+            await run.cancel()
+    for run in runs[5:]:
+        await run.cancel()
+    async with ritornello_server.run(app) as running:
+        await running.advance("1m")
+    assert done == ["refund"] * 10
+
+
+@pytest.mark.parametrize("repair", ["unpark", "cancel"])
+@pytest.mark.parametrize("waits", ["alone", "gather", "group"])
+async def test_a_parked_child_causes_no_refund(ritornello_server, app, repair, waits):
+    done = []
+    stock = []
+
+    def take() -> None:
+        if not stock:
+            raise Park("sold out")
+        done.append("ship")
+
+    @app.function
+    async def ship() -> None:
+        await app.step(take)
+
+    @app.function
+    async def order() -> None:
+        is_shipped = False
+        try:
+            child = await ship.start(key="1")
+            if waits == "alone":
+                await child.result()
+            elif waits == "gather":
+                await asyncio.gather(child.result())
+            else:
+                async with asyncio.TaskGroup() as group:
+                    group.create_task(child.result())
+            is_shipped = True
+        finally:
+            if not is_shipped:
+                await app.step(done.append, "refund")
+
+    async with ritornello_server.run(app) as running:
+        run = await order.start()
+        await running.advance("5m")
+        assert done == []
+        stock.append("a parcel")
+        await ((await ship.get("1")).unpark() if repair == "unpark" else run.cancel())
+        await running.advance("1h")
+    assert done == (["ship"] if repair == "unpark" else ["refund"])
+
+
+async def test_a_function_that_catches_a_parked_child_cleans_up(ritornello_server, app):
+    done = []
+
+    @app.function
+    async def ship() -> None:
+        raise Park("sold out")
+
+    @app.function
+    async def order() -> str:
+        try:
+            try:
+                await (await ship.start()).result()
+            finally:
+                await app.step(done.append, "unlock")
+        except RunParked:
+            return "sorry"
+        return "shipped"
+
+    async with ritornello_server.run(app):
+        assert await (await order.start()).result() == "sorry"
+    assert done == ["unlock"]

@@ -310,7 +310,7 @@ _CAUSES = [
 
 
 # The function stops before it can get `Cancelled`. An error runs `finally`, but no other handler.
-_OWN_ERRORS = {"park", "final", "error", "final in step", "parked child"}
+_OWN_ERRORS = {"park", "final", "error", "final in step"}
 
 
 @pytest.mark.parametrize("block", ["except", "finally", "none"])
@@ -318,7 +318,7 @@ _OWN_ERRORS = {"park", "final", "error", "final in step", "parked child"}
 def test_a_parked_run_is_cancelled_unless_that_would_skip_its_cleanup(
     ritornello_server: LocalServer, cause: str, block: str
 ) -> None:
-    app = ritornello.sync.App()
+    app = ritornello.sync.App(ritornello_server.url)
     undone: list[str] = []
 
     @app.function
@@ -361,11 +361,12 @@ def test_a_parked_run_is_cancelled_unless_that_would_skip_its_cleanup(
     is_rejected = cause == "lost result of step" and block != "none"
     stays = is_rejected or (block == "except" and cause in _OWN_ERRORS)
 
-    with ritornello_server.run(app) as running, ritornello_server.sync_client() as client:
+    with ritornello_server.run(app):
         run = parent.start()
         with pytest.raises(RunParked):
             run.result()
-        run.cancel()
+    run.cancel()
+    with ritornello_server.run(app) as running, ritornello_server.sync_client() as client:
         running.advance("1h")
         assert [view.phase for view in client.list("parent")] == ["parked"] * stays
         assert not [*client.list("child")]

@@ -23,7 +23,7 @@ const ACTS = {
   unpark: { verb: "Unpark", done: "unparked", missing: MISSING, text: "They continue where they stopped. If the cause is not fixed, they fail again." },
   bring_forward: { verb: "Bring forward", done: "brought forward", missing: MISSING, text: "They continue now instead of later." },
   rewind: { verb: "Rewind", done: "rewound", missing: MISSING, text: "They forget that step and all later ones, and resume immediately.", isDangerous: true },
-  cancel: { verb: "Cancel", done: "cancelled", missing: MISSING, text: "A function with undo steps runs them first. Cancelled runs cannot be resumed.", isDangerous: true },
+  cancel: { verb: "Cancel", done: "cancelled", missing: MISSING, text: "Each runs its cleanup, and its children are cancelled too. Cancelled runs cannot be resumed.", isDangerous: true },
   start_again: { verb: "Start again", done: "started again", text: "Each gets a new run with the same arguments." },
   erase: { verb: "Erase", done: "erased", text: "They are erased with all their descendants, including from the nodes' files. It cannot be undone.", isDangerous: true, word: "erase" },
 };

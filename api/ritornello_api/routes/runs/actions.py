@@ -240,7 +240,8 @@ async def _plan_repair(
             latest = await _read_again(call, filters, id)
             operations, _ = plan(latest)
         if fields.action == "cancel":
-            await cancel_and_repair.wake_cancelled(call, id, latest, is_logged=False)
+            await cancel_and_repair.wake_cancelled(call, id, latest.session, is_logged=False)
+            await cancel_and_repair.cancel_descendants(call, id)
 
     if filters.search:
         effects = partial_match(filters, run.view(with_details=False)) | effects

@@ -151,8 +151,10 @@ class Start:
         # A run that a cleanup starts must outlive the cancellation of its parent.
         is_clean_up = task.is_undoing() or works_for_clean_up()
         outlives = self._parent if is_clean_up else task.activation.journal.call.outlives
-        family = {"parent": self._parent, "outlives": self._parent and outlives}
-        firsts = [first._replace(call=replace(first.call, **family)) for first in firsts]
+        follows = task.activation.definition.cancels_children and not is_clean_up
+        family = {"parent": self._parent, "outlives": outlives, "follows": follows}
+        if self._parent:
+            firsts = [first._replace(call=replace(first.call, **family)) for first in firsts]
         try:
             value = await do(step)
         finally:

@@ -5,8 +5,8 @@ from typing import TYPE_CHECKING, Any, Generic, ParamSpec, TypeVar, Unpack, cast
 
 from ritornello.fields import Seconds
 from ritornello.functions.backend.access import Access
-from ritornello.functions.backend.other_runs import PAGE, cancel_many
 from ritornello.functions.backend.routes import Routes
+from ritornello.functions.calling.actions import change_runs
 from ritornello.functions.calling.creation import First, Start, check_group, check_key, delay_of
 from ritornello.functions.calling.lists import RunFilter, RunSummary, list_runs
 from ritornello.functions.calling.run import (
@@ -203,24 +203,11 @@ class Function(FunctionBase, StartBase[P, Coroutine[Any, Any, Run[R]]], Generic[
         """
 
         async def cancel() -> int:
-            client = self._access.client
-            count = 0
-            page: list[str] = []
-
-            async def cancel_page() -> None:
-                nonlocal count
-                count += await cancel_many(client, page, force=force)
-                page.clear()
-                if progress is not None:
-                    progress(count)
-
-            async for view in client.list(self._definition.theme):
-                if view.phase != "done":
-                    page.append(view.id)
-                if len(page) == PAGE:
-                    await cancel_page()
-            await cancel_page()
-            return count
+            fields = {"action": "cancel", "force": force, "dry_run": False, "id": None}
+            report = None if progress is None else lambda changes: progress(changes.count)
+            routes = Routes(self._access.client)
+            query = {"function": self.__name__}
+            return (await change_runs(routes, query, fields, progress=report)).count
 
         return await as_step(self._access, f"{self.__name__}.cancel_all", cancel)
 

@@ -114,11 +114,17 @@ def is_from_clean_up(error: BaseException) -> bool:
 
 def has_passed_cancel_handler(error: BaseException) -> bool:
     """Whether an error has left a `try` that may have an `except Cancelled`."""
-    for frame, offset in way_of(error):
-        code, _ = place_of(frame)
-        if is_of_runtime(frame) or not blocks_of(code).is_in_try(offset):
-            continue
-        aliases = (globals_of(frame).get(name) is Cancelled for name in code.co_names)
-        if Cancelled.__name__ in (*code.co_names, *code.co_freevars) or any(aliases):
-            return True
-    return False
+    return any(_may_catch_at(frame, offset, Cancelled) for frame, offset in way_of(error))
+
+
+def may_catch(kind: type[BaseException]) -> bool:
+    """Whether the caller is in a `try` that may have an `except` with this very class."""
+    return any(_may_catch_at(frame, place_of(frame)[1], kind) for frame in callers())
+
+
+def _may_catch_at(frame: FrameType, offset: int, kind: type[BaseException]) -> bool:
+    code, _ = place_of(frame)
+    if is_of_runtime(frame) or not blocks_of(code).is_in_try(offset):
+        return False
+    aliases = (globals_of(frame).get(name) is kind for name in code.co_names)
+    return kind.__name__ in (*code.co_names, *code.co_freevars) or any(aliases)

@@ -12,11 +12,13 @@ from zlib import crc32
 import msgspec
 from msgspec.structs import replace
 
+from ritornello.errors import RunParked
 from ritornello.functions.core.interruptions import follows_cancel
 from ritornello.functions.core.waits import (
     Branch,
 )
 from ritornello.functions.definition import Definition
+from ritornello.functions.execution.clean_ups import may_catch, works_for_clean_up
 from ritornello.functions.execution.tries import Tries
 from ritornello.functions.log import log
 from ritornello.functions.values.exact import exact_checksums
@@ -38,6 +40,10 @@ _OTHER_KEY = (
 _SAME_KEY = (
     "%s of run %s keeps its key after the rewind, although a new id, a time or the state of an "
     "object differs. If such a value must count, let a step return it, and pass it as an argument"
+)
+_CLEAN_UP_PUT_OFF = (
+    "the cleanup has not run, because the next attempt waits for that run again. Unpark it, or "
+    "cancel this run. To give up at once, catch RunParked"
 )
 _UNORDERED = (
     "asyncio.as_completed got a set or an iterator of coroutines, so a replay could mix up their "
@@ -69,6 +75,21 @@ class Task(Branch):
         if threading.get_ident() != self.activation.thread:
             self.activation.refuse_thread(self.activation.program_line())
         self.has_operations = True
+        if self.activation.parked_child is not None:
+            self._put_off_clean_up(self.activation.parked_child)
+
+    def _put_off_clean_up(self, parked: RunParked) -> None:
+        """End the attempt instead of undoing steps for a child that somebody can still unpark."""
+        activation = self.activation
+        error = sys.exception()
+        if isinstance(error, BaseExceptionGroup) and error.subgroup(lambda one: one is parked):
+            error = parked
+        is_final = isinstance(parked, activation.definition.final)
+        if error is not parked or is_final or activation.scheduler.cancel_ms is not None:
+            return
+        if works_for_clean_up() and not may_catch(RunParked):
+            parked.add_note(_CLEAN_UP_PUT_OFF)
+            activation.stop(parked)
 
     def count(self) -> int:
         """Like `begin`, and return the number of the operation."""

@@ -6,6 +6,7 @@ from typing import Any
 
 from ritornello.errors import _request_error
 from ritornello.models import Cause, SessionMessage, SessionView
+from ritornello.runs.cancellation import cancellation
 from ritornello.runs.records import CANCEL, ENDED
 from ritornello.transport.frames import Linked, Message, Result
 from ritornello.transport.requests import Request
@@ -105,12 +106,13 @@ class Cluster:
             self._answers[key] = answer
         return answer
 
-    def _txn(self, operations: list[dict[str, Any]]) -> list[Result]:
-        if operations[0]["op"] != "new":
-            for fields in operations:
+    def cancel(self, id: str) -> None:
+        session = self.sessions[id]
+        if session.phase not in {"done", "removed"}:
+            for fields in cancellation(session.view(), force=False):
                 getattr(self, f"_{fields['op']}")(fields)
-            return []
 
+    def _txn(self, operations: list[dict[str, Any]]) -> list[Result]:
         link = operations[-1] if operations[-1]["op"] == "link" else None
         if link is not None and self.is_old:
             raise _refused("bad_request")

@@ -16,6 +16,7 @@ from ritornello.models import SessionMessage, SessionView
 from ritornello.runs.records import CANCEL, Record, encoded
 from ritornello.transport.frames import Linked, Message
 from ritornello.transport.requests import Request
+from ritornello.transport.rest import Ask
 from ritornello.verdicts import Store, Verdict
 from tests.sdk.functions.generator.cluster import Session
 
@@ -239,14 +240,16 @@ class _Core:
     is_in_parent = is_open = False
     options = SimpleNamespace(timeout_s=0)
 
-    def rest(self, *_: object) -> Future[bytes]:
-        """List the history. It is empty, because results never expire here."""
+    def rest(self, ask: Ask, *_: object) -> Future[bytes]:
+        """Cancel a run, or list the history, which is empty: results never expire here."""
+        if ask.path.endswith("/cancel"):
+            life.get().stage.cluster.cancel(ask.path.split("/")[-2])
         page: Future[bytes] = Future()
         page.set_result(b'{"runs": [], "cursor": null}')
         return page
 
     def ask(self, request: Request) -> None:
-        """Read or cancel a run. `Bridge.wait` then lets the time for the answer pass."""
+        """Read a run. `Bridge.wait` then lets the time for the answer pass."""
         try:
             request.done(life.get().stage.cluster.do(request))
         except RequestError as error:
