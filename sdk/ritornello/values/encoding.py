@@ -141,7 +141,7 @@ def _type_of_answer(call: Callable[..., Any]) -> Any:  # noqa: ANN401 - any type
         return standard
 
     call = inspect.unwrap(call)
-    if not hasattr(call, "__annotations__"):
+    if not (inspect.isroutine(call) or inspect.isclass(call)):
         call = type(call).__call__
     try:
         kind = get_type_hints(call, include_extras=True).get("return", Any)
