@@ -13,6 +13,7 @@ from ritornello.common.names import theme_number
 from ritornello.common.times import duration_of
 from ritornello.common.times import seconds_of as seconds_of  # noqa: PLC0414 - exported
 from ritornello.models import Trace
+from ritornello.values.class_marks import with_mark
 from ritornello.values.data import Structured, is_structured
 from ritornello.values.messages import write_message
 
@@ -124,6 +125,12 @@ def data_of(data: Value) -> bytes:
         f"data must be bytes or text, not {type(data).__name__}. Dicts, lists, dataclasses and "
         "models work too"
     )
+
+
+def progress_of(data: Value) -> bytes:
+    """Data as a chunk of saved progress, which names the class of a dataclass or model."""
+    chunk = data_of(data)
+    return chunk if isinstance(data, Data) else with_mark(chunk, data)
 
 
 def reason_of(reason: str | BaseException) -> str:

@@ -5,6 +5,7 @@ from pathlib import Path
 import click
 import pytest
 
+import ritornello.sync
 from ritornello.cli import contexts
 from ritornello.cli.commands.runs.values import message_in
 from ritornello_api.security.errors import FileError
@@ -81,3 +82,31 @@ def test_a_binary_message_is_sent_unchanged(tmp_path: Path, capsys: pytest.Captu
     file.write_bytes(b"\xff\xfe1\0")
     assert message_in(str(file)) == b"\xff\xfe1\0"
     assert "is not UTF-8, so it is sent as bytes" in " ".join(capsys.readouterr().err.split())
+
+
+@pytest.mark.live
+@pytest.mark.parametrize("encoding", ["utf-8-sig", *OTHER_ENCODINGS])
+def test_json_in_a_session_must_be_utf_8(ritornello_server, encoding):
+    data = '{"name": "Zoë"}'.encode(encoding)
+    app = ritornello.sync.App()
+
+    @app.handler("a")
+    def greet(_session, person: dict[str, str]):
+        return ritornello.Finish(person["name"], keep="1h")
+
+    with ritornello_server.run(app):
+        client = app.client()
+        handled = client.get(client.new("a", data, after=0).id, wait=50)
+        waiting = client.new("b", data, after="1h").id
+        client.send(waiting, "m", data)
+        view = client.get(waiting)
+
+    assert view.data == data
+    if encoding == "utf-8-sig":
+        assert handled.data.decode() == "Zoë"
+        assert view.json() == [view.messages[0].json()] == [{"name": "Zoë"}]
+    else:
+        assert handled.history[-1].reason.endswith("is not UTF-8; save it as UTF-8")
+        for decode in (view.json, view.messages[0].json):
+            with pytest.raises(ValueError, match="save it as UTF-8"):
+                decode()

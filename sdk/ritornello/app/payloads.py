@@ -10,6 +10,7 @@ from typing import Any, get_args, get_origin, get_type_hints
 
 from ritornello.common.log import Log
 from ritornello.sessions.session_base import HeldSession
+from ritornello.values.class_marks import split_mark
 from ritornello.values.data import InvalidPayload, PayloadType, is_structured_class
 from ritornello.values.encoding import name_of
 from ritornello.verdicts import Park
@@ -148,7 +149,7 @@ def read_payload(session: HeldSession, payload_type: PayloadType) -> object:
     session._payload_type = payload_type
     chunks = session._view.chunks
     try:
-        return payload_type.read(chunks[0] if chunks else b"")
+        return payload_type.read(split_mark(chunks[0])[1] if chunks else b"")
     except InvalidPayload as fault:
         reason = f"invalid payload: {fault}"
         _log.error("parking %s: %s", session._log_label, reason, extra={"code": "payload_invalid"})

@@ -351,12 +351,11 @@ class Operations(LazyBase):
 
     def append(self, session: HeldSession | Target, data: Value) -> None:
         """Add a chunk."""
-        encode = session._chunk_of if isinstance(session, HeldSession) else build.data_of
-        self._add("append", session, {"data": encode(data)})
+        self._add("append", session, {"data": build.progress_of(data)})
 
     def replace(self, session: HeldSession | Target, data: Value) -> None:
         """Replace all chunks with a single chunk."""
-        encode = session._replacement_of if isinstance(session, HeldSession) else build.data_of
+        encode = session._replacement_of if isinstance(session, HeldSession) else build.progress_of
         self._add("replace", session, {"data": encode(data)})
 
     def touch(self, session: HeldSession) -> None:

@@ -1,31 +1,19 @@
 """A session's chunks, which can be searched for the text or value that was appended."""
 
 from typing import Any, SupportsIndex
-from weakref import WeakKeyDictionary
 
 from ritornello.fields import data_of
-from ritornello.values.data import is_structured, is_structured_class
-from ritornello.values.lookalikes import UsedClasses
-from ritornello.values.readers import reader_of
-
-_used: WeakKeyDictionary[object, dict[int, UsedClasses]] = WeakKeyDictionary()
+from ritornello.values.class_marks import class_name_of, split_mark
+from ritornello.values.data import is_structured, is_structured_class, read
 
 
-def classes_of(core: object, theme: int) -> UsedClasses:
-    """The classes that a client has used in the sessions of a theme."""
-    try:
-        return _used[core][theme]
-    except KeyError:
-        return _used.setdefault(core, {}).setdefault(theme, UsedClasses())
-
-
-class Chunks(tuple[bytes, ...]):  # noqa: SLOT001 - a tuple can have no slot for `owner`
+class Chunks(tuple[bytes, ...]):
     """A tuple of bytes whose `in`, `count` and `index` accept all that `append` accepts.
 
     In a plain tuple, `"paid" in chunks` is silently false, so each retry would pay again.
     """
 
-    owner: tuple[object, int] | None = None  # the arguments for `classes_of`
+    __slots__ = ()
 
     def __contains__(self, chunk: object) -> bool:
         return tuple.__contains__(self, self._comparable(chunk))
@@ -38,10 +26,7 @@ class Chunks(tuple[bytes, ...]):  # noqa: SLOT001 - a tuple can have no slot for
 
     def __getitem__(self, position: Any) -> Any:  # noqa: ANN401 - a chunk or a slice
         selected = tuple.__getitem__(self, position)
-        if isinstance(position, slice):
-            selected = Chunks(selected)
-            selected.owner = self.owner
-        return selected
+        return Chunks(selected) if isinstance(position, slice) else selected
 
     def __reduce__(self) -> tuple[Any, ...]:
         """Pickle as a plain tuple, because the reader may not have this class."""
@@ -54,8 +39,6 @@ class Chunks(tuple[bytes, ...]):  # noqa: SLOT001 - a tuple can have no slot for
             raise TypeError(f"search for a value, or call session.saved({chunk.__name__})")
         if isinstance(chunk, bytes) or not is_structured(chunk):
             return chunk
-        if self.owner is not None:
-            classes_of(*self.owner).add(type(chunk))
         return _Sought(chunk, self._payload())
 
     def _payload(self) -> bytes | None:
@@ -64,6 +47,8 @@ class Chunks(tuple[bytes, ...]):  # noqa: SLOT001 - a tuple can have no slot for
 
 class ChunksWithPayload(Chunks):
     """No value matches the first chunk: `Paid(id=7)` has the same JSON as `Order(id=7)`."""
+
+    __slots__ = ()
 
     def _payload(self) -> bytes | None:
         return next(iter(self), None)
@@ -75,21 +60,39 @@ class _Sought:  # noqa: PLW1641 - it is only compared
     def __init__(self, value: Any, payload: bytes | None) -> None:  # noqa: ANN401 - any value
         self._payload = payload
         self._value = value
-        self._plain = reader_of(Any).decode(data_of(value))
+        self._class_name = class_name_of(value)
+        self._plain = read(data_of(value), Any, "the value")
 
     def __eq__(self, chunk: object) -> bool:
         if not isinstance(chunk, bytes):
             return NotImplemented
-        if chunk is self._payload:
+        class_name, json = split_mark(chunk)
+        if chunk is self._payload or class_name not in {None, self._class_name}:
             return False
         try:
-            plain = reader_of(Any).decode(chunk)
-            if plain == self._plain:
-                return True
-            if isinstance(plain, dict) and plain and plain.keys().isdisjoint(self._plain):
-                return False  # a class whose fields all have defaults would accept any object
-            # The chunk may be from a version of the class with fewer or more fields. And each
-            # process writes a set in another order.
-            return bool(reader_of(type(self._value)).decode(chunk) == self._value)
+            return self._matches(json, is_marked=class_name is not None)
         except Exception:  # noqa: BLE001 - the chunk is text, or a user's class refuses it
             return False
+
+    def _matches(self, json: bytes, *, is_marked: bool) -> bool:
+        plain = read(json, Any, "the chunk")
+        if _has_bool_for_number(plain, self._plain):
+            return False
+        if plain == self._plain:
+            return True
+
+        is_unrelated = isinstance(plain, dict) and plain and plain.keys().isdisjoint(self._plain)
+        if is_unrelated and not is_marked:
+            return False  # a class whose fields all have defaults would accept any object
+        # The chunk may be from a version of the class with fewer or more fields. And each process
+        # writes a set in another order.
+        return bool(read(json, type(self._value), "the chunk") == self._value)
+
+
+def _has_bool_for_number(one: object, other: object) -> bool:
+    """Whether a part of two JSON values is equal only because `True == 1` in Python."""
+    if isinstance(one, dict) and isinstance(other, dict):
+        return any(_has_bool_for_number(one[key], other[key]) for key in one.keys() & other.keys())
+    if isinstance(one, list) and isinstance(other, list):
+        return any(map(_has_bool_for_number, one, other))
+    return one == other and isinstance(one, bool) != isinstance(other, bool)

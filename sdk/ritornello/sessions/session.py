@@ -6,7 +6,7 @@ from typing import Any, ClassVar, Generic, Self, TypeVar
 
 from ritornello.common.lazy import LazyBase
 from ritornello.errors import LeaseLost
-from ritornello.fields import Seconds, StoreCause, Value
+from ritornello.fields import Seconds, StoreCause, Value, progress_of
 from ritornello.models import SessionView, Stored
 from ritornello.sessions.bridge import Bridge, LoopBridge
 from ritornello.sessions.session_base import HeldSession
@@ -50,7 +50,7 @@ class Session(HeldSession):
 
     async def append(self, data: Value, *, timeout: Seconds | None = None) -> int:
         """Add a chunk, and renew the lease. Returns the new revision."""
-        return await self._change("append", self._chunk_of(data), timeout)
+        return await self._change("append", progress_of(data), timeout)
 
     async def replace(self, data: Value, *, timeout: Seconds | None = None) -> int:
         """Replace all chunks with a single chunk, and renew the lease. Returns the new revision.

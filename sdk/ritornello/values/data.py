@@ -1,11 +1,13 @@
 """Writes and reads the values in a session's chunks and messages."""
 
-from collections.abc import Iterable, Mapping
+from codecs import BOM_UTF8
+from collections.abc import Mapping
 from contextlib import suppress
 from typing import Any, ClassVar, Protocol
 
 import msgspec
 
+from ritornello.system.text import NotUtf8Error, text_in
 from ritornello.values.encoding import NotKept, check_kind, encode
 from ritornello.values.faults import fault_in, outer_names_in
 from ritornello.values.readers import reader_of, write
@@ -45,20 +47,19 @@ def is_structured_class(kind: type) -> bool:
 def read(data: bytes, kind: Any, what: str) -> Any:  # noqa: ANN401 - any value
     """Decode JSON as a type. Raises ValueError, which quotes no data."""
     try:
-        return reader_of(kind).decode(data)
+        return reader_of(kind).decode(data.removeprefix(BOM_UTF8))
     except _UNREADABLE as error:
-        fault = fault_in(error, kind)
+        fault = _fault_in(data, error, kind)
     # Outside of `except`, the error has no context that an error tracker could show.
     raise ValueError(f"{what}: {fault}")
 
 
-def read_chunks(chunks: Iterable[bytes], kind: Any, first: int = 0) -> list[Any]:  # noqa: ANN401
-    """Decode each chunk as a type. `first` is the number of the first one. Raises ValueError."""
-    name = getattr(kind, "__name__", kind)
-    return [
-        read(chunk, kind, f"chunk {number}, counted from 0, does not match {name}")
-        for number, chunk in enumerate(chunks, first)
-    ]
+def _fault_in(data: bytes, error: BaseException, kind: Any) -> str:  # noqa: ANN401 - any type
+    try:
+        text_in(data)
+    except NotUtf8Error as wrong_encoding:
+        return f"it {wrong_encoding}"
+    return fault_in(error, kind)
 
 
 def _drop_unset_nulls(value: Any, plain: object) -> None:  # noqa: ANN401 - any value
@@ -125,7 +126,7 @@ class PayloadType:
     def read(self, chunk: bytes) -> Any:  # noqa: ANN401 - any value
         """Decode a payload. Raises `InvalidPayload`."""
         try:
-            return self._decode(chunk)
+            return self._decode(chunk.removeprefix(BOM_UTF8))
         except _UNREADABLE as error:
-            fault = fault_in(error, self.kind) if chunk else "the session has no data"
+            fault = _fault_in(chunk, error, self.kind) if chunk else "the session has no data"
         raise InvalidPayload(fault)

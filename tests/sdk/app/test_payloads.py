@@ -158,7 +158,7 @@ def test_mistakes_fail_before_anything_is_sent(app, mistake, message):
     ("kind", "data", "fault"),
     [
         (Order, b"SECRET", "it is not JSON"),
-        (Order, b'{"address": "\xff"}', "it is not JSON"),
+        (Order, b'{"address": "\xff"}', "it is not UTF-8; save it as UTF-8"),
         (Order, b'"SECRET"', "it must be object, not str"),
         (Order, b'{"address": "", "lines": [{}]}', "lines[].count is missing"),
         (Order, b'{"address": "", "lines": [{"count": -1}]}', "lines[] is invalid"),

@@ -1,7 +1,7 @@
 """A handler never takes the progress of one class for that of another."""
 
 from dataclasses import dataclass, make_dataclass
-from typing import Literal
+from typing import Generic, Literal, TypedDict, TypeVar
 
 import msgspec
 import pydantic
@@ -11,6 +11,8 @@ import ritornello.sync
 from ritornello import Finish, Store
 
 pytestmark = pytest.mark.live
+
+T = TypeVar("T")
 
 
 @dataclass
@@ -38,15 +40,23 @@ class HalfTagged:
     kind: Literal["half"] = "half"
 
 
-@dataclass
-class Tagged:
+class Mail:
+    @dataclass
+    class Charged:
+        id: int
+
+
+class Strict(pydantic.BaseModel, Generic[T], extra="forbid"):
+    id: T
+
+
+class MailedDict(TypedDict):
     id: int
-    kind: Literal["tagged"] = "tagged"
 
 
 @dataclass
-class Printed:
-    page: int
+class Options:
+    copies: int = 1
 
 
 def append_in_txn(client, session, value):
@@ -61,59 +71,106 @@ def session(ritornello_server):
         held.remove()
 
 
-@pytest.mark.parametrize("value", [Mailed(7), Larger(id=7), Renamed(7), HalfTagged(7)])
-def test_each_use_of_a_lookalike_is_refused(session, value, ritornello_server):
-    session.append(Charged(7))
+@pytest.mark.parametrize(
+    "value",
+    [Mailed(7), Larger(id=7), Renamed(7), HalfTagged(7), Mail.Charged(7), Strict[int](id=7)],
+)
+def test_each_class_finds_only_its_own_chunks(session, value, ritornello_server):
+    session.replace(Charged(7))
+    assert value not in session.chunks
+    assert value not in session.chunks[:1]
+    with pytest.raises(ValueError, match="its class is Charged"):
+        session.saved(type(value))
+
     with ritornello.sync.Client(ritornello_server.url) as client:
-        for use in (
-            lambda: session.append(value),
-            lambda: append_in_txn(client, session, value),
-            lambda: session.replace(value),
-            lambda: session.saved(type(value)),
-            lambda: session.saved(Printed | type(value)),
-            lambda: value in session.chunks,
-            lambda: value in session.chunks[1:],
-        ):
-            with pytest.raises(TypeError, match=f"Charged and {type(value).__name__} .*Literal"):
-                use()
-    assert session.saved(Charged) == [Charged(7)]
+        append_in_txn(client, session, value)
+        assert client.get(session.id).json(type(value) | Charged) == [Charged(7), value]
+    assert (session.chunks.index(value), session.chunks.count(Charged(7))) == (1, 1)
+    assert session.saved(type(value) | Charged) == [Charged(7), value]
 
 
-def test_a_retry_on_a_new_worker_is_refused_too(ritornello_server):
-    def deliver(*, is_first):
+def test_plain_json_has_no_class(session):
+    session.append(Charged(7))
+    assert session.json() == session.saved(dict[str, int]) == [{"id": 7}]
+    assert MailedDict(id=7) not in session.chunks
+    with pytest.raises(ValueError, match="its class is Charged"):
+        session.saved(MailedDict)
+
+
+def test_a_retry_on_a_new_worker_does_the_remaining_work(ritornello_server):
+    def deliver(step, verdict):
         app = ritornello.sync.App(ritornello_server.url)
 
         @app.handler("a", max_attempts=1)
         def notify(session):
-            if not session.saved(Charged):
-                session.append(Charged(7))
-                return Store("1h")
-            return Finish(session.saved(Mailed), keep="1d")
+            if step not in session.chunks:
+                done.append(step)
+                session.append(step)
+            return verdict
 
         with ritornello_server.run(app) as running:
-            if is_first:
-                app.client().new("a", key="k", after=0)
-            running.advance(0 if is_first else "1h")
-            return app.client().get(("a", "k"))
+            app.client().new("a", key="k", after=0, on_conflict="return_existing")
+            running.advance("1h")
 
-    deliver(is_first=True)
-    view = deliver(is_first=False)
-    assert (view.phase, view.history[-1].reason) == ("parked", "TypeError")
+    done = []
+    deliver(Charged(7), Store("90m"))
+    deliver(Mailed(7), Finish(keep="1d"))
+    assert done == [Charged(7), Mailed(7)]
 
 
 def test_the_error_of_saved_shows_what_to_write(session):
-    for value in (HalfTagged(7), Tagged(7), Printed(1)):
-        session.append(value)
-    with pytest.raises(ValueError, match="does not match Tagged") as raised:
-        session.saved(Tagged)
-    advice = "session.saved(HalfTagged | Tagged | Printed) if isinstance(step, Tagged)]"
-    assert advice in str(raised.value)
-    assert session.saved(HalfTagged | Tagged | Printed) == [HalfTagged(7), Tagged(7), Printed(1)]
+    session.append(Charged(7))
+    with pytest.raises(ValueError, match="does not match Mailed") as raised:
+        session.saved(Mailed)
+    assert "session.saved(Charged | Mailed) if isinstance(step, Mailed)]" in str(raised.value)
 
 
-def test_a_class_that_is_defined_again_is_the_same(session):
-    for _ in range(2):
-        session.append(make_dataclass("Local", [("id", int)])(7))
+@pytest.mark.parametrize(
+    ("saved", "sought"),
+    [
+        ({"page": 1}, {"page": True}),
+        ({"pages": [{"ok": False}]}, {"pages": [{"ok": 0}]}),
+        ([1.0], [True]),
+        (Strict(id=1), Strict(id=True)),
+    ],
+)
+def test_a_bool_is_no_number(session, saved, sought):
+    session.append(saved)
+    assert saved in session.chunks
+    assert sought not in session.chunks
+
+
+def test_an_appended_value_can_be_a_payload(ritornello_server):
+    app = ritornello.sync.App()
+
+    @app.handler("a")
+    def echo(_session, payload: dict):
+        return Finish(payload, keep="1h")
+
+    with ritornello_server.run(app):
+        with app.client().new("a") as session:
+            session.append(Charged(7))
+            session.store(0)
+        assert app.client().get(session.id, wait=50).data == b'{"id":7}'
+
+
+def test_replace_refuses_text_whose_fields_the_payload_lacks(ritornello_server):
+    app = ritornello.sync.App()
+
+    @app.handler("a", max_attempts=1)
+    def copy(session, options: Options):
+        if options.copies == 3:
+            return Finish(options, keep="1h")
+        for progress in ('{"progress": 3}', b'{"copies": 2, "progress": 3}'):
+            with pytest.raises(TypeError, match=r"progress.*Save progress with append"):
+                session.replace(progress)
+        session.replace(session.chunks[0])
+        session.replace('{"copies": 3}')
+        return Store(0)
+
+    with ritornello_server.run(app):
+        created = app.client().new("a", {"copies": 2, "newer": True}, after=0)
+        assert app.client().get(created.id, wait=50).json(Options) == [Options(3)]
 
 
 @pytest.mark.parametrize(

@@ -490,7 +490,7 @@ async def test_each_chunk_may_be_json(client: Client) -> None:
         view = await client.get(session.id)
         assert session.json() == view.json() == [{"to": 1}, ["paid"]]
         await session.append("no")
-        with pytest.raises(ValueError, match="chunk 2, counted from 0, is not JSON"):
+        with pytest.raises(ValueError, match=r"chunk 2, counted from 0, .* is not JSON"):
             session.json()
         await session.remove()
 
