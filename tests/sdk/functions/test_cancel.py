@@ -474,7 +474,7 @@ async def test_a_parent_gets_its_cancel_before_its_childs_end(ritornello_server,
 
 
 @pytest.mark.parametrize("repair", ["unpark", "cancel"])
-@pytest.mark.parametrize("waits", ["alone", "gather", "group"])
+@pytest.mark.parametrize("waits", ["alone", "gather", "group", "wrapped", "results"])
 async def test_a_parked_child_causes_no_refund(ritornello_server, app, repair, waits):
     done = []
     stock = []
@@ -488,6 +488,12 @@ async def test_a_parked_child_causes_no_refund(ritornello_server, app, repair, w
     async def ship() -> None:
         await app.step(take)
 
+    async def wrapped(child) -> None:
+        try:
+            await child.result()
+        except Exception as error:
+            raise RuntimeError("no shipment") from error
+
     @app.function
     async def order() -> None:
         is_shipped = False
@@ -495,6 +501,10 @@ async def test_a_parked_child_causes_no_refund(ritornello_server, app, repair, w
             child = await ship.start(key="1")
             if waits == "alone":
                 await child.result()
+            elif waits == "wrapped":
+                await wrapped(child)
+            elif waits == "results":
+                raise (await app.results([child]))[0]
             elif waits == "gather":
                 await asyncio.gather(child.result())
             else:

@@ -62,8 +62,8 @@ def is_cancel_in(messages: Iterable[SessionMessage], taken: Container[int]) -> b
     return any(message.name == CANCEL and message.number not in taken for message in messages)
 
 
-def follows_cancel(error: BaseException | None) -> bool:
-    """Whether an error is `Cancelled`, or was raised while `Cancelled` was handled."""
-    while error is not None and found_in(error, Cancelled) is None:
+def follows(error: BaseException | None, kind: type[BaseException]) -> bool:
+    """Whether an error is of this class, or was raised while such an error was handled."""
+    while error is not None and found_in(error, kind) is None:
         error = error.__context__
     return error is not None

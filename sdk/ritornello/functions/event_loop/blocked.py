@@ -8,7 +8,7 @@ from collections.abc import Callable, Iterable, Iterator
 from types import FrameType
 from typing import Any, NamedTuple
 
-from ritornello.functions.core.interruptions import follows_cancel
+from ritornello.functions.core.interruptions import Cancelled, follows
 from ritornello.functions.core.waits import Outside
 from ritornello.functions.event_loop import internals
 from ritornello.functions.execution.clean_ups import cleans_up
@@ -93,7 +93,7 @@ def blocked_from(
 
         frames = [*frames_of(task)]
         error = handled_in(task)
-        if not frames or undoes(task) or follows_cancel(error):
+        if not frames or undoes(task) or follows(error, Cancelled):
             continue
 
         # A task is blocked only if it waits for no other task or event of the run.

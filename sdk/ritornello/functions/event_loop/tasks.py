@@ -20,7 +20,7 @@ from zlib import crc32
 
 from ritornello.errors import RitornelloError
 from ritornello.functions.backend.interface import RunBackend
-from ritornello.functions.core.interruptions import Cancelled, follows_cancel
+from ritornello.functions.core.interruptions import Cancelled, follows
 from ritornello.functions.core.journal import Journal
 from ritornello.functions.core.waits import For, Outside, State, Stop, Wait
 from ritornello.functions.definition import Definition
@@ -381,7 +381,7 @@ class TaskActivation(Activation):
 
             # A final error is recorded. It does not count if it has lost a race, or is from before
             # a cancellation.
-            is_past = self.scheduler.has_raised_cancelled and not follows_cancel(error)
+            is_past = self.scheduler.has_raised_cancelled and not follows(error, Cancelled)
             if not is_past and task not in (self._hidden or ()):
                 return error
         return None

@@ -13,7 +13,7 @@ import msgspec
 from msgspec.structs import replace
 
 from ritornello.errors import RunParked
-from ritornello.functions.core.interruptions import follows_cancel
+from ritornello.functions.core.interruptions import Cancelled, follows
 from ritornello.functions.core.waits import (
     Branch,
 )
@@ -42,8 +42,8 @@ _SAME_KEY = (
     "object differs. If such a value must count, let a step return it, and pass it as an argument"
 )
 _CLEAN_UP_PUT_OFF = (
-    "the cleanup has not run, because the next attempt waits for that run again. Unpark it, or "
-    "cancel this run. To give up at once, catch RunParked"
+    "the cleanup has not run, because the parked run can still do its work. Unpark it, or cancel "
+    "this run. To give up at once, catch RunParked"
 )
 _UNORDERED = (
     "asyncio.as_completed got a set or an iterator of coroutines, so a replay could mix up their "
@@ -75,21 +75,21 @@ class Task(Branch):
         if threading.get_ident() != self.activation.thread:
             self.activation.refuse_thread(self.activation.program_line())
         self.has_operations = True
-        if self.activation.parked_child is not None:
-            self._put_off_clean_up(self.activation.parked_child)
+        if (error := sys.exception()) is not None and follows(error, RunParked):
+            self._put_off_clean_up(error)
 
-    def _put_off_clean_up(self, parked: RunParked) -> None:
+    def _put_off_clean_up(self, error: BaseException) -> None:
         """End the attempt instead of undoing steps for a child that somebody can still unpark."""
         activation = self.activation
-        error = sys.exception()
-        if isinstance(error, BaseExceptionGroup) and error.subgroup(lambda one: one is parked):
-            error = parked
-        is_final = isinstance(parked, activation.definition.final)
-        if error is not parked or is_final or activation.scheduler.cancel_ms is not None:
+        cancel_ms = activation.scheduler.cancel_ms
+        is_cancelled = cancel_ms is not None and cancel_ms <= activation.clock_ms
+        if is_cancelled or activation.scheduler.is_replaying:
             return
-        if works_for_clean_up() and not may_catch(RunParked):
-            parked.add_note(_CLEAN_UP_PUT_OFF)
-            activation.stop(parked)
+        if not isinstance(error, Exception) or isinstance(error, activation.definition.final):
+            return
+        if works_for_clean_up() and not may_catch(RunParked) and not may_catch(type(error)):
+            error.add_note(_CLEAN_UP_PUT_OFF)
+            activation.stop(error)
 
     def count(self) -> int:
         """Like `begin`, and return the number of the operation."""
@@ -117,7 +117,7 @@ class Task(Branch):
         error = sys.exception()
         if error is None or error is self.activation.outer_error:
             return False
-        self.undoes = self.undoes or follows_cancel(error)
+        self.undoes = self.undoes or follows(error, Cancelled)
         return True
 
 

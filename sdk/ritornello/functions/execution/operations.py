@@ -351,15 +351,10 @@ async def await_runs(task: Task, step: str, args: Arguments, awaited: Awaited) -
         wait.late = awaited.late(record)
 
     ask(activation, wait)
-    is_recorded = wait.state is State.RECORDED
     await activation.wait(wait)
     if activation.children.has_heard_sealed:
         warn_if_plain_run(activation, "a sealed value of another run")
-    try:
-        return _result_of(activation, wait, Any, (*OF_RUNS, *activation.definition.final))
-    except RunParked as error:
-        activation.parked_child = None if is_recorded else error
-        raise
+    return _result_of(activation, wait, Any, (*OF_RUNS, *activation.definition.final))
 
 
 def restart(task: Task, call: Call) -> NoReturn:
