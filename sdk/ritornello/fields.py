@@ -213,12 +213,18 @@ def named(op: str, target: Target, if_revision: int | None) -> Fields:
     return fields
 
 
-def send(target: Target, name: str, data: Value, start: Value | None) -> Fields:
+def send(
+    target: Target, name: str, data: Value, start: Value | None, group: str | None = None
+) -> Fields:
     fields = {"op": "send", **target_of(target), "name": name, "data": data_of(data)}
     if start is not None:
         if isinstance(target, str):
             raise ValueError("start needs a theme and a key, not an id")
         fields["start"] = data_of(start)
+    if group is not None:
+        if start is None:
+            raise ValueError("group is for what the message starts, so it needs start")
+        fields["group"] = group_of(group)
     return fields
 
 

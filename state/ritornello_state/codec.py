@@ -39,7 +39,7 @@ BATCH_VERSION: Final = 1
 # theme has the highest of its 32 bits set.
 _NEW: Final = re.compile(rb"[\x99\x9a]\x01\xce([\x80-\xff].{3})", re.DOTALL)
 # Matches the start of a `Send` to a named theme and a key, up to the key's length.
-_SEND: Final = re.compile(rb"\x95\x19\x92\xce([\x80-\xff].{3})\xc4(.)", re.DOTALL)
+_SEND: Final = re.compile(rb"[\x95\x96]\x19\x92\xce([\x80-\xff].{3})\xc4(.)", re.DOTALL)
 _SEARCHED_BYTES: Final = 16_384  # limits the work for data that looks like many operations
 
 # The deepest valid nesting: batch, operations, Idempotent, Txn, operation, settings, setting.

@@ -354,13 +354,15 @@ class Send(Operation):
 
     With `start`, the target must be a theme and a key. If no session has this key, or that session
     is done, a new session is created, due now, with `start` as its data. From level 12 on, the
-    result of a plain session then loses only its key, and from level 13 on, so does a run's.
+    result of a plain session then loses only its key, and from level 13 on, so does a run's. From
+    level 15 on, the new session has that result's priority, and its group unless `group` is set.
     """
 
     target: Target
     name: str
     data: bytes = b""
     start: bytes | None = None
+    group: str = ""  # see `GROWN`
 
 
 @_operation(code=26, since=3, ends=True)
@@ -592,9 +594,9 @@ class Received(Operation):
 
 
 OPERATIONS = tuple(OPERATION_BY_CODE.values())
-# Operations whose last field was added later. This field is encoded only if it is not empty.
-GROWN = frozenset((New, Replace))
-GROWN_SINCE = 4  # the value of `Tables.level` from which the added fields are accepted
+# Operations whose last field was added later, with the level from which that field is accepted.
+# It is encoded only if it is not empty.
+GROWN: dict[type[Operation], int] = {New: 4, Replace: 4, Send: 15}
 
 
 def field_names(operation: type[Operation]) -> tuple[str, ...]:
@@ -614,9 +616,9 @@ def shapes(operation: type[Operation], level: int = LEVEL) -> tuple[tuple[type, 
     wire_types = [_wire_types(field.type) for field in fields(operation)]
     combinations = [(int, *combination) for combination in product(*wire_types)]
     if operation in GROWN:
-        # The last field is optional. Below `GROWN_SINCE`, it is not allowed.
+        # The last field is optional. Below its level, it is not allowed.
         without_last = [shape[:-1] for shape in combinations]
-        combinations = without_last + (combinations if level >= GROWN_SINCE else [])
+        combinations = without_last + (combinations if level >= GROWN[operation] else [])
     return tuple(combinations)
 
 

@@ -338,6 +338,7 @@ class ModelResend:
 
     messages: list[ParkedMessage]
     may_send: bool = True
+    priority: int = PRIORITY_DEFAULT
 
     @property
     def target(self) -> tuple[int, bytes | None]:
@@ -1269,7 +1270,7 @@ class Model:
         session.first_unseen = session.start = None
         session.starts = []
         if unreceived:
-            self.state.resends.append(ModelResend(unreceived, may_send))
+            self.state.resends.append(ModelResend(unreceived, may_send, session.priority))
             self.cases["end of a run without numbers"] += not may_send
         resent = list(dropwhile(lambda message: message.start is None, unreceived))
         return 0, len(resent) if may_send else 0
@@ -1316,7 +1317,8 @@ class Model:
                     self._accept(session, message.name, message.data, message.start)
                 elif resend.may_send and message.start is not None:
                     self.cases["parked and resent"] += parked_count
-                    self._accept(self._begin(message, session), message.name, message.data, None)
+                    successor = self._begin(message, session, resend.priority)
+                    self._accept(successor, message.name, message.data, None)
                 else:
                     is_repeated = position and message.start == resend.messages[position - 1].start
                     self._park_message(message._replace(start=None) if is_repeated else message)
@@ -1324,7 +1326,9 @@ class Model:
             if parked_count:
                 self.state.parkings.append((resend.messages[0].session_id, theme, parked_count))
 
-    def _begin(self, message: ParkedMessage, result: ModelSession | None) -> ModelSession:
+    def _begin(
+        self, message: ParkedMessage, result: ModelSession | None, priority: int
+    ) -> ModelSession:
         if result is not None:
             self.cases["resend beside a result"] += 1
             result.lost_key = result.key if self.level >= VERDICTS_LEVEL else None
@@ -1333,6 +1337,9 @@ class Model:
 
         session = self._add_session(message.theme_id, message.key, message.start)
         session.epoch = self.state.key_epoch
+        if self.level >= PARKING_LEVEL:
+            session.group = message.group
+            session.priority = priority
         self._emit(EventKind.CREATED, session)
         if self.phase(session) is Phase.READY:
             self._emit(EventKind.READY, session)
@@ -1496,6 +1503,8 @@ class Model:
 
     def do_Send(self, operation: Send) -> Result:  # noqa: N802
         name, data, limits = operation.name, operation.data, self.limits
+        if operation.group and self.level < PARKING_LEVEL:
+            raise Fail(MALFORMED)
         if not 0 < len(name) <= NAME_CHARS_MAX:
             _raise_exceeded("name_chars", len(name), NAME_CHARS_MAX)
         if name == "ritornello.cancel" and not data and self.signed_by:
@@ -1513,9 +1522,13 @@ class Model:
             and (known is None or known.phase is Phase.DONE)
         ):
             theme, key = operation.target
+            inherits = known is not None and self.level >= PARKING_LEVEL
+            group = operation.group or (known.group if inherits else "")
+            priority = known.priority if inherits else PRIORITY_DEFAULT
             on_conflict = OnConflict.BRING_FORWARD
-            new = New(theme, key, operation.start, repeat_after_ms=0, on_conflict=on_conflict)
-            session = ModelSession(0, theme, key, [operation.start], 0, 0)  # only to get its size
+            new = New(theme, key, operation.start, priority, 0, on_conflict, group=group)
+            # This session only gives the size.
+            session = ModelSession(0, theme, key, [operation.start], 0, 0, group=group)
             added_bytes += session.size_bytes
         else:
             session = self._find_allowed(operation, None, Act.SEND, None)

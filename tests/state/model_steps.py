@@ -788,9 +788,8 @@ class Writer:
                 )
             case "Send":
                 start = self.random.choice((None, b"", self._data()))
-                return Send(
-                    target, self.mostly(self._name(), 10, NOTICE, CANCEL), self._data(), start
-                )
+                name = self.mostly(self._name(), 10, NOTICE, CANCEL)
+                return Send(target, name, self._data(), start, "sent" if start == b"" else "")
             case "Link":
                 notify = self.mostly(1, 30, 0, 0, 0, 0, 2)
                 return Link(target, self._children(), notify, self.mostly("", 30, self._name()))

@@ -195,6 +195,7 @@ OPERATION_SAMPLES: dict[str, Operation] = {
     "Finish-absent": Finish(1, None),
     "Finish-present": Finish(1, 2, b'{"cents":999}', 86_400_000, 3),
     "Finish-by-key": Finish(KEY, 2),
+    "Send-group": Send((7, b"key"), "paid", b"999", b"data", "ann"),
     "Send-absent": Send(1, "paid"),
     "Send-present": Send(KEY, "paid", b"999", b"data"),
     "Await-absent": Await(1, None, 0),

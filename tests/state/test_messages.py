@@ -418,3 +418,23 @@ def test_at_level_14_received_gets_no_headroom() -> None:
     driver.results(op.SetLimits((("state_bytes", 2**20),)), op.New(*CHAT, bytes(900_000)))
     txn = op.Txn((op.New(THEME, data=bytes(200_000)), op.Received((), op.Remove(CHAT, 1))))
     assert driver.do(txn).cause.code == "limit_exceeded"
+
+
+@pytest.mark.parametrize("is_resent", [False, True])
+@pytest.mark.parametrize(("level", "inherited"), [(14, ("", 128)), (15, ("ann", 3))])
+def test_a_successor_inherits_group_and_priority(level, inherited, is_resent):
+    driver = Driver(level=level)
+    first = driver.succeed(op.New(*CHAT, priority=3, group="ann"))
+    steps = [op.Finish(CHAT, first.epoch, b"", 1000), op.Send(CHAT, "said", start=b"next")]
+    driver.results(*(reversed(steps) if is_resent else steps))
+
+    successor = driver.machine.session(CHAT)
+    assert successor.session_id != first.session_id
+    assert (successor.group, successor.priority) == inherited
+
+
+def test_the_group_of_a_message_counts_only_if_it_starts_a_session():
+    driver = Driver()
+    for group in ("ann", "bob"):
+        driver.succeed(op.Send(CHAT, "said", start=b"", group=group))
+    assert driver.machine.session(CHAT).group == "ann"

@@ -442,15 +442,20 @@ class Send(Targeted, tag="send", kw_only=True):
     data: bytes = b""
     text: str | None = None
     start: bytes | None = None  # first chunk of the new session
+    group: Group | None = None  # of the new session; by default, that of the key's result
 
     def fields_on(self, target: Target, _consumer: bytes | None) -> Fields:
         if self.start is not None and isinstance(target, int):
             raise bad_request("`start` needs `theme` and `key`: an `id` cannot name a new session")
+        if self.group is not None and self.start is None:
+            raise bad_request("`group` is for a new session, so it needs `start`")
         if isinstance(target, tuple) and target[0] == UNRECEIVED:
             raise refusal("forbidden", RESERVED_THEME)
+
         data = chunk_of(self.data, self.text)
         check_message(self.name, data)
-        return target, self.name, data, self.start
+        group = () if self.group is None else (self.group,)
+        return target, self.name, data, self.start, *group
 
 
 class Keyed(Struct, forbid_unknown_fields=True, kw_only=True, gc=False):

@@ -20,6 +20,7 @@ from ritornello.functions.backend.access import Access
 from ritornello.functions.backend.cluster import ClusterBackend
 from ritornello.functions.backend.interface import RunBackend
 from ritornello.functions.backend.unsealing import Unsealer
+from ritornello.functions.calling.parents import enqueuer
 from ritornello.functions.calling.run import as_step
 from ritornello.functions.core.ending import last_end
 from ritornello.functions.core.interruptions import Later
@@ -144,7 +145,11 @@ async def enqueue_with(
     refuse_plain_caller(queue)
     if step_name is None:
         warn_if_plain_receiver(queue)
-        return await store()
+        token = enqueuer.set(current.get())
+        try:
+            return await store()
+        finally:
+            enqueuer.reset(token)
 
     async def step() -> str:
         await hand_back_before(queue)

@@ -44,6 +44,7 @@ class Resend(NamedTuple):
     theme_id: int
     key: bytes | None
     group: str
+    priority: int
     messages: list[Message]
     starts: list[bytes | None]  # one for each message
     is_certain: bool = True  # False if the holder may have received some, so all must be parked
@@ -333,8 +334,15 @@ class Inboxes:
 
     def _resend_of(self, session: Session, messages: list[Message]) -> Resend:
         starts = [self._start_of(message) for message in messages]
-        theme_id = session.theme.theme_id
-        return Resend(session.session_id, theme_id, session.key, session.group, messages, starts)
+        return Resend(
+            session.session_id,
+            session.theme.theme_id,
+            session.key,
+            session.group,
+            session.priority,
+            messages,
+            starts,
+        )
 
     def _drop(
         self, session: Session, uncovered: list[Message], *, may_resend: bool

@@ -23,9 +23,11 @@ from ritornello_state.errors import (
 )
 from ritornello_state.events import EventKind, Move, RawEvent
 from ritornello_state.indexes.links import NO_NOTICE, ON_END
+from ritornello_state.levels import PARKING_LEVEL
 from ritornello_state.limits import (
     CHUNK_OVERHEAD_BYTES,
     FREE_NOTES_MAX,
+    GROUP_OVERHEAD_BYTES,
     NOTICE_BYTES,
     PARKED_MESSAGE_KEEP_MS,
     PRIORITY_DEFAULT,
@@ -452,7 +454,7 @@ class Lifecycle:
 
         if session is not None:
             self.free_key(session, keeps_result=True)  # clients may wait for the result
-        session = self._start_session(resend.theme_id, key, resend.starts[first])
+        session = self._start_successor(resend, resend.starts[first])
         resend.starts[first] = None  # a message begins only one session
         self.resend(resend, session, first)
 
@@ -465,12 +467,17 @@ class Lifecycle:
                 self.deliver(session, message.name, message.data)
             first += count
 
-    def _start_session(self, theme_id: int, key: bytes, start: bytes | None) -> Session:
+    def _start_successor(self, resend: Resend, start: bytes | None) -> Session:
         """Create the session that a Send with `start` would create, but check no limit."""
         tables = self._tables
-        session = self._new_session(tables.themes[theme_id], key, start or b"")
+        session = self._new_session(tables.themes[resend.theme_id], resend.key, start or b"")
         session.epoch = tables.key_epoch
         session.phase = STORED
+        if tables.level >= PARKING_LEVEL:
+            session.priority = resend.priority
+            if resend.group:
+                session.size_bytes += GROUP_OVERHEAD_BYTES + len(resend.group)
+                self._change_tracker.on_created(tables.add_group(session, resend.group))
         tables.keep(session)
 
         self.emit(_CREATED, session)

@@ -10,9 +10,11 @@ from ritornello_state.apply.session_operations import SessionOperations
 from ritornello_state.errors import Malformed, Refused
 from ritornello_state.events import EventKind
 from ritornello_state.indexes.links import NO_NOTICE, ON_END, ON_VALUE
+from ritornello_state.levels import PARKING_LEVEL
 from ritornello_state.limits import (
     CHUNK_OVERHEAD_BYTES,
     FOLLOW_UPS_PERCENT,
+    GROUP_OVERHEAD_BYTES,
     LINK_BYTES,
     LINK_TARGETS_MAX,
     MESSAGE_OVERHEAD_BYTES,
@@ -67,7 +69,7 @@ class MessageOperations:
         self._capacity = lifecycle.capacity
         self._session_operations = session_operations
 
-    def send(self, operation: tuple[Any, ...]) -> Sent:
+    def send(self, operation: tuple[Any, ...], group: str = "") -> Sent:
         _, target, name, data, start = operation
         _check_name(name)
         if self._lifecycle.signed_by and name == CANCEL and not data:
@@ -76,11 +78,15 @@ class MessageOperations:
             raise Refused(Malformed(f"only the cluster sends {NOTICE}"))
 
         starts_session = False
+        priority = PRIORITY_DEFAULT
         if start is not None:
             if type(target) is int:
                 raise Refused(Malformed("start is for a theme and a key"))
             existing = self._lifecycle.by_key(target)
             starts_session = existing is None or existing.phase is DONE
+            if existing is not None and starts_session and self._tables.level >= PARKING_LEVEL:
+                group = group or existing.group
+                priority = existing.priority
 
         size_bytes = MESSAGE_OVERHEAD_BYTES + len(name) + len(data)
         if starts_session:
@@ -88,12 +94,15 @@ class MessageOperations:
             new_session_bytes = (
                 SESSION_OVERHEAD_BYTES + len(key) + CHUNK_OVERHEAD_BYTES + len(start)
             )
+            if group:
+                new_session_bytes += GROUP_OVERHEAD_BYTES + len(group)
             self._check_message(
                 len(data), 0, len(start) + size_bytes, new_session_bytes + size_bytes
             )
             on_conflict = OnConflict.BRING_FORWARD
             created = self._session_operations.new(
-                (New.code, theme_id, key, start, PRIORITY_DEFAULT, 0, on_conflict, None, b""),
+                (New.code, theme_id, key, start, priority, 0, on_conflict, None, b""),
+                group,
                 keeps_result=self._inboxes.keeps_result(theme_id, start),
             )
             session = self._unpacked[created.session_id]

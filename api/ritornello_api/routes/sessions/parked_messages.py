@@ -52,7 +52,8 @@ class ParkedMessagesAnswer(Struct, kw_only=True):
 class ResendFields(Struct, kw_only=True, forbid_unknown_fields=True):
     """The recipient: an `id`, or a `theme` and a `key`. With `start`, a missing one is created.
 
-    By default, the message keeps its own theme, key and `start`.
+    By default, the message keeps its own theme, key and `start`. A new session gets the group of
+    the ended one.
     """
 
     id: requests.SessionId | None = None
@@ -102,6 +103,8 @@ async def resend(call: Call) -> web.Response:
     fields = await call.fields(ResendFields)
     parked = await _find(call)
     send = _send_of(parked.message, fields)
+    if send.start is not None:
+        send.group = parked.message.group or None
     txn = requests.Txn(operations=[requests.Remove(id=session_text(parked.id)), send])
     call.front.names.resolve(call.principal, txn)
     await call.authorize(send.target)

@@ -19,6 +19,7 @@ from ritornello.errors import (
 from ritornello.fields import Seconds
 from ritornello.functions.backend.access import Access
 from ritornello.functions.backend.interface import RunBackend
+from ritornello.functions.calling.parents import with_parent
 from ritornello.functions.calling.repeats import has_other_arguments, warn_of_other_arguments
 from ritornello.functions.calling.run import RunBase, step_for
 from ritornello.functions.calling.stray_starts import warn_if_stray
@@ -102,6 +103,9 @@ class Start:
         """Start the runs. A function recognises the step by `args` and `kwargs`."""
         task = current.get()
         if task is None:
+            firsts = [
+                First(key, with_parent(call, self._access), group) for key, call, group in firsts
+            ]
             return await self._without_parent(firsts, make)
         refuse_plain_caller(self._definition)
 

@@ -219,6 +219,7 @@ class Function(FunctionBase, StartBase[P, Coroutine[Any, Any, Run[R]]], Generic[
         data: Any = True,  # noqa: ANN401, FBT002 - any JSON
         start: tuple[Any, ...] | None = None,
         *,
+        group: str | None = None,
         idempotency_key: str | None = None,
     ) -> None:
         """Send a message to the run with this key. `App.receive` returns it to the run's function.
@@ -232,15 +233,18 @@ class Function(FunctionBase, StartBase[P, Coroutine[Any, Any, Run[R]]], Generic[
         If the run ends without receiving the message, one with `start` begins the next run, and
         the earlier result remains available under its id. A message that no run takes is parked.
 
+        The new run inherits the group and priority of the key's last run. Pass `group` for a key
+        that is new, or whose result has expired.
+
         Calls with the same `idempotency_key` within 24 hours send only one message. Use this key
         for webhooks, which may arrive twice. A different message with that key raises
         `IdempotencyMismatch`. A run that such a call starts gets no context from `Hooks.carry`.
         """
         definition = self._definition
         if start is not None:
-            check_group(definition, None)
+            check_group(definition, group)
         call = None if start is None else definition.call_with(start, {})
-        await self._send((definition.theme, key), name, data, call, idempotency_key)
+        await self._send((definition.theme, key), name, data, call, idempotency_key, group)
 
 
 KINDS[True] = Function

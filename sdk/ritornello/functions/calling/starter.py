@@ -7,6 +7,7 @@ from ritornello import fields as build
 from ritornello.fields import Seconds
 from ritornello.functions.backend.access import Access
 from ritornello.functions.calling.creation import First, Start, check_group, check_key, delay_of
+from ritornello.functions.calling.parents import with_parent
 from ritornello.functions.calling.repeats import warn_of_start
 from ritornello.functions.calling.run import CallerBase, Run, RunBase, must_await
 from ritornello.functions.definition import Definition
@@ -72,9 +73,8 @@ class StarterBase(CallerBase, Generic[P]):
             group=prepared.group,
         )
         warn_if_plain_receiver(self._definition)
-        return prepared._replace(
-            call=prepared.call.with_context(carried_by(self._definition.hooks))
-        )
+        call = with_parent(prepared.call, self._access)
+        return prepared._replace(call=call.with_context(carried_by(self._definition.hooks)))
 
     def _check_and_encode(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Prepared:
         definition = self._definition

@@ -11,12 +11,7 @@ from ritornello.functions.backend.routes import Routes
 from ritornello.functions.calling.run import run_not_found
 
 _STAYS = (
-    "not included: backups, large values, plain sessions, and runs without a parent, such as "
-    'enqueued tasks. See "What stays" in docs/erasure.md'
-)
-_NO_GROUP = (
-    "--group misses runs that send(start=...) has started, because they have no group. Erase "
-    "those with --key"
+    'not included: backups, large values, and plain sessions. See "What stays" in docs/erasure.md'
 )
 
 
@@ -40,8 +35,6 @@ def erase(routes: Routes, *, name: str | None, is_json: bool, **options: Any) ->
         function, slash, key = (name or "").partition("/")
         options |= {"function": function, "key": key} if slash else {"id": name}
 
-    if options["group"]:
-        tell(_NO_GROUP)  # before the confirmation, while the keys can still be listed
     plan = change_many(routes, {"action": "erase"}, is_json=is_json, **options)
     if name and not plan.found:
         raise run_not_found("there is no such run, or it was erased already")

@@ -1,0 +1,25 @@
+"""Records the parent of a run that a step, a message or an enqueued task begins.
+
+An erasure follows that record. A cancellation does not, because the parent's journal has no such
+child, and its code may rely on the run to go on.
+"""
+
+from contextvars import ContextVar
+
+from msgspec.structs import replace
+
+from ritornello.functions.backend.access import Access
+from ritornello.functions.execution.context import Task, current_step
+from ritornello.runs.records import Call
+
+enqueuer: ContextVar[Task | None] = ContextVar("ritornello_enqueuer", default=None)
+"""The caller, while it enqueues a task without a step."""
+
+
+def with_parent(call: Call, access: Access) -> Call:
+    """Name the calling run as the parent, if there is one in the cluster of `access`."""
+    caller = current_step.get() or enqueuer.get()
+    if caller is None or caller.activation.children.cluster_of(access):
+        return call
+    run_id = caller.activation.run_backend.view.id
+    return replace(call, parent=run_id, outlives=run_id)
