@@ -2,11 +2,12 @@
 
 import json
 from pathlib import Path
+from typing import Any
 
 import pytest
 
 import ritornello
-from ritornello.errors import RunParked
+from ritornello.errors import InvalidMessage, RunParked
 
 pytestmark = pytest.mark.live
 
@@ -28,3 +29,31 @@ def test_only_a_marked_text_can_be_a_value(ritornello_server):
         assert saved.result() == [False, 900]
         with pytest.raises(RunParked, match="does not fit"):
             earlier.result()
+
+
+@pytest.mark.parametrize(
+    ("record", "kind", "result"),
+    [
+        ('{"n":1,"receive":"m","message":0}', Any, "false"),
+        ('{"n":1,"receive":"m","message":0,"refused":true}', Any, "refused"),
+        ('{"n":1,"receive":"m","message":0,"refused":true}', bool, False),
+    ],
+)
+def test_from_format_21_on_a_record_says_if_a_false_text_was_refused(
+    ritornello_server, record, kind, result
+):
+    app = ritornello.sync.App()
+
+    @app.function
+    def pay() -> Any:
+        try:
+            return app.receive("m", type=kind)
+        except InvalidMessage:
+            return "refused"
+
+    with ritornello_server.run(app), ritornello_server.sync_client() as client:
+        with client.new("pay", '{"function":"pay"}', key="k") as session:
+            client.send(session.id, "m", '"false"\t')
+            session.append(record)
+            session.store(0)
+        assert pay.get("k").result() == result

@@ -2,6 +2,7 @@
 
 from collections.abc import Coroutine, Iterable, Mapping
 from contextlib import suppress
+from functools import partial
 from typing import Any, NamedTuple
 
 import msgspec
@@ -11,21 +12,17 @@ from ritornello.fields import Seconds
 from ritornello.functions.core.waits import For, Wait
 from ritornello.functions.execution import operations
 from ritornello.functions.execution.context import Task, refuse
-from ritornello.functions.execution.guard.watching import look, warn_always
+from ritornello.functions.execution.guard.watching import look
 from ritornello.functions.execution.leaks import warn_if_plain_run, warn_if_sealed_run
+from ritornello.models import SessionMessage
 from ritornello.runs.questions import belongs_to_question
 from ritornello.runs.records import Record
 from ritornello.runs.values import is_sealed, is_too_deep, reference_in
 from ritornello.values.encoding import check_kind, decode
 from ritornello.values.messages import bare_word_in, read_message, too_deep
 
-# Messages that look false but count as true, each with the type that `receive` has asked for.
+# Messages that look false but would count as true, each with the type that `receive` has asked for.
 _SEEM_FALSE = ((b"False", Any), (b"None", Any), (b"", bool))
-_NO_JSON = "the message {} contains {}, which counts as true. Send true or false, as in JSON"
-_IS_TRUE = (
-    "the message {} came as text/plain, so it is the text {!r}, which counts as true. Give "
-    "`receive` a type, such as type=bool or type=str, or send it as application/json"
-)
 
 
 class Message(NamedTuple):
@@ -52,6 +49,7 @@ def receive(
     # A wait for a message may never end. So it is shielded from a cancellation only if the task is
     # already undoing its steps because of that cancellation, or is in `finally`.
     wait = Wait(For.MESSAGE, task, record, None, task.is_undoing() and task.undoes, accepted)
+    wait.refuses = partial(_refuses, task.activation.inbox, kinds)
     return _receive(task, wait, timeout, kinds, has_one=isinstance(names, str))
 
 
@@ -81,7 +79,8 @@ async def _receive(
     operations.ask(activation, wait)
     await activation.wait(wait)
 
-    number = operations.event_of(activation, wait).message
+    event = operations.event_of(activation, wait)
+    number = event.message
     if not isinstance(number, int):
         return None
     if activation.anew is not None:
@@ -98,35 +97,44 @@ async def _receive(
     elif reference is None and json not in {b"", b"true"} and not belongs_to_question(message.name):
         warn_if_sealed_run(activation)
     activation.known.add(json)
+    what = f"message {number}, named {message.name},"
     try:
-        data = _read(json, kinds[message.name], f"message {number}, named {message.name},")
+        data = _read(json, kinds[message.name], what, is_refused=event.refused)
     except TypeError as error:
         invalid = InvalidMessage(str(error))
         invalid.name = message.name
         invalid.number = message.number
         raise invalid from None
-
-    # Warn if the sender seems to mean "false", but the function gets a value that is true.
-    word = bare_word_in(json)
-    if word is not None and kinds[message.name] is Any and not read_message(word):
-        text = _IS_TRUE.format(message.name, data)
-        warn_always(
-            activation, "text/plain", text, operations.calling_line(), code="message_not_json"
-        )
-    elif (json.strip(), kinds[message.name]) in _SEEM_FALSE:
-        text = _NO_JSON.format(message.name, json.strip().decode() or "nothing")
-        warn_always(
-            activation,
-            f"message {message.name}",
-            text,
-            operations.calling_line(),
-            code="message_not_json",
-        )
     return data if has_one else Message(message.name, data)
 
 
-def _read(data: bytes, kind: Any, what: str) -> Any:  # noqa: ANN401
+def _refuses(inbox: Mapping[int, SessionMessage], kinds: dict[str, Any], number: int) -> bool:
+    message = inbox[number]
+    return _doubt_about(message.data, kinds[message.name]) is not None
+
+
+def _doubt_about(data: bytes, kind: Any) -> str | None:  # noqa: ANN401 - any type
+    """Explain if the sender seems to mean "false", but the function would get a true value."""
+    word = bare_word_in(data)
+    if word is not None and kind is Any and not read_message(word):
+        return (
+            "came as text/plain, and its text would count as true. Give `receive` a type, such as "
+            "type=bool or type=str, or send it as application/json"
+        )
+    if (data.strip(), kind) in _SEEM_FALSE:
+        return (
+            f"contains {data.strip().decode() or 'nothing'}, which would count as true. Send true "
+            "or false, as in JSON"
+        )
+    return None
+
+
+def _read(data: bytes, kind: Any, what: str, *, is_refused: bool) -> Any:  # noqa: ANN401
     """Decode a message. Raises TypeError if the function cannot take it."""
+    # Check again, because `receive` may have got a type since the refusal was recorded.
+    if is_refused and (doubt := _doubt_about(data, kind)):
+        raise TypeError(f"{what} {doubt}")
+
     plain = read_message(data)
     if isinstance(plain, str | bytes) and is_too_deep(data):
         raise TypeError(too_deep(what))

@@ -123,7 +123,7 @@ MESSAGES = [
     ("application/json", BOM_UTF8 + b'{"cents":900}', {"cents": 900}),
     ("application/json", b"", True),
     ("text/plain", b"12e3", "12e3"),
-    ("text/plain; charset=utf-8", BOM_UTF8 + b"null\n", "null\n"),
+    ("text/plain; charset=utf-8", BOM_UTF8 + b"true\n", "true\n"),
     ("text/plain", b"{card", "{card"),
     ("text/plain;charset=UTF-8", b'{"cents":900}', {"cents": 900}),  # the default of `fetch`
     (FORM["Content-Type"], b"900", 900),
@@ -160,7 +160,9 @@ async def test_a_bare_word_gets_the_type_that_the_function_asks_for(
         (b"123456", Any, "123456"),
         (b"900", bool, "invalid"),
         (b'"900"', int, "invalid"),
-        (b"false", Any, "false"),
+        (b"false", str, "false"),
+        *((word, Any, "invalid") for word in (b"false", b"null", b"0", b"False", b"None")),
+        (b"", bool, "invalid"),
     ]
 
     @app.function
@@ -181,8 +183,6 @@ async def test_a_bare_word_gets_the_type_that_the_function_asks_for(
         await running.advance(0)
     run = (await http.get("/v1/runs/1")).json
     assert run["result"] == [value for *_, value in cases]
-    (warning,) = run["warnings"]
-    assert "m7 came as text/plain, so it is the text 'false'" in str(warning)
     assert (await http.get("/v1/runs/1/steps")).json["steps"][0]["value"] == "false"
 
 

@@ -87,6 +87,7 @@ class Wait(Struct, eq=False):
     length_ms: int | None = None  # the duration of the sleep, timer or timeout
     is_spared: bool = False  # whether the wait is shielded from `Cancelled`
     names: tuple[str, ...] = ()  # the names of the messages that the wait accepts
+    refuses: Callable[[int], bool] | None = None  # tells `Record.refused` by a message's number
     alarm: Alarm | None = None  # names the deadline of a timer, or of a wait for runs
     # The clock reading or deadline that a timer counts from, and the ms from there to its end
     origin: tuple[Alarm, int] | None = None

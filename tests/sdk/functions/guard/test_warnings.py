@@ -375,20 +375,17 @@ class Refund:
     dry_run: bool = False
 
 
-async def test_a_caller_without_python_misspells_a_field_and_false(ritornello_server, app, shown):
+async def test_a_caller_without_python_misspells_a_field(ritornello_server, app, shown):
     @app.function
     async def refund(wrong: list[Refund], right: Refund):
-        return wrong == [right], await app.receive("a"), await app.receive("b", type=bool)
+        return wrong == [right]
 
     call = '{"function":"refund","args":[[{"dryRun":true}],{"comment":1}]}'
     async with ritornello_server.run(app), ritornello_server.client() as client:
-        made = await client.new("refund", call, key="k", after=0)
-        await client.send(made.id, "a", b"False")
-        await client.send(made.id, "b", b"")
-        assert await (await refund.get("k")).result() == [True, "False", True]
-    field, word, empty = (str(one.message) for one in shown)
+        await client.new("refund", call, key="k", after=0)
+        assert await (await refund.get("k")).result() is True
+    (field,) = (str(one.message) for one in shown)
     assert "argument wrong: Refund.dry_run gets its default" in field
-    assert ("a contains False" in word, "b contains nothing" in empty) == (True, True)
 
 
 async def test_a_final_error_that_cannot_be_rebuilt(run_to_end, app, shown):
