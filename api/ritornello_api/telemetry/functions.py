@@ -107,34 +107,35 @@ class FunctionMeters:
                 self._end_run(move, self._counters(move.theme, move.group, is_own=is_own))
                 continue
 
-            session_id, theme, phase, cause, waited_ms, now_ms, group = move
+            session_id, theme, phase, cause, waited_ms, _, group = move
             counters = self._counters(theme, group, is_own=is_own)
             if phase is ACTIVE:
-                self._begun_ms[session_id] = now_ms
+                # The replicated time moves in steps that are longer than many attempts.
+                self._begun_ms[session_id] = self._gateway.time_ms
                 self._add(counters, "begun_attempts", 1)
                 self._add(counters, "waited_ms", waited_ms)
                 for meter in counters.meters:
                     meter.queue_s.observe(waited_ms / 1000)
             elif phase is PARKED:
-                self._park(session_id, now_ms, counters)
+                self._park(session_id, counters)
             else:
                 outcome = _CAUSES.get(cause, "suspended")
                 is_last = outcome in _FAILURES and self._seems_last(session_id, theme)
-                self._end_attempt(session_id, outcome, now_ms, counters, is_undecided=is_last)
+                self._end_attempt(session_id, outcome, counters, is_undecided=is_last)
 
-    def _park(self, run: int, at_ms: int, counters: _Counters) -> None:
+    def _park(self, run: int, counters: _Counters) -> None:
         session = self._gateway.state.session_in(run, None)
         causes = [] if session is None else causes_of(session.history)
         is_manual = bool(causes) and is_by_hand(causes[-1].cause, causes[-1].reason)
         if not is_manual and not is_parked_afterwards(causes):
-            self._end_attempt(run, "parked", at_ms, counters)
+            self._end_attempt(run, "parked", counters)
             return
 
         self._undecided.pop(run, None)
         # Alerts need this count, so add it even if the failure was already counted.
         for meter in counters.meters:
             meter.attempts["parked"] += 1
-        self._end_attempt(run, _NO_ATTEMPT, at_ms, counters)
+        self._end_attempt(run, _NO_ATTEMPT, counters)
 
     def _seems_last(self, run: int, theme: int) -> bool:
         """Whether the next worker will probably park a run that has just failed."""
@@ -193,12 +194,13 @@ class FunctionMeters:
         self._undecided = {}
 
     def _end_attempt(
-        self, run: int, outcome: str, at_ms: int, counters: _Counters, *, is_undecided: bool = False
+        self, run: int, outcome: str, counters: _Counters, *, is_undecided: bool = False
     ) -> None:
         outcome = self._rounds.pop(run, outcome)
         begun_ms = self._begun_ms.pop(run, None)
-        if begun_ms is not None:
-            self._add(counters, "worked_ms", at_ms - begun_ms)
+        worked_ms = None if begun_ms is None else max(self._gateway.time_ms - begun_ms, 0)
+        if worked_ms is not None:
+            self._add(counters, "worked_ms", worked_ms)
         if outcome == _NO_ATTEMPT:
             return
 
@@ -211,8 +213,8 @@ class FunctionMeters:
         for meter in counters.meters:
             if not is_undecided:
                 meter.attempts[outcome] += 1
-            if begun_ms is not None:
-                meter.attempt_s.observe((at_ms - begun_ms) / 1000)
+            if worked_ms is not None:
+                meter.attempt_s.observe(worked_ms / 1000)
 
     def _end_run(self, ended: Ended, counters: _Counters) -> None:
         self._count_undecided(ended.session_id, counters)
@@ -232,6 +234,6 @@ class FunctionMeters:
             meter.runs[outcome] += 1
             meter.run_s.observe((ended.ended_ms - started_ms) / 1000)
         if ended.phase is ACTIVE and not goes_on:
-            self._end_attempt(ended.session_id, outcome, ended.ended_ms, counters)
+            self._end_attempt(ended.session_id, outcome, counters)
         elif outcome in {"returned", "failed"}:  # the worker will store the run as for a sleep
             self._rounds[ended.session_id] = outcome

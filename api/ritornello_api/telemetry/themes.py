@@ -65,13 +65,14 @@ class ThemeMeters:
         session = self._gateway.state.session_in(session_id, (Phase.ACTIVE,))
         if session is None or self._gateway.is_declared(theme):
             return
-        self.begun_ms[session_id] = session.updated_ms
+        # The replicated time moves in steps that are longer than many attempts.
+        self.begun_ms[session_id] = self._gateway.time_ms
         waited_ms = max(session.updated_ms - session.due_ms, 0)
         _use(self._times, theme, Times).queue_s.observe(waited_ms / 1000)
 
     def end_attempt(self, theme: int, session_id: int) -> None:
         """Record the duration of an attempt in `begun_ms`."""
-        worked_ms = self._gateway.state.now_ms - self.begun_ms.pop(session_id)
+        worked_ms = max(self._gateway.time_ms - self.begun_ms.pop(session_id), 0)
         _use(self._times, theme, Times).attempt_s.observe(worked_ms / 1000)
 
     def times(self, *, latest: int) -> dict[int, Times]:

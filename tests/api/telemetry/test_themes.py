@@ -4,6 +4,7 @@ from collections.abc import AsyncIterator
 
 import pytest
 
+from ritornello_api.memory.time import MovableClock
 from ritornello_api.process.clock import wall_ms
 from tests.api.http.client import Client, client
 from tests.api.in_memory import Node, in_memory
@@ -88,3 +89,21 @@ async def test_a_single_session_is_timed_but_not_a_run(http: Client) -> None:
     for theme in ("mail", "sms"):
         await session_after(http, ["store"] * 50, theme)
         assert await read(http, theme, "attempt_seconds_count") != [0]
+
+
+async def test_attempts_between_two_ticks_are_timed(
+    memory: Node, http: Client, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    await declare(http, "ship")
+    sessions = [await session_after(http, []) for _ in range(80)]
+    sessions.append((await start(http)).rpartition("/")[2])
+    epochs = [(await http.post(f"/v1/sessions/{one}/acquire")).json["epoch"] for one in sessions]
+    monkeypatch.setattr(MovableClock, "is_late", False)  # a real node ticks every 100 ms
+    memory._gateway.memory.clock.advance(20)  # noqa: SLF001 - `advance` would tick
+    for session, epoch in zip(sessions, epochs, strict=True):
+        await http.post(f"/v1/sessions/{session}/store", epoch=epoch)
+
+    total, count = await read(http, "mail", "attempt_seconds_sum", "attempt_seconds_count")
+    assert total / count == pytest.approx(0.02)
+    metrics = parsed((await http.get("/metrics")).body.decode())
+    assert metrics.value("function_attempt_seconds_sum", function="ship") == pytest.approx(0.02)
