@@ -30,6 +30,10 @@ class _Discovery(msgspec.Struct):
     jwks_uri: str
 
 
+class _KeySet(msgspec.Struct):
+    keys: list[Any]
+
+
 class Provider:
     """An OIDC provider. The constructor blocks, but does not use the network."""
 
@@ -82,7 +86,13 @@ class Provider:
             raise ValueError(f"it calls itself {discovery.issuer!a}; use that as login.issuer")
         self.issuer = discovery.issuer  # tokens have exactly this form
 
-        web_keys = jwt.PyJWKSet.from_json(await self._get(client, discovery.jwks_uri)).keys
+        document = await self._get(client, discovery.jwks_uri)
+        published = msgspec.json.decode(document, type=_KeySet).keys
+        for fields in published:
+            if isinstance(fields, dict) and fields.get("crv") == "Ed448":
+                fields["alg"] = "EdDSA"  # PyJWT derives this only for Ed25519
+
+        web_keys = jwt.PyJWKSet(published).keys
         keys: dict[str | None, list[Any]] = {}
         for web_key in web_keys:
             if web_key.public_key_use in {None, "sig"}:

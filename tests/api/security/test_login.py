@@ -13,7 +13,7 @@ import jwt
 import pytest
 import trustme
 from aiohttp import ClientSession, WSServerHandshakeError, web
-from cryptography.hazmat.primitives.asymmetric import ec, ed25519, rsa
+from cryptography.hazmat.primitives.asymmetric import ec, ed448, ed25519, rsa
 
 from ritornello_api.login import provider
 from ritornello_api.security import new_token
@@ -83,7 +83,7 @@ class Issuer:
             for algorithm, key in (*self.others, (self.algorithm, self.key))
         ]
         keys[-1] |= self.key_fields
-        return web.json_response({"keys": [{"kty": "unknown"}, *keys]})
+        return web.json_response({"keys": [{"kty": "unknown"}, {"kty": "RSA", "n": 1}, 7, *keys]})
 
 
 @pytest.fixture
@@ -234,6 +234,12 @@ async def test_a_new_key_works_at_once_and_a_withdrawn_one_ends(node, issuer):
 async def test_a_token_can_use_another_algorithm_than_its_key_names(node, issuer):
     issuer.key_fields = {"alg": "RS256"}
     issuer.rotate("second", "PS256")
+    assert (await me(node, issuer.token())).status == 200
+
+
+async def test_an_ed448_key_needs_no_algorithm(node, issuer):
+    issuer.key_id, issuer.algorithm = "second", "EdDSA"
+    issuer.key = ed448.Ed448PrivateKey.generate()
     assert (await me(node, issuer.token())).status == 200
 
 
