@@ -10,7 +10,7 @@ x-image: &image
   image: ritornello
   build: .
   read_only: true
-  stop_grace_period: 35s
+  stop_grace_period: 45s
   restart: unless-stopped
 
 x-settings: &settings  # for all nodes; see docs/settings.md

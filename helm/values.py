@@ -127,8 +127,13 @@ _KEDA = {
             "items": {"type": "string", "pattern": THEME_PATTERN},
         },
         "maxReplicas": {"type": "integer", "minimum": 1},
+        "target": {"type": "integer", "minimum": 1},
     },
-    "dependencies": {"functions": ["maxReplicas"], "maxReplicas": ["functions"]},
+    "dependencies": {
+        "functions": ["maxReplicas"],
+        "maxReplicas": ["functions"],
+        "target": ["functions"],
+    },
 }
 
 # The values of each app in `workers`. A value with the schema `_REQUIRED` has no default.
@@ -190,7 +195,7 @@ WORKER_VALUES: tuple[Value, ...] = (
         "keda",
         {},
         "Autoscale the pods with KEDA: `{functions: [parcel], maxReplicas: 20}`. `functions` names "
-        "handlers' themes or functions.",
+        "handlers' themes or functions. `target` is the number of sessions per pod.",
         _KEDA,
     ),
     Value("pullPolicy", "IfNotPresent", "The image pull policy.", _PULL_POLICY),

@@ -110,6 +110,11 @@ def test_keda_adds_ready_and_active_runs_and_owns_the_number_of_pods():
     assert modifiers["target"] == "20"
 
 
+def test_keda_can_have_a_target_for_batches():
+    spec = only(with_shop(keda=KEDA | {"target": 1_000_000}), "ScaledObject")["spec"]
+    assert spec["advanced"]["scalingModifiers"]["target"] == "1000000"
+
+
 @pytest.mark.parametrize(
     ("workers", "message"),
     [

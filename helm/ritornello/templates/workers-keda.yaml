@@ -43,7 +43,7 @@ spec:
   advanced:
     scalingModifiers:
       formula: {{ join " + " $counts }}
-      target: {{ mul $worker.concurrency $worker.processes | quote }}
+      target: {{ .target | default (mul $worker.concurrency $worker.processes) | int | quote }}
       metricType: AverageValue
 {{- end }}
 {{- end }}
