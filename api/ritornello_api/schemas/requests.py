@@ -43,6 +43,7 @@ from ritornello_state.limits import (
     NAME_CHARS_MAX,
     PRIORITY_DEFAULT,
     PRIORITY_MAX,
+    SESSION_VALUES_MAX,
     THEME_MAX,
 )
 from ritornello_state.operations import Target
@@ -514,7 +515,8 @@ class SetValues(HolderRequest, tag="set_values", kw_only=True):
 
     becomes: ClassVar[type[Operation]] = op.SetValues
     epoch: Epoch | None = None
-    values: dict[ValueName, bytes | None]
+    # Enough to delete all values of a session, and set as many others
+    values: Annotated[dict[ValueName, bytes | None], Meta(max_length=2 * SESSION_VALUES_MAX)]
 
     def fields_on(self, target: Target, _consumer: bytes | None) -> Fields:
         return target, self.epoch, tuple(self.values.items())

@@ -62,6 +62,8 @@ class Context:
             return None
         try:
             context = _trusting(Path(self.ca_file).expanduser())
+        except NotUtf8Error as error:
+            raise ContextError(f"{self.ca_file} {error}") from None
         except (OSError, RuntimeError) as error:  # ssl.SSLError is an OSError
             raise ContextError(f"{self.ca_file}: {_why(error)}") from error
         # By default, Python 3.13 and later refuse the CAs that `openssl req -x509` makes, because
@@ -74,8 +76,9 @@ class Context:
 def _trusting(path: Path) -> ssl.SSLContext:
     if path.is_file():
         return ssl.create_default_context(cafile=path)
-    # A pipe can be read only once. An empty text would select the system's CAs.
-    return ssl.create_default_context(cadata=_read_again(path).decode("ascii", "ignore") or "\n")
+    # A pipe can be read only once. `cadata` must be ASCII, but a bundle's comments need not be.
+    text = text_in(_read_again(path)).encode("ascii", "ignore").decode()
+    return ssl.create_default_context(cadata=text or "\n")  # an empty text selects the system's CAs
 
 
 def _why(error: OSError | RuntimeError) -> str:

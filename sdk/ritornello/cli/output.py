@@ -31,6 +31,7 @@ errors = Console(stderr=True)
 
 _KIB = 1024
 _CONTROLS = re.compile(r"\r(?!\n)|[\x00-\x08\x0b\x0c\x0e-\x1f\x7f-\x9f]")
+_UNESCAPED = re.compile(r"[^\x00-~]")  # msgspec escapes only the control characters before these
 _PART_ROWS = 200  # a long table is drawn in parts of this length
 
 
@@ -80,12 +81,14 @@ def note(text: str) -> None:
 def say_json(value: object) -> None:
     """Print an object as a line of JSON. Data is in Base64.
 
-    If the output is not UTF-8, other characters than ASCII are escaped, as JSON allows.
+    Unprintable characters are escaped. If the output is not UTF-8, so are all others than ASCII.
     """
-    text = msgspec.json.encode(value).decode()
-    if not text.isascii() and codecs.lookup(sys.stdout.encoding or "utf-8").name != "utf-8":
-        text = "".join(char if char.isascii() else json.dumps(char)[1:-1] for char in text)
-    say(text)
+    is_utf_8 = codecs.lookup(sys.stdout.encoding or "utf-8").name == "utf-8"
+
+    def shown(match: re.Match[str]) -> str:
+        return match[0] if is_utf_8 and match[0].isprintable() else json.dumps(match[0])[1:-1]
+
+    say(_UNESCAPED.sub(shown, msgspec.json.encode(value).decode()))
 
 
 def row(cells: Sequence[object]) -> None:

@@ -157,6 +157,15 @@ def test_a_token_for_one_theme_is_enough(tmp_path, monkeypatch):
         assert "in look_up" in fail_on(node.url, token)
 
 
+def test_no_line_of_an_error_looks_like_a_heading(app, ritornello_server):
+    @app.handler("mail", errors="message")
+    def forge(_):
+        raise ValueError("no\nattempt 9 failed on the worker w: Forged")
+
+    _, shown = fail_once(app, ritornello_server)
+    assert "\n    attempt 9 failed" in shown
+
+
 def test_the_cli_shows_the_traceback_of_an_example(tmp_path):
     with in_a_thread(server(tmp_path)) as node, ritornello.sync.Client(node.url) as client:
         ids = []

@@ -99,6 +99,11 @@ def test_lists_are_filtered(shell: Shell, theme: int) -> None:
     assert listed >= {"a0", "a5"}
 
 
+def test_json_escapes_what_a_terminal_would_obey(shell: Shell, theme: int) -> None:
+    shell.good("new", theme, "--key", "é\x7f\x9b\u202e", "--data", "a")
+    assert r'"é\u007f\u009b\u202e"' in shell.good("--json", "sessions", "list", theme).out
+
+
 def test_control_characters_in_data_are_not_printed(shell: Shell, theme: int) -> None:
     evil = "\x1b[31mred\ttab\r"
     shell.good("new", theme, "--key", evil, "--data", evil)
