@@ -2,6 +2,7 @@
 
 import time
 from contextlib import contextmanager
+from datetime import UTC, datetime
 from email.utils import formatdate
 from threading import Barrier
 
@@ -109,6 +110,14 @@ def test_messages_come_again_after_the_delay(error, app, define, ritornello_serv
         running.advance(1)
     assert received == [["first"], ["first", "second"]]
     assert "handler failed" not in caplog.text
+
+
+@pytest.mark.parametrize(
+    "header",
+    ["Sun, 06 Nov 2033 08:49:37 GMT", "Sunday, 06-Nov-33 08:49:37 GMT", "Sun Nov  6 08:49:37 2033"],
+)
+def test_each_date_format_of_http_is_accepted(header):
+    assert Later(header).after == datetime(2033, 11, 6, 8, 49, 37, tzinfo=UTC)
 
 
 @pytest.mark.parametrize(
