@@ -23,7 +23,6 @@ OpenTelemetry.
 
 from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager, contextmanager
-from itertools import islice
 from typing import Any
 
 from opentelemetry import trace
@@ -149,15 +148,19 @@ def _span(session: HeldSession) -> AbstractContextManager[trace.Span]:
 
 def _batch_span(sessions: Sequence[HeldSession]) -> AbstractContextManager[trace.Span]:
     theme = sessions[0].theme_name or str(sessions[0].theme)
-    # One span may have created many of the sessions.
-    creators = {session.trace.traceparent: session.trace for session in sessions if session.trace}
-    links = (link for creator in creators.values() for link in _links(_carrier_of(creator)))
     return _recorded(
         f"process {theme}",
         {**_of_theme(theme), "messaging.batch.message_count": len(sessions)},
         kind=trace.SpanKind.CONSUMER,
-        links=[*islice(links, _LINKS_MAX)],
+        links=[_link_to(session) for session in sessions[:_LINKS_MAX]],
     )
+
+
+def _link_to(session: HeldSession) -> trace.Link:
+    """Name a session of a batch. If its creator had no span, the link has only the name."""
+    creators = _links(_carrier_of(session.trace))
+    context = creators[0].context if creators else trace.INVALID_SPAN_CONTEXT
+    return trace.Link(context, {"messaging.message.id": session.id})
 
 
 def _of_message(theme: str, id: str) -> dict[str, str]:

@@ -184,6 +184,9 @@ class _Events:
         """Add the step to an event. Returns None for an event that `attempt` sends later."""
         record: logging.LogRecord | None = hint.get("log_record")
         error: BaseException | None = (hint.get("exc_info") or (None, None))[1]
+        if getattr(record, "code", None) == "payload_invalid":  # the event of its `Park` follows
+            return None
+
         is_ours = record is not None and (record.name, record.module) == _ENDINGS
         if record is not None and is_ours and error is None and record.levelno >= logging.ERROR:
             self.ending = record.getMessage()

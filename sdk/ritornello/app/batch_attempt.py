@@ -13,7 +13,7 @@ from ritornello.app.handler_attempt import explain_hang
 from ritornello.app.handler_definition import HandlerDefinition
 from ritornello.app.handler_errors import ErrorRecorder
 from ritornello.app.parts import AppParts
-from ritornello.app.payloads import read_payload
+from ritornello.app.payloads import log_invalid, read_payload
 from ritornello.common.interruptions import LaterBase, found_in, only_in
 from ritornello.functions.backend.testing import KILLED, Killed, in_test
 from ritornello.functions.hooks import AroundHandler
@@ -101,15 +101,30 @@ class _Call:
 
         payloads = []
         valid = []
+        invalid: dict[HeldSession, Park] = {}
         for session in self._sessions:
             try:
                 payloads.append(read_payload(session, definition.payload_type))
             except Park as parked:
-                self._batch.verdicts[session] = Park(parked.reason)
+                invalid[session] = Park(parked.reason)
             else:
                 valid.append(session)
         self._sessions = valid
+        if invalid:
+            self._park_invalid(invalid)
         return self._give(valid, payloads) if valid else ()
+
+    def _park_invalid(self, invalid: dict[HeldSession, Park]) -> None:
+        """To hooks, the sessions with invalid payloads are one call that has raised `Park`."""
+        self._batch.verdicts |= invalid
+        sessions = tuple(invalid)
+        around = AroundHandler(self._parts.hooks, lambda hook: hook.handling_batch(sessions))
+        try:
+            around.enter()
+            for session, parked in invalid.items():
+                log_invalid(session, parked)
+        finally:
+            around.leave(Park(invalid[sessions[0]].reason))
 
     def _give(self, *arguments: Sequence[Any]) -> tuple[list[Any], ...]:
         self._given = [([*argument], [*argument]) for argument in arguments]

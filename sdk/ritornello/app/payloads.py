@@ -139,7 +139,12 @@ def with_payload(call: Callable[..., Any], payload_type: PayloadType) -> Callabl
 
     @wraps(call)
     def call_with_payload(session: HeldSession) -> object:
-        return call(session, read_payload(session, payload_type))
+        try:
+            payload = read_payload(session, payload_type)
+        except Park as parked:
+            log_invalid(session, parked)
+            raise
+        return call(session, payload)
 
     return call_with_payload
 
@@ -151,6 +156,9 @@ def read_payload(session: HeldSession, payload_type: PayloadType) -> object:
     try:
         return payload_type.read(split_mark(chunks[0])[1] if chunks else b"")
     except InvalidPayload as fault:
-        reason = f"invalid payload: {fault}"
-        _log.error("parking %s: %s", session._log_label, reason, extra={"code": "payload_invalid"})
-        raise Park(reason) from None
+        raise Park(f"invalid payload: {fault}") from None
+
+
+def log_invalid(session: HeldSession, parked: Park) -> None:
+    label = session._log_label
+    _log.error("parking %s: %s", label, parked.reason, extra={"code": "payload_invalid"})

@@ -84,7 +84,9 @@ class Hooks:
         """Like `handling`, for each call of a handler with `batch`.
 
         A verdict for some of the sessions is no error, not even `Park`, and neither is the loss of
-        some. Hooks that define `handling` must define this too, if the app has a batch handler.
+        some. Sessions with invalid payloads are a call of their own, which raises `Park`.
+
+        Hooks that define `handling` must define this too, if the app has a batch handler.
         """
         return nullcontext()
 

@@ -67,22 +67,35 @@ def test_sentry_gets_one_event_for_a_call(app, define, events, outcome, types):
         assert event["tags"] == {"session_theme": "events", "session_count": 3}
 
 
+@pytest.mark.parametrize("valid", [0, 1])
+def test_sentry_gets_one_event_for_invalid_payloads(app, define, events, valid, caplog):
+    app.add_hooks(sentry.Reporting())
+    define(lambda *_: Remove(), batch=3 + valid, linger=60)
+    for data in ["no JSON"] * 3 + [Event(1)] * valid:
+        app.client().new("events", data, after=0)
+    handle_all(app)
+    (event,) = events
+    assert event["exception"]["values"][-1]["value"].startswith("invalid payload")
+    assert event["tags"] == {"session_theme": "events", "session_count": 3 + valid}
+    assert caplog.text.count("parking session") == 3
+
+
 def test_a_call_has_one_span_with_a_limited_number_of_links(app, define, exporter, monkeypatch):
-    monkeypatch.setattr(otel, "_LINKS_MAX", 2)
+    monkeypatch.setattr(otel, "_LINKS_MAX", 4)
     app.add_hooks(otel.Tracing())
-    insert = define(lambda *_: Remove(), batch=6, linger=60)
-    creators = []
+    insert = define(lambda *_: Remove(), batch=7, linger=60)
+    creators = {insert.sync.new(Event(0)).id: 0}
     for number in range(3):
         with trace.get_tracer("shop").start_as_current_span("request") as request:
-            creators.append(request.context.span_id)
-            insert.sync.new(Event(number))
-            insert.sync.new(Event(number))
+            for _ in range(2):
+                creators[insert.sync.new(Event(number)).id] = request.context.span_id
     handle_all(app)
 
     (span,) = [span for span in exporter.get_finished_spans() if span.name == "process events"]
     assert span.parent is None
-    assert [link.context.span_id for link in span.links] == creators[:2]
-    assert span.attributes["messaging.batch.message_count"] == 6
+    links = [(link.attributes["messaging.message.id"], link.context.span_id) for link in span.links]
+    assert links == [*creators.items()][:4]
+    assert span.attributes["messaging.batch.message_count"] == 7
     assert span.attributes["ritornello.verdict"] == "remove"
     assert "messaging.message.id" not in span.attributes
 
