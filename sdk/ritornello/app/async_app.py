@@ -286,6 +286,8 @@ class App(AppBase):
 
         The first call that finds a value unused only sets it aside. A later call deletes it once
         `keep` has passed, so choose a `keep` longer than the retention of your cluster backups.
+
+        Raises ValueError if another cluster has written to the store.
         """
         keep_s = duration_of(keep, "keep")
         client = self._access.client

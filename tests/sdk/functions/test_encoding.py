@@ -189,3 +189,15 @@ def test_the_name_and_the_result_type_of_a_step() -> None:
     assert (name_of(call), type_of_answer(call)) == ("label_for", Plain)
     assert (name_of(len), type_of_answer(len)) == ("len", Any)
     assert type_of_answer(lambda: 1) is Any
+
+
+def test_annotations_that_cannot_be_evaluated_do_not_fail_a_step() -> None:
+    class Step:
+        @property
+        def __annotations__(self) -> dict[str, Any]:  # type: ignore[override]
+            raise NameError("Invoice")  # as a function does from Python 3.14 on
+
+        def __call__(self) -> int:
+            return 7
+
+    assert type_of_answer(Step()) is int

@@ -1,6 +1,7 @@
 """Values that are too large for the cluster."""
 
 import asyncio
+import re
 from dataclasses import dataclass
 from hashlib import sha256
 from pathlib import Path
@@ -11,8 +12,11 @@ import pytest
 import ritornello
 import ritornello.sync
 from ritornello import Cleaned
-from ritornello.errors import LargeValueMissing, RunParked
+from ritornello.errors import Forbidden, LargeValueMissing, RunParked
 from ritornello.testing import LocalServer
+from ritornello_api.security.tokens import new_token
+from tests.api.security.files import entry
+from tests.api.servers import server
 from tests.sdk.functions.working import RunToEnd
 
 pytestmark = pytest.mark.live
@@ -102,7 +106,7 @@ def test_a_value_that_is_recorded_during_a_clean_up_is_kept(
         (tmp_path / "export" / "notes.txt").write_text("not ours")
         assert run.result() == LARGE
         assert app.clean_large_values(keep=0) == Cleaned(used=1, unused=0, deleted=0)
-    assert {one.name for one in tmp_path.glob("export/*")} == {name, "notes.txt", "unused"}
+    assert {one.name for one in tmp_path.glob("export/[!.]*")} == {name, "notes.txt", "unused"}
 
 
 @pytest.mark.parametrize("trouble", ["is missing", "is damaged"])
@@ -123,7 +127,7 @@ async def test_a_function_never_gets_a_wrong_value(
     async with ritornello_server.run(app) as running, ritornello_server.client() as client:
         run = await export.start()
         await running.advance(0)
-        (file,) = tmp_path.glob("export/*")  # noqa: ASYNC240 - a small folder
+        (file,) = tmp_path.glob("export/[!.]*")  # noqa: ASYNC240 - a small folder
         assert (await run.steps())[0].value == f"ritornello:large:sha256:{file.name}"
         data = file.read_bytes()
         file.unlink()
@@ -204,3 +208,44 @@ def test_a_clean_up_keeps_the_values_of_a_name_in_another_case(
         second.result()
         assert app.clean_large_values(keep=0).unused == 0
         assert (first.result(), second.result()) == (LARGE, LARGE + "2")
+
+
+async def start_large(url: str, store: Path, name: str, token: str | None = None) -> ritornello.App:
+    app = ritornello.App(url, token=token, large_values=store)
+
+    @app.function(name=name)
+    async def export(_: str) -> None:
+        pass
+
+    await export.start(LARGE + url + name)
+    return app
+
+
+async def test_a_clean_up_refuses_a_store_that_another_cluster_uses(tmp_path: Path) -> None:
+    store = tmp_path / "large"
+    async with server(tmp_path / "a") as old, server(tmp_path / "b") as new:
+        await start_large(old.url, store, "export")
+        app = await start_large(new.url, store, "export")
+        files = set(store.rglob("*"))
+        with pytest.raises(ValueError, match="another cluster") as raised:
+            await app.clean_large_values(keep=0)
+        assert set(store.rglob("*")) == files
+
+        (marker,) = re.findall("delete (.*)", str(raised.value))
+        (store / marker).unlink()
+        assert await app.clean_large_values(keep=0) == Cleaned(used=1, unused=1, deleted=0)
+
+
+async def test_a_clean_up_must_read_each_function_of_its_folder(tmp_path: Path) -> None:
+    store = tmp_path / "large"
+    (store / "ship").mkdir(parents=True)
+    (store / "Ship").symlink_to("ship")  # as on a disk that ignores case
+    lower, upper = new_token(), new_token()
+    tokens = entry(lower, "lower", '["operate"]', 'themes = ["ship"]')
+    tokens += entry(upper, "upper", '["operate"]', 'themes = ["Ship"]')
+    async with server(tmp_path, tokens=tokens) as node:
+        await start_large(node.url, store, "Ship", upper)
+        app = await start_large(node.url, store, "ship", lower)
+        with pytest.raises(Forbidden):
+            await app.clean_large_values(keep=0)
+    assert not (store / "ship/unused").exists()

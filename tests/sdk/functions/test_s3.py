@@ -82,7 +82,8 @@ class Shop:
 
     def names(self) -> set[str]:
         page = self._admin.list_objects_v2(Bucket=self.bucket, Prefix=self.prefix)
-        return {one["Key"].removeprefix(self.prefix) for one in page.get("Contents", ())}
+        names = {one["Key"].removeprefix(self.prefix) for one in page.get("Contents", ())}
+        return {name for name in names if "/.writers/" not in name}
 
 
 @pytest.fixture
@@ -186,4 +187,5 @@ async def test_a_bucket_with_versions_keeps_only_what_the_rule_deletes(shop, adm
     assert await app.clean_large_values(keep=0) == Cleaned(used=0, unused=1, deleted=0)
     assert await app.clean_large_values(keep=0) == Cleaned(used=0, unused=0, deleted=1)
     assert await app.clean_large_values(keep=0) == Cleaned(used=0, unused=0, deleted=0)
-    assert {one["IsLatest"] for one in admin.list_object_versions(**at)["Versions"]} == {False}
+    versions = admin.list_object_versions(**at)["Versions"]
+    assert {one["IsLatest"] for one in versions if "/.writers/" not in one["Key"]} == {False}

@@ -66,7 +66,8 @@ def test_a_write_needs_no_sync_of_folders_but_reports_other_errors(
         else:
             with pytest.raises(OSError, match=os.strerror(code)):
                 export.start(LARGE)
-    assert len(list(tmp_path.glob("export/*"))) == is_folder
+    files = [one for one in tmp_path.rglob("*") if one.is_file()]
+    assert len(files) == is_folder + works  # the marker, and then the value
 
 
 def test_a_program_warns_if_its_store_has_vanished(shop, place, caplog) -> None:

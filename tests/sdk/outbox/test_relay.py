@@ -187,7 +187,7 @@ def test_a_failing_store_delays_only_the_run_and_its_group(opened, tmp_path, cap
         with relaying(shop):
             shop.settled("post")
         assert [one.key for one in shop.client.list("post")] == ["other", "xxxxx", "after"]
-        assert len([*(folder / "post").iterdir()]) == 1
+        assert len([*(folder / "post").glob("[!.]*")]) == 1
 
 
 def test_a_worker_starts_stored_rows_and_names_those_that_it_cannot_start(

@@ -122,7 +122,16 @@ class Access:
 
     def large_of(self, function: str) -> LargeValues:
         backend = self.backend
-        return LargeValues(backend.store, backend.secrets, function, is_async=self.is_async)
+        return LargeValues(
+            backend.store, backend.secrets, function, self._cluster_id, is_async=self.is_async
+        )
+
+    async def _cluster_id(self) -> str:
+        """The cluster's random id. Empty if the node does not know it yet."""
+        client = self.client
+        if not client._core.cluster:
+            await client._ask({"op": "name", "themes": []})  # does nothing but connect
+        return client._core.cluster
 
 
 class OtherRun(Protocol):

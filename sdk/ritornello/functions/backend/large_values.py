@@ -13,7 +13,7 @@ them if they are still unused.
 import asyncio
 import re
 import time
-from collections.abc import AsyncIterator, Callable, Iterable
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
 from contextlib import suppress
 from functools import partial
 from hashlib import sha256
@@ -24,6 +24,7 @@ from msgspec.structs import replace
 
 from ritornello.errors import LargeValueMissing, SessionNotFound
 from ritornello.functions.backend.other_runs import read_all
+from ritornello.functions.backend.store_writers import functions_in, leave_marker
 from ritornello.functions.backend.stores import Store
 from ritornello.functions.values.sealing import Seal
 from ritornello.functions.values.secrets import Kind, Secrets
@@ -51,12 +52,19 @@ class Cleaned(NamedTuple):
 
 class LargeValues:
     def __init__(
-        self, store: Store | None, secrets: Secrets, function: str, *, is_async: bool
+        self,
+        store: Store | None,
+        secrets: Secrets,
+        function: str,
+        cluster_id: Callable[[], Awaitable[str]],
+        *,
+        is_async: bool,
     ) -> None:
         self._store = store
         self.has_store = store is not None
         self._secrets = secrets
         self._function = function
+        self._cluster_id = cluster_id
         self._is_async = is_async  # whether the caller has an event loop
 
     async def _blocking(self, call: Callable[[], T]) -> T:
@@ -71,6 +79,9 @@ class LargeValues:
         if seal is not None:
             data = seal.value(kind, data).encode()
         assert self._store is not None  # noqa: S101 - narrows the type
+        if cluster := await self._cluster_id():
+            await self._blocking(partial(leave_marker, self._store, cluster, self._function))
+
         digest = await self._blocking(lambda: sha256(data).hexdigest())
         # Write the file even if it exists: a clean-up may be about to delete that copy.
         await self._blocking(partial(self._store.put, f"{self._function}/{digest}", data))
@@ -145,7 +156,9 @@ class LargeValues:
             return Cleaned(0, 0, 0)
 
         until_s = time.time() - keep_s
-        used = await self._used(client)
+        cluster = await self._cluster_id()
+        writers = await self._blocking(partial(functions_in, store, folder, cluster))
+        used = await self._used(client, writers)
         expired = {digest for digest in old.keys() - used if old[digest] <= until_s}
 
         def change() -> None:
@@ -160,12 +173,13 @@ class LargeValues:
         left = fresh.keys() | (old.keys() - expired)
         return Cleaned(len(left & used), len(left - used), len(expired - left))
 
-    async def _used(self, client: Client) -> set[str]:
-        """Read all runs and results of the function, and return the hashes in them."""
+    async def _used(self, client: Client, writers: set[str]) -> set[str]:
+        """Read all runs and results that may use the folder, and return the hashes in them."""
         used: set[str] = set()
-        # On a disk that ignores case, `Ship` has its values in the folder of `ship`.
-        names = {self._function, *(theme.theme_name for theme in await client.themes())}
-        for name in (name for name in names if name.casefold() == self._function.casefold()):
+        # `Ship` may have values in the folder of `ship` from before there were markers.
+        themes = {self._function, *(theme.theme_name for theme in await client.themes())}
+        namesakes = {name for name in themes if name.casefold() == self._function.casefold()}
+        for name in writers | namesakes:
             async for view in each_session(client, name):
                 used |= hashes_in([*view.chunks, *view.starts])
                 used |= hashes_in(message.data for message in view.messages)

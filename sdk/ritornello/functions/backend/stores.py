@@ -6,7 +6,7 @@ import os
 import shutil
 import tempfile
 import time
-from collections.abc import Iterator
+from collections.abc import Hashable, Iterator
 from contextlib import suppress
 from importlib.util import find_spec
 from pathlib import Path
@@ -17,6 +17,7 @@ from urllib.request import url2pathname
 from ritornello.functions.log import log
 from ritornello.system.files import sync_file
 
+WRITERS = ".writers"  # the folder of `store_writers`, in that of each function
 _WRITING = ".writing-"
 _WRITE_MAX_S = 86_400.0  # an older unfinished file belongs to a writer that was killed
 # The user may not open the folder, or its file system cannot sync folders.
@@ -28,7 +29,7 @@ SILENCE_S = 10.0
 _ATTEMPTS = 3
 
 
-class Store(Protocol):
+class Store(Hashable, Protocol):
     """Files with names such as `ship/9f86…`."""
 
     def put(self, name: str, data: bytes) -> None:
@@ -85,7 +86,8 @@ def stand_in_for(store: Store | None, server: str) -> Store | None:
             store = Folder(Path(tempfile.mkdtemp(prefix="ritornello-")))
             atexit.register(shutil.rmtree, str(store), ignore_errors=True)
             if is_temporary:  # the test may have prepared it
-                shutil.copytree(path, str(store), dirs_exist_ok=True)
+                markers = shutil.ignore_patterns(WRITERS)  # no other cluster uses the copy
+                shutil.copytree(path, str(store), ignore=markers, dirs_exist_ok=True)
         _stand_ins[key] = store
     return _stand_ins[key]
 
