@@ -202,6 +202,8 @@ def test_a_private_certificate_authority(shell: Shell, tmp_path: Path) -> None:
         with piped(file.read_bytes()) as pipe:
             for _ in range(2):  # `members add` makes several clients
                 assert shell("--ca-file", pipe, "status", url=node.url).status == 0
+        with piped(file.read_text().encode("utf-16")) as pipe:
+            assert "save it as UTF-8" in shell("--ca-file", pipe, "status", url=node.url).errors
         assert shell("--ca-file", file, "new", "7", url=node.url).status == 0
         shell("context", "set", "live", "--url", node.url, "--ca-file", file, url="")
         assert shell("status", url="").status == 0
