@@ -20,10 +20,10 @@ _log = Log("ritornello.worker")
 if sys.version_info >= (3, 14):
     from annotationlib import Format
 
-    # `Session` may be imported only for type checkers.
-    _signature = partial(inspect.signature, annotation_format=Format.FORWARDREF)
+    # Annotations, such as `Session`, may be imported only for type checkers.
+    signature_of = partial(inspect.signature, annotation_format=Format.FORWARDREF)
 else:
-    _signature = inspect.signature
+    signature_of = inspect.signature
 
 
 def payload_type_of(
@@ -34,7 +34,7 @@ def payload_type_of(
     Raises TypeError.
     """
     name = name_of(call)
-    signature = _signature(call, follow_wrapped=False)
+    signature = signature_of(call, follow_wrapped=False)
 
     if is_batch:
         _check_sessions(call, signature)
@@ -116,7 +116,7 @@ def _accepts(signature: inspect.Signature, count: int) -> bool:
 def _annotation_of(call: Callable[..., Any], signature: inspect.Signature, position: int) -> object:
     """Evaluate only one annotation, because the others may be for type checkers."""
     payload = [*signature.parameters.values()][position]
-    wrapped = _signature(call)
+    wrapped = signature_of(call)
     if payload.annotation is payload.empty and len(wrapped.parameters) == len(signature.parameters):
         payload = [*wrapped.parameters.values()][position]  # a wrapper may have renamed it
     if payload.annotation is payload.empty:

@@ -4,7 +4,6 @@ Unlike that of other functions, this body may have effects. So nothing here is a
 makes the run begin again, unless the task asks for it or loses its worker.
 """
 
-import inspect
 from collections import Counter
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
@@ -17,6 +16,7 @@ import msgspec
 from asgiref.sync import sync_to_async
 from msgspec.structs import replace
 
+from ritornello.app.payloads import signature_of
 from ritornello.django.tasks.library import (
     Task,
     TaskContext,
@@ -80,7 +80,7 @@ def check_arguments(task: Task, args: list[Any], kwargs: dict[str, Any]) -> None
     """Raise TypeError if the arguments do not fit the task."""
     try:
         # Use the wrapper's signature, because a wrapper may add arguments.
-        signature = inspect.signature(task.func, follow_wrapped=False)
+        signature = signature_of(task.func, follow_wrapped=False)
         signature.bind(*[None] * task.takes_context, *args, **kwargs)
     except TypeError as error:
         raise TypeError(f"{task.module_path}: {error}") from None
