@@ -40,6 +40,7 @@ from ritornello.functions.values.final import checked, first_error, is_final, ma
 from ritornello.functions.views import status_of
 from ritornello.models import SessionView
 from ritornello.runs.failures import all_failures
+from ritornello.runs.masking import masked
 from ritornello.runs.records import Call
 from ritornello.sessions.bridge import run
 from ritornello.sessions.calls import session_of
@@ -66,6 +67,7 @@ __all__ = [
     "is_in_function",
     "make_queue",
     "mark_final",
+    "masked",
     "outside_of_run",
     "step_key",
     "summary_of",

@@ -13,6 +13,7 @@ from ritornello.functions.backend.interface import Hang
 from ritornello.functions.execution.frames import is_of_program, line_of, package_of
 from ritornello.functions.values.final import first_error
 from ritornello.runs.causes import with_own_place
+from ritornello.runs.masking import masked
 
 _LINES_MAX = 3  # the most lines that a reason names
 _STACKS_MAX = 10  # a run may have thousands of tasks
@@ -50,9 +51,10 @@ def place_of_error(error: BaseException, package: str) -> str:
 
 
 def trace_to_store(trace: str, place: str, chars_max: int) -> str:
-    """The end of a traceback, with the program's own line, as valid Unicode."""
+    """The masked end of a traceback, with the program's own line, as valid Unicode."""
+    end = masked(trace)[-chars_max:]
     # The name of a file may not be valid Unicode.
-    return with_own_place(trace[-chars_max:], place).encode(errors="backslashreplace").decode()
+    return with_own_place(end, place).encode(errors="backslashreplace").decode()
 
 
 def _own_places(lines: Iterable[tuple[FrameType, int]], package: str) -> list[str]:

@@ -6,6 +6,7 @@ never imports a module.
 """
 
 import json
+from collections.abc import Callable
 from contextlib import suppress
 from inspect import ismemberdescriptor
 from typing import Any
@@ -15,6 +16,7 @@ from msgspec.structs import replace
 
 from ritornello.functions.values.shapes import Restorer, Shape, full_name, shape_of
 from ritornello.runs.lines import error_line
+from ritornello.runs.masking import masked
 from ritornello.runs.records import Raised
 
 Final = type[Exception] | tuple[type[Exception], ...]
@@ -26,17 +28,24 @@ _NO_JSON = (msgspec.MsgspecError, TypeError, ValueError, RecursionError)
 
 
 def raised_of(error: Exception) -> Raised:
-    """Record an error of a step, without attributes that are too large or not JSON."""
+    """Record an error of a step, without attributes that are too large or not JSON.
+
+    URLs are masked, in its text and in all attributes.
+    """
+    return _record(error, _plain_and_masked)
+
+
+def _record(error: Exception, to_json: Callable[[Any], Any]) -> Raised:
     text = _text(error)
     args = [text]
     attributes: dict[str, Any] = {}
     with suppress(*_NO_JSON):
-        args = _plain([*error.args])
+        args = to_json([*error.args])
 
     size = len(msgspec.json.encode((text, args)))
     for attribute, value in _attributes(error).items():
         with suppress(*_NO_JSON):
-            plain = _plain({attribute: value})
+            plain = to_json({attribute: value})
             size += len(msgspec.json.encode(plain))
             if size <= RECORD_BYTES:
                 attributes |= plain
@@ -47,7 +56,8 @@ def with_shapes(raised: Raised, error: Exception) -> Raised:
     """Add the types of those attributes that are the same when they are read back."""
     shapes = {name: shape for name, shape in _shapes(error).items() if shape}
     values = _values(error)
-    back = _restore_values(replace(raised, shapes=shapes), type(error))
+    # A masked value differs from the original, but must keep its type.
+    back = _restore_values(replace(_record(error, _plain), shapes=shapes), type(error))
 
     restorable: dict[str, Shape] = {}
     for name, shape in shapes.items():
@@ -193,9 +203,9 @@ def _members(kind: type) -> set[str]:
 
 
 def _text(error: Exception) -> str:
-    """Return the text of an error, shortened and as valid Unicode."""
+    """Return the text of an error, masked, shortened and as valid Unicode."""
     try:
-        text = str(error).encode(errors="backslashreplace")
+        text = masked(str(error)).encode(errors="backslashreplace")
     except Exception:  # noqa: BLE001 - `__str__` may raise anything
         return ""
     if len(text) <= _VALUE_BYTES:
@@ -210,3 +220,22 @@ def _plain(value: Any) -> Any:  # noqa: ANN401 - any value
         raise ValueError(len(encoded))
     json.dumps(value, allow_nan=False, default=str)  # refuses NaN, which msgspec writes as null
     return msgspec.json.decode(encoded)
+
+
+def _plain_and_masked(value: Any) -> Any:  # noqa: ANN401 - any value
+    # Bytes must be masked before they become Base64.
+    return _plain(_masked(msgspec.to_builtins(value, builtin_types=(bytes,))))
+
+
+def _masked(value: object) -> object:
+    match value:
+        case str():
+            return masked(value)
+        case bytes():
+            return masked(value.decode(errors="surrogateescape")).encode(errors="surrogateescape")
+        case list() | tuple():
+            return [*map(_masked, value)]
+        case dict():
+            return {_masked(key): _masked(member) for key, member in value.items()}
+        case _:
+            return value
