@@ -31,7 +31,7 @@ class History(IntEnum):
     SUMMARY = 1  # no details
     KEEP = 2  # details for as long as a result is kept
     FULL = 3  # details for as long as the summary
-    MINIMAL = 4  # no details, and only the types of errors; from level 9 on, and not for a policy
+    MINIMAL = 4  # like SUMMARY; in stored declarations from level 9 on, and not for a policy
 
 
 @dataclass(frozen=True, slots=True)

@@ -44,8 +44,8 @@ class Declaration(Struct, frozen=True, kw_only=True):
 
     `attempts` is null if there is no limit. `undo` is false only for old workers.
     `history` says how long the details of ended runs are kept: not at all (`summary`), for
-    `keep_ms` (`keep`), or as long as the summary (`full`). `minimal` is like `summary`, but keeps
-    only the types of errors. `schema` is a JSON Schema of the arguments, for forms and validation.
+    `keep_ms` (`keep`), or as long as the summary (`full`). Old workers may send `minimal`,
+    which means `summary`. `schema` is a JSON Schema of the arguments, for forms and validation.
     The runs of a `sealed` function cannot be started over HTTP. In local mode, workers report the
     function's `file`, to warn if another script has a function of the same name.
     """

@@ -5,13 +5,14 @@ from itertools import starmap
 from typing import Any
 
 from msgspec import UNSET
+from msgspec.structs import replace
 
 from ritornello_api.node.views import message_view
 from ritornello_api.runs.journals import Pacer, read
 from ritornello_api.schemas.identifiers import key_text, session_text
 from ritornello_api.schemas.responses import SessionView
 from ritornello_cluster.history import rows
-from ritornello_cluster.history.ends import causes_of
+from ritornello_cluster.history.ends import causes_of, error_of
 from ritornello_cluster.history.rows import FinalPhase
 from ritornello_runs.answers import Run
 from ritornello_runs.failures import all_failures, last_round
@@ -52,8 +53,11 @@ class EndedRun:
     @classmethod
     async def of_row(cls, row: rows.Run, function: str) -> "EndedRun":
         """The run in a row of the history."""
-        run = summary_of(row.summary, function)
         details = row.details
+        summary = row.summary
+        if details is not None and summary.error:
+            summary = replace(summary, error=error_of(details))
+        run = summary_of(summary, function)
         run.has_details = details is not None
         if details is None:
             return cls(run)

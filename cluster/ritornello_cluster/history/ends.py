@@ -6,9 +6,11 @@ somebody asks for it. Any client can write a session, so no data may make this f
 
 import re
 from collections.abc import Iterable, Sequence
+from itertools import starmap
 from typing import NamedTuple
 
 from ritornello_cluster.history.rows import END_MAX, Details, FinalPhase, Row, Summary, packed
+from ritornello_runs.causes import without_message
 from ritornello_runs.failures import all_failures, last_error, last_round
 from ritornello_runs.records import Call, Record, Round, call_of, record_of
 from ritornello_state.ended import End, Ended
@@ -76,9 +78,10 @@ def row_of(ended: Ended, end: int) -> Row | None:
     error = ""
     if ended.history or next_call or planned_ms:
         started_ms, failures, error = _attempts_of(ended, last, due_ms)
-    error = (
-        _type_of_error(ended.chunks) if ended.details == History.MINIMAL else last.error or error
-    )
+    error = last.error or error
+    # A message may contain personal data, so it must not outlast the details.
+    if error and ended.details != History.FULL and outcome is not FinalPhase.SKIPPED:
+        error = without_message(error, ended.chunks)
 
     summary = Summary(
         end,
@@ -91,7 +94,7 @@ def row_of(ended: Ended, end: int) -> Row | None:
         ended.ended_ms,
         outcome,
         failures,
-        error.partition("\n")[0][:_ERROR_CHARS],
+        _first_line(error),
         next_call is not None,
         planned_ms,
     )
@@ -103,6 +106,21 @@ def row_of(ended: Ended, end: int) -> Row | None:
         ended.chunks, ended.messages, ended.values, ended.history, result_data, next_call
     )
     return Row(summary, packed(details), until_ms)
+
+
+def error_of(details: Details) -> str:
+    """The first line of a run's last error, with the message that its summary lacks."""
+    next_call = call_of(details.next_call) if details.next_call else None
+    if next_call is not None and next_call.last is not None and next_call.last.error:
+        return _first_line(next_call.last.error)
+
+    _, due_ms, _ = _origin_of(call_of(details.chunks[0]) if details.chunks else None)
+    _, causes = last_round(causes_of(starmap(HistoryEntry, details.history)), due_ms)
+    return _first_line(last_error(causes, _last_failure_in(details.chunks)))
+
+
+def _first_line(error: str) -> str:
+    return error.partition("\n")[0][:_ERROR_CHARS]
 
 
 def _origin_of(call: Call | None) -> tuple[int | None, int | None, int]:
@@ -137,12 +155,6 @@ def _details_until_ms(ended: Ended) -> int | None:
     if ended.details == History.KEEP and ended.keep_ms:
         return ended.ended_ms + ended.keep_ms
     return None
-
-
-def _type_of_error(chunks: Sequence[bytes]) -> str:
-    """The type of the last exception. Other reasons, such as that of a `Park`, are only text."""
-    note = _last_failure_in(chunks)
-    return note.trouble.error.partition(":")[0] if note and note.trouble else ""
 
 
 def _last_failure_in(chunks: Sequence[bytes]) -> Record | None:

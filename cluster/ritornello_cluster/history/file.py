@@ -12,7 +12,7 @@ import contextlib
 import sqlite3
 import weakref
 from bisect import bisect_left, bisect_right
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from itertools import pairwise
 from pathlib import Path
 from threading import RLock
@@ -266,10 +266,10 @@ class HistoryFile:
         with self._using("read") as connection:
             return calls_of(connection, ends, now_ms, _READ_S)
 
-    def failures(self, errors: Mapping[int, str], now_ms: int) -> dict[int, Failure | None]:
-        """Read the notes of these errors, by the keys of their rows: see `failures_of`."""
+    def failures(self, ends: Iterable[int], now_ms: int) -> dict[int, Failure | None]:
+        """Read the last failures of the rows with these keys: see `failures_of`."""
         with self._using("read") as connection:
-            return failures_of(connection, errors, now_ms, _READ_S)
+            return failures_of(connection, ends, now_ms, _READ_S)
 
     def read(self, id: int, end: int | None = None, *, now_ms: int) -> Run | None:
         """The newest row of a session, or the one with this end."""

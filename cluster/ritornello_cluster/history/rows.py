@@ -63,7 +63,7 @@ class Summary(Struct, frozen=True, array_like=True, gc=False):
     ended_ms: int
     outcome: FinalPhase
     failures: int = 0
-    error: str = ""  # the first line of the last error
+    error: str = ""  # the last error's type and place; with `History.FULL`, its first line
     is_round: bool = False  # the session went on
     planned_ms: int | None = None  # the time of a scheduled run
 

@@ -31,7 +31,7 @@ from ritornello.functions.execution.current import step_key
 from ritornello.functions.execution.leaks import (
     hand_back_before,
     refuse_plain_caller,
-    warn_if_plain_receiver,
+    refuse_plain_receiver,
 )
 from ritornello.functions.needs import hand_back_for
 from ritornello.functions.options import PAUSE_MAX_MS, PAUSE_MS, defaults_of
@@ -146,7 +146,7 @@ async def enqueue_with(
     """Call `store`, with the checks that each start has. With a `step_name`, this is a step."""
     refuse_plain_caller(queue)
     if step_name is None:
-        warn_if_plain_receiver(queue)
+        refuse_plain_receiver(queue)
         token = enqueuer.set(current.get())
         try:
             return await store()
@@ -155,7 +155,7 @@ async def enqueue_with(
 
     async def step() -> str:
         await hand_back_before(queue)
-        warn_if_plain_receiver(queue)
+        refuse_plain_receiver(queue)
         return await store()
 
     return await as_step(queue.access.in_style(is_async=is_async), step_name, step, step_args)

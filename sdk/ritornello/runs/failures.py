@@ -4,7 +4,17 @@ import re
 from collections.abc import Iterable, Sequence
 from itertools import takewhile
 
-from .records import CONTINUES_LATER, RESTARTS, SLEEPS, UNSTARTED, Record, count_in, error_in
+from .records import (
+    CONTINUES_LATER,
+    RESTARTS,
+    SLEEPS,
+    UNSTARTED,
+    WAITS_FOR_KEY,
+    Record,
+    count_in,
+    error_in,
+    is_hand_back,
+)
 from .sessions import Cause
 
 PAUSES = frozenset(("requested", "parked"))  # causes that end a series of failures
@@ -16,6 +26,17 @@ BY_HAND = "parked by hand"  # the reason with which the CLI and the console park
 _TIMEOUT = re.compile("(the step .+ was )?not done within")
 # The reasons with which `ritornello run` stores the runs of a dead worker
 _DEATHS = ("the worker was killed", "the worker exited", "the worker's process", "its lease has")
+_BUILTIN_REASON = re.compile(
+    f"|{RESTARTS}|{SLEEPS}|{LOSS}|its worker is stopping|it was cancelled|killed by its test"
+    f"|{WAITS_FOR_KEY}|it continues later|it has paused its group|it has another message to receive"
+    "|it waits for its next scheduled time|it missed its time|its result could not be stored yet"
+    "|not done within [0-9.]+ s|it has not ended within its deadline of [0-9.]+[smhd]"
+)
+
+
+def is_builtin_reason(reason: str) -> bool:
+    """Whether a reason has a fixed wording, and so contains no data of a user."""
+    return _BUILTIN_REASON.fullmatch(reason) is not None or is_hand_back(reason)
 
 
 def is_timeout(reason: str) -> bool:

@@ -1,6 +1,7 @@
 """Searches the files, backups, logs and answers of three real nodes for erased runs."""
 
 import asyncio
+from collections import defaultdict
 from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
@@ -8,8 +9,8 @@ from pathlib import Path
 import pytest
 
 from ritornello import App
-from ritornello.errors import WrongPhase
-from tests.sdk.functions.working import parked, working
+from ritornello.errors import RunNotFound, WrongPhase
+from tests.sdk.functions.working import parked, stored, working
 from tests.support.markers import files_in, marker, places_in, searched_cluster
 
 pytestmark = pytest.mark.live
@@ -130,3 +131,54 @@ async def test_no_file_backup_log_or_answer_has_an_erased_run(tmp_path: Path) ->
         assert b"runs_erased" in everything["logs"]
         assert b"still have erased" not in everything["logs"]
         assert await (await order.get(other)).result() == other
+
+
+@pytest.mark.timeout(240)
+async def test_an_erasure_by_group_takes_all_that_its_runs_have_begun(tmp_path: Path) -> None:
+    marks, other = defaultdict(marker), marker()
+    async with searched_cluster(tmp_path) as nodes:
+        app = App(nodes.cluster.urls)
+
+        @app.function(name="note")
+        async def note(text: str) -> str:
+            return text + await app.receive("end")
+
+        async def start_note() -> None:
+            await note.start(marks["in a step"], key="step")
+            await note.send("sent", "more", marks["message of a step"], (marks["start of a step"],))
+
+        @app.function(name="order")
+        async def order() -> None:
+            await app.step(start_note)
+            await note.send("body", "end", marks["message of a run"], (marks["start of a run"],))
+            await app.receive("never")
+
+        async with working(app), asyncio.timeout(120):
+            await note.send("other", "end", other, (other,), group="bob")
+            await note.send("chat", "end", marks["first"], (marks["first start"],), group="ann")
+            await (await note.get("chat")).result()
+
+            # The next run ends with two messages: one begins a third run, and one is parked.
+            await note.send("chat", "more", marks["parked"], (marks["after a result"],))
+            await note.send("chat", "more", marks["resent"], (marks["after an end"],))
+            second = await note.get("chat")
+            await second.send("end", "")
+            await second.result()
+
+            parent = await order.start(group="ann")
+            await stored(app, parent)
+            await (await note.get("body")).result()
+            await parent.cancel()
+            with pytest.raises(RunNotFound):
+                await parent.result()
+            for key in ("step", "sent"):  # the cancel has skipped them
+                await note.send(key, "end", "")
+                assert "mark" in await (await note.get(key)).result()
+
+        before = await nodes.everything()
+        assert [name for name, mark in marks.items() if not places_in(before, mark)] == []
+        await app.change_runs("erase", group="ann")
+        await until_none(lambda: places_in(nodes.files(), *marks.values()))
+        after = await nodes.everything()
+        assert places_in(after, *marks.values()) == []
+        assert places_in(after, other)

@@ -4,7 +4,7 @@ import json
 
 import pytest
 
-from ritornello_cluster.history.ends import row_of
+from ritornello_cluster.history.ends import error_of, row_of
 from ritornello_cluster.history.rows import END_MAX, Details, FinalPhase, Summary, packed, unpacked
 from ritornello_state.ended import End, Ended
 from ritornello_state.operations import Cause
@@ -80,8 +80,25 @@ def test_a_removal_cancels_a_run_but_completes_the_work_of_a_handler():
     ],
 )
 def test_a_run_remembers_its_failures(history, records, failures, error):
-    summary = row(history=tuple(history), chunks=(call(), *records)).summary
-    assert (summary.failures, summary.error) == (failures, error)
+    found = row(history=tuple(history), chunks=(call(), *records), details=History.FULL)
+    assert (found.summary.failures, found.summary.error) == (failures, error)
+    assert error_of(unpacked(found.details, Details)) == error
+
+
+@pytest.mark.parametrize("details", [History.KEEP, History.SUMMARY, History.MINIMAL])
+@pytest.mark.parametrize(
+    ("reason", "records", "error"),
+    [
+        ("ValueError: no", [TROUBLE], "ValueError at an unknown place"),
+        ("3 failures in a row, the last with KeyError: 'anna'", [], "KeyError"),
+        ("Declined at pay.py:41: anna", [], "Declined at pay.py:41"),
+        ("Anna: no account", [], "a custom reason"),
+        ("not done within 5 s at pay.py:41", [], "not done within 5 s at pay.py:41"),
+    ],
+)
+def test_a_summary_has_no_error_message(details, reason, records, error):
+    history = (cause(Cause.PARKED, 200, reason),)
+    assert row(history=history, chunks=(call(), *records), details=details).summary.error == error
 
 
 @pytest.mark.parametrize(
@@ -98,7 +115,9 @@ def test_a_run_remembers_its_failures(history, records, failures, error):
 def test_the_next_call_says_how_a_round_has_ended(last, outcome, failures, error):
     earlier = (cause(Cause.FAILED, 200, "the round before"),)
     data = call(at=2000, **({"last": last} if last else {}))
-    found = row(End.REPLACED, chunks=(call(at=500),), data=data, history=earlier)
+    found = row(
+        End.REPLACED, chunks=(call(at=500),), data=data, history=earlier, details=History.FULL
+    )
     summary, details = found.summary, unpacked(found.details, Details)
     assert (summary.outcome, summary.failures, summary.error) == (outcome, failures, error)
     assert (summary.is_round, summary.started_ms, summary.planned_ms) == (True, 500, 500)

@@ -144,6 +144,15 @@ def test_a_task_runs_only_if_its_transaction_commits(tasks, worker, ritornello_s
         dropped.refresh()
 
 
+@pytest.mark.parametrize("name", ["chain", "chain_async"])
+def test_an_erasure_takes_the_tasks_that_a_task_has_enqueued(shop, tasks, worker, name):
+    first, other = getattr(tasks, name).enqueue(), tasks.record.enqueue("other")
+    worker.advance("1d")
+    assert "next" in tasks.done
+    assert shop.app.change_runs("erase", key=first.id).count == 1
+    assert [one.key for one in shop.app.runs(ended=True)] == [other.id]
+
+
 def test_tasks_can_be_sealed(shop, tasks, ritornello_server, monkeypatch):
     from django.db import transaction
 

@@ -7,10 +7,11 @@ import msgspec
 import pytest
 
 from ritornello import GivenUp, Park
-from ritornello.errors import IdempotencyMismatch, RunNotFound, WrongPhase
+from ritornello.errors import BadRequest, IdempotencyMismatch, RunNotFound, RunParked, WrongPhase
 from ritornello.sessions.rest_calls import remove_worker
 from ritornello.sync import App
 from ritornello.transport.rest import Ask
+from ritornello_api.runs import sealed_messages
 from tests.sdk.apps import connections_of
 from tests.sdk.functions.working import WAITS
 from tests.support.markers import files_in, marker, places_in
@@ -20,6 +21,7 @@ pytestmark = pytest.mark.live
 
 
 SECRET, OTHER_SECRET = "5e" * 32, "6f" * 32
+PARKED = "pay would store data of a sealed run in clear"
 WAYS = ("start", "start_many", "send")
 OTHER_WAYS = ("in a step", "restart", "message", "result", "give up")
 
@@ -27,7 +29,7 @@ OTHER_WAYS = ("in a step", "restart", "message", "result", "give up")
 class Shop:
     """One deployment. `checkout` gives its card to `pay`, in the way that it is told."""
 
-    def __init__(self, *, sealed, of_pay=None, is_async=False) -> None:
+    def __init__(self, *, sealed, of_pay=None, of_checkout=None, is_async=False) -> None:
         self.app = app = App(secrets=SECRET, sealed=sealed)
 
         @app.function(sealed=of_pay)
@@ -70,7 +72,7 @@ class Shop:
             app.step(str, app.receive("card", timeout="1m"))
 
         function, call = (app.aio.function, in_a_task) if is_async else (app.function, checkout)
-        self.checkout = function(name="checkout", on_give_up=alarm)(call).sync
+        self.checkout = function(name="checkout", sealed=of_checkout, on_give_up=alarm)(call).sync
         self.pay, self.report = pay, report
 
 
@@ -115,7 +117,7 @@ def test_old_code_leaves_a_sealed_run_to_new_code(ritornello_server, caplog, way
     ]
 
 
-def test_a_run_waits_while_new_code_is_live_and_goes_on_after_a_rollback(ritornello_server, caplog):
+def test_a_run_waits_while_new_code_is_live_and_is_parked_after_a_rollback(ritornello_server):
     declaration = {"parameters": [], "attempts": 1, "keep_ms": 0, "sealed": True}
     with (
         deployed(ritornello_server, sealed=False) as shop,
@@ -127,12 +129,14 @@ def test_a_run_waits_while_new_code_is_live_and_goes_on_after_a_rollback(ritorne
         shop.advance("70s")
         assert not [*shop.pay.runs()]
         client._core.rest(remove_worker("busy"), dict, 10).result()
-        assert "in clear" not in caplog.text
+        with pytest.raises(RunParked, match=PARKED):
+            shop.checkout.get("a").result()
+    with deployed(ritornello_server, sealed=False, of_pay=False) as shop:
+        shop.checkout.get("a").unpark()
         shop.checkout.get("a").result()
-    assert "a sealed run of checkout gives data to pay, which stores it in clear" in caplog.text
 
 
-def test_a_run_goes_on_when_the_cluster_has_forgotten_the_seal(ritornello_server, caplog):
+def test_a_run_is_parked_when_the_cluster_has_forgotten_the_seal(ritornello_server):
     start(ritornello_server, "visa", "start", after=86_400 - 80)
     with ritornello_server.sync_client() as client:
         for number in range(10):
@@ -143,22 +147,23 @@ def test_a_run_goes_on_when_the_cluster_has_forgotten_the_seal(ritornello_server
     with deployed(ritornello_server, sealed=False) as shop:
         shop.advance(86_400 - 10)
         assert shop.checkout.get("a").status().summary == WAITS
-        shop.checkout.get("a").result(timeout="2m")
-    assert "a sealed run of checkout gives data to pay, which stores it in clear" in caplog.text
+        with pytest.raises(RunParked, match=PARKED):
+            shop.checkout.get("a").result(timeout="2m")
 
 
-@pytest.mark.parametrize(("of_pay", "count"), [(None, 1), (False, 0)])
-def test_a_sealed_function_warns_once_of_a_plain_one(ritornello_server, caplog, of_pay, count):
-    app = App(secrets=SECRET)
-    mail = app.function(name="mail", sealed=of_pay)(lambda text: text)
-
-    @app.function(sealed=True)
-    def checkout() -> list[str]:
-        return [mail.start(one).result() for one in "ab"]
-
-    with ritornello_server.run(app):
-        assert checkout.start().result() == ["a", "b"]
-    assert caplog.text.count("the sealed function checkout gives data to mail") == count
+@pytest.mark.parametrize("way", [*WAYS, "in a step"])
+def test_a_sealed_run_is_parked_before_it_gives_data_to_a_plain_function(ritornello_server, way):
+    card = marker()
+    with deployed(ritornello_server, sealed=False, of_checkout=True) as shop:
+        run = shop.checkout.start(card, way, key="a")
+        with pytest.raises(RunParked, match=PARKED):
+            run.result()
+        assert PARKED.encode() in stored(ritornello_server)[run.id]
+    with deployed(ritornello_server, sealed=True) as shop:
+        shop.checkout.get("a").unpark()
+        shop.checkout.get("a").result()
+        assert [shop.pay.get(id=one.id).result() for one in shop.pay.runs()] == [card]
+    assert places_in(stored(ritornello_server), card) == []
 
 
 def test_a_function_can_stay_plain_in_a_sealed_app(ritornello_server):
@@ -170,17 +175,19 @@ def test_a_function_can_stay_plain_in_a_sealed_app(ritornello_server):
         App(sealed="false")
 
 
-@pytest.mark.parametrize("is_sealed", [True, False])
-def test_a_sealed_run_warns_of_a_message_in_clear(ritornello_server, caplog, is_sealed):
+def test_a_sealed_run_warns_of_a_message_in_clear(ritornello_server, caplog, monkeypatch):
     run = start(ritornello_server, "", "message")
-    with deployed(ritornello_server, sealed=True) as shop:
-        if is_sealed:
-            shop.checkout.send("a", "card", marker())
-        else:  # as a caller with the old code does
-            with ritornello_server.sync_client() as client:
-                client.send(run, "card", f'"{marker()}"')
+    with (
+        deployed(ritornello_server, sealed=True) as shop,
+        ritornello_server.sync_client() as client,
+    ):
+        with pytest.raises(BadRequest, match="the run is sealed"):
+            client.send(run, "card", '"visa"')
+        # A node that is behind does not know the run yet.
+        monkeypatch.setattr(sealed_messages, "is_sealed_run", lambda _: False)
+        client.send(run, "card", '"visa"')
         shop.advance("70s")
-    assert ("a message that is stored in clear" in caplog.text) != is_sealed
+    assert "a message that is stored in clear" in caplog.text
 
 
 @contextmanager
@@ -208,10 +215,9 @@ def test_old_code_seals_a_message_with_the_secret_of_the_run(ritornello_server, 
     assert not caplog.records
 
 
-@pytest.mark.parametrize("first", [SECRET, ""], ids=["sealed", "clear"])
-def test_old_code_can_repeat_a_message_whatever_seal_it_had(ritornello_server, first):
+def test_old_code_can_repeat_a_message(ritornello_server):
     start(ritornello_server, "", "message")
-    with old_caller(ritornello_server, first) as checkout:
+    with old_caller(ritornello_server, SECRET) as checkout:
         checkout.send("a", "card", "visa", idempotency_key="once")
     with old_caller(ritornello_server, SECRET) as checkout:
         checkout.send("a", "card", "visa", idempotency_key="once")
@@ -223,13 +229,15 @@ def test_old_code_can_repeat_a_message_whatever_seal_it_had(ritornello_server, f
 
 
 @pytest.mark.parametrize(("secrets", "size"), [("", 1), (OTHER_SECRET, 1), (SECRET, 900_000)])
-def test_a_caller_warns_if_it_cannot_seal_a_message(ritornello_server, caplog, secrets, size):
+def test_a_message_that_a_caller_cannot_seal_is_refused(ritornello_server, secrets, size):
     start(ritornello_server, "", "message")
     with old_caller(ritornello_server, secrets) as checkout:
         checkout.send("plain", "card", "visa", start=("", ""))
-        assert not caplog.records
-        checkout.send("a", "unread", "4" * size)
-    assert "a sealed run of checkout gets a message that is stored in clear" in caplog.text
+        checkout.send("a", "without a value")
+        with pytest.raises(BadRequest, match="the run is sealed"):
+            checkout.send("a", "unread", "4" * size)
+        with pytest.raises(BadRequest, match="the run is sealed"):
+            checkout.send("a", "without a value", start=("4" * size, ""))
 
 
 def test_a_plain_run_warns_of_a_sealed_result(ritornello_server, caplog):
@@ -257,7 +265,7 @@ def test_no_move_stores_a_sealed_value_in_clear_without_a_warning(tmp_path, capl
                     shop.checkout.start("", way, key="a")
                 if is_sealed and way == "result":
                     shop.pay.start(card, key="key")
-                with suppress(RunNotFound, WrongPhase):
+                with suppress(BadRequest, RunNotFound, WrongPhase):
                     if is_sealed:
                         shop.checkout.send("a", "card", card)
                         shop.report.send("schedule", "card", card)

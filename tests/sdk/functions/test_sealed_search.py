@@ -150,6 +150,19 @@ async def test_no_value_of_a_sealed_function_reaches_a_node(tmp_path, monkeypatc
             answer = await http.post("/v1/functions/echo/runs", json=body)
             assert (answer.status, "is sealed" in await answer.text()) == (400, True)
 
+            text = marks["message over HTTP"]
+            send = {"op": "send", "theme": "fail", "key": "park", "name": "go", "text": text}
+            parked_id = (await (await http.get("/v1/runs?function=fail&key=park")).json())["runs"][
+                0
+            ]["id"]
+            for path, fields in (
+                (f"/v1/runs/{parked_id}/messages/go", text),
+                (f"/v1/sessions/{parked_id}/send", {"name": "go", "text": text}),
+                ("/v1/txn", {"operations": [send]}),
+            ):
+                answer = await http.post(path, json=fields)
+                assert (answer.status, "is sealed" in await answer.text()) == (400, True), path
+
         everything = await nodes.everything() | files_in(tmp_path / "large") | {"rows": rows}
     assert {name: at for name, one in marks.items() if (at := places_in(everything, one))} == {}
     joined = b"".join(everything.values())

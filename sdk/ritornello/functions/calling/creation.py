@@ -31,7 +31,7 @@ from ritornello.functions.execution.context import Task, Work, current, current_
 from ritornello.functions.execution.leaks import (
     hand_back_before,
     refuse_plain_caller,
-    warn_if_plain_receiver,
+    refuse_plain_receiver,
 )
 from ritornello.functions.execution.operations import do
 from ritornello.functions.execution.own_thread import refuse_elsewhere
@@ -224,7 +224,7 @@ class Start:
             firsts = [first._replace(call=first.call.with_context(context)) for first in firsts]
 
         outcomes: list[tuple[str, bool]] = []
-        warn_if_plain_receiver(self._definition)
+        refuse_plain_receiver(self._definition)
         seal = self._definition.seal
         chunks = [(first, await large.chunk_of(first.call, seal)) for first in firsts]
 

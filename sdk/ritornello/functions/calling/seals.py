@@ -11,12 +11,10 @@ The first row that fits counts:
 | is plain, as in a rollout     | is sealed        | gets the run's secret |
 
 In the last row, the caller may lack that secret, or the seal may make the message too large. Then
-the message is plain although it needs a seal, and the caller logs a warning.
+the message is plain, and the server refuses it.
 
 A run that has returned counts as gone if the message may start a new run.
 """
-
-from typing import NamedTuple
 
 import msgspec
 
@@ -32,30 +30,16 @@ from ritornello.runs.values import is_sealed, reference_in
 _SEALABLE_BYTES = LARGE_BYTES * 3 // 4  # a sealed value is a third larger
 
 
-class Choice(NamedTuple):
-    """The seal of a message. The caller must warn if `seal` is None and `is_needed` is true."""
-
-    seal: Seal | None
-    is_needed: bool
-
-
 async def seal_for(
     access: Access, definition: Definition, target: Target, message: bytes, start: Call | None
-) -> Choice:
+) -> Seal | None:
     """Choose the seal of a message by the table above. Raises `SecretMissing`."""
-    function_seal = definition.seal
     may_follow_run = access.backend.secrets.all and not definition.newest.is_plain_on_purpose
-    run_value = None
-    if function_seal is None and may_follow_run:
-        run_value = await _sealed_value_of(access, target, starts=start is not None)
+    if definition.seal is not None or not may_follow_run:
+        return definition.seal
 
-    match function_seal, run_value:
-        case Seal(), _:
-            return Choice(function_seal, is_needed=True)
-        case None, str(sealed_value):
-            return Choice(_seal_like(sealed_value, definition, message, start), is_needed=True)
-        case _:
-            return Choice(None, is_needed=False)
+    run_value = await _sealed_value_of(access, target, starts=start is not None)
+    return None if run_value is None else _seal_like(run_value, definition, message, start)
 
 
 def _seal_like(
@@ -94,5 +78,4 @@ def seals_to_try(definition: Definition, first: Seal | None, once: str | None) -
         return [first]
     secrets = definition.access.backend.secrets.all
     seals = [Seal(secret, definition.name, once=once) for secret in secrets]
-    plain = [] if definition.newest.is_sealed else [None]
-    return [*dict.fromkeys([first and first._replace(once=once), *seals, *plain])]
+    return [*dict.fromkeys([first and first._replace(once=once), *seals])]

@@ -11,7 +11,7 @@ from ritornello.functions.calling.parents import with_parent
 from ritornello.functions.calling.repeats import warn_of_start
 from ritornello.functions.calling.run import CallerBase, Run, RunBase, must_await
 from ritornello.functions.definition import Definition
-from ritornello.functions.execution.leaks import warn_if_plain_receiver
+from ritornello.functions.execution.leaks import refuse_plain_receiver
 from ritornello.functions.hooks import carried_by
 from ritornello.functions.log import never_failing
 from ritornello.runs.records import Call
@@ -72,7 +72,7 @@ class StarterBase(CallerBase, Generic[P]):
             after=prepared.after_s,
             group=prepared.group,
         )
-        warn_if_plain_receiver(self._definition)
+        refuse_plain_receiver(self._definition)
         call = with_parent(prepared.call, self._access)
         return prepared._replace(call=call.with_context(carried_by(self._definition.hooks)))
 

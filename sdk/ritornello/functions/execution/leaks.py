@@ -1,4 +1,4 @@
-"""Keeps sealed values out of plain runs, or warns when they get there.
+"""Keeps sealed values out of plain runs, and warns where that is too late.
 
 Children do not inherit the seal, because their workers may have no secret. So the worker's code
 decides. If it lacks the seal of the run, it probably lacks that of the children too.
@@ -11,16 +11,10 @@ from ritornello.functions.definition import Definition
 from ritornello.functions.execution.activation import Activation
 from ritornello.functions.execution.context import current, current_step
 from ritornello.functions.log import log
+from ritornello.functions.values.sealing import PLAIN_RECEIVER
+from ritornello.verdicts import Park
 
 _HANDED_BACK = "sealed runs of {0} wait for a worker whose code has sealed=True for {0}"
-_GIVES = (
-    "the sealed function {0} gives data to {1}, which stores it in clear. Give {1} sealed=True, or "
-    "sealed=False if that is intended"
-)
-_GIVES_UNSEALED = (
-    "a sealed run of {0} gives data to {1}, which stores it in clear. This worker's code has "
-    "sealed=True for neither"
-)
 _GETS = "a run of {0} that is not sealed gets {1}, and may store sealed data in clear"
 _CLEAR = (
     "a sealed run of {0} gets a message that is stored in clear. Send it from Python code that has "
@@ -64,20 +58,19 @@ async def hand_back_before(receiver: Definition) -> None:
         raise Interrupted(HAND_BACK)
 
 
-def warn_if_plain_receiver(receiver: Definition) -> None:
-    """Call this before a function gets arguments or a message."""
-    caller = current_step.get() or current.get()
-    if caller is None or receiver.newest.is_sealed:
+def refuse_plain_receiver(receiver: Definition) -> None:
+    """Park a sealed run before a function stores its arguments or its message in clear."""
+    work = current_step.get()
+    caller = work or current.get()
+    if caller is None or receiver.newest.is_sealed or receiver.newest.is_plain_on_purpose:
         return
 
-    giver = caller.activation.definition
-    if giver.is_sealed:
-        if not receiver.newest.is_plain_on_purpose:
-            _warn_once(giver, _GIVES.format(giver.name, receiver.name), code="sealed_data_exposed")
-    elif caller.activation.run_backend.seal is not None:
-        _warn_once(
-            giver, _GIVES_UNSEALED.format(giver.name, receiver.name), code="sealed_data_exposed"
-        )
+    activation = caller.activation
+    if activation.definition.is_sealed or activation.run_backend.seal is not None:
+        reason = PLAIN_RECEIVER.format(receiver.name)
+        if work is not None:
+            raise Park(reason)  # a step may be in another thread
+        activation.park(reason)
 
 
 def warn_if_plain_run(activation: Activation, what: str) -> None:

@@ -15,37 +15,32 @@ from msgspec.structs import replace
 
 from ritornello.functions.values.secrets import Kind, Secret, Secrets
 from ritornello.runs.checksums import call_key
-from ritornello.runs.failures import LOSS
+from ritornello.runs.failures import is_builtin_reason
 from ritornello.runs.questions import ASK
 from ritornello.runs.records import (
-    RESTARTS,
-    SLEEPS,
-    WAITS_FOR_KEY,
     Call,
     Raised,
     Record,
     Trouble,
     call_of,
     error_in,
-    is_hand_back,
     record_of,
 )
 from ritornello.runs.steps import STARTS
 from ritornello.runs.values import SEALED, is_sealed
 
 HIDDEN = "(sealed)"  # stands for a text or value that needs a secret
+PLAIN_RECEIVER = (
+    "{} would store data of a sealed run in clear: give it sealed=True, or sealed=False if that is "
+    "intended"
+)
+_PLAIN_RECEIVER = re.compile(PLAIN_RECEIVER.format(r"\S+"))
 
 _READABLE = (
     *("n", "task", "step", "name", "cluster", "large", "took", "cancelled", "caught", "outside"),
     *("sleep", "wait", "until", "receive", "message", "timers", "deadlines", "threads", "wait_for"),
     *("of", "failed", "failures", "patch", "unpatched", "overlooked", "quiet", "anew"),
     *("begun", "line", "awaits", "warnings", "of_name", "tried"),
-)
-_OWN_REASON = re.compile(
-    f"|{RESTARTS}|{SLEEPS}|{LOSS}|its worker is stopping|it was cancelled|killed by its test"
-    f"|{WAITS_FOR_KEY}|it continues later|it has paused its group|it has another message to receive"
-    "|it waits for its next scheduled time|it missed its time|its result could not be stored yet"
-    "|not done within [0-9.]+ s|it has not ended within its deadline of [0-9.]+[smhd]"
 )
 _MARK = SEALED.encode()
 _encode = msgspec.json.encode
@@ -120,7 +115,7 @@ def only_type(error: str) -> str:
 def readable_reason(reason: str, error: str, earlier: Sequence[str]) -> str:
     """Hide what a user's code may have put into a reason. Nodes have the `earlier` ones already."""
     last = error_in(reason)
-    if _OWN_REASON.fullmatch(last) or is_hand_back(last) or last in earlier:
+    if is_builtin_reason(last) or _PLAIN_RECEIVER.fullmatch(last) or last in earlier:
         return reason
     return reason.removesuffix(last) + (only_type(error) if last == error else HIDDEN)
 

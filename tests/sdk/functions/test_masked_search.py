@@ -1,0 +1,67 @@
+"""Fails in each way with credentials in a URL, and searches three nodes for these."""
+
+import asyncio
+
+import pytest
+
+from ritornello import App, GivenUp, Later, Park
+from tests.sdk.functions.working import parked, stored, working
+from tests.support.markers import marker, places_in, searched_cluster
+
+pytestmark = pytest.mark.live
+
+
+class Declined(Exception): ...
+
+
+@pytest.mark.timeout(240)
+async def test_no_password_or_query_value_of_an_error_reaches_a_node(tmp_path):
+    password, api_key, path = marker(), marker(), marker()
+    url = f"https://app:{password}@127.0.0.1/{path}?page=2&api_key={api_key}"
+    causes = asyncio.Queue()
+
+    async def request(how: str) -> None:
+        error = {"final": Declined, "park": Park}.get(how, ConnectionError)(f"cannot reach {url}")
+        if how == "later":
+            raise Later("1h", reason=str(error))
+        if how == "group":
+            raise ExceptionGroup(url, [error])
+        if how == "final":
+            vars(error).update(request={"urls": [url]}, output=url.encode())
+            error.add_note(url)
+        raise error from OSError(f"postgresql://app:{password}@127.0.0.1/shop")
+
+    async with searched_cluster(tmp_path) as nodes:
+        app = App(nodes.cluster.urls)
+
+        @app.function(name="alarm")
+        async def alarm(cause: GivenUp) -> None:
+            causes.put_nowait(cause.error_text)
+
+        @app.function(name="call", attempts=2, pause=0.01, final=Declined, on_give_up=alarm)
+        async def call(how: str) -> None:
+            step = app.step.options(attempts=2, pause=0.01) if how == "retried" else app.step
+            await step(request, how)
+
+        @app.function(name="report", every="1s", attempts=1, history="full")
+        async def report() -> None:
+            await app.step(request, "error")
+
+        @app.handler("mail", errors="message")
+        async def mail(_) -> None:
+            causes.put_nowait("handler")
+            await request("error")
+
+        async with working(app), asyncio.timeout(120):
+            await app.client().new("mail", b"", after=0)
+            await causes.get()
+            for how in ("error", "final", "group", "retried", "park"):
+                await parked(app, await call.start(how))
+            await stored(app, await call.start("later"))
+            while not [one async for one in report.runs(ended=True)]:  # noqa: ASYNC110
+                await asyncio.sleep(0.05)
+        everything = await nodes.everything()
+
+    assert places_in(everything, password, api_key) == []
+    places = " ".join(places_in(everything, path))
+    assert [one for one in ("journal", "backup", "/steps", "ended=true") if one not in places] == []
