@@ -18,7 +18,7 @@ from ritornello.models import SessionMessage
 from ritornello.runs.questions import belongs_to_question
 from ritornello.runs.records import Record
 from ritornello.runs.values import is_sealed, is_too_deep, reference_in
-from ritornello.values.encoding import check_kind, decode
+from ritornello.values.encoding import check_kind, check_unions, decode
 from ritornello.values.messages import bare_word_in, read_message, too_deep
 
 # Messages that look false but would count as true, each with the type that `receive` has asked for.
@@ -66,6 +66,7 @@ def _kinds_by_name(names: str | Iterable[str] | Mapping[str, Any], kind: object)
     for name, data_type in kinds.items():
         if data_type is not Any:
             check_kind(data_type, f"the message {name}")
+            check_unions(data_type, f"the message {name}")
     return kinds
 
 

@@ -1,23 +1,39 @@
-"""Finds the part of a value that cannot be written as JSON, or that changes when it is read back.
+"""Finds the part of a value that cannot be written as JSON, or that changes when read back."""
 
-`encode` uses this module only if a value cannot be written, or is different when it is read back.
-"""
-
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from contextlib import suppress
 from datetime import datetime
 from decimal import Decimal
 from math import isfinite
+from types import NoneType
 from typing import Any
 
-from ritornello.values.kinds import info_of_part, is_definite
-from ritornello.values.readers import fields_of, write
+import msgspec
 
-_PLAIN = {type(None), bool, int, float, str, list, tuple, dict}
+from ritornello.values.kinds import (
+    Kind,
+    arguments_of,
+    class_of,
+    fields_in,
+    fields_of,
+    has_fields,
+    is_model,
+    is_subclass,
+    is_typed_dict,
+    members_of,
+    parts_of,
+    remembered,
+)
+from ritornello.values.unions import shape_of
+from ritornello.values.writers import key_of, write
+
+_SCALARS = {NoneType, bool, int, float, str}
+_PLAIN = {*_SCALARS, list, tuple, dict}
 _NUMBERS = {float, Decimal}
 _BYTES = {bytes, bytearray, memoryview}
-# For each part of a value: path, argument for `info_of_part`, value, and value after reading back.
-_Pairs = Iterator[tuple[str, Any, Any, Any]]
+_ABSENT = object()  # in place of a part that has not come back
+# For each part of a value: its step in the path, its type, itself, and itself after reading back.
+_Pairs = Iterator[tuple[str, Kind, Any, Any]]
 
 
 def unwritable(value: Any, error: Exception) -> str:  # noqa: ANN401 - any value
@@ -44,50 +60,138 @@ def not_finite(value: Any) -> str | None:  # noqa: ANN401 - any value
     return None
 
 
-def change(value: Any, back: Any, info: Any, where: str = "$") -> str | None:  # noqa: ANN401
+@remembered
+def has_exact_equality(kind: Kind) -> bool:
+    """Whether `==` compares all fields of all classes in a type. It is faster than `change`."""
+    with suppress(NameError):
+        return all(_compares_all(class_of(part)) for part in parts_of(kind) if has_fields(part))
+    return False
+
+
+def _compares_all(owner: Kind) -> bool:
+    code = getattr(owner.__eq__, "__code__", None)
+    if code is None or owner.__eq__.__module__ == "pydantic.main":
+        return True
+    is_generated = code.co_filename.startswith(("<string>", "<attrs generated"))
+    return (
+        is_generated
+        and "__eq__" in vars(owner)  # an inherited one misses the new fields
+        and all(map(_is_compared, fields_of(owner)))
+    )
+
+
+def _is_compared(field: Any) -> bool:  # noqa: ANN401 - a field of a dataclass or attrs class
+    return bool(field.compare if hasattr(field, "compare") else field.eq and not field.eq_key)
+
+
+def change(value: Any, back: Any, kind: Kind, *, may_drop_keys: bool) -> str | None:  # noqa: ANN401
     """Describe the first part that changes when the value is read back. None if nothing changes.
 
-    `info` describes the annotation. A nested value may be converted to its annotated type: callers
-    may pass a string for a `date`, or a `UUID` for a `str`.
+    A part may be converted to its annotated type: callers may pass a string for a `date`, a `UUID`
+    for a `str`, or a dict for a class. With `may_drop_keys`, a class may ignore undeclared keys.
     """
-    if _is_same(value, back):
+
+    def search(value: Any, back: Any, kind: Kind, where: str, *, is_input: bool) -> str | None:  # noqa: ANN401
+        """`is_input` says that the value is within a dict from which a class is created."""
+        if getattr(back, "__pydantic_root_model__", False) and type(value) is not type(back):
+            kind, back, is_input = fields_in(type(back))["root"].kind, back.root, True
+        pairs = _pairs(value, back, kind)
+        if pairs is None:
+            is_kept = _is_same(value, back) or (is_input and _is_up_to_the_class(value, back))
+            return None if is_kept else _difference(value, back, kind, where)
+
+        is_input = type(value) in _PLAIN and (is_input or has_fields(type(back)))
+        for step, part_kind, before, after in pairs:
+            if after is _ABSENT:
+                if not may_drop_keys:
+                    return f"{_at(where)}{_owner(back, kind)} has no field {step!r}"
+            elif not _is_same_scalar(before, after):
+                found = search(before, after, part_kind, where + step, is_input=is_input)
+                if found is not None:
+                    return found + _remedy(type(value), step)
         return None
 
-    # Unequal containers are accepted if each part is the same, or is converted on purpose.
-    pairs = _pairs(value, back)
-    if pairs is not None:
-        for name, part, before, after in pairs:
-            difference = change(before, after, info_of_part(part, info), where + name)
-            if difference is not None:
-                return difference
-        return None
+    return search(value, back, kind, "$", is_input=False)
 
-    if is_definite(info) and _is_meant(type(value), type(back)):
+
+def _is_same_scalar(value: object, back: object) -> bool:
+    return type(value) in _SCALARS and type(value) is type(back) and value == back
+
+
+def _is_up_to_the_class(value: object, back: object) -> bool:
+    """Whether JSON keeps a value, so that any change is the work of the class's validators."""
+    if isinstance(value, str) and isinstance(back, bytes):  # or else it was read as Base64
+        return value.encode() == back
+    if type(back) is str and type(value) is not str:  # JSON has done that, to a key
+        return False
+    if type(value) is int and type(back) is float:
+        return float(value) != back  # or else it was rounded
+    return type(value) in _PLAIN and not_finite(value) is None
+
+
+def _difference(value: object, back: object, kind: Kind, where: str) -> str | None:
+    classes = [*map(class_of, members_of(kind))]
+    is_definite = not any(one in classes for one in (Any, object, type(value)))
+    is_secret = hasattr(value, "get_secret_value")
+    if is_definite and not is_secret and _is_meant(type(value), type(back)):
         return None
 
     old = _name(value)
     new = _name(back)
-    if isinstance(value, float) and back is None:
+    if is_secret:
+        new = "asterisks"
+        why = "pass the secret's name instead, or reveal it with a `field_serializer`"
+    elif isinstance(value, float) and back is None:
         why = "JSON has no such number"
     elif old == new:
         old = f"this {old}"
         new = "another one"
         why = "its value changes when it is read back"
+    elif type(value) in classes:
+        why = "JSON cannot tell these members of the union apart"
     else:
         why = f"annotate it as {type(value).__name__}, or convert it first"
     return f"{_at(where)}{old} comes back as {new}: {why}"
+
+
+def _remedy(owner: type, step: str) -> str:
+    """What to change in a Pydantic field that is not written, or not found again."""
+    field = getattr(owner, "model_fields", {}).get(step[1:])
+    if field is not None and field.exclude:
+        return f". {step[1:]} has `exclude=True`: remove that, or leave the field at its default"
+    return alias_remedy(owner) if field is not None and field.serialization_alias else ""
+
+
+def alias_remedy(kind: Kind) -> str:
+    """What to change if a model in a type writes a key that it does not read. Otherwise empty."""
+    with suppress(NameError):
+        for model in filter(is_model, parts_of(kind)):
+            for name, field in fields_in(model).items():
+                if (key := key_of(model, name)) not in field.keys:
+                    return (
+                        f". {model.__name__}.{name} is written as {key!r}, but not read by that "
+                        "name: replace `serialization_alias` with `alias`"
+                    )
+    return ""
+
+
+def _owner(back: object, kind: Kind) -> str:
+    declared = filter(is_typed_dict, members_of(kind)) if isinstance(back, dict) else iter(())
+    return str(class_of(next(declared, type(back))).__name__)
 
 
 def _is_meant(old: type, new: type) -> bool:
     """Whether a value of one type may be passed for another."""
     if old in _BYTES or new in _BYTES:  # text would be read as Base64
         return False
+    if new is NoneType or (new is not str and has_fields(old)):
+        return False
     return old is not new and (new is str or (old in _PLAIN) != (new in _PLAIN))
 
 
 def _is_same(value: Any, back: Any) -> bool:  # noqa: ANN401
     try:
-        same = ([*value] if type(value) is tuple and type(back) is list else value) == back
+        same = not has_fields(type(value)) and value == back
     except Exception:  # noqa: BLE001 - a user's class may raise anything
         same = False
     if same is True:
@@ -102,42 +206,138 @@ def _is_same(value: Any, back: Any) -> bool:  # noqa: ANN401
     return type(value) is type(back) and type(value) in _NUMBERS and str(value) == str(back)
 
 
-def _pairs(value: Any, back: Any) -> _Pairs | None:  # noqa: ANN401
+def _pairs(value: Any, back: Any, kind: Kind) -> _Pairs | None:  # noqa: ANN401
     """Pair the parts of both values. None if the values have no parts to compare."""
+    if isinstance(value, list | tuple | set | frozenset):
+        is_array = isinstance(back, list | tuple | set | frozenset)
+        return _pairs_of_arrays(value, back, kind) if is_array else None
     if isinstance(value, dict) and isinstance(back, dict):
-        return _pairs_of_dicts(value, back)
-
-    # Sets have no order, so their elements can be paired only after sorting.
-    if isinstance(value, set | frozenset) and isinstance(back, set | frozenset):
-        with suppress(Exception):  # the elements may not be sortable
-            value, back = sorted(value), sorted(back)
-
-    if isinstance(value, list | tuple) and isinstance(back, list | tuple):
-        if len(value) == len(back):
-            if all(map(_is_same, value, back)):  # fast path for long lists
-                return iter(())
-            both = enumerate(zip(value, back, strict=True))
-            return ((f"[{n}]", n, before, after) for n, (before, after) in both)
-    elif type(value) is type(back):
-        names = field_names(value)
-        if names or hasattr(value, "model_dump"):
-            return (
-                (f".{name}", name, getattr(value, name, None), getattr(back, name, None))
-                for name in names
+        return _pairs_of_dicts(value, back, kind)
+    if isinstance(value, dict) and has_fields(type(back)):
+        return _pairs_of_dict_and_object(value, back, kind)
+    if has_fields(type(value)) and isinstance(back, dict):
+        return _pairs_of_object_and_dict(value, back, kind)
+    if has_fields(type(value)) and _unspecialized(value) is _unspecialized(back):
+        # A model has validated its fields already, so none of them may be converted.
+        fields = {} if is_model(type(back)) else fields_in(_member_for(back, kind))
+        return (
+            (
+                f".{name}",
+                fields[name].kind if name in fields else Any,
+                getattr(value, name, None),
+                getattr(back, name, None),
             )
+            for name in field_names(value)
+        )
     return None
 
 
-def _pairs_of_dicts(value: dict[Any, Any], back: dict[Any, Any]) -> _Pairs:
+def _unspecialized(value: object) -> type:
+    """The class of a value. Pydantic creates a subclass for each `Page[Item]`."""
+    return getattr(value, "__pydantic_generic_metadata__", {}).get("origin") or type(value)
+
+
+def _member_for(back: object, kind: Kind) -> Kind:
+    """The member of a union as which a value was read."""
+    if type(back) is kind:
+        return kind
+    members = members_of(kind)
+    for member in members:
+        if is_typed_dict(member):
+            is_alone = len(members) == 1
+            if isinstance(back, dict) and (is_alone or back.keys() <= fields_in(member).keys()):
+                return member
+        elif class_of(member) not in (Any, object) and _is_instance(back, class_of(member)):
+            return member
+    return type(back)
+
+
+def _is_instance(value: object, owner: Kind) -> bool:
+    return isinstance(owner, type) and isinstance(value, owner)
+
+
+def _pairs_of_arrays(value: Any, back: Any, kind: Kind) -> _Pairs | None:  # noqa: ANN401
+    member = _member_for(back, kind)
+    if isinstance(value, set | frozenset) and member is list and list not in members_of(kind):
+        return None  # without an annotation, a set does not come back
+    if isinstance(back, set | frozenset):  # it has no order, so pair equal elements
+        if isinstance(value, set | frozenset) and _is_same(value, back):
+            equal = {element: element for element in back}
+            back = [equal[element] for element in value]
+        else:
+            value, back = sorted(value, key=write), sorted(back, key=write)
+    if len(value) != len(back):
+        return None
+
+    kinds = [field.kind for field in fields_in(member).values()]
+    kinds = kinds or [one for one in arguments_of(member) if one is not ...] or [Any]
+    both = enumerate(zip(value, back, strict=True))
+    return ((f"[{n}]", kinds[n % len(kinds)], before, after) for n, (before, after) in both)
+
+
+def _kind_of_key(member: Kind, key: object) -> Kind:
+    """The type of the value that a dict has for a key."""
+    if is_typed_dict(member):
+        field = fields_in(member).get(str(key))
+        return Any if field is None else field.kind
+    return (Any, *arguments_of(member))[-1] if is_subclass(member, Mapping) else Any
+
+
+def _pairs_of_dicts(value: dict[Any, Any], back: dict[Any, Any], kind: Kind) -> _Pairs:
+    member = _member_for(back, kind)
     in_order = dict(zip(value, back, strict=True)) if len(value) == len(back) else {}
-    for key, member in value.items():
+    for key, part in value.items():
         key_back = key
         if key not in back:
-            if isinstance(key, str):
-                continue  # a `TypedDict` drops keys that it does not name
+            if isinstance(key, str) and (is_typed_dict(member) or not in_order):
+                yield key, Any, part, _ABSENT
+                continue
             key_back = in_order.get(key, str(key))
-            yield f", key {key!r}", None, key, key_back
-        yield _item(key), key, member, back.get(key_back)
+            yield f", key {key!r}", (*arguments_of(member), Any)[0], key, key_back
+        yield _item(key), _kind_of_key(member, key), part, back.get(key_back)
+
+
+@remembered
+def _names_by_key(kind: Kind) -> dict[str, str | None]:
+    """The field that each key in JSON fills. None if the key is known, but is not a field."""
+    names: dict[str, str | None] = dict.fromkeys(shape_of(kind).keys)
+    for name, field in fields_in(kind).items():
+        info = getattr(kind, "__pydantic_fields__", {}).get(name)
+        has_path = "AliasPath" in repr(getattr(info, "validation_alias", None))
+        names.update(dict.fromkeys([name] if has_path else field.keys, name))
+    return names
+
+
+def _pairs_of_dict_and_object(value: dict[Any, Any], back: object, kind: Kind) -> _Pairs:
+    member = _member_for(back, kind)
+    fields = fields_in(member)
+    names = _names_by_key(member)
+    extra = getattr(back, "__pydantic_extra__", None) or {}
+    for key, part in value.items():
+        if key in extra:
+            yield _item(key), Any, part, extra[key]
+        elif key not in names:
+            yield key, Any, part, _ABSENT
+        elif (name := names[key]) is not None:
+            after = getattr(back, name, None)
+            if not _is_same_scalar(part, after):  # a path is slow to create
+                yield _item(key), fields[name].kind, part, after
+
+
+def _pairs_of_object_and_dict(value: Any, back: dict[str, Any], kind: Kind) -> _Pairs | None:  # noqa: ANN401
+    member = _member_for(back, kind)
+    if member is dict and dict not in members_of(kind):
+        return None  # without an annotation, an object does not come back
+    if getattr(value, "__pydantic_root_model__", False):
+        return _pairs(value.root, back, kind)
+
+    if isinstance(value, msgspec.Struct):  # it can rename and omit fields
+        keys = dict(zip(value.__struct_fields__, value.__struct_encode_fields__, strict=True))
+        written = msgspec.to_builtins(value, enc_hook=str)
+        keys = {name: key for name, key in keys.items() if key in written}
+    else:
+        keys = {name: key_of(type(value), name) for name in field_names(value)}
+    return _pairs_of_dicts({key: getattr(value, name) for name, key in keys.items()}, back, kind)
 
 
 def _parts(value: Any, where: str) -> Iterator[tuple[str, Any]]:  # noqa: ANN401

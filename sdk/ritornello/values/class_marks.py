@@ -5,11 +5,11 @@ the JSON valid, and tells the mark from a user's own field of that name.
 """
 
 import re
-from collections.abc import Iterable, Iterator, Mapping
-from types import UnionType
-from typing import Annotated, Any, Union, get_args, get_origin
+from collections.abc import Iterable, Mapping
+from typing import Any
 
 from ritornello.values.data import is_structured, read
+from ritornello.values.kinds import class_of, members_of
 
 _START = b'{\t"$class":"'
 _MARK = re.compile(re.escape(_START) + rb'([^"]*)",?')
@@ -56,7 +56,7 @@ def read_chunks(chunks: Iterable[bytes], kind: Any, first: int = 0) -> list[Any]
 
 def _member_for(name: str, kind: Any, what: str) -> Any:  # noqa: ANN401 - any type
     """The member of a type that reads the class of this name. Raises ValueError."""
-    members = [(member, get_origin(member) or member) for member in _members_of(kind)]
+    members = [(member, class_of(member)) for member in members_of(kind)]
     for member, origin in members:
         if _name_of(origin) == name:
             return member
@@ -69,16 +69,3 @@ def _member_for(name: str, kind: Any, what: str) -> Any:  # noqa: ANN401 - any t
         f"{what}: its class is {name}. No chunk is skipped, so name all classes in each call: "
         f"[step for step in session.saved({name} | {wanted}) if isinstance(step, {wanted})]"
     )
-
-
-def _members_of(kind: Any) -> Iterator[Any]:  # noqa: ANN401 - any type
-    origin = get_origin(kind)
-    if origin is Annotated:
-        yield from _members_of(get_args(kind)[0])
-    elif origin is Union or origin is UnionType:
-        for member in get_args(kind):
-            yield from _members_of(member)
-    elif type(kind).__name__ == "TypeAliasType":  # from a `type` statement
-        yield from _members_of(kind.__value__)
-    else:
-        yield kind

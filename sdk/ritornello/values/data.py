@@ -2,15 +2,13 @@
 
 from codecs import BOM_UTF8
 from collections.abc import Mapping
-from contextlib import suppress
 from typing import Any, ClassVar, Protocol
 
 import msgspec
 
-from ritornello.system.text import NotUtf8Error, text_in
-from ritornello.values.encoding import NotKept, check_kind, encode
-from ritornello.values.faults import fault_in, outer_names_in
-from ritornello.values.readers import reader_of, write
+from ritornello.values.encoding import check_kind, check_unions, encode_input
+from ritornello.values.faults import fault_in
+from ritornello.values.readers import reader_of
 
 # Other errors come from a bug in the user's class, and say nothing about the data.
 _UNREADABLE = (msgspec.DecodeError, UnicodeDecodeError, RecursionError)
@@ -46,40 +44,13 @@ def is_structured_class(kind: type) -> bool:
 
 def read(data: bytes, kind: Any, what: str) -> Any:  # noqa: ANN401 - any value
     """Decode JSON as a type. Raises ValueError, which quotes no data."""
+    data = data.removeprefix(BOM_UTF8)
     try:
-        return reader_of(kind).decode(data.removeprefix(BOM_UTF8))
+        return reader_of(kind).decode(data)
     except _UNREADABLE as error:
-        fault = _fault_in(data, error, kind)
+        fault = fault_in(error, data, kind)
     # Outside of `except`, the error has no context that an error tracker could show.
     raise ValueError(f"{what}: {fault}")
-
-
-def _fault_in(data: bytes, error: BaseException, kind: Any) -> str:  # noqa: ANN401 - any type
-    try:
-        text_in(data)
-    except NotUtf8Error as wrong_encoding:
-        return f"it {wrong_encoding}"
-    return fault_in(error, kind)
-
-
-def _drop_unset_nulls(value: Any, plain: object) -> None:  # noqa: ANN401 - any value
-    """Delete the Pydantic fields that were left at None from a value's decoded JSON.
-
-    Other defaults stay, because they may be different in the worker's process.
-    """
-    if isinstance(plain, list) and isinstance(value, list | tuple):
-        for element, plain_element in zip(value, plain, strict=False):
-            _drop_unset_nulls(element, plain_element)
-    elif isinstance(plain, dict):
-        fields = getattr(type(value), "model_fields", {})
-        for name in [*plain]:
-            # A field with a factory has no `default`, so it stays.
-            is_optional = name in fields and fields[name].default is None
-            if is_optional and name not in value.model_fields_set:
-                del plain[name]
-            else:
-                nested = value.get(name) if isinstance(value, dict) else getattr(value, name, None)
-                _drop_unset_nulls(nested, plain[name])
 
 
 class InvalidPayload(ValueError):
@@ -90,43 +61,22 @@ class PayloadType:
     """The type of the first chunk of a handler's sessions."""
 
     def __init__(self, kind: Any, handler: str) -> None:  # noqa: ANN401 - any type
-        """Raises TypeError if no value of this type can be stored."""
+        """Raises TypeError if no value of this type can be stored, or its unions are ambiguous."""
         self.kind = kind
         self._what = f"the payload of {handler}"
         check_kind(kind, self._what)
+        check_unions(kind, self._what)
         self._decode = reader_of(kind).decode
 
     def write(self, payload: object) -> bytes:
         """Encode a payload. Raises TypeError if the handler would not get the same value."""
-        chunk = bytes(encode(payload, self.kind, self._what))
-        if isinstance(payload, dict) and (names := outer_names_in(self.kind)):
-            self._refuse_unknown(payload.keys() - names, chunk)
-        return self._without_unset_nulls(payload, chunk) if b"null" in chunk else chunk
-
-    def _without_unset_nulls(self, payload: object, chunk: bytes) -> bytes:
-        """Let unset fields arrive as unset, or a partial update would erase data."""
-        with suppress(Exception):  # a user's class may raise anything
-            plain = reader_of(Any).decode(chunk)
-            _drop_unset_nulls(payload, plain)
-            shorter = write(plain)
-            # With fewer fields, the payload could read as another member of a union.
-            if len(shorter) < len(chunk) and self._decode(shorter) == self._decode(chunk):
-                return shorter
-        return chunk
-
-    def _refuse_unknown(self, undeclared: set[object], chunk: bytes) -> None:
-        """Readers ignore unknown fields, so a misspelt key would silently become a default."""
-        if not undeclared:
-            return
-        kept = reader_of(Any).decode(write(self._decode(chunk)))
-        for key in undeclared:
-            if isinstance(key, str) and key not in kept:
-                raise NotKept(f"{self._what} has no field {key!r}")
+        return bytes(encode_input(payload, self.kind, self._what))
 
     def read(self, chunk: bytes) -> Any:  # noqa: ANN401 - any value
         """Decode a payload. Raises `InvalidPayload`."""
+        chunk = chunk.removeprefix(BOM_UTF8)
         try:
-            return self._decode(chunk.removeprefix(BOM_UTF8))
+            return self._decode(chunk)
         except _UNREADABLE as error:
-            fault = _fault_in(chunk, error, self.kind) if chunk else "the session has no data"
+            fault = fault_in(error, chunk, self.kind) if chunk else "the session has no data"
         raise InvalidPayload(fault)

@@ -19,9 +19,16 @@ from weakref import WeakKeyDictionary
 
 import msgspec
 
-from ritornello.values.changes import change, not_finite, unwritable
-from ritornello.values.kinds import fault_of, info_of
-from ritornello.values.readers import reader_of, write
+from ritornello.values.changes import (
+    alias_remedy,
+    change,
+    has_exact_equality,
+    not_finite,
+    unwritable,
+)
+from ritornello.values.readers import fault_of, reader_of
+from ritornello.values.unions import ambiguity_in
+from ritornello.values.writers import write, write_without_unset
 
 # Return annotations by function, because reading them is slow.
 _answers: WeakKeyDictionary[Callable[..., Any], Any] = WeakKeyDictionary()
@@ -58,22 +65,51 @@ def encode(value: Any, kind: Any, what: str) -> msgspec.Raw:  # noqa: ANN401 - a
     `what` names the value in errors.
     """
     encoded = msgspec.Raw(write_plain(value, what))
-    if type(value) in _SAFE and (kind is Any or kind is type(value)):
+    _check_read_back(value, encoded, kind, what, may_drop_keys=True)
+    return encoded
+
+
+def encode_input(value: Any, kind: Any, what: str) -> msgspec.Raw:  # noqa: ANN401 - any value
+    """Encode a payload or an argument, like `encode`, but exactly as its caller gave it.
+
+    An undeclared key is refused, or a misspelt one would silently become a default. Unset fields of
+    models stay unset, or a partial update would overwrite data.
+    """
+    try:
+        encoded = msgspec.Raw(write_without_unset(value))
+        _check_read_back(value, encoded, kind, what, may_drop_keys=False)
+    except Exception:  # noqa: BLE001, S110 - the second check raises the error
+        pass
+    else:
         return encoded
+
+    # The reader may need all fields, as when a model is passed for a dict.
+    encoded = msgspec.Raw(write_plain(value, what))
+    _check_read_back(value, encoded, kind, what, may_drop_keys=False)
+    return encoded
+
+
+def _check_read_back(
+    value: object, encoded: msgspec.Raw, kind: object, what: str, *, may_drop_keys: bool
+) -> None:
+    if type(value) in _SAFE and (kind is Any or kind is type(value)):
+        return
 
     try:
         back = reader_of(kind).decode(encoded)
     except Exception as error:
-        raise NotKept(f"{what}: {_run_search(not_finite, value) or error}", encoded) from error
-    with suppress(Exception):  # a user's class may raise anything
-        if back == value:
-            return encoded
+        why = _run_search(not_finite, value) or f"{error}{alias_remedy(kind)}"
+        raise NotKept(f"{what}: {why}", encoded) from error
+    try:
+        if has_exact_equality(kind) and back == value:
+            return
+    except Exception:  # noqa: BLE001, S110 - a user's class may raise anything
+        pass
 
     # An unequal value may still be right, such as a text that is annotated as a date.
-    changed = _run_search(change, value, back, None if kind is Any else info_of(kind))
+    changed = _run_search(partial(change, may_drop_keys=may_drop_keys), value, back, kind)
     if changed is not None:
         raise NotKept(f"{what}: {changed}", encoded)
-    return encoded
 
 
 def write_plain(value: Any, what: str) -> bytes:  # noqa: ANN401 - any value
@@ -97,6 +133,16 @@ def check_kind(kind: Any, what: str) -> None:  # noqa: ANN401 - any type
     fault = fault_of(kind)
     if fault is not None:
         raise TypeError(f"{what} could not be read back: {fault}")
+
+
+def check_unions(kind: Any, what: str) -> None:  # noqa: ANN401 - any type
+    """Raise TypeError if one member of a union could be read as another."""
+    try:
+        ambiguity = ambiguity_in(kind)
+    except NameError:  # the type of a field is not defined yet
+        return
+    if ambiguity is not None:
+        raise TypeError(f"{what} has an ambiguous union: {ambiguity}")
 
 
 def decode(encoded: msgspec.Raw, kind: Any, what: str) -> Any:  # noqa: ANN401 - any value

@@ -6,29 +6,56 @@ be personal data, and would make each reason unique. So a fault has only declare
 
 import re
 from contextlib import suppress
-from typing import Any, get_args, get_origin, get_type_hints
+from typing import Any
 
 import msgspec
 
-from ritornello.values.readers import remembered
+from ritornello.system.text import NotUtf8Error, text_in
+from ritornello.values.kinds import parts_of, remembered
+from ritornello.values.unions import shape_of
 
 _PATH = re.compile(r" - at (?:`key` in )?`\$([^`]*)`\Z")
 _PART = re.compile(r"\.([^.\[]+)|\[[^]]*]")  # a field, or else an index or key
 _MISSING = re.compile(r"Object missing required field `([^`]+)`")
 _WRONG_TYPE = re.compile(r"Expected `([a-z |]+)`, got `([a-z]+)`")
+_POSITION = re.compile(r"\(byte (\d+)\)\Z")
+_MISTAKES = {
+    "a comment": (b"//", b"/*", b"#"),
+    "NaN or Infinity": (b"NaN", b"Infinity", b"-Infinity"),
+    "single quotes": (b"'",),
+}
 
 
-def fault_in(error: BaseException, kind: Any) -> str:  # noqa: ANN401 - any type
+def fault_in(error: BaseException, data: bytes, kind: Any) -> str:  # noqa: ANN401 - any type
     """Describe an error from reading `kind`, as in `lines[].count is missing`."""
     if isinstance(error, RecursionError):
         return "it is nested too deeply"
+    try:
+        text_in(data)
+    except NotUtf8Error as wrong_encoding:
+        return f"it {wrong_encoding}"
     if not isinstance(error, msgspec.ValidationError):
-        return "it is not JSON"
+        return f"it is not JSON{_syntax_error(str(error), data)}"
 
     parts, problem = _explain(error)
     names = _names_in(kind)
     path = "".join(f".{part}" if part in names else "[]" for part in parts)
     return f"{path.removeprefix('.') or 'it'} {problem}"
+
+
+def _syntax_error(text: str, data: bytes) -> str:
+    """Name the kind of a syntax error, if it is a common one."""
+    if "trailing comma" in text:
+        return ": it has a trailing comma"
+    if "truncated" in text:
+        return ": it ends too early"
+    if position := _POSITION.search(text):
+        # msgspec reports the wrong character, or the one after it.
+        places = (int(position[1]), int(position[1]) - 1)
+        for mistake, starts in _MISTAKES.items():
+            if any(data.startswith(starts, place) for place in places):
+                return f": it has {mistake}"
+    return ""
 
 
 def _explain(error: BaseException) -> tuple[list[object], str]:
@@ -59,41 +86,7 @@ def _explain(error: BaseException) -> tuple[list[object], str]:
 def _names_in(kind: Any) -> set[str]:  # noqa: ANN401 - any type
     """The field names that a type and its parts declare."""
     names: set[str] = set()
-    seen: list[Any] = []  # types can be recursive, and need not be hashable
-    unvisited = [kind]
-    while unvisited:
-        part = unvisited.pop()
-        if part in seen:
-            continue
-        seen.append(part)
-
-        fields = field_types_of(get_origin(part) or part)
-        names.update(fields)
-        unvisited += [*fields.values(), *get_args(part)]
-        if type(part).__name__ == "TypeAliasType":  # from a `type` statement
-            unvisited.append(part.__value__)
+    with suppress(NameError):
+        for part in parts_of(kind):
+            names |= shape_of(part).keys
     return names
-
-
-@remembered
-def outer_names_in(kind: Any) -> set[str]:  # noqa: ANN401 - any type
-    """The field names of a class itself. Of another type, such as a union, those of all parts."""
-    return set(field_types_of(get_origin(kind) or kind)) or _names_in(kind)
-
-
-def field_types_of(kind: Any) -> dict[str, Any]:  # noqa: ANN401 - any type
-    """The types of a class's fields, by their names in JSON."""
-    if not isinstance(kind, type):
-        return {}
-    if hasattr(kind, "model_fields"):
-        return {
-            spelling: field.annotation
-            for name, field in kind.model_fields.items()
-            for spelling in (name, field.validation_alias)
-            if isinstance(spelling, str)
-        }
-    with suppress(NameError, TypeError):
-        if issubclass(kind, msgspec.Struct):
-            return {field.encode_name: field.type for field in msgspec.structs.fields(kind)}
-        return get_type_hints(kind)
-    return {}

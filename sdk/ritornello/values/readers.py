@@ -1,198 +1,385 @@
-"""Writes values as JSON, and reads them back by type.
+"""Reads JSON by type, with one call of the type's own library: Pydantic, or else msgspec.
 
-msgspec cannot read unions of several classes, some enums and literals, and types with such a field.
-Each of these is replaced with a stand-in: a class whose `read` creates the value from plain data.
+msgspec reads no union of several dataclasses, and would not validate one of Pydantic's dataclasses.
+A type with such a part is split: msgspec leaves that part as raw JSON, for the part's own reader.
 """
 
-import dataclasses
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Set as AbstractSet
+from contextlib import suppress
 from enum import Enum
-from functools import lru_cache, partial, reduce
-from operator import or_
-from types import NoneType, UnionType
-from typing import (
-    Annotated,
-    Any,
-    Literal,
-    NotRequired,
-    TypedDict,
-    TypeVar,
-    Union,
-    get_args,
-    get_origin,
-    get_type_hints,
-    is_typeddict,
-)
+from functools import cached_property, partial
+from itertools import repeat
+from types import NoneType
+from typing import Annotated, Any, Literal, Never, NoReturn, NotRequired, Protocol, TypedDict
 
 import msgspec
+import msgspec.inspect
+from msgspec import Raw, ValidationError
 
-T = TypeVar("T")
+from ritornello.values.kinds import (
+    Field,
+    Kind,
+    arguments_of,
+    class_of,
+    fields_in,
+    fields_of,
+    has_fields,
+    is_model,
+    is_named_tuple,
+    is_pydantic_class,
+    is_subclass,
+    is_typed_dict,
+    is_union,
+    members_of,
+    name_of_kind,
+    parts_of,
+    remembered,
+    resolved,
+)
+from ritornello.values.unions import best_shapes, forms_of, lookalikes_among, shape_of
+from ritornello.values.writers import no_data, write
+
+Json = bytes | Raw
+
+_PYDANTIC_MIN = (2, 11)  # older versions ignore the name of a field that has an alias
+_PLAIN = (NoneType, bool, int, float, str, list, dict, Any, object)
+_EXAMPLES: tuple[Any, ...] = (None, True, 1.5, "", [], {})  # a value of each JSON type
 
 _typed_dict: Any = TypedDict  # typed as `Any`, because mypy forbids creating types at run time
-_PLAIN: set[Any] = {bool, int, float, str, list, dict, Any, object}
+_check_syntax = msgspec.json.Decoder(Raw).decode
+_split_object = msgspec.json.Decoder(dict[str, Raw]).decode
 
 
-def _to_json(value: Any) -> Any:  # noqa: ANN401 - a hook of msgspec
-    is_mock = hasattr(type(value), "assert_called")  # it has every method, and records each call
-    if not is_mock and hasattr(value, "model_dump"):  # Pydantic
-        # `round_trip` leaves out computed fields.
-        dumped = value.model_dump(mode="json", round_trip=True)
-        if not hasattr(dumped, "model_dump"):  # such an object could lead to new ones for ever
-            return dumped
-    raise TypeError(no_data(type(value)))
-
-
-write = msgspec.json.Encoder(enc_hook=_to_json).encode
-
-
-def remembered(call: Callable[[Any], T]) -> Callable[[Any], T]:
-    cached = lru_cache(1024)(call)
-
-    def look_up(kind: Any) -> T:  # noqa: ANN401 - any type
-        try:
-            return cached(kind)
-        except TypeError:  # the type is not hashable, or `call` raised the error
-            return call(kind)
-
-    return look_up
+class Reader(Protocol):
+    def decode(self, data: Json, /) -> Any:  # noqa: ANN401 - any value
+        """Raises `msgspec.DecodeError` for invalid data."""
 
 
 @remembered
-def reader_of(kind: Any) -> msgspec.json.Decoder[Any]:  # noqa: ANN401 - any type
-    """Return the decoder for a type. Raises TypeError if the type cannot be read."""
-    return msgspec.json.Decoder(_readable(kind), dec_hook=_from_json)
+def reader_of(kind: Kind) -> Reader:
+    """Return the reader for a type. Raises TypeError if the type cannot be read."""
+    kind = resolved(kind)
+    if _is_for_pydantic(kind):
+        return _Pydantic(kind)
+    if _is_for_msgspec(kind):
+        return _decoder(kind)
+
+    if is_union(kind):
+        return _Union(kind)
+    if class_of(kind) is Literal or is_subclass(kind, Enum):
+        return _Choice(arguments_of(kind) or class_of(kind))
+    if is_subclass(kind, msgspec.Struct):
+        decoder = _decoder(kind)  # only msgspec knows all options of its classes
+        if any(map(_is_pydantic_dataclass, parts_of(kind, stops_at=is_model))):
+            raise TypeError("a Struct cannot validate a Pydantic dataclass; use a BaseModel")
+        return decoder
+
+    if has_fields(kind) and not is_named_tuple(kind):
+        return _Object(kind)
+    if is_subclass(kind, Mapping):
+        return _Dict(kind)
+    if is_subclass(kind, Iterable):
+        return _Array(kind)
+    return _decoder(kind)
 
 
-def _from_json(kind: Any, value: Any) -> Any:  # noqa: ANN401 - a hook of msgspec
-    if isinstance(kind, StandIn):
-        return kind.read(value)
-    if hasattr(kind, "model_validate_json"):  # Pydantic; in strict mode, dates need JSON as input
-        text = msgspec.json.encode(value)
-        try:
-            return kind.model_validate_json(text, by_name=True)
-        except TypeError:  # Pydantic before 2.11 has no `by_name`
-            return kind.model_validate_json(text)
-    if isinstance(value, get_origin(kind) or kind):  # such as `object`
+@remembered
+def fault_of(kind: Kind) -> str | None:
+    """Explain why no value of a type can be read back. None if some values can be read back."""
+    if kind is NoReturn or kind is Never:  # the function never returns a value
+        return None
+    try:
+        for part in parts_of(kind, stops_at=_is_read_whole):
+            reader_of(part)
+        for model in filter(is_model, parts_of(kind, stops_at=is_model)):
+            reader_of(model)
+        return _unstorable_in(resolved(kind), [])
+    except Exception as error:  # noqa: BLE001 - a user's class may raise anything
+        return str(error)
+
+
+def _unstorable_in(kind: Kind, seen: list[Kind]) -> str | None:
+    """Find a class that no JSON value has, in the type or its required fields."""
+    if kind in seen or not isinstance(class_of(kind), type) or _is_for_pydantic(kind):
+        return None
+    seen.append(kind)
+    if has_fields(kind):
+        required = (field.kind for field in fields_in(kind).values() if field.is_required)
+        return next(filter(None, (_unstorable_in(part, seen) for part in required)), None)
+    with suppress(TypeError):  # the type is split, or has no instances
+        info = msgspec.inspect.type_info(kind)
+        is_custom = isinstance(info, msgspec.inspect.CustomType)
+        if is_custom and not any(isinstance(one, class_of(kind)) for one in _EXAMPLES):
+            return no_data(class_of(kind))
+    return None
+
+
+def _is_pydantic_dataclass(kind: Kind) -> bool:
+    return is_pydantic_class(kind) and not is_model(class_of(kind))
+
+
+def _has_pydantic_marks(kind: Kind) -> bool:
+    modules = (type(mark).__module__ for mark in getattr(kind, "__metadata__", ()))
+    return any(module.startswith(("pydantic", "annotated_types")) for module in modules)
+
+
+def _is_for_pydantic(kind: Kind) -> bool:
+    if is_model(class_of(kind)):
+        return True
+    if not (is_pydantic_class(kind) or _has_pydantic_marks(kind)):
+        return False
+    # Outside of models, msgspec has written the value. Pydantic would take its Base64 for the bytes
+    # themselves, and does not know the classes of msgspec and attrs.
+    return not any(map(_needs_msgspec, parts_of(kind, stops_at=is_model)))
+
+
+def _needs_msgspec(kind: Kind) -> bool:
+    is_attrs = hasattr(class_of(kind), "__attrs_attrs__")
+    return is_attrs or is_subclass(kind, bytes | bytearray | msgspec.Struct)
+
+
+def _is_for_msgspec(kind: Kind) -> bool:
+    try:
+        msgspec.json.Decoder(kind)
+    except TypeError:
+        return False
+    return not any(
+        _is_pydantic_dataclass(part) or (_has_pydantic_marks(part) and _is_for_pydantic(part))
+        for part in parts_of(kind, stops_at=is_model)
+    )
+
+
+def _is_read_whole(kind: Kind) -> bool:
+    return _is_for_pydantic(kind) or _is_for_msgspec(kind)
+
+
+def _decoder(kind: Kind) -> Reader:
+    return msgspec.json.Decoder(kind, dec_hook=_from_json)
+
+
+def _from_json(kind: Kind, value: Any) -> Any:  # noqa: ANN401 - a hook of msgspec
+    if is_model(kind):  # in strict mode, dates need JSON as input
+        return kind.model_validate_json(write(value), by_name=True)
+    if isinstance(value, class_of(kind)):  # such as `object`
         return value
     raise TypeError(no_data(kind))
 
 
-def no_data(kind: Any) -> str:  # noqa: ANN401
-    return f"values of type {getattr(kind, '__name__', kind)} cannot be stored; use a dataclass"
+def _adapter_of(kind: Kind) -> Any:  # noqa: ANN401 - Pydantic's `TypeAdapter`
+    import pydantic  # noqa: PLC0415 - it is optional
+
+    if tuple(map(int, pydantic.VERSION.split(".")[:2])) < _PYDANTIC_MIN:
+        raise TypeError(f"Pydantic {pydantic.VERSION} is too old: install 2.11 or later")
+    return pydantic.TypeAdapter(kind)
 
 
-class StandIn(type):
-    read: Callable[[Any], Any]
-
-    def __instancecheck__(cls, _: object) -> bool:
-        return True  # msgspec uses this to check the result of `read`
-
-
-def _stand_in(read: Callable[..., Any], *args: Any) -> Any:  # noqa: ANN401
-    return StandIn("StandIn", (), {"read": partial(read, *args)})
-
-
-def _readable(kind: Any) -> Any:  # noqa: ANN401
-    """Return a type that msgspec can read, with stand-ins if necessary."""
+def _checked(create: Callable[..., Any], /, *args: Any, **kwargs: Any) -> Any:  # noqa: ANN401
+    """Call a user's class. As in msgspec, two kinds of errors mean that the data is invalid."""
     try:
-        msgspec.json.Decoder(kind)
-    except TypeError:
-        replacement = _with_stand_ins(kind)
-        if replacement is None:
-            raise
-        return replacement
-    return kind
+        return create(*args, **kwargs)
+    except (ValueError, TypeError) as error:
+        raise ValidationError(str(error)) from error
 
 
-def _with_stand_ins(kind: Any) -> Any:  # noqa: ANN401
-    origin = get_origin(kind)
-    args = get_args(kind)
-    if origin is Annotated:
-        return Annotated[(_readable(args[0]), *args[1:])]
-    if origin in {Union, UnionType}:
-        kinds = [arg for arg in args if arg is not NoneType]
-        if len(kinds) < len(args):
-            return _readable(reduce(or_, kinds)) | None
-        # Try plain data first. Otherwise, a text that looks like a date would become a date.
-        kinds.sort(key=lambda option: getattr(option, "__origin__", option) not in _PLAIN)
-        return _stand_in(_read_one_of, kinds)
-    if origin is Literal:
-        return _stand_in(read_member, args)
-    if origin is not None:
-        return origin[tuple(arg if arg is ... else _readable(arg) for arg in args)]
-    if isinstance(kind, type) and issubclass(kind, Enum):
-        return _stand_in(read_member, kind)
-    if is_typeddict(kind) or hasattr(kind, "_fields") or fields_of(kind):
-        return _stand_in(_read_object, kind)
-    return None
+def _read_part(reader: Reader, data: Json, step: str) -> Any:  # noqa: ANN401 - any value
+    try:
+        return reader.decode(data)
+    except ValidationError as error:
+        raise ValidationError(f"{error} - at `${step}`") from error
 
 
-def _read_one_of(kinds: Iterable[Any], value: Any) -> Any:  # noqa: ANN401
-    """Read a value as the first of these types that reproduces its JSON.
+def _with_marks(outer: Kind, kind: Kind) -> Kind:
+    """Give a container the constraints of `kind`, such as its length."""
+    marks = getattr(kind, "__metadata__", ())
+    return Annotated[(outer, *marks)] if marks else outer
 
-    If no type does, use the type that keeps most of the value's fields.
-    """
-    text = msgspec.json.encode(value)
-    candidates: list[tuple[int, Any]] = []
-    for kind in kinds:
-        try:
-            decoded = reader_of(kind).decode(text)
-        except Exception:  # noqa: BLE001, S112 - a user's class may raise anything
-            continue
 
-        again = write(decoded)
-        if again == text:
-            return decoded
-        plain = msgspec.json.decode(again)
-        both = isinstance(value, dict) and isinstance(plain, dict)
-        candidates.append((len(value.keys() & plain.keys()) if both else 0, decoded))
+class _Pydantic:
+    def __init__(self, kind: Kind) -> None:
+        adapter = _adapter_of(kind)
+        self._validate = kind.model_validate_json if is_model(kind) else adapter.validate_json
 
-    if not candidates:
-        names = ", ".join(getattr(kind, "__name__", str(kind)) for kind in kinds)
-        raise ValueError(f"Expected one of {names}")
-    return max(candidates, key=lambda candidate: candidate[0])[1]
+    def decode(self, data: Json) -> Any:  # noqa: ANN401 - any value
+        _check_syntax(data)  # Pydantic would accept NaN
+        return _checked(self._validate, bytes(data), by_name=True)
+
+
+class _Choice:
+    """An enum or `Literal` whose values msgspec does not support, such as floats."""
+
+    def __init__(self, members: Iterable[Any]) -> None:
+        self._members = members
+
+    def decode(self, data: Json) -> Any:  # noqa: ANN401 - any value
+        return _checked(read_member, self._members, msgspec.json.decode(data))
 
 
 def read_member(members: Iterable[Any], value: Any) -> Any:  # noqa: ANN401
-    text = msgspec.json.encode(value)
+    text = write(value)
     for member in members:
         if write(member) == text:
             return member
     raise ValueError(f"Invalid value {text.decode()}")
 
 
-def _read_object(kind: Any, value: Any) -> Any:  # noqa: ANN401
-    """Create an object from its fields. Fields without `init` are set afterwards."""
-    if isinstance(value, list):  # a named tuple
-        value = dict(zip(kind._fields, value, strict=False))
-    values = _fields_reader_of(kind).decode(msgspec.json.encode(value))
-    if is_typeddict(kind):
-        return values
+class _Union:
+    """Chooses a member by the JSON's type, tags and keys, and reads only that member."""
 
-    fields = fields_of(kind)
-    later = {
-        field.name: values.pop(field.name)
-        for field in fields
-        if not field.init and field.name in values
-    }
-    names = {field.name: getattr(field, "alias", field.name) for field in fields}
-    instance = kind(**{names.get(name, name): part for name, part in values.items()})
-    for name, part in later.items():
-        object.__setattr__(instance, name, part)  # works for frozen classes, too
-    return instance
+    def __init__(self, kind: Kind) -> None:
+        # Plain data comes first. Otherwise, a text that looks like a date would become a date.
+        self._members = sorted(members_of(kind), key=lambda member: class_of(member) not in _PLAIN)
+        self._arrays = [member for member in self._members if "array" in forms_of(member)]
+        objects = [member for member in self._members if "object" in forms_of(member)]
+        self._shapes = [*map(shape_of, objects)]
+        self._tag_keys = sorted({key for shape in self._shapes for key in shape.tags})
+        self._is_distinct = lookalikes_among(objects) is None
+
+    def decode(self, data: Json) -> Any:  # noqa: ANN401 - any value
+        match memoryview(_check_syntax(data))[:1].tobytes():
+            case b"{":
+                members = self._members_for(_split_object(data))
+            case b"[":
+                members = self._arrays
+            case _:
+                members = self._members
+        if len(members) == 1:
+            return reader_of(members[0]).decode(data)
+        return self._read_first(members, data)
+
+    def _members_for(self, fields: dict[str, Raw]) -> list[Kind]:
+        # Writing a tag again removes the differences between producers, such as escapes.
+        tags = {
+            key: write(msgspec.json.decode(fields[key])) for key in self._tag_keys if key in fields
+        }
+        shapes = [shape for shape in self._shapes if shape.allows(tags)]
+        if not shapes and tags:
+            raise ValidationError(f"Invalid value - at `$.{next(iter(tags))}`")
+        if not self._is_distinct:
+            # Journals have results of such unions. Each was checked to read back by this rule.
+            shapes.sort(key=lambda shape: -len(shape.keys & fields.keys()))
+            return [shape.kind for shape in shapes]
+
+        if len(shapes) > 1:  # there is no tag, as in data from before the classes had one
+            shapes = best_shapes(shapes, fields)
+        if len(shapes) == 1:
+            return [shapes[0].kind]
+        if self._tag_keys and not tags:
+            raise ValidationError(f"Object missing required field `{self._tag_keys[0]}`")
+        return []
+
+    def _read_first(self, members: Sequence[Kind], data: Json) -> Any:  # noqa: ANN401 - any value
+        """Read the first member that reproduces the JSON, or else the first that accepts it."""
+        values = []
+        for member in members:
+            with suppress(ValidationError):
+                values.append(reader_of(member).decode(data))
+                if write(values[-1]) == bytes(data):
+                    return values[-1]
+        if not values:
+            names = ", ".join(map(name_of_kind, self._members))
+            raise ValidationError(f"Expected one of {names}")
+        return values[0]
 
 
-@remembered
-def _fields_reader_of(kind: Any) -> msgspec.json.Decoder[dict[str, Any]]:  # noqa: ANN401
-    """Return the decoder for an object's fields. Created late, because types can be recursive."""
-    hints = {name: _readable(hint) for name, hint in get_type_hints(kind).items()}
-    optional = getattr(kind, "__optional_keys__", hints)
-    hints = {name: NotRequired[hint] if name in optional else hint for name, hint in hints.items()}
-    return msgspec.json.Decoder(_typed_dict("Fields", hints), dec_hook=_from_json)
+class _Object:
+    """A class with a field that needs a reader of its own."""
+
+    def __init__(self, kind: Kind) -> None:
+        self._class = class_of(kind)
+        self._split: dict[str, Field] = {}
+        hints: dict[str, Kind] = {}
+        for name, field in fields_in(kind).items():
+            if _is_for_msgspec(field.kind):
+                hints[name] = field.kind if field.is_required else NotRequired[field.kind]
+            else:
+                hints[name] = NotRequired[Raw]  # msgspec cannot read a required `Raw` here
+                self._split[name] = field
+        self._outer = _decoder(_typed_dict("Fields", hints))
+
+        self._create: Callable[[dict[str, Any]], Any] = self._construct
+        if is_typed_dict(kind):
+            self._create = dict
+        elif is_pydantic_class(kind):
+            self._create = partial(_adapter_of(kind).validate_python, by_name=True)
+        fields = fields_of(self._class)
+        self._parameters = {one.name: getattr(one, "alias", one.name) for one in fields if one.init}
+
+    @cached_property
+    def _readers(self) -> dict[str, Reader]:  # found late, because a type may contain itself
+        return {name: reader_of(field.kind) for name, field in self._split.items()}
+
+    def decode(self, data: Json) -> Any:  # noqa: ANN401 - any value
+        values = self._outer.decode(data)
+        for name, reader in self._readers.items():
+            if name in values:
+                values[name] = _read_part(reader, values[name], f".{name}")
+            elif self._split[name].is_required:
+                raise ValidationError(f"Object missing required field `{name}`")
+        return _checked(self._create, values)
+
+    def _construct(self, values: dict[str, Any]) -> object:
+        parameters = self._parameters
+        instance = self._class(
+            **{parameters[name]: value for name, value in values.items() if name in parameters}
+        )
+        for name in values.keys() - parameters.keys():
+            object.__setattr__(instance, name, values[name])  # works for frozen classes, too
+        return instance
 
 
-def fields_of(kind: Any) -> Any:  # noqa: ANN401
-    """Return the fields of a dataclass or attrs class. Empty for other types."""
-    return getattr(kind, "__attrs_attrs__", None) or (
-        dataclasses.fields(kind) if dataclasses.is_dataclass(kind) else ()
-    )
+class _Dict:
+    """A dict whose keys or values need a reader of their own."""
+
+    def __init__(self, kind: Kind) -> None:
+        key, self._value = arguments_of(kind)
+        self._key = None if _is_for_msgspec(key) else reader_of(key)
+        outer: Any = dict
+        self._outer = _decoder(_with_marks(outer[str if self._key else key, Raw], kind))
+
+    def decode(self, data: Json) -> dict[Any, Any]:
+        reader = reader_of(self._value)
+        parts = self._outer.decode(data)
+        keys = parts if self._key is None else map(self._read_key, repeat(self._key), parts)
+        values = (_read_part(reader, part, "[...]") for part in parts.values())
+        return dict(zip(keys, values, strict=True))
+
+    @staticmethod
+    def _read_key(reader: Reader, key: str) -> object:
+        with suppress(ValidationError):
+            return reader.decode(write(key))
+        return _checked(reader.decode, key.encode())  # JSON writes a number as text
+
+
+class _Array:
+    """A list, set or tuple whose elements need a reader of their own."""
+
+    def __init__(self, kind: Kind) -> None:
+        owner = class_of(kind)
+        self._kinds = [one for one in arguments_of(kind) if one is not ...]
+        self._is_fixed = is_subclass(kind, tuple) and ... not in arguments_of(kind)
+        outer: Any = list[Raw]
+        self._create: Callable[[list[Any]], Any] = list
+
+        if is_named_tuple(kind):
+            self._kinds = [field.kind for field in fields_in(kind).values()]
+            self._create = lambda values: owner(*values)
+            outer = Annotated[outer, msgspec.Meta(max_length=len(self._kinds))]
+        elif owner is tuple:
+            self._create = tuple
+            outer = owner[(Raw,) * len(self._kinds)] if self._is_fixed else outer
+        elif issubclass(owner, AbstractSet):
+            self._create = frozenset if owner is frozenset else set
+        elif not issubclass(list, owner):
+            raise TypeError(no_data(owner))
+        self._outer = _decoder(_with_marks(outer, kind))
+
+    @cached_property
+    def _readers(self) -> list[Reader]:  # found late, because a type may contain itself
+        return [*map(reader_of, self._kinds)]
+
+    def decode(self, data: Json) -> Any:  # noqa: ANN401 - any value
+        readers = self._readers if self._is_fixed else repeat(self._readers[0])
+        parts = enumerate(zip(readers, self._outer.decode(data), strict=False))
+        values = [_read_part(reader, part, f"[{n}]") for n, (reader, part) in parts]
+        return _checked(self._create, values)

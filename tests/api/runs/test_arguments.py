@@ -11,7 +11,7 @@ import attrs
 import msgspec
 import pydantic
 import pytest
-from hypothesis import HealthCheck, given, settings
+from hypothesis import HealthCheck, assume, given, settings
 from hypothesis import strategies as st
 from msgspec import Meta, Raw
 
@@ -20,6 +20,7 @@ from ritornello.app.registration.cluster_declaration import declaration_of
 from ritornello.errors import RunParked
 from ritornello.runs.records import Call
 from ritornello.testing import LocalServer
+from ritornello.values.unions import ambiguity_in
 from ritornello_api.functions.declarations import Declaration, encoded
 from ritornello_api.runs.arguments import problem_with
 from tests.api.http.client import Client
@@ -202,6 +203,7 @@ def test_the_server_accepts_each_example() -> None:
 def test_the_server_accepts_what_start_or_a_worker_accepts(
     typed: list[Any], by_place: int, data: st.DataObject
 ) -> None:
+    assume(not any(ambiguity_in(kind) for kind, _ in typed))  # no function can have such a type
     check([kind for kind, _ in typed], [data.draw(values) for _, values in typed], by_place)
 
 

@@ -159,6 +159,13 @@ def test_mistakes_fail_before_anything_is_sent(app, mistake, message):
     [
         (Order, b"SECRET", "it is not JSON"),
         (Order, b'{"address": "\xff"}', "it is not UTF-8; save it as UTF-8"),
+        (Order, b'{"address": "SECRET",}', "it is not JSON: it has a trailing comma"),
+        (Order, b'{"address": "" // SECRET\n}', "it is not JSON: it has a comment"),
+        (Order, b'{/* SECRET */ "address": ""}', "it is not JSON: it has a comment"),
+        (Order, b"{'address': 'SECRET'}", "it is not JSON: it has single quotes"),
+        (Order, b'{"address": "SECRET', "it is not JSON: it ends too early"),
+        (Line, b'{"count": -Infinity}', "it is not JSON: it has NaN or Infinity"),
+        (Customer, b'{"fullName": NaN}', "it is not JSON: it has NaN or Infinity"),
         (Order, b'"SECRET"', "it must be object, not str"),
         (Order, b'{"address": "", "lines": [{}]}', "lines[].count is missing"),
         (Order, b'{"address": "", "lines": [{"count": -1}]}', "lines[] is invalid"),
@@ -316,30 +323,7 @@ def test_a_partial_update_keeps_its_unset_fields(app, ritornello_server):
 
     with ritornello_server.run(app):
         view = ended(app, update.new(Patch(contacts=[Contact(phone=None)])))
-    assert view.json() == [{"region": "eu", "contacts": [{"phone": None}]}]
-
-
-class Bare(pydantic.BaseModel):
-    id: int
-
-
-class Noted(pydantic.BaseModel):
-    id: int
-    note: str | None = None
-    tenant: str | None = pydantic.Field(default_factory=lambda: None)
-
-
-@pytest.mark.live
-def test_a_null_stays_if_the_worker_could_read_another_value(app):
-    def handle(_session, _payload): ...
-
-    class OnlyNote(Bare):
-        note: str | None = None
-
-    with_factory = app.handler("a", payload=Noted)(handle).new(Noted(id=1))
-    assert app.client().get(with_factory.id).json() == [{"id": 1, "tenant": None}]
-    in_union = app.handler("b", payload=Bare | OnlyNote)(handle).new(OnlyNote(id=1))
-    assert app.client().get(in_union.id).json() == [{"id": 1, "note": None}]
+    assert view.json() == [{"contacts": [{"phone": None}]}]
 
 
 @pytest.mark.live

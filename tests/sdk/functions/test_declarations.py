@@ -8,7 +8,7 @@ from dataclasses import dataclass, make_dataclass
 from datetime import datetime
 from itertools import count
 from typing import Any, Literal
-from uuid import uuid4
+from uuid import UUID, uuid4
 
 import pydantic
 import pytest
@@ -98,7 +98,15 @@ def test_an_annotation_without_a_schema_stops_no_worker(ritornello_server: Local
     for _ in range(70):
         deep = list[deep]
     wide = make_dataclass("Wide", [(f"field_{one}_{'x' * 300}", int) for one in range(120)])
-    kinds = [socket.socket, Order | Address, "Undefined", 7, Literal[2**70], deep, wide]
+    kinds = [
+        socket.socket,
+        Order | UUID | str,
+        "Undefined",
+        7,
+        Literal[2**70],
+        deep,
+        wide,
+    ]
     app = ritornello.sync.App()
     for number, kind in enumerate(kinds):
 

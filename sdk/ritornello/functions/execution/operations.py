@@ -54,7 +54,7 @@ from ritornello.runs.checksums import call_key
 from ritornello.runs.lines import one_line
 from ritornello.runs.records import Call, Record
 from ritornello.values.encoding import check_kind, decode, type_of_answer
-from ritornello.values.kinds import fault_of
+from ritornello.values.readers import fault_of
 from ritornello.verdicts import Park
 
 OF_RUNS = (RunParked, SessionNotFound, DeadlineExceeded)  # errors of a wait for other runs

@@ -32,7 +32,7 @@ import msgspec
 
 from ritornello.functions.values.copies import ITEMS_MAX, Edit, as_in_replay
 from ritornello.functions.values.mutations import Contents, contents_of
-from ritornello.values.readers import write
+from ritornello.values.writers import write
 
 MADE = re.compile(
     r"(?<![0-9A-Za-z])(?:\d{4}-\d\d-\d\d(?:[T ]\d\d:\d\d(?::\d\d(?:\.\d+)?)?)?"  # dates and times

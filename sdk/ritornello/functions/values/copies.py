@@ -10,7 +10,7 @@ from operator import is_
 from typing import Any
 
 from ritornello.functions.values.mutations import Contents
-from ritornello.values.readers import write
+from ritornello.values.writers import write
 
 ITEMS_MAX = 100  # keys skip the items of longer dicts and lists, because encoding them is slow
 _DEPTH_MAX = 5

@@ -16,7 +16,7 @@ from zlib import crc32
 from ritornello.functions.values.arguments import MADE, Known
 from ritornello.functions.values.copies import as_in_replay
 from ritornello.functions.values.mutations import LEAVES, items_of
-from ritornello.values.readers import write
+from ritornello.values.writers import write
 
 _MOMENT = re.compile(r":\d\d:(?!00$)\d\d")  # times that people choose have no seconds
 _YEAR_S = 366 * 86_400

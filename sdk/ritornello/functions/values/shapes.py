@@ -16,7 +16,8 @@ from uuid import UUID
 
 import msgspec
 
-from ritornello.values.readers import read_member, reader_of, write
+from ritornello.values.readers import read_member, reader_of
+from ritornello.values.writers import write
 
 Shape = str | list["Shape"]
 

@@ -1,0 +1,369 @@
+"""What a typed handler or function gets is what was sent. All else is refused, with the reason."""
+
+from __future__ import annotations
+
+import math
+import re
+from dataclasses import KW_ONLY, dataclass, field
+from datetime import date
+from decimal import Decimal
+from typing import Annotated, Any, ClassVar, Generic, Literal, NotRequired, TypedDict, TypeVar
+from uuid import UUID
+
+import msgspec
+import pydantic
+import pytest
+from typing_extensions import TypeAliasType
+
+import ritornello.sync
+from ritornello import SessionMessage
+from ritornello.values.data import InvalidPayload, PayloadType
+from ritornello.values.encoding import decode
+
+T = TypeVar("T")
+
+
+def arrived(kind: Any, value: object) -> Any:
+    payload = PayloadType(kind, "ship")
+    return payload.read(payload.write(value))
+
+
+def read(kind: Any, json: str) -> Any:
+    return PayloadType(kind, "ship").read(json.encode())
+
+
+# The producer's check
+
+
+@dataclass
+class Line:
+    sku: str
+    count: int = 1
+    limit: float | None = None
+
+
+@dataclass
+class Order:
+    lines: list[Line]
+    day: date | None = None
+
+
+@dataclass
+class Uncompared:
+    limit: float | None = field(compare=False)
+
+
+@dataclass
+class Entity:
+    id: int
+    data: Any
+
+    def __eq__(self, other: object) -> bool:
+        return isinstance(other, Entity) and self.id == other.id
+
+    __hash__ = None
+
+
+class Inner(TypedDict):
+    text: str
+
+
+class Outer(TypedDict):
+    inner: Inner
+
+
+class Login(pydantic.BaseModel):
+    password: pydantic.SecretStr
+
+
+LOGIN = Login.model_validate({"password": "a"})
+
+
+class Hidden(pydantic.BaseModel):
+    note: str = pydantic.Field("", exclude=True)
+
+
+class Renamed(pydantic.BaseModel, serialize_by_alias=True):
+    count: int = pydantic.Field(0, serialization_alias="n")
+
+
+class Account(pydantic.BaseModel):
+    email: Annotated[str, pydantic.AfterValidator(str.lower)]
+    retry_count: int = pydantic.Field(0, alias="retryCount")
+
+
+@pytest.mark.parametrize(
+    ("kind", "value", "why"),
+    [
+        (Line, {"sku": "a", "limit": math.inf}, "at $.limit: inf comes back as None"),
+        (Line, {"sku": b"abc"}, "at $.sku: bytes comes back as text"),
+        (Order, {"lines": [{"sku": "a", "cuont": 5}]}, "at $.lines[0]: Line has no field 'cuont'"),
+        (Outer, {"inner": {"text": "", "txet": ""}}, "at $.inner: Inner has no field 'txet'"),
+        (list[Account], [{"email": "", "retries": 1}], "at $[0]: Account has no field 'retries'"),
+        (Entity, {"id": 1, "data": {1: 2}}, "at $.data, key 1: int comes back as text"),
+        (Uncompared, Uncompared(math.inf), "at $.limit: inf comes back as None"),
+        (list[Entity], [Entity(1, date.min)], "at $[0].data: date comes back as text"),
+        (dict, LOGIN, "at $.password: SecretStr comes back as asterisks"),
+        (dict, Line("a", limit=math.inf), "at $.limit: inf comes back as None"),
+        (Login, LOGIN, "reveal it with a `field_serializer`"),
+        (Hidden, Hidden(note="a"), "note has `exclude=True`: remove that"),
+        (Renamed, Renamed(count=1), "replace `serialization_alias` with `alias`"),
+        (UUID | str, UUID(int=1), "JSON cannot tell these members of the union apart"),
+    ],
+)
+def test_a_value_that_would_change_is_refused(kind: Any, value: object, why: str) -> None:
+    with pytest.raises(TypeError, match=re.escape(why)):
+        PayloadType(kind, "ship").write(value)
+
+
+@pytest.mark.parametrize(
+    ("kind", "value", "expected"),
+    [
+        (Order, {"lines": [{"sku": "a"}], "day": "0001-01-01"}, Order([Line("a")], date.min)),
+        (Order, {"lines": (Line("a"),), "day": date.min}, Order([Line("a")], date.min)),
+        (Account, {"email": "A", "retryCount": "3"}, Account(email="a", retryCount=3)),
+        (Account, {"email": "a", "retry_count": 3}, Account(email="a", retryCount=3)),
+        (Login, {"password": "a"}, LOGIN),
+        (dict, Line("a"), {"sku": "a", "count": 1, "limit": None}),
+        (dict[str, Any], Account(email="a"), {"email": "a", "retry_count": 0}),
+    ],
+)
+def test_a_dict_and_a_class_stand_for_each_other(kind: Any, value: object, expected: Any) -> None:
+    assert arrived(kind, value) == expected
+
+
+# Unset fields
+
+
+class Patch(pydantic.BaseModel):
+    name: str | None = None
+    active: bool = True
+    role: Literal["user", "admin"] = "user"
+    labels: list[str] = []
+
+
+class Event(pydantic.BaseModel):
+    kind: Literal["event"] = "event"
+    id: object = pydantic.Field(default_factory=iter(range(10**6)).__next__)
+    patches: dict[int, list[Patch]] = {}
+
+
+def test_only_tags_and_the_results_of_factories_are_added_to_the_set_fields() -> None:
+    event = Event(patches={1: [Patch(name="Ada"), Patch(active=True)]})
+    assert arrived(Event, event).model_dump(exclude_unset=True) == {
+        "kind": "event",
+        "id": event.id,
+        "patches": {1: [{"name": "Ada"}, {"active": True}]},
+    }
+
+
+@pytest.mark.parametrize("kind", [list[Patch], dict[str, Patch]])
+def test_a_root_model_keeps_unset_fields(kind: Any) -> None:
+    root, patch = pydantic.RootModel[kind], {"name": "Ada"}
+    sent = [patch] if kind == list[Patch] else {"a": patch}
+    assert arrived(root, root(sent)).model_dump(exclude_unset=True) == sent
+
+
+def test_an_unset_field_that_was_changed_in_place_arrives() -> None:
+    patch = Patch()
+    patch.labels.append("a")
+    assert arrived(Patch, patch).model_dump(exclude_unset=True) == {"labels": ["a"]}
+
+
+@pytest.mark.live
+def test_a_function_has_the_rules_of_a_handler(ritornello_server: Any) -> None:
+    app = ritornello.sync.App()
+
+    @app.function
+    def update(patch: Patch) -> list[str]:
+        return sorted(patch.model_fields_set)
+
+    with ritornello_server.run(app):
+        assert update.start(Patch(name="Ada")).result() == ["name"]
+        with pytest.raises(TypeError, match="argument patch: Patch has no field 'acitve'"):
+            update.start({"acitve": False})
+
+
+# Unions
+
+
+@dataclass
+class Charge:
+    order: int
+
+
+@dataclass
+class Cancel:
+    order: int
+
+
+class Refund(pydantic.BaseModel):
+    order: int
+    cents: int
+
+
+class Envelope(pydantic.BaseModel):
+    content: Charge | Refund
+
+
+@pytest.mark.parametrize(
+    "kind",
+    [
+        Charge | Cancel,
+        Charge | Refund,
+        dict[str, list[Refund | Charge | None]],
+        Envelope,
+        Charge | dict[str, int],
+        list[Charge] | list[Cancel],
+    ],
+    ids=str,
+)
+def test_an_ambiguous_union_is_refused_where_it_is_declared(kind: Any) -> None:
+    def takes(value): ...
+
+    def returns(): ...
+
+    takes.__annotations__, returns.__annotations__ = {"value": kind}, {"return": kind}
+    app = ritornello.sync.App()
+    for declare in (
+        lambda: app.handler("a", payload=kind)(lambda _session, _payload: None),
+        lambda: app.function(takes),
+        lambda: app.function(returns),
+        lambda: SessionMessage(number=0, name="a", data=b"{}").json(kind),
+    ):
+        with pytest.raises(TypeError, match=r"ambiguous union: .*Charge.* can be confused.*tag"):
+            declare()
+
+
+def test_a_journal_with_an_ambiguous_union_is_still_read() -> None:
+    stored = msgspec.Raw(b'[{"order":7},{"order":7,"cents":5}]')
+    expected = [Charge(7), Refund(order=7, cents=5)]
+    assert decode(stored, list[Charge | Refund], "it") == expected
+    assert decode(stored, list[Refund | Charge], "it") == expected
+
+
+@dataclass
+class Pay:
+    order: int
+    amount: Decimal
+    kind: Literal["pay"] = "pay"
+
+
+@dataclass
+class Void:
+    order: int
+    kind: Literal["void"] = "void"
+
+
+@dataclass
+class Hold:
+    order: int
+    kind: Literal["hold"] = "hold"
+
+
+@pytest.mark.parametrize("digits", ["1.123456789012345678", "19.90"])
+def test_a_union_keeps_all_digits(digits: str) -> None:
+    json = f'{{"order": 7, "amount": {digits}, "kind": "p\\u0061y"}}'
+    assert str(read(Pay | Void, f" {json}").amount) == digits
+    assert str(read(dict[str, list[Pay | Void]], f'{{"a": [{json}]}}')["a"][0].amount) == digits
+
+
+def test_data_without_a_tag_is_read_if_its_keys_decide() -> None:
+    assert read(Pay | Void, '{"order": 7}') == Void(7)
+    assert read(Void | Pay, '{"order": 7, "amount": 1}') == Pay(7, Decimal(1))
+
+
+@dataclass
+class Card:
+    number: str
+
+
+@dataclass
+class Bank:
+    iban: str
+
+
+Via = TypeAliasType("Via", Card | Bank)
+
+
+@dataclass
+class Transfer:
+    currency: ClassVar[str] = "EUR"
+    via: Via
+    _: KW_ONLY
+    amount: Annotated[int, msgspec.Meta(gt=0)]
+
+
+class Noted(TypedDict):
+    via: Card | Bank
+    note: NotRequired[str]
+
+
+@dataclass
+class Box(Generic[T]):
+    content: list[T]
+
+
+@dataclass
+class Wallet(Box[Card | Bank]): ...
+
+
+@pydantic.dataclasses.dataclass
+class Invoice:
+    amount: pydantic.PositiveInt
+    tags: list[str] = pydantic.Field(default_factory=list)
+
+
+@pydantic.dataclasses.dataclass
+class Scan:
+    image: bytes
+    pages: pydantic.PositiveInt = 1
+
+
+@dataclass
+class Folder:
+    invoices: list[Invoice]
+    copies: pydantic.PositiveInt = 1
+
+
+@pytest.mark.parametrize(
+    ("kind", "json", "expected"),
+    [
+        (Transfer, '{"via": {"iban": "a"}, "amount": 5}', Transfer(Bank("a"), amount=5)),
+        (Noted, '{"via": {"number": "a"}}', {"via": Card("a")}),
+        (Wallet, '{"content": [{"iban": "a"}]}', Wallet([Bank("a")])),
+        (Invoice, '{"amount": 5}', Invoice(5, [])),
+        (Scan, '{"image": "YWJj"}', Scan(b"abc")),
+    ],
+)
+def test_a_valid_payload_arrives(kind: Any, json: str, expected: object) -> None:
+    assert read(kind, json) == expected
+
+
+@pytest.mark.parametrize(
+    ("kind", "json", "fault"),
+    [
+        (Pay | Void, '{"order": 7, "amount": []}', "amount must be decimal, not array"),
+        (Pay | Void, '{"order": 7, "kind": "pay"}', "amount is missing"),
+        (Pay | Void, '{"order": 7, "kind": "SECRET"}', "kind is invalid"),
+        (Hold | Void, '{"order": 7}', "kind is missing"),
+        (Card | Bank, '{"number": "a", "iban": "b"}', "it is invalid"),
+        (Transfer, '{"via": {"iban": "a"}, "amount": -5}', "amount is invalid"),
+        (Transfer, '{"via": {"iban": 1}, "amount": 5}', "via.iban must be str, not int"),
+        (Transfer, '{"amount": 5}', "via is missing"),
+        (Invoice, '{"amount": -5}', "amount is invalid"),
+        (Scan, '{"image": "", "pages": 0}', "pages is invalid"),
+        (Folder, '{"invoices": [{"amount": -5}]}', "invoices[].amount is invalid"),
+        (Folder, '{"invoices": [], "copies": 0}', "copies is invalid"),
+    ],
+)
+def test_an_invalid_payload_does_not_arrive(kind: Any, json: str, fault: str) -> None:
+    with pytest.raises(InvalidPayload) as raised:
+        read(kind, json)
+    assert str(raised.value) == fault
+
+
+def test_a_pydantic_that_ignores_field_names_is_refused(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(pydantic, "VERSION", "2.10.6")
+    with pytest.raises(TypeError, match=r"install 2\.11 or later"):
+        PayloadType(list[pydantic.create_model("Job")], "ship")
