@@ -1543,6 +1543,13 @@ class Model:
         self._check_share(added_bytes, 95)
         if new is not None:
             session = self.state.sessions[self._new(new, is_for_message=True).session_id]
+        elif (
+            self.level >= PARKING_LEVEL
+            and session.phase is not Phase.ACTIVE
+            and not self.is_run(session)
+        ):
+            session.revision += 1
+            session.updated_ms = self.now_ms
         for resend in self.state.resends[:] if self.level >= VERDICTS_LEVEL else ():
             if resend.may_send and session.key and resend.target == (session.theme, session.key):
                 self.cases["resend goes first"] += 1

@@ -155,6 +155,14 @@ class Inboxes:
         inbox = self._tables.inboxes.get(session.session_id)
         return inbox is None or inbox.start is None
 
+    def is_revised_by_message(self, session: Session) -> bool:
+        """Whether a client's message raises the revision, so that `if_revision` protects it.
+
+        A holder counts on the revision, and so do the repairs of runs.
+        """
+        is_idle = self._tables.level >= PARKING_LEVEL and session.phase is not ACTIVE
+        return is_idle and not self._is_run(session)
+
     def keeps_result(self, theme_id: int, start: bytes) -> bool:
         """Whether a result stays under its id when a message with this `start` takes its key."""
         if self._tables.level >= VERDICTS_LEVEL:

@@ -116,6 +116,8 @@ class MessageOperations:
                 size_bytes += len(start)
             self._check_message(len(data), count, session_bytes, size_bytes)
 
+        if not starts_session and self._inboxes.is_revised_by_message(session):
+            self._lifecycle.revise(session)
         if self._inboxes.resends and self._tables.level >= VERDICTS_LEVEL:
             self._resend_first(session)
         self._inboxes.expect_message(session, None if starts_session else start)

@@ -277,3 +277,30 @@ def test_later_is_shown_beside_its_cause(shell: Shell, client: Client, theme: in
         session.store(DAY_S, cause="shutdown", reason="it continues later")
     for command in (("list", theme), ("show", f"{theme}/a")):
         assert "shutdown it continues later" in shell.good("sessions", *command).out
+
+
+def test_a_file_name_matches_as_a_whole(client: Client, theme: int) -> None:
+    fail(client, theme, "other", "OSError at sms_notify.py:41")
+    for reason in ("notify.py:41", "notify.py"):
+        fail(client, theme, "own", LINE_41)
+        assert client.change_sessions("remove", theme, reason=reason).count == 1
+        assert keys(client, theme) == ["other"]
+
+
+def test_a_purge_skips_sessions_that_got_a_message_after_its_count(
+    client: Client, theme: int
+) -> None:
+    fail(client, theme, "first")
+    fail(client, theme, "stored")
+    park(client, theme, "parked")
+    sent = []
+
+    def send_once(_count: int) -> None:
+        if not sent:
+            sent.extend(
+                client.send((theme, key), "paid", start=b"") for key in ("stored", "parked")
+            )
+
+    done = client.change_sessions("remove", theme, per_second=1, progress=send_once)
+    assert (done.found, done.count, done.dropped_messages) == (3, 1, 0)
+    assert keys(client, theme) == ["stored", "parked"]
