@@ -79,7 +79,7 @@ class HttpOperator(Operator):
         super().__init__(tally)
         head = f"Host: {host}\r\n"
         body = f"Content-Length: {len(DATA)}\r\n\r\n".encode() + DATA
-        self._new = f"POST /v1/themes/{THEME}/sessions HTTP/1.1\r\n{head}".encode() + body
+        self._new = f"POST /v1/themes/{THEME}/sessions?hold=true HTTP/1.1\r\n{head}".encode() + body
         self._append = f"/append HTTP/1.1\r\n{head}Ritornello-Epoch: 1\r\n".encode() + body
         self._remove = f" HTTP/1.1\r\n{head}Ritornello-Epoch: 1\r\n\r\n".encode()
         self._transport: Any = None

@@ -10,7 +10,7 @@ PARKED = "/v1/parked_messages"
 
 async def park(http: Client, *texts: bytes, theme: str = "chat", query: str = "key=ann") -> str:
     """End a new session without receiving these messages. Returns its id."""
-    new = (await http.post(f"/v1/themes/{theme}/sessions?{query}")).json
+    new = (await http.post(f"/v1/themes/{theme}/sessions?hold=true&{query}")).json
     path = f"/v1/sessions/{new['id']}"
     for text in texts:
         await http.post(f"{path}/send?name=said", text)

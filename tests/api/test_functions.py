@@ -48,7 +48,7 @@ async def test_a_run_over_http(caller: Client) -> None:
     waits = await caller.post(f"{run}/store?seen=1", epoch=1)
     assert waits.status == 200
     assert (await caller.get("/v1/themes/ship/sessions?phase=stored")).json["sessions"]
-    taken = await caller.post("/v1/themes/ship/sessions?key=order-1")
+    taken = await caller.post("/v1/themes/ship/sessions?key=order-1&hold=true")
     assert (taken.json["code"], taken.json["phase"]) == ("key_conflict", "stored")
     assert taken.json["detail"] == "another session has this key, and is stored"
     assert (await caller.post(f"{run}/send?name=paid", b"2")).json["number"] == 1
@@ -128,7 +128,7 @@ async def test_a_second_name_for_a_number_is_refused(
     assert await done is None
     with caplog.at_level(logging.WARNING):
         for _ in range(2):
-            refused = await caller.post("/v1/themes/ship/sessions")
+            refused = await caller.post("/v1/themes/ship/sessions?hold=true")
             assert refused.problem == (409, "name_conflict")
             assert "has the name boat" in refused.json["detail"]
     assert len([one for one in caplog.messages if "ship" in one]) == 1

@@ -20,7 +20,7 @@ def test_a_theme_number_is_derived_from_the_name() -> None:
 
 @pytest.mark.live
 async def test_over_http(caller: Client) -> None:
-    assert (await caller.post("/v1/themes/ship/sessions?key=a", b"x")).status == 201
+    assert (await caller.post("/v1/themes/ship/sessions?key=a&hold=true", b"x")).status == 201
     assert (await caller.get("/v1/themes/ship/keys/a")).json["theme"] == SHIP
     operations = [
         {"op": "store", "theme": "ship", "key": "a", "epoch": 1, "repeat_after": 0},

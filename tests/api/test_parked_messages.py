@@ -47,7 +47,7 @@ async def test_a_refused_resend_loses_nothing(http):
     (path,) = await paths(http)
     assert (await http.post(f"{path}/resend")).problem == (409, "no_recipient")
 
-    epoch = (await http.post("/v1/themes/chat/sessions?key=ann")).json["epoch"]
+    epoch = (await http.post("/v1/themes/chat/sessions?key=ann&hold=true")).json["epoch"]
     await http.post(f"{ANN}/finish?keep=1h", epoch=epoch)
     assert (await http.post(f"{path}/resend")).problem == (409, "no_recipient")
     for fields in ({"key": "bob"}, {"id": "1", "start": ""}, {"to": "bob"}):
@@ -71,7 +71,7 @@ async def test_a_message_goes_to_its_key_or_to_another_session(http):
 
 
 async def test_a_message_keeps_its_start(http):
-    await http.post("/v1/themes/chat/sessions?key=ann", b'{"function":"chat"}')
+    await http.post("/v1/themes/chat/sessions?key=ann&hold=true", b'{"function":"chat"}')
     await http.post(f"{ANN}/send?name=said&start=W10=")
     await http.delete(ANN, epoch=1)
     (path,) = await paths(http)
@@ -179,7 +179,7 @@ async def test_the_id_of_a_message_gives_no_token_more_rights(tmp_path):
         other, other_ws = others[-1]
         await park(admin, b"secret")
         id = (await parked(admin))[0]["id"]
-        own = (await other.post("/v1/themes/mail/sessions")).json
+        own = (await other.post("/v1/themes/mail/sessions?hold=true")).json
         changes = [
             {"op": "remove", "id": id},
             {"op": "replace", "id": id, "text": ""},
@@ -256,7 +256,9 @@ async def test_an_erasure_takes_the_messages_of_its_runs(http, query, count, has
     ids = []
     for key in ("ann", "bob"):
         call = b'{"function":"ship"}'
-        new = (await http.post(f"/v1/themes/ship/sessions?key={key}&group={key}s", call)).json
+        new = (
+            await http.post(f"/v1/themes/ship/sessions?key={key}&group={key}s&hold=true", call)
+        ).json
         ids.append(new["id"])
         for _ in range(2):
             await http.post(f"/v1/sessions/{new['id']}/send?name=paid", key.encode())
@@ -272,7 +274,9 @@ async def test_an_erasure_takes_the_messages_of_its_runs(http, query, count, has
 
 async def test_an_erasure_finds_the_key_that_a_result_has_lost(http):
     parent = await http.stored()
-    new = (await http.post("/v1/themes/ship/sessions?key=ann", b'{"function":"ship"}')).json
+    new = (
+        await http.post("/v1/themes/ship/sessions?key=ann&hold=true", b'{"function":"ship"}')
+    ).json
     path = f"/v1/sessions/{new['id']}"
     await http.post(f"/v1/sessions/{parent}/link?to={new['id']}")
     await http.post(f"{path}/send?name=paid")
@@ -309,7 +313,7 @@ async def test_the_warning_and_the_gauge_last_while_messages_are_parked(caller):
 
 async def test_only_the_marks_of_celery_are_not_counted(caller):
     await caller.post("/v1/themes/shop._bindings/sessions?repeat_after=1h")
-    task = (await caller.post("/v1/themes/shop.celery/sessions")).json
+    task = (await caller.post("/v1/themes/shop.celery/sessions?hold=true")).json
     await caller.post(f"/v1/sessions/{task['id']}/send?name=revoked")
     await caller.delete(f"/v1/sessions/{task['id']}", epoch=task["epoch"])
     await park(caller, b"lamp", theme="shop.cart")  # a handler's theme, with Celery's prefix

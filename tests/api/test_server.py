@@ -101,7 +101,7 @@ async def test_pending_requests_are_answered_before_it_stops(tmp_path: Path) -> 
     stop_timeout = ("--node-stop-timeout-ms", "1000")
     async with processes(tmp_path, 3, *stop_timeout) as (cluster, leaving, *others):
         async with ClientSession(leaving.url) as client:
-            async with client.post(f"/v1/themes/{THEME}/sessions", data=b"a") as answer:
+            async with client.post(f"/v1/themes/{THEME}/sessions?hold=true", data=b"a") as answer:
                 path = f"/v1/sessions/{(await answer.json())['id']}/append"
             for one in others:
                 cluster.pause(one.name)
@@ -194,7 +194,7 @@ async def test_a_loading_node_reports_its_progress_and_can_be_stopped(
     settings = one_node(tmp_path)
     async with running([settings]) as (node,), ClientSession() as client:
         for _ in range(20):
-            await client.post(f"{node.url}/v1/themes/{THEME}/sessions", data=b"x")
+            await client.post(f"{node.url}/v1/themes/{THEME}/sessions?hold=true", data=b"x")
     gate = threading.Event()
 
     def wait_half_way(node: Node) -> None:

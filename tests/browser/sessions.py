@@ -7,7 +7,7 @@ async def stored(
     caller: Client, reason: str, cause: str = "failed", error: str = "", theme: str = "mail"
 ) -> str:
     """A session after one attempt, which has published `error`."""
-    created = (await caller.post(f"/v1/themes/{theme}/sessions")).json
+    created = (await caller.post(f"/v1/themes/{theme}/sessions?hold=true")).json
     path, epoch = f"/v1/sessions/{created['id']}", created["epoch"]
     if error:
         answer = await caller.post(
@@ -20,7 +20,7 @@ async def stored(
 
 
 async def parked(caller: Client, reason: str = "broken", theme: str = "mail") -> str:
-    created = (await caller.post(f"/v1/themes/{theme}/sessions")).json
+    created = (await caller.post(f"/v1/themes/{theme}/sessions?hold=true")).json
     path = f"/v1/sessions/{created['id']}/park"
     assert (await caller.post(path, json={"reason": reason}, epoch=created["epoch"])).status == 200
     return str(created["id"])

@@ -48,7 +48,7 @@ async def wait_for_text(http: ClientSession, url: str, pattern: str) -> None:
 
 
 async def create(http: ClientSession, node: LocalNode, size_bytes: int = 10) -> int:
-    url = f"{node.url}/v1/themes/7/sessions"
+    url = f"{node.url}/v1/themes/7/sessions?hold=true"
     async with http.post(url, data=bytes(size_bytes)) as answer:
         return answer.status
 

@@ -237,7 +237,7 @@ class HolderRequest(Targeted, kw_only=True):
 
 
 class New(Request, tag="new", kw_only=True):
-    """Create a session: active, or stored if `repeat_after` is given."""
+    """Create a session: stored for a worker with `repeat_after`, or active with `hold`."""
 
     becomes: ClassVar[type[Operation]] = op.New
     theme: Theme
@@ -246,6 +246,7 @@ class New(Request, tag="new", kw_only=True):
     text: str | None = None
     priority: Priority = PRIORITY_DEFAULT
     repeat_after: Seconds | None = None
+    hold: bool = False  # over HTTP, a request needs either this or `repeat_after`
     on_conflict: ConflictName = "reject"
     group: Group | None = None  # the theme can limit the active sessions of each group
     until_used: bool = False  # set only in the first copy of a request; see `Idempotent`
@@ -259,6 +260,8 @@ class New(Request, tag="new", kw_only=True):
     def fields(self, consumer: bytes | None) -> Fields:
         if self.until_used and self.idempotency_key is None:
             raise bad_request("`until_used` needs an `idempotency_key`")
+        if self.hold and self.repeat_after is not None:
+            raise bad_request("send either `repeat_after` or `hold`, not both")
         if self.theme == UNRECEIVED:
             raise refusal("forbidden", RESERVED_THEME)
         group = () if self.group is None else (self.group,)

@@ -103,7 +103,7 @@ async def test_good_backups_and_foreign_objects_survive_all_faults(place, admin,
     async with server(tmp_path, operation=operation) as node, ClientSession(node.url) as http:
         saved = 0
         for count, fault in enumerate(["cannot write", *faults], 1):
-            assert (await http.post("/v1/themes/ship/sessions", json={})).status == 201
+            assert (await http.post("/v1/themes/ship/sessions", json={"hold": True})).status == 201
             keep = dice.randint(1, 3)
             with pytest.MonkeyPatch.context() as patch:
                 if fault:
@@ -128,7 +128,9 @@ async def test_the_backups_of_another_cluster_with_the_same_name_stay(place, tmp
     for count in (1, 30):
         async with server(tmp_path / str(count)) as node, ClientSession(node.url) as http:
             for _ in range(count):
-                assert (await http.post("/v1/themes/ship/sessions", json={})).status == 201
+                assert (
+                    await http.post("/v1/themes/ship/sessions", json={"hold": True})
+                ).status == 201
             result = await place.back_up("--url", node.url, "--keep", 1)
     assert (len(place.names()), "its own prefix" in result.stderr) == (2, True)
 
@@ -158,7 +160,7 @@ async def test_older_data_does_not_displace_a_backup(place, disk):
 async def test_a_large_backup_is_sent_in_parts(place, tmp_path):
     async with server(tmp_path) as node, ClientSession(node.url) as http:
         for _ in range(40):
-            await http.post("/v1/themes/ship/sessions", data=random.randbytes(250_000))
+            await http.post("/v1/themes/ship/sessions?hold=true", data=random.randbytes(250_000))
         await place.back_up("--url", node.url)
     [name] = place.names()
     assert place.admin.head_object(Bucket="safe", Key=place.prefix + name)["ETag"].endswith('-2"')

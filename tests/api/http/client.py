@@ -104,7 +104,9 @@ class Client:
     # Common first steps
 
     async def new(self, theme: int = 7, data: bytes = b"", query: str = "") -> Any:
-        """Create a session."""
+        """Create a session. It is held, unless the query has `repeat_after`."""
+        if "repeat_after" not in query:
+            query += "&hold=true" if query else "?hold=true"
         answer = await self.post(f"/v1/themes/{theme}/sessions{query}", data)
         assert answer.status == 201, answer
         return answer.json

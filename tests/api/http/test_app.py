@@ -130,8 +130,8 @@ async def test_an_answer_does_not_depend_on_the_version_of_http(
 
 
 async def test_a_large_answer_has_the_same_headers_as_a_small_one(caller: Client) -> None:
-    small = await caller.post("/v1/themes/7/sessions", bytes(10))
-    large = await caller.post("/v1/themes/7/sessions", bytes(100_000))
+    small = await caller.post("/v1/themes/7/sessions?hold=true", bytes(10))
+    large = await caller.post("/v1/themes/7/sessions?hold=true", bytes(100_000))
     answers = [await caller.get(one.headers["Location"]) for one in (small, large)]
     assert answers[0].headers.keys() == answers[1].headers.keys()
     assert len(answers[1].body) > 100_000
@@ -142,7 +142,7 @@ async def test_a_client_that_sends_requests_and_reads_nothing_is_disconnected(
 ) -> None:
     async with server(tmp_path, http=replace(HTTP, request_timeout_ms=500)) as running:
         async with client(running) as caller:
-            await caller.post("/v1/themes/7/sessions", bytes(20_000))
+            await caller.post("/v1/themes/7/sessions?hold=true", bytes(20_000))
         request = b"GET /v1/sessions/1 HTTP/1.1\r\n" + HOST + b"\r\n"
         async with raw.connection(running) as (reader, writer):
 
@@ -160,12 +160,12 @@ async def test_a_client_that_sends_requests_and_reads_nothing_is_disconnected(
 
 
 async def test_an_incomplete_request_has_no_effect(running: Running, caller: Client) -> None:
-    for part in (b"GET /v1/th", b"POST /v1/themes/7/sessions HTTP/1.1\r\n" + HOST):
+    for part in (b"GET /v1/th", b"POST /v1/themes/7/sessions?hold=true HTTP/1.1\r\n" + HOST):
         async with raw.connection(running) as (_, writer):
             writer.write(part)
     for _ in range(20):
         async with raw.connection(running) as (_, writer):
-            writer.write(b"POST /v1/themes/7/sessions HTTP/1.1\r\n" + HOST)
+            writer.write(b"POST /v1/themes/7/sessions?hold=true HTTP/1.1\r\n" + HOST)
             writer.write(b"Content-Length: 10\r\n\r\n12345")
     assert (await caller.get("/v1/themes")).json["themes"] == []
 

@@ -13,13 +13,13 @@ from tests.support.waiting import until
 pytestmark = pytest.mark.live
 
 
-NEW = "/v1/themes/7/sessions"
+NEW = "/v1/themes/7/sessions?hold=true"
 LIMITS = "/v1/cluster/limits"
 
 
 async def test_any_node_serves_any_request(callers: list[Client]) -> None:
     first, second, third = callers
-    created = await first.post(f"{NEW}?key=k&repeat_after=0", b"a")
+    created = await first.post(f"{NEW}&key=k&repeat_after=0", b"a")
     waiting = asyncio.ensure_future(second.post("/v1/acquire?themes=7&wait=20"))
     (acquired,) = (await waiting).json["sessions"]
     assert acquired["id"] == created.json["id"]
@@ -107,7 +107,7 @@ async def test_limits_are_read_and_changed(caller: Client) -> None:
     changed = await caller.patch(LIMITS, json={"chunk_bytes": 10, "key_bytes": 3})
     assert changed.json["limits"] == {**limits, "chunk_bytes": 10, "key_bytes": 3}
     assert (await caller.post(NEW, bytes(11))).problem == (422, "limit_exceeded")
-    assert (await caller.post(f"{NEW}?key=four", b"")).problem == (422, "limit_exceeded")
+    assert (await caller.post(f"{NEW}&key=four", b"")).problem == (422, "limit_exceeded")
     assert (await caller.get(f"{LIMITS}?consistency=stale")).json == changed.json
     for changes, problem in (
         ({"chunk_bytes": 0}, (422, "out_of_range")),
@@ -121,7 +121,7 @@ async def test_limits_are_read_and_changed(caller: Client) -> None:
 async def test_a_full_cluster_says_so_and_still_lets_sessions_end(caller: Client) -> None:
     session = (await caller.post(NEW, b"x")).headers["Location"]
     assert (await caller.patch(LIMITS, json={"themes": 1})).status == 200
-    full = await caller.post("/v1/themes/8/sessions")
+    full = await caller.post("/v1/themes/8/sessions?hold=true")
     assert full.problem == (507, "limit_exceeded")
     assert full.json["retryable"]
     assert (await caller.delete(session, epoch=1)).status == 200

@@ -16,7 +16,7 @@ from tests.support.waiting import until
 pytestmark = pytest.mark.live
 
 
-NEW = "/v1/themes/7/sessions"
+NEW = "/v1/themes/7/sessions?hold=true"
 MINE = {"Ritornello-Consumer": "worker-1"}
 HEARTBEAT = "/v1/consumers/worker-1/heartbeat"
 
@@ -30,7 +30,7 @@ async def test_a_heartbeat_counts_all_sessions_of_a_consumer(caller: Client) -> 
     assert (await caller.post("/v1/acquire?themes=7&wait=5", headers=MINE)).status == 200
     taken = await caller.stored()
     assert (await caller.post(f"/v1/sessions/{taken}/acquire", headers=MINE)).status == 200
-    operations = [{"op": "new", "theme": 7}]
+    operations = [{"op": "new", "hold": True, "theme": 7}]
     assert (await caller.post("/v1/txn", json={"operations": operations}, headers=MINE)).json
     await caller.new()  # without the name of a consumer
     assert (await caller.post(HEARTBEAT)).json["held"] == 4
@@ -94,7 +94,7 @@ REQUESTS = {
     "acquire": "POST /v1/acquire?themes=7 HTTP/1.1",
     "wait": "POST /v1/acquire?themes=7&wait=50 HTTP/1.1",
     "take": "POST /v1/sessions/1/acquire HTTP/1.1",
-    "new": "POST /v1/themes/7/sessions HTTP/1.1",
+    "new": "POST /v1/themes/7/sessions?hold=true HTTP/1.1",
     "txn": "POST /v1/txn HTTP/1.1",
 }
 
@@ -106,7 +106,7 @@ async def test_a_session_for_a_disconnected_client_is_returned(
     if name in {"acquire", "take", "wait"}:
         await caller.stored()
     held = HeldBack(running.front.gateway, "submit")  # until the client has disconnected
-    body = b'{"operations":[{"op":"new","theme":7}]}' if name == "txn" else b""
+    body = b'{"operations":[{"op":"new","theme":7,"hold":true}]}' if name == "txn" else b""
     head = f"{REQUESTS[name]}\r\nHost: localhost\r\nContent-Type: application/json\r\n"
     async with raw.connection(running) as (_, writer):
         writer.write(f"{head}Content-Length: {len(body)}\r\n\r\n".encode() + body)
@@ -131,7 +131,9 @@ async def test_a_session_that_is_given_after_the_timeout_is_returned(
         await caller.stored()
     replica = running.front.gateway._node.replica  # noqa: SLF001 - like a slow disk
     path = REQUESTS[name].split()[1]
-    given: Any = {"json": {"operations": [{"op": "new", "theme": 7}]}} if name == "txn" else {}
+    given: Any = (
+        {"json": {"operations": [{"op": "new", "hold": True, "theme": 7}]}} if name == "txn" else {}
+    )
     with monkeypatch.context() as patch:
         patch.setattr(replica, "_is_installing", True)  # it applies nothing
         headers = {**MINE, "Ritornello-Timeout": "0.2"}
@@ -204,7 +206,8 @@ async def test_a_client_with_an_idempotency_key_can_ask_again_for_the_answer(
     running: Running, caller: Client
 ) -> None:
     held = HeldBack(running.front.gateway, "submit")
-    head = b"POST /v1/themes/7/sessions HTTP/1.1\r\nHost: localhost\r\nIdempotency-Key: k\r\n\r\n"
+    head = b"POST /v1/themes/7/sessions?hold=true HTTP/1.1\r\n"
+    head += b"Host: localhost\r\nIdempotency-Key: k\r\n\r\n"
     async with raw.connection(running) as (_, writer):
         writer.write(head)
         await held.caught()

@@ -19,7 +19,7 @@ from tests.api.servers import HTTP, Running, server
 pytestmark = pytest.mark.live
 
 
-NEW = "/v1/themes/7/sessions"
+NEW = "/v1/themes/7/sessions?hold=true"
 
 
 # Revisions
@@ -97,7 +97,7 @@ async def test_each_format_and_phase_has_its_own_etag(ritornello_server, http: C
 
 
 async def test_a_list_in_a_header_may_have_several_lines(running: Running) -> None:
-    await raw.ask(running, f"POST {NEW}?key=a HTTP/1.1\r\nHost: localhost\r\n\r\n".encode())
+    await raw.ask(running, f"POST {NEW}&key=a HTTP/1.1\r\nHost: localhost\r\n\r\n".encode())
     head = b"%s /v1/themes/7/keys/a%s HTTP/1.1\r\nHost: localhost\r\n"
     accept = b"Accept: text/html\r\naccept: application/msgpack\r\n"
     shown = await raw.ask(running, head % (b"GET", b"") + accept + b"\r\n")
@@ -153,7 +153,7 @@ async def test_a_request_with_the_same_key_is_done_once(caller: Client) -> None:
     headers = {"Idempotency-Key": "4713"}
     for _ in range(2):
         assert (await caller.delete(session, headers=headers, epoch=1)).json == {"revision": 2}
-    operations = [{"op": "new", "theme": 7}]
+    operations = [{"op": "new", "hold": True, "theme": 7}]
     headers = {"Idempotency-Key": "4714"}
     answers = [
         await caller.post("/v1/txn", json={"operations": operations}, headers=headers)
@@ -262,7 +262,8 @@ async def test_an_unknown_path_is_not_found(caller: Client) -> None:
 
 
 async def test_a_client_may_wait_for_100_continue_before_it_sends_a_body(running: Running) -> None:
-    head = b"POST /v1/themes/%s/sessions HTTP/1.1\r\nHost: localhost\r\nContent-Length: 4\r\n"
+    head = b"POST /v1/themes/%s/sessions?hold=true HTTP/1.1\r\n"
+    head += b"Host: localhost\r\nContent-Length: 4\r\n"
     async with raw.connection(running) as (reader, writer):
         writer.write(head % b"7" + b"Expect: 100-continue\r\n\r\n")
         assert await reader.readuntil(b"\r\n\r\n") == b"HTTP/1.1 100 Continue\r\n\r\n"
@@ -284,7 +285,8 @@ async def test_a_client_may_wait_for_100_continue_before_it_sends_a_body(running
 async def test_a_content_length_may_have_leading_zeros_or_trailing_spaces(
     running: Running, length: bytes
 ) -> None:
-    head = b"POST /v1/themes/7/sessions HTTP/1.1\r\nHost: localhost\r\nExpect: 100-continue\r\n"
+    head = b"POST /v1/themes/7/sessions?hold=true HTTP/1.1\r\n"
+    head += b"Host: localhost\r\nExpect: 100-continue\r\n"
     async with raw.connection(running) as (reader, writer):
         writer.write(head + b"Content-Length: %s\r\n\r\n" % length)
         assert await reader.readuntil(b"\r\n\r\n") == b"HTTP/1.1 100 Continue\r\n\r\n"
@@ -293,16 +295,15 @@ async def test_a_content_length_may_have_leading_zeros_or_trailing_spaces(
 
 
 async def test_a_content_length_with_leading_zeros_is_limited_too(running: Running) -> None:
-    head = b"POST /v1/themes/7/sessions HTTP/1.1\r\nHost: localhost\r\n"
+    head = b"POST /v1/themes/7/sessions?hold=true HTTP/1.1\r\nHost: localhost\r\n"
     large = await raw.ask(running, head + b"Content-Length: %05000d\r\n\r\n" % (1 << 40))
     assert large.problem == (413, "too_large")
 
 
 async def test_a_body_that_does_not_arrive_times_out(tmp_path: Path) -> None:
     async with server(tmp_path, http=replace(HTTP, request_timeout_ms=200)) as running:
-        request = (
-            b"POST /v1/themes/7/sessions HTTP/1.1\r\nHost: localhost\r\nContent-Length: 9\r\n\r\n"
-        )
+        request = b"POST /v1/themes/7/sessions?hold=true HTTP/1.1\r\n"
+        request += b"Host: localhost\r\nContent-Length: 9\r\n\r\n"
         async with raw.connection(running) as (reader, writer):
             writer.write(request + b"part")
             assert (await raw.answer(reader)).problem == (408, "request_timeout")
@@ -423,7 +424,8 @@ async def test_a_request_may_have_an_absolute_url(running: Running) -> None:
 
 
 async def test_requests_can_be_pipelined(running: Running) -> None:
-    one = b"POST /v1/themes/7/sessions HTTP/1.1\r\nHost: localhost\r\nContent-Length: 1\r\n\r\na"
+    one = b"POST /v1/themes/7/sessions?hold=true HTTP/1.1\r\n"
+    one += b"Host: localhost\r\nContent-Length: 1\r\n\r\na"
     async with raw.connection(running) as (reader, writer):
         writer.write(one * 20)
         ids = [(await raw.answer(reader)).json["id"] for _ in range(20)]

@@ -20,7 +20,7 @@ pytestmark = pytest.mark.live
 
 SITE = "https://console.example.org"
 TOKEN = "rit_" + "t" * 43
-NEW = "/v1/themes/7/sessions"
+NEW = "/v1/themes/7/sessions?hold=true"
 
 
 # Without tokens

@@ -24,7 +24,7 @@ pytestmark = pytest.mark.live
 
 
 HOST = b"Host: localhost\r\n"
-POST = b"POST /v1/themes/7/sessions HTTP/1.1\r\n" + HOST
+POST = b"POST /v1/themes/7/sessions?hold=true HTTP/1.1\r\n" + HOST
 
 TOO_MUCH = [
     b"GET /livez HTTP/1.1\r\n" + HOST + b"A: " + b"x" * 9000 + b"\r\n\r\n",
@@ -128,11 +128,15 @@ async def test_a_request_without_a_token_is_refused(tmp_path: Path) -> None:
 async def test_a_scope_limits_what_a_client_may_do(tmp_path: Path) -> None:
     async with token_holders(tmp_path, reader="read", admin="admin") as (_, reader, admin):
         assert (await reader.get("/v1/themes")).status == 200
-        for path in ("/v1/themes/7/sessions", "/v1/acquire?themes=7", "/v1/sessions/1/append"):
+        for path in (
+            "/v1/themes/7/sessions?hold=true",
+            "/v1/acquire?themes=7",
+            "/v1/sessions/1/append",
+        ):
             assert (await reader.post(path, b"")).problem == (403, "forbidden"), path
         assert (await reader.delete("/v1/sessions/1")).problem == (403, "forbidden")
         assert (await reader.post("/v1/consumers/a/heartbeat")).problem == (403, "forbidden")
-        assert (await admin.post("/v1/themes/8/sessions", b"")).status == 201
+        assert (await admin.post("/v1/themes/8/sessions?hold=true", b"")).status == 201
         assert (await admin.post("/v1/themes/8/pause")).status == 200
 
 
@@ -141,7 +145,7 @@ async def test_a_token_for_some_themes_sees_no_others(tmp_path: Path) -> None:
         mine, other = (await worker.new(7))["id"], (await admin.new(8))["id"]
         operations = [{"op": "remove", "id": other, "epoch": 1}]
         for answer in (
-            await worker.post("/v1/themes/8/sessions"),
+            await worker.post("/v1/themes/8/sessions?hold=true"),
             await worker.post("/v1/acquire?themes=7,8"),
             await worker.get(f"/v1/sessions/{other}"),
             await worker.post(f"/v1/sessions/{other}/append", b"", epoch=1),
@@ -287,9 +291,9 @@ async def test_without_a_majority_requests_wait_no_longer_than_an_election(
         hurried = await caller.get("/v1/themes", headers={"Ritornello-Timeout": "0.1"})
         assert hurried.problem == (504, "timed_out")
         assert (await caller.get("/v1/themes")).problem == (503, "no_leader")
-        operations = [{"op": "new", "theme": 7}]
+        operations = [{"op": "new", "hold": True, "theme": 7}]
         for answer in (
-            await caller.post("/v1/themes/7/sessions"),
+            await caller.post("/v1/themes/7/sessions?hold=true"),
             await caller.get("/v1/sessions/1"),
             await caller.post("/v1/sessions/1/acquire"),
             await caller.post("/v1/acquire?themes=7"),

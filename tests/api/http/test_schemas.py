@@ -62,7 +62,9 @@ def test_values_in_paths_queries_and_headers_are_no_unions() -> None:
 )
 async def test_null_is_a_body_without_fields(caller: Client, media: str, null: bytes) -> None:
     headers = {"Content-Type": media}
-    created = await caller.ask("POST", "/v1/themes/7/sessions?key=a", null, headers=headers)
+    created = await caller.ask(
+        "POST", "/v1/themes/7/sessions?key=a&hold=true", null, headers=headers
+    )
     assert created.status == 201
     path = "/v1/themes/7/keys/a"
     assert (await caller.get(path)).json["chunks"] == []

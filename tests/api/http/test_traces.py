@@ -19,7 +19,7 @@ async def kept(caller: Client, session: str) -> dict[str, str]:
 
 
 async def test_a_session_keeps_the_trace_of_the_request_that_created_it(caller: Client) -> None:
-    created = await caller.post("/v1/themes/7/sessions", b"a", headers=KEEP)
+    created = await caller.post("/v1/themes/7/sessions?hold=true", b"a", headers=KEEP)
     session = created.headers["Location"]
     assert await kept(caller, session) == KEEP
     answer = await caller.post(f"{session}/store", epoch=1, json={"repeat_after": 0})
@@ -33,9 +33,12 @@ async def test_a_session_keeps_the_trace_of_the_request_that_created_it(caller: 
 
 async def test_a_trace_may_be_in_the_body(caller: Client) -> None:
     fields = {"traceparent": OTHER}
-    created = await caller.post("/v1/themes/7/sessions", json=fields, headers=KEEP)
+    created = await caller.post("/v1/themes/7/sessions", json=fields | {"hold": True}, headers=KEEP)
     assert await kept(caller, created.headers["Location"]) == fields
-    news = [{"op": "new", "theme": 7}, {"op": "new", "theme": 7, **fields}]
+    news = [
+        {"op": "new", "hold": True, "theme": 7},
+        {"op": "new", "hold": True, "theme": 7, **fields},
+    ]
     done = await caller.post("/v1/txn", json={"operations": news}, headers=KEEP)
     first, second = (f"/v1/sessions/{one['id']}" for one in done.json["results"])
     assert await kept(caller, first) == KEEP
@@ -57,20 +60,22 @@ async def test_a_trace_may_be_in_the_body(caller: Client) -> None:
 async def test_an_invalid_trace_in_a_header_is_ignored(
     caller: Client, headers: dict[str, str]
 ) -> None:
-    created = await caller.post("/v1/themes/7/sessions", b"a", headers=headers)
+    created = await caller.post("/v1/themes/7/sessions?hold=true", b"a", headers=headers)
     assert created.status == 201
     assert await kept(caller, created.headers["Location"]) == {}
 
 
 @pytest.mark.parametrize("later", [f"cc{PARENT[2:]}-what-is-new", f"01{PARENT[2:-2]}ff"])
 async def test_the_known_part_of_a_later_trace_version_is_kept(caller: Client, later: str) -> None:
-    created = await caller.post("/v1/themes/7/sessions", b"a", headers={"traceparent": later})
+    created = await caller.post(
+        "/v1/themes/7/sessions?hold=true", b"a", headers={"traceparent": later}
+    )
     assert await kept(caller, created.headers["Location"]) == {"traceparent": PARENT}
 
 
 async def test_a_tracestate_that_is_too_long_is_left_out(caller: Client) -> None:
     headers = {"traceparent": PARENT, "tracestate": "a=" + "b" * 511}
-    created = await caller.post("/v1/themes/7/sessions", b"a", headers=headers)
+    created = await caller.post("/v1/themes/7/sessions?hold=true", b"a", headers=headers)
     assert await kept(caller, created.headers["Location"]) == {"traceparent": PARENT}
 
 
@@ -80,12 +85,12 @@ async def test_an_invalid_trace_in_the_body_is_refused(caller: Client) -> None:
         {"traceparent": PARENT, "tracestate": "\n"},
         {"tracestate": "\n"},
     ):
-        answer = await caller.post("/v1/themes/7/sessions", json=fields)
+        answer = await caller.post("/v1/themes/7/sessions", json={"hold": True, **fields})
         assert answer.problem == (400, "bad_request")
 
 
 async def test_a_request_with_the_same_key_may_have_another_trace(caller: Client) -> None:
-    path, key = "/v1/themes/7/sessions", {"Idempotency-Key": "once"}
+    path, key = "/v1/themes/7/sessions?hold=true", {"Idempotency-Key": "once"}
     first = await caller.post(path, b"a", headers={**key, "traceparent": PARENT})
     again = await caller.post(path, b"a", headers={**key, "traceparent": OTHER})
     assert (first.status, first.json) == (again.status, again.json)

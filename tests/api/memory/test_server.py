@@ -37,7 +37,9 @@ async def consumer(node: MemoryServer) -> AsyncIterator[Client]:
 
 
 async def test_a_session_over_http(caller: Caller) -> None:
-    created = await caller.post("/v1/themes/7/sessions", json={"text": "ship it", "key": "order"})
+    created = await caller.post(
+        "/v1/themes/7/sessions", json={"hold": True, "text": "ship it", "key": "order"}
+    )
     assert created.status == 201, created
     path, epoch = f"/v1/sessions/{created.json['id']}", created.json["epoch"]
     assert (
@@ -121,7 +123,7 @@ async def test_heartbeats_do_not_replace_progress(
 async def test_a_holder_over_http_needs_its_own_heartbeats(
     node: MemoryServer, caller: Caller, consumer: Client
 ) -> None:
-    held = (await caller.post("/v1/themes/7/sessions", json={"text": "held"})).json
+    held = (await caller.post("/v1/themes/7/sessions", json={"hold": True, "text": "held"})).json
     await node.advance(31)
     found = await consumer.ask("get", id=held["id"])
     assert found["session"]["phase"] == "ready"

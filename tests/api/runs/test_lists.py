@@ -40,8 +40,8 @@ async def test_open_runs_are_filtered(
         await ship.start(group="anna")
         await ship.start(after="1d")
         await running.advance(0)
-    await http.post("/v1/themes/ship/sessions", b'the "function" of a plain session')
-    await http.post("/v1/themes/ship/sessions", b'{"function":"ship","parent":"2"}')
+    await http.post("/v1/themes/ship/sessions?hold=true", b'the "function" of a plain session')
+    await http.post("/v1/themes/ship/sessions?hold=true", b'{"function":"ship","parent":"2"}')
     for query, ids in {
         "": "6 4 3 2 1",
         "function=ship&group=anna": "3 1",

@@ -180,7 +180,7 @@ async def test_nobody_gets_a_right_that_none_of_their_groups_has(node, issuer):
             rights = [GROUPS[one] for one in groups if one in GROUPS]
             may = any(scope != "read" and theme in (themes or [theme]) for scope, themes in rights)
             headers = {"X-Login": dice.choice(["", "Bearer "]) + issuer.token(groups=groups)}
-            answer = await caller.post(f"/v1/themes/{theme}/sessions", headers=headers)
+            answer = await caller.post(f"/v1/themes/{theme}/sessions?hold=true", headers=headers)
             assert answer.status == (201 if may else 403), (groups, theme)
 
 
@@ -210,9 +210,11 @@ async def test_other_claims_can_be_chosen(issuer, tmp_path):
 async def test_foreign_pages_change_nothing(node, issuer, header):
     async with ClientSession(node.url, headers={header: f"Bearer {issuer.token()}"}) as http:
         for origin in (node.url, "https://ours.example.org"):
-            assert (await http.post("/v1/themes/1/sessions", headers={"Origin": origin})).ok
+            assert (
+                await http.post("/v1/themes/1/sessions?hold=true", headers={"Origin": origin})
+            ).ok
         for origin in ("null", "https://other.example.org"):
-            answer = await http.post("/v1/themes/1/sessions", headers={"Origin": origin})
+            answer = await http.post("/v1/themes/1/sessions?hold=true", headers={"Origin": origin})
             assert answer.status == 403
             with pytest.raises(WSServerHandshakeError, match="403,"):
                 await http.ws_connect(SOCKET, origin=origin)

@@ -118,7 +118,7 @@ def test_names_use_base_units() -> None:
 
 
 async def test_histograms_are_cumulative(node: Metered) -> None:
-    await post(node, "/v1/themes/7/sessions", 201)
+    await post(node, "/v1/themes/7/sessions?hold=true", 201)
     found = await node.scrape()
     histograms = [one.name for one in METRICS if one.kind is Kind.HISTOGRAM]
     for name in histograms:
@@ -136,7 +136,7 @@ async def test_histograms_are_cumulative(node: Metered) -> None:
 
 
 async def test_the_number_of_labels_is_limited(node: Metered) -> None:
-    requests = [node.client.post(f"/v1/themes/{theme}/sessions") for theme in range(130)]
+    requests = [node.client.post(f"/v1/themes/{theme}/sessions?hold=true") for theme in range(130)]
     for response in await asyncio.gather(*requests):
         response.release()
     for path in ("/nothing", "/v1/sessions/zzz", "/v1/sessions/1fff", "/v1/themes/1x"):
@@ -154,7 +154,7 @@ async def test_the_number_of_labels_is_limited(node: Metered) -> None:
 async def test_metrics_contain_no_keys_payloads_consumers_or_sessions(node: Metered) -> None:
     names = {"Ritornello-Consumer": "w0rker-secret"}
     async with node.client.post(
-        "/v1/themes/7/sessions?key=k3y-secret", data=b"p4yload-secret", headers=names
+        "/v1/themes/7/sessions?key=k3y-secret&hold=true", data=b"p4yload-secret", headers=names
     ) as response:
         session_id = (await response.json())["id"]
     assert await node.status("GET", "/v1/themes/7/keys/k3y-secret") == 200
@@ -233,7 +233,7 @@ async def test_metrics_describe_the_node(node: Metered) -> None:
 
 
 async def test_waiting_requests_are_counted(node: Metered) -> None:
-    await post(node, "/v1/themes/7/sessions", 201)
+    await post(node, "/v1/themes/7/sessions?hold=true", 201)
     waiting = asyncio.ensure_future(node.client.post("/v1/acquire?themes=9&wait=30"))
     found = await eventually(node, lambda one: one.value("waiters") == 1)
     path = "/v1/acquire"
@@ -273,7 +273,7 @@ async def test_websocket_traffic_is_counted(node: Metered) -> None:
 
 async def test_reaped_sessions_are_counted(node: Metered) -> None:
     assert await node.status("PATCH", "/v1/themes/7/policy", json={"lease_ms": 100}) == 200
-    await post(node, "/v1/themes/7/sessions", 201)
+    await post(node, "/v1/themes/7/sessions?hold=true", 201)
     found = await eventually(
         node, lambda one: one.value("reaped_sessions_total", cause="stale") == 1
     )
@@ -294,7 +294,7 @@ async def test_the_age_of_the_oldest_due_session_grows_without_operations(node: 
 
 async def test_checkpoints_are_measured(node: Metered) -> None:
     before = (await node.scrape()).value("checkpoint_index")
-    await post(node, "/v1/themes/7/sessions", 201)
+    await post(node, "/v1/themes/7/sessions?hold=true", 201)
     found = await eventually(node, lambda one: one.value("checkpoint_index") > before)
     assert found.value("checkpoint_seconds_count") >= 1
     assert found.value("checkpoint_age_seconds") < 20
@@ -337,7 +337,7 @@ async def test_a_cluster_has_one_leader_and_all_peers_are_connected(nodes: list[
     async with metered(nodes[0]) as one, metered(nodes[1]) as two, metered(nodes[2]) as three:
         everybody = (one, two, three)
         for node in everybody:
-            await post(node, "/v1/themes/7/sessions", 201)
+            await post(node, "/v1/themes/7/sessions?hold=true", 201)
         await until(lambda: all(not node.front.gateway.lag for node in nodes))
 
         def connected(found: Scrape) -> bool:

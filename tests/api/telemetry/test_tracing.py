@@ -178,7 +178,9 @@ async def test_a_server_makes_spans(tmp_path: Path, bench: Bench) -> None:
             server(tmp_path, operation=operation) as running,
             ClientSession(running.url, headers={"traceparent": TRACEPARENT}) as client,
         ):
-            async with client.post("/v1/themes/7/sessions?key=s3cret", data=b"s3cret") as response:
+            async with client.post(
+                "/v1/themes/7/sessions?key=s3cret&hold=true", data=b"s3cret"
+            ) as response:
                 request_id = response.headers["Ritornello-Request-Id"]
                 assert response.status == 201
             async with client.ws_connect("/v1/operate", protocols=[JSON]) as socket:

@@ -234,7 +234,7 @@ async def new_over_http(node: Running, key: str) -> dict[str, Any]:
     """Create a session over HTTP. Its worker sends nothing after that."""
     async with (
         ClientSession(node.url) as client,
-        client.post(f"/v1/themes/{THEME}/sessions?key={key}", data=b"x") as response,
+        client.post(f"/v1/themes/{THEME}/sessions?key={key}&hold=true", data=b"x") as response,
     ):
         created: dict[str, Any] = await response.json()
     assert created["epoch"] == 1

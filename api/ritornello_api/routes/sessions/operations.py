@@ -30,19 +30,29 @@ class SessionValues(Struct):
 async def create(call: Call) -> web.Response:
     """Create a session.
 
-    The session is active, or stored if `repeat_after` is given. The body is either the first chunk
+    It needs `repeat_after`, to store it for a worker, or `hold`. The body is either the first chunk
     itself, with all fields in the query, or a document with the fields and the chunk.
     """
     theme = call.allowed_theme()
     request = await call.body(requests.New, theme=theme)
     call.trace((request,))
     encoded = request.encoded(call.consumer)
+    _check_hold(request)
     # With an idempotency key, the client can repeat the request and get the same response.
     is_held = request.repeat_after is None and request.idempotency_key is None
     abandoned = call.give_back if is_held else None
     created: Created = await call.submit(encoded, abandoned=abandoned, asked=request)
     _note_ignored_priority(call, request, created)
     return call.result(created, 201 if created.created else 200)
+
+
+def _check_hold(request: requests.New) -> None:
+    """Refuse a session that its sender would hold unawares, until the lease expires."""
+    if request.repeat_after is None and not request.hold:
+        raise bad_request(
+            "send repeat_after=0 to store the session for a worker, or hold=true to hold it "
+            f"yourself. Fields in a JSON body need the header 'Content-Type: {bodies.JSON}'"
+        )
 
 
 def _note_ignored_priority(call: Call, request: requests.New, created: Created) -> None:
@@ -258,6 +268,9 @@ async def transact(call: Call) -> web.Response:
     call.trace(operation for operation in request.operations if isinstance(operation, requests.New))
     call.principal.require_themes(*requests.themes_of(request))
     await call.authorize(*request.targets)
+    for operation in request.operations:
+        if isinstance(operation, requests.New):
+            _check_hold(operation)
     done: Done = await call.submit(
         request.encoded(call.consumer),
         weight=request.weight,
