@@ -15,6 +15,7 @@ from ritornello.app.handler_errors import ErrorRecorder
 from ritornello.app.parts import AppParts
 from ritornello.app.payloads import log_invalid, read_payload
 from ritornello.common.interruptions import LaterBase, found_in, only_in
+from ritornello.common.unawaited import refuse_unawaited, refuse_unawaited_async, watch_calls
 from ritornello.functions.backend.testing import KILLED, Killed, in_test
 from ritornello.functions.hooks import AroundHandler
 from ritornello.functions.log import HandledBatch, handled_session
@@ -45,7 +46,10 @@ def batch_handler_for(
         with call.catching(), around_batch.get()(batch):
             if arguments := call.prepare():
                 with call.in_hooks():
-                    call.note(await call.definition.call(*arguments))
+                    calls = watch_calls()
+                    returned = await call.definition.call(*arguments)
+                    await refuse_unawaited_async(calls)
+                    call.note(returned)
 
     # `frames.stack_of_thread` knows this function by its name.
     def handle_sync(batch: Batch) -> None:
@@ -53,7 +57,10 @@ def batch_handler_for(
         with call.catching(), around_batch.get()(batch):
             if arguments := call.prepare():
                 with call.in_hooks():
-                    call.note(call.definition.call(*arguments))
+                    calls = watch_calls()
+                    returned = call.definition.call(*arguments)
+                    refuse_unawaited(calls)
+                    call.note(returned)
 
     if parts.test_environment is not None:
         batching = batching._replace(linger_s=min(batching.linger_s, _TEST_LINGER_S))

@@ -10,7 +10,7 @@ from typing import Self, TypeVar
 
 from ritornello.app.parts import AppParts
 from ritornello.fields import Fields, Seconds
-from ritornello.functions.calling.stray_starts import warn_of_stray_write
+from ritornello.functions.calling.stray_starts import check_write
 from ritornello.functions.execution.effects import on_client_write
 from ritornello.models import Created, Trace
 from ritornello.sessions.bridge import Bridge
@@ -41,7 +41,16 @@ class _AppCalls(Calls):
 
     def once(self, fields: Fields, key: str | None, timeout: Seconds | None) -> Request:
         self._on_write()
+        if _enqueues(fields):
+            self._parts.refuse_in_transaction("a new session", "transaction.on_commit(...)")
         return super().once(fields, key, timeout)
+
+
+def _enqueues(fields: Fields) -> bool:
+    """Whether a request creates a session for a worker."""
+    if fields["op"] == "txn":
+        return any(map(_enqueues, fields["operations"]))
+    return "start" in fields or (fields["op"] == "new" and "repeat_after" in fields)
 
 
 class AppClientBase(ClientBase[S]):
@@ -92,4 +101,4 @@ set_type_of_answer(Client.new, Created)  # a step cannot return a held session
 
 def _on_write(parts: AppParts, writer: str) -> None:
     on_client_write(writer)
-    warn_of_stray_write(parts)
+    check_write(parts)

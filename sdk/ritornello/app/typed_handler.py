@@ -5,6 +5,7 @@ from typing import TYPE_CHECKING, Any, ClassVar, Literal, TypeVar, cast
 
 from ritornello.app.client import AppClient
 from ritornello.app.parts import AppParts
+from ritornello.common.unawaited import awaited
 from ritornello.fields import OnConflict, Seconds, Theme
 from ritornello.models import Created, Trace
 from ritornello.sessions.calls import TakesPayload
@@ -125,6 +126,7 @@ class TypedHandler(TypedHandlerBase[T]):
         coroutine: Coroutine[Any, Any, Verdict | None] = self._call(session, payload)
         return coroutine
 
+    @awaited
     async def new(
         self,
         payload: T,

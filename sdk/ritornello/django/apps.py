@@ -17,7 +17,7 @@ from ritornello.django.connections import (
     has_default_database,
     is_outage,
 )
-from ritornello.django.outbox import aliases, relay_scheduler_of
+from ritornello.django.outbox import aliases, refuse_in_atomic, relay_scheduler_of
 from ritornello.django.real_cluster import watch_tests
 from ritornello.django.task_queues import keep_queues_defined
 from ritornello.functions.needs import Need
@@ -44,6 +44,7 @@ def _add_hooks() -> None:
     app = project_app()
     app.add_hooks(Connections())
     watch_tests(app)
+    app._parts.refuse_in_transaction = refuse_in_atomic
     if has_default_database():
         need = Need("Django's default database", ask_default_database, is_outage)
         app._parts.needs.append(need)

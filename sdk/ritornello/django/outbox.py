@@ -53,6 +53,16 @@ def start_on_commit(function: Startable[P], /, *args: P.args, **kwargs: P.kwargs
         _relay_on_commit(alias)
 
 
+def refuse_in_atomic(work: str, instead: str) -> None:
+    """Raise RuntimeError if the program is in an `atomic` block. That of a test does not count."""
+    for connection in connections.all(initialized_only=True):
+        if connection.in_atomic_block and is_open(connection):
+            raise RuntimeError(
+                f"the database {connection.alias!r} has an open transaction, so {work} could begin "
+                f"before the commit, or despite a rollback. Use {instead}"
+            )
+
+
 class Outbox:
     """The transactional outbox in one of the databases of `RITORNELLO["OUTBOXES"]`."""
 

@@ -19,6 +19,7 @@ relay's host name and the table's address. Steps 2 and 4 concern only the rows o
 place. One table can have many places, so step 3 deletes each row that it finds in the receipt.
 """
 
+from contextlib import suppress
 from hashlib import sha256
 from socket import gethostname
 
@@ -37,16 +38,21 @@ from ritornello.errors import (
     RequestError,
     RevisionMismatch,
     RitornelloError,
+    SealBroken,
+    SecretMissing,
     SessionNotFound,
     TxnAborted,
 )
 from ritornello.fields import Fields
 from ritornello.functions.backend.large_values import LARGE_BYTES
+from ritornello.functions.backend.other_runs import read_all
+from ritornello.functions.calling.repeats import refuse_other_arguments
+from ritornello.functions.definition import Definition
 from ritornello.functions.values.sealing import Seal, opened_call
 from ritornello.limits import pages_of
 from ritornello.models import SessionView
 from ritornello.outbox.marks import UNKNOWN, Marker, error_of, mark_in
-from ritornello.outbox.rows import TABLE, Row, Table, name_row, start_in, wall_ms
+from ritornello.outbox.rows import TABLE, Row, Start, Table, name_row, start_in, wall_ms
 from ritornello.runs.records import Call
 from ritornello.runs.values import is_sealed
 from ritornello.sessions.bridge import run
@@ -117,7 +123,7 @@ class Relay:
                     raise RitornelloError(_NOT_DELETED)
                 deleted = started
                 self._table.delete(sorted(started))
-            elif page := self._page(self._free_rows(rows, cluster)):
+            elif page := self._before_conflict(self._page(self._free_rows(rows, cluster))):
                 # The timeout counts from before the marks, so that no start outlasts them.
                 deadline_s = now_s() + _TIMEOUT_S
                 page = self._marked(page, cluster)
@@ -239,10 +245,44 @@ class Relay:
                 break  # the next rows may be in the same lane, and must not overtake this row
         return page
 
-    def _operation(self, row: Row) -> Fields:
+    def _before_conflict(self, page: list[tuple[Row, Fields]]) -> list[tuple[Row, Fields]]:
+        """End a page at the first row whose key has a run with other arguments, and refuse it."""
+        client = self._app._parts.sync.client
+        starts = [start_in(row.start) for row, _ in page]
+        keys = [(operation["theme"], operation.get("key", "")) for _, operation in page]
+        compared = {key: None for key, start in zip(keys, starts, strict=True) if start.compares}
+        views = dict(zip(compared, run(read_all([(client, key) for key in compared])), strict=True))
+
+        new_calls: dict[tuple[int, str], msgspec.Raw] = {}
+        for position, ((row, _), start, key) in enumerate(zip(page, starts, keys, strict=True)):
+            view = views.get(key)
+            if view is None:
+                if new_calls.setdefault(key, start.call) != start.call and start.compares:
+                    return page[:position]  # it is compared once the earlier row has its run
+            elif start.compares:
+                try:
+                    call = self._opened(start)
+                    run(refuse_other_arguments(self._definition_of(row), view, call, client))
+                except KeyConflict as error:
+                    self._refuse(row, error)
+                    return page[:position]
+        return page
+
+    def _opened(self, start: Start) -> Call:
+        """The call of a row. It stays sealed if this program cannot open it."""
+        call = msgspec.json.decode(start.call, type=Call)
+        with suppress(SealBroken, SecretMissing):
+            return opened_call(self._app._parts.secrets, call) if is_sealed(call.args) else call
+        return call
+
+    def _definition_of(self, row: Row) -> Definition:
         (definition,) = (
             candidate for candidate in self._app._definitions if candidate.name == row.function
         )
+        return definition
+
+    def _operation(self, row: Row) -> Fields:
+        definition = self._definition_of(row)
         start = start_in(row.start)
         chunk = bytes(start.call)
         if len(chunk) > LARGE_BYTES:
@@ -319,7 +359,7 @@ class Relay:
             error.retryable or not isinstance(error, BadRequest | LimitExceeded)
         )
         waits_for_key = isinstance(error, KeyConflict) and error.phase == "cancelled"
-        is_general = is_general and not waits_for_key
+        is_general = is_general and not isinstance(error, KeyConflict)
         pause_ms = _KEY_PAUSE_MS if waits_for_key else _ROW_PAUSE_MS
         retry_ms = max(wall_ms(), self._due_ms) + pause_ms  # the clock can go back
         in_ascii = why.encode("ascii", "backslashreplace").decode()  # fits any character set

@@ -48,6 +48,7 @@ class Start(msgspec.Struct, frozen=True, omit_defaults=True):
     priority: int | None = None
     group: str | None = None
     trace: Trace | None = None
+    compares: bool = False  # format 5: a run with the key must have the same arguments
 
 
 class Table(Protocol):
@@ -133,8 +134,17 @@ def row_of(
     current_trace = app._parts.options.trace
     trace = None if current_trace is None else current_trace()
     format_number = _SEALED_FORMAT if definition.newest.is_sealed else _FORMAT
+    # A task's key is made from its arguments. A repeated step may pass a new id or time.
+    may_differ = definition.for_run is not None or current_step.get() is not None
     written = Start(
-        format_number, msgspec.Raw(call), start.key, due_ms, start.priority, start.group, trace
+        format_number,
+        msgspec.Raw(call),
+        start.key,
+        due_ms,
+        start.priority,
+        start.group,
+        trace,
+        compares=start.key is not None and start.on_conflict == "compare" and not may_differ,
     )
 
     # Rows of one lane start in order. If the function is `in_order`, each of its groups is a lane.

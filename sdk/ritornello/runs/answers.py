@@ -146,6 +146,7 @@ class Run(Struct, kw_only=True):
     args: list[Raw] | UnsetType = UNSET
     kwargs: dict[str, Raw] | UnsetType = UNSET
     args_reference: Text = UNSET
+    restarted: bool | UnsetType = UNSET  # true if the arguments are those of a restart
     result: Raw = NO_VALUE
     result_reference: Text = UNSET
     result_base64: bytes | UnsetType = UNSET  # only a theme without a function has such results

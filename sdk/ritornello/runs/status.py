@@ -283,6 +283,8 @@ def add_details(run: Run, timeline: Timeline, note: Record | None, causes: Seque
     else:
         run.args = call.args
         run.kwargs = call.kwargs
+    if call.restarted and call.at is None:
+        run.restarted = True
 
     run.steps = len(timeline.entries)
     run.warnings = [*islice(timeline.warnings.values(), _WARNINGS_MAX)] or UNSET

@@ -1,12 +1,14 @@
 """Keeps a client with one cluster, even if its addresses lead to several.
 
 No cluster is better than another: the copy in a drill descends from the real cluster, just as a
-recovered one does. So a client stays with the first one, for as long as that one serves it.
+recovered one does. So a new client refuses to choose between two. If a second one appears later,
+the client stays with the first, for as long as that one serves it.
 """
 
 from ritornello import limits
 from ritornello.common import clock
 from ritornello.common.log import Log
+from ritornello.errors import RitornelloError
 from ritornello.runs.lines import one_line
 
 _log = Log("ritornello")
@@ -17,6 +19,7 @@ class PinnedCluster:
 
     def __init__(self) -> None:
         self.cluster = ""
+        self.is_checked = False  # whether the addresses have once answered for only one cluster
         self._served_s = 0.0  # when the client last had a connection to that cluster
         self._may_leave = False
         self._cluster_by_url: dict[str, str] = {}
@@ -32,15 +35,26 @@ class PinnedCluster:
             self._cluster_by_url[url] = self._recent_answers[url] = cluster
 
         clusters = set(self._recent_answers.values())
-        if len(clusters) > 1 and not clusters <= self._warned_of:
+        if self.is_checked and len(clusters) > 1 and not clusters <= self._warned_of:
             self._warned_of |= clusters
-            places = ", ".join(map(" for ".join, self._recent_answers.items()))
-            _log.warning(
-                "the addresses belong to different clusters: %s; work can run twice, so list the "
-                "nodes of only one",
-                one_line(places),
-                extra={"code": "clusters_mixed"},
-            )
+            _log.warning("%s", self._describe_mix(), extra={"code": "clusters_mixed"})
+
+    def forget_answers(self) -> None:
+        self._recent_answers.clear()
+
+    def check(self) -> None:
+        """Raise `RitornelloError` if the addresses have answered for different clusters."""
+        clusters = set(self._recent_answers.values())
+        if len(clusters) > 1:
+            raise RitornelloError(self._describe_mix())
+        self.is_checked = self.is_checked or bool(clusters)
+
+    def _describe_mix(self) -> str:
+        places = one_line(", ".join(map(" for ".join, self._recent_answers.items())))
+        return (
+            f"the addresses belong to different clusters: {places}; work can run twice, so list "
+            "the nodes of only one"
+        )
 
     def admit(self, url: str, cluster: str) -> bool:
         """Whether to use a new connection. If so, its cluster becomes the client's."""
@@ -48,6 +62,7 @@ class PinnedCluster:
         if self.excludes(url):
             return False
         self.cluster = cluster or self.cluster
+        self.is_checked = True
         self.on_served(cluster)
         return True
 

@@ -10,12 +10,7 @@ from ritornello.sessions.session_base import HeldSession
 from ritornello.verdicts import Store, Verdict
 
 _DELAY_MIN_S = 1.0  # the date of a `Retry-After` header may have passed
-_USUAL_MAX_S = 30 * 86_400
 
-_TOO_LONG = (
-    "waits for more than 30 days after `Later`. A number means seconds from now: if it is a Unix "
-    "time, subtract time.time(), and if it is in milliseconds, divide it by 1000"
-)
 _NO_GROUP = (
     "has no group, so it pauses only itself. To pause other sessions too, create all of them with "
     'the same group, such as group="mail"'
@@ -29,9 +24,6 @@ def store_for(error: BaseException | None, session: HeldSession) -> Store | None
         return None
 
     after_s = max(delay_of(later), _DELAY_MIN_S)
-    if after_s > _USUAL_MAX_S:
-        session._warn_once(_TOO_LONG, code="delay_too_long")
-
     reason = f"{CONTINUES_LATER}: {later.reason}" if later.reason else CONTINUES_LATER
     if later.group:
         if session.group:

@@ -38,7 +38,10 @@ export class Client {
     this.#nodes = new Nodes(options);
   }
 
-  /** Start a run. If one of the function's runs has the deduplication `key`, return that one. */
+  /**
+   * Start a run. If one of the function's runs has the deduplication `key`, return that one.
+   * If its arguments differ, throw `key_conflict`, unless `on_conflict` is "return_existing".
+   */
   async start<Result = unknown>(
     name: string,
     fields: types.StartFields = {},

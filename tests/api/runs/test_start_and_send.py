@@ -108,8 +108,10 @@ async def test_a_byte_order_mark_and_null_change_nothing(http: Client) -> None:
     assert b'"args":[null],"kwargs":{"key":null}' in (await chunks_of(http, kept.json["id"]))[0]
     assert (await http.post("/v1/runs/1/cancel", BOM_UTF8 + b'{"force": true}')).status == 200
     json = {"Content-Type": "application/json"}
-    made = await http.post("/v1/themes/a/sessions", BOM_UTF8 + b'{"text": "a"}', headers=json)
-    data = await http.post("/v1/themes/a/sessions", BOM_UTF8 + b"a")
+    made = await http.post(
+        "/v1/themes/a/sessions", BOM_UTF8 + b'{"text": "a", "hold": true}', headers=json
+    )
+    data = await http.post("/v1/themes/a/sessions?hold=true", BOM_UTF8 + b"a")
     assert await chunks_of(http, made.json["id"]) == [b"a"]
     assert await chunks_of(http, data.json["id"]) == [BOM_UTF8 + b"a"]
 
@@ -285,3 +287,30 @@ async def test_a_duration_that_may_mean_months_is_refused(http: Client) -> None:
         assert answer.problem == (400, "bad_request")
         assert "write minutes as 6m, and months in days, as 180d" in answer.json["detail"]
     assert (await http.get("/v1/runs")).json["runs"] == []
+
+
+async def test_a_repeated_start_with_other_arguments_is_refused(
+    ritornello_server: LocalServer, http: Client, app: ritornello.App
+) -> None:
+    @app.function
+    async def ship(order: dict[str, int], *, express: bool = False) -> int:
+        await app.receive("paid")
+        return order["cents"] + express
+
+    async def check() -> None:
+        same = {"key": "k", "kwargs": {"order": {"lamps": 2, "cents": 100}, "express": False}}
+        assert (await http.post(START, json=same)).status == 200
+        other = {"key": "k", "kwargs": {"order": {"lamps": 2, "cents": 900}}}
+        refused = await http.post(START, json=other)
+        assert refused.problem == (409, "key_conflict")
+        assert "set on_conflict to return_existing" in refused.json["detail"]
+        assert (
+            await http.post(START, json=other | {"on_conflict": "return_existing"})
+        ).status == 200
+
+    async with ritornello_server.run(app):
+        run = await ship.start({"cents": 100, "lamps": 2}, key="k")
+        await check()
+        await run.send("paid")
+        await run.result()
+        await check()

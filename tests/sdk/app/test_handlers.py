@@ -230,12 +230,14 @@ def test_a_repeated_cell_replaces_its_handler_and_defaults(app, ritornello_serve
 
 
 @pytest.mark.live
-def test_a_handler_for_another_apps_function_is_logged(app, ritornello_server, caplog):
+def test_a_handler_for_another_apps_function_does_not_start(app, ritornello_server):
     other = ritornello.sync.App()
-    other.function(name="a")(remove)
+    other.function(name="a", max_active=3)(remove)
     app.handler("a")(remove)
-    with ritornello_server.run(other), ritornello_server.run(app):
-        until_sync(lambda: "knows a as a durable function" in caplog.text)
+    with ritornello_server.run(other):
+        with pytest.raises(ValueError, match="choose another theme"), ritornello_server.run(app):
+            pass
+        assert other.client().theme("a").policy.max_active == 3
 
 
 @pytest.mark.live

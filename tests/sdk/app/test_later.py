@@ -238,13 +238,10 @@ def test_a_repeated_header_gives_its_longest_delay(header, app, define, ritornel
     assert view.due_ms - view.updated_ms == 120_000
 
 
-def test_a_unix_time_is_reported_once(app, define, ritornello_server, caplog):
-    define(raising(Later("1799999999"), Later("1799999999")))
-    with ritornello_server.run(app) as running:
-        for _ in range(2):
-            app.client().new("mail", after=0)
-            running.advance(0)
-    assert caplog.text.count("if it is a Unix time") == 1
+@pytest.mark.parametrize("after", [1_799_999_999, 1_799_999_999.5, "1800000000", 10**12])
+def test_a_unix_time_is_refused(after):
+    with pytest.raises(ValueError, match="Pass seconds from now"):
+        Later(after)
 
 
 def test_a_date_counts_by_the_real_clock_as_in_after(app, define, ritornello_server):

@@ -5,7 +5,9 @@ import pytest
 import ritornello
 import ritornello.sync
 from ritornello import current_run
+from ritornello.errors import KeyConflict
 from ritornello.testing import LocalServer
+from ritornello.testing.ports import free_ports
 from tests.sdk.functions.working import RunToEnd
 
 pytestmark = [pytest.mark.live, pytest.mark.usefixtures("shown")]
@@ -21,7 +23,7 @@ def test_options_and_arguments_can_have_the_same_names(ritornello_server: LocalS
     with ritornello_server.run(app):
         starter = unlock.options(key="door-1", group="house", priority=1, after="1h")
         run = starter.start(group="cellar", key="brass")
-        assert not starter.start("attic").created
+        assert not starter.start("cellar", key="brass").created
         assert run.result() == ["cellar", "brass", "door-1"]
     with pytest.raises(TypeError, match=r"has it too.* unlock\.options\(\)\.start\(key=\.\.\.\)"):
         unlock.start("cellar", key="brass")
@@ -66,7 +68,7 @@ async def test_a_start_is_refused_without_a_cluster() -> None:
 
 @pytest.mark.live
 @pytest.mark.parametrize("way", ["open", "ended", "async def", "def"])
-async def test_a_repeated_start_warns_of_other_arguments(ritornello_server, shown, way):
+async def test_a_repeated_start_with_other_arguments_is_refused(ritornello_server, way):
     app = ritornello.App()
 
     @app.function
@@ -74,20 +76,99 @@ async def test_a_repeated_start_warns_of_other_arguments(ritornello_server, show
         await app.sleep("1h")
         return cents if currency == "EUR" else 0
 
-    async def twice(cents: int) -> int:
+    async def twice(cents: int) -> int | str:
         first = await pay.start(1, key=f"k{cents}")
         if way != "open":
             await first.result()
-        return await (await pay.start(cents=cents, currency="EUR", key=first.key)).result()
+        assert await pay.start(cents, key=first.key, on_conflict="return_existing") == first
+        try:
+            return await (await pay.start(cents=cents, currency="EUR", key=first.key)).result()
+        except KeyConflict as error:
+            return str(error)
 
     @app.sync.function
-    def blocking(cents: int) -> int:
+    def blocking(cents: int) -> int | str:
         pay.sync.start(1, key=f"k{cents}")
-        return pay.sync.start(cents, key=f"k{cents}").result()
+        try:
+            return pay.sync.start(cents, key=f"k{cents}").result()
+        except KeyConflict as error:
+            return str(error)
 
     parent = {"async def": app.function(twice), "def": blocking.aio}.get(way)
     async with ritornello_server.run(app):
-        for cents, expected in ((1, []), (2, [__file__])):
-            assert await ((await parent.start(cents)).result() if parent else twice(cents)) == 1
-            files = [one.filename for one in shown if "other arguments" in str(one.message)]
-            assert files == expected
+        same, other = [
+            await ((await parent.start(cents)).result() if parent else twice(cents))
+            for cents in (1, 2)
+        ]
+    assert same == 1
+    assert 'pass on_conflict="return_existing"' in other
+
+
+def test_each_run_of_start_many_is_compared_but_no_start_in_a_step(ritornello_server):
+    app = ritornello.sync.App()
+
+    @app.function
+    def pay(cents: int) -> int:
+        return cents
+
+    def pay_more() -> bool:
+        return pay.start(900, key="0").created
+
+    @app.function
+    def parent() -> bool:
+        return app.step(pay_more)
+
+    calls = {str(number): (number,) for number in range(30)}
+    with ritornello_server.run(app):
+        runs = pay.start_many(calls)
+        assert pay.start_many(calls) == runs
+        with pytest.raises(KeyConflict) as raised:
+            pay.start_many(calls | {"29": (900,)})
+        assert raised.value.holder == runs[-1].id
+        assert pay.start_many(calls | {"29": (900,)}, on_conflict="return_existing") == runs
+        assert parent.start().result() is False
+
+
+def test_a_run_that_has_restarted_is_not_compared(ritornello_server):
+    app = ritornello.sync.App()
+
+    @app.function
+    def count(number: int) -> int:
+        if number == 0:
+            app.restart(1)
+        return number
+
+    with ritornello_server.run(app):
+        assert count.start(0, key="k").result() == 1
+        assert count.start(0, key="k").result() == 1
+
+
+def test_an_option_that_may_be_meant_for_a_parameter_is_refused(ritornello_server):
+    app = ritornello.sync.App(guard=False)
+
+    @app.function
+    def invite(name: str, group: str = "users") -> list[str]:
+        return [name, group]
+
+    with ritornello_server.run(app):
+        with pytest.raises(TypeError, match=r"invite\.options\(\)\.start\(group=\.\.\.\)"):
+            invite.start("ann", group="admins")
+        assert [*invite.runs()] == []
+        assert invite.start("ann", "admins", group="acme").result() == ["ann", "admins"]
+
+
+@pytest.mark.usefixtures("ritornello_server")
+def test_a_test_cannot_write_outside_of_its_server():
+    (closed,) = free_ports(1)
+    app = ritornello.sync.App(f"127.0.0.1:{closed}")
+
+    @app.function
+    def ship() -> None: ...
+
+    for write in (
+        ship.start,
+        lambda: ship.send("k", "paid"),
+        lambda: app.client().new("mail", after=0),
+    ):
+        with pytest.raises(RuntimeError, match=r"Move the call into `with ritornello_server\.run"):
+            write()

@@ -126,7 +126,7 @@ def test_options_and_the_trace_reach_the_run(opened):
     with opened(options=Options(trace=lambda: TRACE)) as shop:
         with shop.transaction():
             shop.start(shop.pay.options(key="a", after="1h", priority=3, group="ann"), 1)
-            shop.start(shop.pay.options(key="a"), 2)
+            shop.start(shop.pay.options(key="a", on_conflict="return_existing"), 2)
 
         assert shop.settled() == [1]
         run = shop.client.get(("pay", "a"))
@@ -228,3 +228,24 @@ def test_only_a_step_can_start_on_commit(shop, ritornello_server):
         shop.post.get("child").result()
         with pytest.raises(Exception, match="move its whole transaction into one step"):
             parent.start(in_step=False).result()
+
+
+def test_a_row_waits_while_its_key_has_a_run_with_other_arguments(shop, caplog):
+    with shop.transaction():
+        shop.start(shop.pay.options(key="k"), 100)
+        shop.start(shop.pay.options(key="k"), 100)
+        shop.start(shop.pay.options(key="k"), 900)
+        shop.start(shop.pay.options(key="k", on_conflict="return_existing"), 800)
+        shop.start(shop.pay.options(key="other"), 1)
+
+    with relaying(shop):
+        until_sync(lambda: shop.rows() == ["pay"] and len(shop.runs()) == 2)
+    assert "has this key, and other arguments" in caplog.text
+
+
+def test_stored_rows_are_compared(shop, caplog):
+    for row in json.loads((ROOT / "tests/formats/outbox-5.json").read_text()):
+        shop.insert(row)
+    with relaying(shop):
+        until_sync(lambda: "has this key, and other arguments" in caplog.text)
+    assert (shop.runs(), shop.rows()) == ([100], ["pay"])

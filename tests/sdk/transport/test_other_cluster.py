@@ -7,13 +7,13 @@ from random import Random
 import pytest
 
 from ritornello import Client, Options, limits
-from ritornello.errors import DeadlineExceeded, LeaseLost, SessionNotFound
+from ritornello.errors import DeadlineExceeded, LeaseLost, RitornelloError, SessionNotFound
 from ritornello.testing.ports import free_ports
+from ritornello.transport import rest
 from ritornello.transport.cluster_pinning import PinnedCluster
 from tests.api.servers import server
 from tests.sdk.proxy import proxy
 from tests.support.moves import Move, Place, command, moves, seeds
-from tests.support.waiting import until
 
 pytestmark = pytest.mark.live
 
@@ -39,21 +39,40 @@ async def test_held_sessions_are_given_up_at_another_cluster(tmp_path, caplog):
 
 
 @pytest.mark.parametrize("prefer", ["any", "leader", "nearest"])
-async def test_a_client_of_two_clusters_warns_and_stays(tmp_path, caplog, monkeypatch, prefer):
+async def test_a_new_client_refuses_two_clusters(tmp_path, monkeypatch, prefer):
+    monkeypatch.setattr(rest, "_IDENTIFY_S", 60)
+    options = Options(backoff_max_s=0.1, timeout_s=60, prefer=prefer)
+    async with (
+        server(tmp_path / "one") as one,
+        server(tmp_path / "two") as two,
+        proxy(two.port) as second,
+        Client(f"{one.url},127.0.0.1:{second.port}", options=options) as client,
+    ):
+        with pytest.raises(RitornelloError, match="list the nodes of only one"):
+            await client.new("pack", key="k", after=0)
+        with pytest.raises(RitornelloError, match="list the nodes of only one"):
+            await client.set_policy("pack", max_attempts=3)
+
+        second.target = one.port
+        second.drop()
+        assert (await client.new("pack", key="k", after=0)).created
+
+
+@pytest.mark.parametrize("prefer", ["any", "leader", "nearest"])
+async def test_a_client_stays_if_a_second_cluster_appears(tmp_path, caplog, monkeypatch, prefer):
     monkeypatch.setattr(limits, "STAY_S", 600)
     options = Options(backoff_max_s=0.1, timeout_s=60, prefer=prefer)
     async with (
         server(tmp_path / "one") as one,
         server(tmp_path / "two") as two,
-        proxy(one.port) as to_one,
-        proxy(two.port) as to_two,
-        Client(f"127.0.0.1:{to_one.port},127.0.0.1:{to_two.port}", options=options) as client,
+        proxy(one.port) as to_own,
+        proxy(free_ports(1)[0]) as to_two,
+        Client(f"127.0.0.1:{to_own.port},127.0.0.1:{to_two.port}", options=options) as client,
     ):
         stored = await client.new("pack", "own", after=0)
-        await until(lambda: "different clusters" in caplog.text)
-        own_id = (await client.cluster()).id
-        to_own = to_one if own_id == one.front.gateway.cluster_id else to_two
+        own_id = one.front.gateway.cluster_id
         own_port = to_own.target
+        to_two.target = two.port
 
         # During an outage, neither frames nor HTTP go to the other cluster.
         (to_own.target,) = free_ports(1)

@@ -39,6 +39,8 @@ class AppBackend:
         self.test_environment: VirtualTimeTest | None = None  # set while a test runs the app
         # Whether a test is running, and the app still uses the cluster of the program's settings.
         self.is_real_in_test: Callable[[], bool] = bool
+        # Gets the work, and the call to use instead. Raises if a rollback would not undo the work.
+        self.refuse_in_transaction: Callable[[str, str], None] = lambda _work, _instead: None
         self.outbox_hint: Callable[[], str] = str  # ends the error for a key without a run
         self.aio = Access(self, is_async=True)
         self.sync = Access(self, is_async=False)

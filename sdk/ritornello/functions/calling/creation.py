@@ -19,10 +19,11 @@ from ritornello.errors import (
 from ritornello.fields import Seconds
 from ritornello.functions.backend.access import Access
 from ritornello.functions.backend.interface import RunBackend
+from ritornello.functions.backend.other_runs import read_all
 from ritornello.functions.calling.parents import with_parent
-from ritornello.functions.calling.repeats import has_other_arguments, warn_of_other_arguments
+from ritornello.functions.calling.repeats import StartConflict, refuse_other_arguments
 from ritornello.functions.calling.run import RunBase, step_for
-from ritornello.functions.calling.stray_starts import warn_if_stray
+from ritornello.functions.calling.stray_starts import check_start
 from ritornello.functions.core.ending import last_end
 from ritornello.functions.core.interruptions import Later
 from ritornello.functions.definition import Definition, time_text
@@ -89,9 +90,9 @@ class Start:
     _definition: Definition
     _after_s: float
     _priority: int | None
+    _on_conflict: StartConflict
     is_one: bool
     _parent: str = ""  # the id of the run that the new runs are linked to
-    _differs: bool = False  # whether an existing run has other arguments
 
     async def runs(
         self,
@@ -137,12 +138,13 @@ class Start:
             ]
             work.record = replace(work.record, existed=tuple(_pack_ids(existed)))
 
-            for first, (id, is_created) in zip(firsts, outcomes, strict=True):
-                if first.key and (
-                    not is_created or make(id, first.key) in task.activation.children.started
-                ):
-                    self._differs = await self._compare(id, first)
-                    break
+            started = task.activation.children.started
+            repeats = [
+                (id, first.call)
+                for first, (id, is_created) in zip(firsts, outcomes, strict=True)
+                if first.key and (not is_created or make(id, first.key) in started)
+            ]
+            await self._compare(repeats)
             return outcomes[0][0] if self.is_one else _pack_ids([id for id, _ in outcomes])
 
         name = "start" if self.is_one else "start_many"
@@ -164,8 +166,6 @@ class Start:
         finally:
             event = step.event
             step = None  # type: ignore[assignment] # breaks a reference cycle
-            if self._differs:
-                warn_of_other_arguments(self._access, self._definition.name)
 
         existed = {*_unpack_ids(event.existed if event else ())}
         ids = [value] if self.is_one else _unpack_ids(value)
@@ -191,20 +191,27 @@ class Start:
     async def _without_parent(self, firsts: list[First], make: Callable[..., R]) -> list[R]:
         if any(first.key is None for first in firsts):  # a replay finds only runs with a key
             refuse_elsewhere()
-        warn_if_stray(self._access.backend, self._definition.name)
+        check_start(self._access.backend, self._definition)
         created = await self._create(firsts)
 
         outcomes = [*zip(firsts, created, strict=True)]
-        for first, (id, is_created) in outcomes:
-            if not is_created:
-                # A step that is repeated may pass a new id or time, and that is no mistake.
-                if current_step.get() is None and await self._compare(id, first):
-                    warn_of_other_arguments(self._access, self._definition.name)
-                break
+        # A step that is repeated may pass a new id or time, and that is no mistake.
+        if current_step.get() is None:
+            await self._compare(
+                [(id, first.call) for first, (id, is_new) in outcomes if not is_new]
+            )
         return [make(id, first.key, created=is_created) for first, (id, is_created) in outcomes]
 
-    async def _compare(self, id: str, first: First) -> bool:
-        return await has_other_arguments(self._access, self._definition, id, first.call)
+    async def _compare(self, repeats: list[tuple[str, Call]]) -> None:
+        """Raise `KeyConflict` if one of these existing runs has other arguments than its call."""
+        is_task = self._definition.for_run is not None  # its key is made from its arguments
+        if self._on_conflict == "return_existing" or is_task:
+            return
+        client = self._access.client
+        views = await read_all([(client, id) for id, _ in repeats])
+        for view, (_, call) in zip(views, repeats, strict=True):
+            if view is not None:
+                await refuse_other_arguments(self._definition, view, call, client)
 
     def _adopt(self, task: Task, runs: list[R], *, is_clean_up: bool) -> None:
         """Note new runs as children of the current one, so that its cancellation reaches them."""

@@ -9,6 +9,7 @@ from ritornello.functions.backend.routes import Routes
 from ritornello.functions.calling.actions import change_runs
 from ritornello.functions.calling.creation import First, Start, check_group, check_key, delay_of
 from ritornello.functions.calling.lists import RunFilter, RunSummary, list_runs
+from ritornello.functions.calling.repeats import StartConflict, check_on_conflict
 from ritornello.functions.calling.run import (
     CallerBase,
     Run,
@@ -91,6 +92,7 @@ class Function(FunctionBase, StartBase[P, Coroutine[Any, Any, Run[R]]], Generic[
         after: Seconds = 0,
         priority: int | None = None,
         group: str | None = None,
+        on_conflict: StartConflict = "compare",
     ) -> Starter[P, R]:
         """Pass the options of `start` separately, so that type checkers check all arguments.
 
@@ -98,7 +100,9 @@ class Function(FunctionBase, StartBase[P, Coroutine[Any, Any, Run[R]]], Generic[
 
         The function's own parameters can then have these names too.
         """
-        return Starter(self._access, self._definition, self._run, key, after, priority, group)
+        return Starter(
+            self._access, self._definition, self._run, key, after, priority, group, on_conflict
+        )
 
     @must_await
     async def start_many(
@@ -108,6 +112,7 @@ class Function(FunctionBase, StartBase[P, Coroutine[Any, Any, Run[R]]], Generic[
         after: Seconds = 0,
         priority: int | None = None,
         group: str | Callable[..., str | None] | None = None,
+        on_conflict: StartConflict = "compare",
     ) -> list[Run[R]]:
         """Start runs in bulk: thousands in a second or two.
 
@@ -117,6 +122,7 @@ class Function(FunctionBase, StartBase[P, Coroutine[Any, Any, Run[R]]], Generic[
         the same as in `start`. After an error, some runs may have started. With keys, it is safe to
         repeat the call.
         """
+        check_on_conflict(on_conflict)
         keyed_calls = (
             [*calls.items()] if isinstance(calls, Mapping) else [(None, args) for args in calls]
         )
@@ -134,7 +140,7 @@ class Function(FunctionBase, StartBase[P, Coroutine[Any, Any, Run[R]]], Generic[
 
         compared = tuple((key, *args) for key, args in keyed_calls)
         after_s = delay_of(self._definition, after)
-        start = Start(self._access, self._definition, after_s, priority, is_one=False)
+        start = Start(self._access, self._definition, after_s, priority, on_conflict, is_one=False)
         return await start.runs(firsts, (compared,), {}, self._run)
 
     @must_await

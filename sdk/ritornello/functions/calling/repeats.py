@@ -1,77 +1,69 @@
-"""Finds out whether a start has got an existing run with other arguments.
+"""Refuses a start whose key belongs to a run with other arguments.
 
-The answer to a start lacks the arguments, so they must be read. Programs may repeat starts all the
-time. Therefore a process compares only the first few of each function.
+The answer to a start lacks the arguments, so they must be read. A start is refused only if they are
+known to differ.
 """
 
-from contextlib import suppress
 from inspect import BoundArguments
+from typing import Literal, get_args
 
-from ritornello.functions.backend.access import Access
+from ritornello.errors import KeyConflict, Outcome, SessionNotFound
 from ritornello.functions.backend.routes import Answer, path_of
 from ritornello.functions.backend.unsealing import Unsealer
-from ritornello.functions.definition import LOOKS_MAX, Definition
-from ritornello.functions.execution.context import current
-from ritornello.functions.execution.guard.watching import warn
-from ritornello.functions.execution.operations import calling_line
-from ritornello.functions.log import warn_once
+from ritornello.functions.definition import Definition
+from ritornello.models import SessionView
 from ritornello.runs.records import Call, call_of
+from ritornello.sessions.client import Client
 from ritornello.transport.rest import Ask
 
-# The timeout for reading the existing run. The start has already succeeded, so the caller must not
-# wait for the end of an outage.
-_READ_S = 1.0
-_OTHER = (
-    "{} already has a run with this key and other arguments. The start returns that run, and "
-    "ignores the new arguments. Give different work a different key"
-)
+StartConflict = Literal["compare", "return_existing"]
 
 
-async def has_other_arguments(access: Access, definition: Definition, id: str, call: Call) -> bool:
-    """Compare a call with that of a run. False if the run's arguments are unknown."""
-    if definition.for_run is not None:  # a task's key is made from its arguments
-        return False
-    definition.repeats += 1
-    is_due = definition.repeats <= LOOKS_MAX or access.backend.test_environment is not None
-    if is_due and access.backend.has_guard:
-        with suppress(Exception):  # the read may fail, and so may the classes of the arguments
-            first = await _first_call(access, definition.name, id)
-            if first is not None and (first.args, first.kwargs) != (call.args, call.kwargs):
-                return _bound(definition, first) != _bound(definition, call)
-    return False
+def check_on_conflict(on_conflict: StartConflict) -> None:
+    if on_conflict not in get_args(StartConflict):
+        raise ValueError(f'on_conflict is {on_conflict!r}; use "compare" or "return_existing"')
 
 
-def warn_of_other_arguments(access: Access, function: str) -> None:
-    warn_of_start(
-        access, f"{function}.start", _OTHER.format(function), code="start_arguments_ignored"
-    )
-
-
-def warn_of_start(access: Access, subject: str, text: str, *, code: str) -> None:
-    """Warn of the calling line, in a run or outside of one."""
-    line = calling_line()
-    if (task := current.get()) is not None:
-        warn(task.activation, subject, text, line, code=code)
-    else:
-        warn_once(
-            (subject, line),
-            text,
-            *line,
-            is_test=access.backend.test_environment is not None,
-            code=code,
+async def refuse_other_arguments(
+    definition: Definition, view: SessionView, call: Call, client: Client
+) -> None:
+    """Raise `KeyConflict` if the run in `view` has other arguments than `call`."""
+    opener = Unsealer(definition.access.backend.secrets, definition.name)
+    first = await first_call(client, opener, view)
+    if first is not None and _differ(definition, first, call):
+        detail = (
+            f"run {view.id} of {definition.name} has this key, and other arguments. Use another "
+            'key, or pass on_conflict="return_existing" to get that run'
         )
+        fields = {"detail": detail, "holder": view.id, "phase": view.phase}
+        raise KeyConflict({"code": "key_conflict", "outcome": Outcome.NOT_APPLIED.value, **fields})
 
 
-async def _first_call(access: Access, function: str, id: str) -> Call | None:
-    client = access.client
-    opener = Unsealer(access.backend.secrets, function)
-    view = await client.get(id, timeout=_READ_S)
+async def first_call(client: Client, opener: Unsealer, view: SessionView) -> Call | None:
+    """The call that has started a run. None if it is unknown."""
     if view.phase != "done":
-        call = call_of(opener.session(view).chunks[0])
+        call = call_of(opener.session(view).chunks[0]) if view.chunks else None
         return None if call is None or call.restarted else call
-    ask = Ask("GET", path_of(id), is_json=True)
-    ended = opener.answer(await client._bridge.wait(client._core.rest(ask, Answer, _READ_S)))
-    return Call(function, ended.args, ended.kwargs or {}) if isinstance(ended.args, list) else None
+
+    try:
+        ask = Ask("GET", path_of(view.id), is_json=True)
+        ended = opener.answer(await client._rest(ask, Answer, None))
+    except SessionNotFound:
+        return None
+    if not isinstance(ended.args, list) or ended.restarted:
+        return None
+    return Call(ended.function, ended.args, ended.kwargs or {})
+
+
+def _differ(definition: Definition, first: Call, second: Call) -> bool:
+    if isinstance(first.args, str) or isinstance(second.args, str):  # large, or still sealed
+        return False
+    if (first.args, first.kwargs) == (second.args, second.kwargs):
+        return False
+    try:
+        return _bound(definition, first) != _bound(definition, second)
+    except Exception:  # noqa: BLE001 - the classes of the arguments may raise anything
+        return False
 
 
 def _bound(definition: Definition, call: Call) -> BoundArguments:

@@ -8,19 +8,18 @@ from ritornello.fields import Seconds
 from ritornello.functions.backend.access import Access
 from ritornello.functions.calling.creation import First, Start, check_group, check_key, delay_of
 from ritornello.functions.calling.parents import with_parent
-from ritornello.functions.calling.repeats import warn_of_start
+from ritornello.functions.calling.repeats import StartConflict, check_on_conflict
 from ritornello.functions.calling.run import CallerBase, Run, RunBase, must_await
 from ritornello.functions.definition import Definition
 from ritornello.functions.execution.leaks import refuse_plain_receiver
 from ritornello.functions.hooks import carried_by
-from ritornello.functions.log import never_failing
 from ritornello.runs.records import Call
 
 P = ParamSpec("P")
 R = TypeVar("R")
 T = TypeVar("T")
 
-_OPTIONS = ("key", "after", "priority", "group")
+_OPTIONS = ("key", "after", "priority", "group", "on_conflict")
 
 
 class Prepared(NamedTuple):
@@ -32,6 +31,7 @@ class Prepared(NamedTuple):
     after_s: float
     priority: int | None
     group: str | None
+    on_conflict: StartConflict
 
 
 class Startable(Protocol[P]):
@@ -53,11 +53,12 @@ class StarterBase(CallerBase, Generic[P]):
         after: Seconds,
         priority: int | None,
         group: str | None,
+        on_conflict: StartConflict,
     ) -> None:
         """`Function.options` makes it."""
         super().__init__(access, definition)
         self._run = make_run
-        self._options = key, after, priority, group
+        self._options = key, after, priority, group, on_conflict
         self.__name__ = definition.name
 
     def _prepare(self, /, *args: P.args, **kwargs: P.kwargs) -> Prepared:
@@ -78,7 +79,8 @@ class StarterBase(CallerBase, Generic[P]):
 
     def _check_and_encode(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Prepared:
         definition = self._definition
-        key, after, priority, group = self._options
+        key, after, priority, group, on_conflict = self._options
+        check_on_conflict(on_conflict)
         check_key(definition, key)
         check_group(definition, group)
         try:
@@ -90,7 +92,8 @@ class StarterBase(CallerBase, Generic[P]):
                         f"{error}. {_advice_for_clash(definition.name, name)}"
                     ) from None
             raise
-        return Prepared(definition, call, key, delay_of(definition, after), priority, group)
+        after_s = delay_of(definition, after)
+        return Prepared(definition, call, key, after_s, priority, group, on_conflict)
 
 
 class Starter(StarterBase[P], Generic[P, R]):
@@ -99,8 +102,9 @@ class Starter(StarterBase[P], Generic[P, R]):
     @must_await
     async def start(self, /, *args: P.args, **kwargs: P.kwargs) -> Run[R]:
         """Start a run, like `Function.start`. All arguments go to the function."""
-        definition, call, key, after_s, priority, group = self._check_and_encode(args, kwargs)
-        start = Start(self._access, definition, after_s, priority, is_one=True)
+        prepared = self._check_and_encode(args, kwargs)
+        definition, call, key, after_s, priority, group, on_conflict = prepared
+        start = Start(self._access, definition, after_s, priority, on_conflict, is_one=True)
         (run,) = await start.runs([First(key, call, group)], (key, *args), kwargs, self._run)
         return cast("Run[R]", run)
 
@@ -130,6 +134,7 @@ class StartBase(Generic[P, T]):
         after: Seconds = 0,
         priority: int | None = None,
         group: str | None = None,
+        on_conflict: StartConflict = "compare",
         **kwargs: object,
     ) -> T: ...
 
@@ -142,6 +147,7 @@ class StartBase(Generic[P, T]):
         after: Seconds,
         priority: int | None = None,
         group: str | None = None,
+        on_conflict: StartConflict = "compare",
         **kwargs: object,
     ) -> T: ...
 
@@ -154,6 +160,7 @@ class StartBase(Generic[P, T]):
         after: Seconds = 0,
         priority: int | None,
         group: str | None = None,
+        on_conflict: StartConflict = "compare",
         **kwargs: object,
     ) -> T: ...
 
@@ -166,6 +173,7 @@ class StartBase(Generic[P, T]):
         after: Seconds = 0,
         priority: int | None = None,
         group: str | None,
+        on_conflict: StartConflict = "compare",
         **kwargs: object,
     ) -> T: ...
 
@@ -177,12 +185,14 @@ class StartBase(Generic[P, T]):
         after: Seconds = 0,
         priority: int | None = None,
         group: str | None = None,
+        on_conflict: StartConflict = "compare",
         **kwargs: object,
     ) -> T:
         """Start a run on any worker. Returns as soon as the cluster has stored the run.
 
-        If there is already a run with this `key`, or its result is still kept, returns that run.
-        Its `created` is then False. `after`, `priority` and `group` are the same as in
+        If a run with this `key` is open, or its result is still kept, returns that run. Its
+        `created` is then False. If its arguments differ, raises `KeyConflict` instead, unless you
+        pass `on_conflict="return_existing"`. `after`, `priority` and `group` are the same as in
         `Client.new`. Raises TypeError if the arguments do not match the function's signature.
 
         Raises `KeyConflict` if the run with this key is cancelled, and has not ended yet. In a
@@ -200,30 +210,24 @@ class StartBase(Generic[P, T]):
                 )
         if not definition.signature.parameters.keys().isdisjoint(_OPTIONS):
             options = {"key": key, "after": after or None, "priority": priority, "group": group}
-            _warn_of_defaults(definition, options, len(args))
+            options["on_conflict"] = None if on_conflict == "compare" else on_conflict
+            _refuse_clash(definition, options, len(args))
 
-        starter = self.options(key=key, after=after, priority=priority, group=group)
+        starter = self.options(
+            key=key, after=after, priority=priority, group=group, on_conflict=on_conflict
+        )
         run: T = starter.start(*args, **kwargs)
         return run
 
 
-def _warn_of_defaults(definition: Definition, options: Mapping[str, object], given: int) -> None:
-    """Warn if an option may be meant for a parameter. `given` counts the positional arguments."""
-    if not definition.access.backend.has_guard:
-        return
+def _refuse_clash(definition: Definition, options: Mapping[str, object], given: int) -> None:
+    """Refuse an option that may be meant for a parameter. `given` counts positional arguments."""
     for name, parameter in [*definition.signature.parameters.items()][given:]:
         if options.get(name) is not None and parameter.default is not parameter.empty:
-            text = (
-                f"`start` takes {name} as its own option, so the parameter {name} of "
-                f"{definition.name} keeps its default. {_advice_for_clash(definition.name, name)}"
+            raise TypeError(
+                f"{name} is both an option of `start` and a parameter of {definition.name}. "
+                f"{_advice_for_clash(definition.name, name)}"
             )
-            with never_failing():
-                warn_of_start(
-                    definition.access,
-                    f"{definition.name}.start {name}",
-                    text,
-                    code="start_option_clash",
-                )
 
 
 def _advice_for_clash(function: str, name: str) -> str:

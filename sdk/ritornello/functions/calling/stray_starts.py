@@ -1,30 +1,38 @@
-"""Warns if a test starts a run or writes in a cluster that is not its own."""
+"""Refuses writes that would escape their surroundings: a test, or a database transaction."""
 
 from ritornello.common.warning_classes import UsageWarning
 from ritornello.functions.backend.access import AppBackend
+from ritornello.functions.definition import Definition
 from ritornello.functions.execution.operations import calling_line
-from ritornello.functions.log import test_urls, warn_once
+from ritornello.functions.log import kit_urls, test_urls, warn_once
 
 
-def warn_if_stray(backend: AppBackend, function: str) -> None:
+def check_start(backend: AppBackend, definition: Definition) -> None:
     """Call this before a run without a parent is started."""
-    if _is_stray(backend):
-        _warn(f"starts {function} at {backend.addresses}, not on its own server. Start it")
+    _check_cluster(backend, f"starts {definition.name} at")
+    if definition.for_run is None:  # a task chooses its outbox itself
+        backend.refuse_in_transaction(
+            f"a run of {definition.name}", f"start_on_commit({definition.name}, ...)"
+        )
 
 
-def warn_of_stray_write(backend: AppBackend) -> None:
-    """Call this before the app's client writes."""
-    if _is_stray(backend):
-        _warn(f"writes to {backend.addresses}, not to its own server. Use app.client()")
+def check_write(backend: AppBackend) -> None:
+    """Call this before any other write of an app."""
+    _check_cluster(backend, "writes to")
 
 
-def _is_stray(backend: AppBackend) -> bool:
+def _check_cluster(backend: AppBackend, action: str) -> None:
     if backend.test_environment is not None:
-        return False
-    return bool(test_urls and backend.addresses not in test_urls) or backend.is_real_in_test()
+        return
+    is_beside_fixture = bool(test_urls) and not {*backend.addresses.split(",")} <= kit_urls
+    if not is_beside_fixture and not backend.is_real_in_test():
+        return
 
-
-def _warn(mistake: str) -> None:
-    text = f"this test {mistake} inside of `with ritornello_server.run(app):`, or `async with`"
-    # A warning in a test is never logged, so it needs no code.
+    text = (
+        f"this test {action} {backend.addresses}, which is not its own server. Move the call into "
+        "`with ritornello_server.run(app):`, or `async with`"
+    )
+    if is_beside_fixture:
+        raise RuntimeError(text)
+    # Without the fixture, a test may mean that cluster. The warning is not logged, so has no code.
     warn_once(text, text, *calling_line(), is_test=True, kind=UsageWarning, code="")

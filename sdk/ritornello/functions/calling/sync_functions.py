@@ -6,6 +6,7 @@ from typing import Any, Concatenate, Generic, ParamSpec, TypeVar, overload
 from ritornello.fields import Seconds
 from ritornello.functions.calling.function import KINDS, FunctionBase
 from ritornello.functions.calling.function import Function as LoopFunction
+from ritornello.functions.calling.repeats import StartConflict
 from ritornello.functions.calling.run import Run as LoopRun
 from ritornello.functions.calling.run import RunBase
 from ritornello.functions.calling.starter import StartBase, StarterBase
@@ -110,6 +111,7 @@ class Function(FunctionBase, StartBase[P, Run[R]], Generic[P, R]):
         after: Seconds = 0,
         priority: int | None = None,
         group: str | None = None,
+        on_conflict: StartConflict = "compare",
     ) -> Starter[P, R]:
         """Pass the options of `start` separately, so that type checkers check all arguments.
 
@@ -117,7 +119,9 @@ class Function(FunctionBase, StartBase[P, Run[R]], Generic[P, R]):
 
         The function's own parameters can then have these names too.
         """
-        return Starter(self._access, self._definition, self._run, key, after, priority, group)
+        return Starter(
+            self._access, self._definition, self._run, key, after, priority, group, on_conflict
+        )
 
     start_many = blocking(LoopFunction[P, R].start_many)
     get = blocking(LoopFunction[P, R].get)

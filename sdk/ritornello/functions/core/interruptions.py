@@ -10,6 +10,7 @@ from ritornello.runs.records import CANCEL, NEEDS_DATABASE
 from ritornello.verdicts import Store
 
 _UNREACHABLE_S = 5
+_UNIX_TIME_MIN_S = 10**9  # as a delay, that is over 31 years
 
 
 class Later(LaterBase, Exception):  # the reference shows only public bases
@@ -29,7 +30,12 @@ class Later(LaterBase, Exception):  # the reference shows only public bases
     def __init__(self, after: Seconds, reason: str = "", *, group: bool = False) -> None:
         if isinstance(after, str):
             after = retry_after_of(after)
-        seconds_of(after, "after")
+        is_number = isinstance(after, float) or str(after).strip().replace(".", "").isdigit()
+        if seconds_of(after, "after") >= _UNIX_TIME_MIN_S and is_number:
+            raise ValueError(
+                f"after is {after}, which looks like a Unix time. Pass seconds from now: subtract "
+                "time.time(), or pass a datetime"
+            )
         super().__init__(after, reason)
         self.after = after
         self.reason = reason

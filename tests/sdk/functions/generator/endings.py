@@ -127,7 +127,11 @@ class _Function:
         first = await self._run.child.start(f"old {part.id}", 10**9, key=part.id)
         await self._app.sleep(part.time_ms / 10_000)
         await first.cancel()
-        if not (await self._run.child.start(part.id, part.time_ms, key=part.id)).created:
+        if not (
+            await self._run.child.start(
+                part.id, part.time_ms, key=part.id, on_conflict="return_existing"
+            )
+        ).created:
             self._run.wrong.append(f"the start {part.id} was swallowed")
 
     async def _each(self, part: Part) -> None:

@@ -23,8 +23,11 @@ from ritornello.functions.backend.routes import (
     path_of,
     segment,
 )
+from ritornello.functions.backend.unsealing import Unsealer
+from ritornello.functions.calling.repeats import first_call
 from ritornello.functions.values.sealing import Seal
 from ritornello.functions.values.secrets import Secrets
+from ritornello.runs.arguments import differ
 from ritornello.runs.records import Call
 from ritornello.runs.values import is_sealed
 from ritornello.sessions.bridge import run
@@ -65,6 +68,11 @@ def own_secrets() -> Secrets:
     "--key",
     callback=utf8,
     help="A deduplication key: start nothing if a run of the function has it.",
+)
+@click.option(
+    "--on-conflict",
+    type=click.Choice(["compare", "return_existing"]),
+    help="If a run has the key and other arguments: fail (compare, the default), or use that run.",
 )
 @click.option("--group", callback=utf8, help="The run's group, such as a customer.")
 @click.option("--priority", type=click.IntRange(0, 65_535), help="Lower numbers run first.")
@@ -111,7 +119,7 @@ def start(
         fields["check"] = False
 
     if declaration.get("sealed"):
-        answer = _start_sealed(routes, function, fields)
+        answer = _start_sealed(routes, function, fields, declaration)
     else:
         answer = run(routes.post(f"{path}/runs", Raw, msgspec.json.encode(fields)))
 
@@ -128,7 +136,9 @@ def start(
         output.say(started.id if started.created else f"{started.id}\talready exists")
 
 
-def _start_sealed(routes: Routes, function: str, fields: dict[str, Any]) -> Raw:
+def _start_sealed(
+    routes: Routes, function: str, fields: dict[str, Any], declaration: dict[str, Any]
+) -> Raw:
     """Start a run with encrypted arguments. The server cannot read or check them."""
     key = fields.get("key")
     group = fields.get("group")
@@ -136,10 +146,22 @@ def _start_sealed(routes: Routes, function: str, fields: dict[str, Any]) -> Raw:
         raise click.UsageError(f"the runs of {function} are done in order, so each needs a --group")
 
     seal = Seal(own_secrets().first(function), function)
-    chunk = msgspec.json.encode(seal.call(Call(function, fields["args"], fields["kwargs"])))
+    call = Call(function, fields["args"], fields["kwargs"])
+    chunk = msgspec.json.encode(seal.call(call))
     options = {"after": fields.get("after", 0), "priority": fields.get("priority"), "group": group}
     options["on_conflict"] = "reject" if key is None else "return_existing"
     session = run(routes.client._once(build.new(function, chunk, key=key, **options), None))
+
+    if not session.created and fields.get("on_conflict") != "return_existing":
+        view = run(routes.client.get(session.id))
+        first = run(first_call(routes.client, Unsealer(own_secrets(), function), view))
+        parameters = declaration["parameters"]
+        names = [one["name"] for one in parameters if one["kind"] in {"positional", "either"}]
+        if first is not None and differ(first, call, names):
+            raise click.ClickException(
+                f"run {session.id} has this key, and other arguments. Use another key, or pass "
+                "--on-conflict return_existing to get that run"
+            )
 
     answer = run(routes.get(path_of(session.id), dict[str, Raw]))
     return Raw(msgspec.json.encode(answer | {"created": session.created}))

@@ -152,6 +152,18 @@ def test_a_start_whose_commit_is_not_captured(ritornello_server):
                 use("test")
 
 
+@pytest.mark.usefixtures("running")
+def test_work_cannot_be_created_in_a_transaction():
+    with transaction.atomic():
+        with pytest.raises(RuntimeError, match=r"Use start_on_commit\(book, "):
+            book.start("run")
+        with pytest.raises(RuntimeError, match="Use start_on_commit"):
+            book.send("run", "paid", start=("run",))
+        with pytest.raises(RuntimeError, match=r"Use transaction\.on_commit"):
+            app.client().new("mail", after=0)
+    assert [*app.client().list()] == []
+
+
 def test_a_start_without_the_fixture():
     book.start("real")
 

@@ -1,0 +1,65 @@
+"""Fails the attempt of a handler that has not awaited a call, because that work would be lost."""
+
+import asyncio
+from collections.abc import Callable, Coroutine
+from contextvars import ContextVar
+from functools import wraps
+from inspect import CORO_CREATED, getcoroutinestate
+from typing import Any, ParamSpec, TypeVar
+
+P = ParamSpec("P")
+T = TypeVar("T")
+Calls = list[tuple[Coroutine[Any, Any, Any], str]]  # each with its name
+
+_handler_calls: ContextVar[Calls | None] = ContextVar("ritornello_handler_calls", default=None)
+
+
+def watched(call: Coroutine[Any, Any, T], name: str) -> Coroutine[Any, Any, T]:
+    """Remember a call, if a handler makes it."""
+    calls = _handler_calls.get()
+    if calls is not None:
+        while calls and not _is_waiting(calls[-1][0]):  # a long loop must not fill the memory
+            calls.pop()
+        calls.append((call, name))
+    return call
+
+
+def awaited(method: Callable[P, Coroutine[Any, Any, T]]) -> Callable[P, Coroutine[Any, Any, T]]:
+    """Decorator: a handler must `await` this method."""
+
+    @wraps(method)
+    def call(*args: P.args, **kwargs: P.kwargs) -> Coroutine[Any, Any, T]:
+        owner = getattr(args[0], "__name__", "client")
+        return watched(method(*args, **kwargs), f"{owner}.{method.__name__}")
+
+    return call
+
+
+def watch_calls() -> Calls:
+    """Call this before a handler, in its context."""
+    calls: Calls = []
+    _handler_calls.set(calls)
+    return calls
+
+
+async def refuse_unawaited_async(calls: Calls) -> None:
+    """Like `refuse_unawaited`, but first lets the tasks begin that the handler has just created."""
+    if any(_is_waiting(call) for call, _ in calls):
+        await asyncio.sleep(0)
+        refuse_unawaited(calls)
+
+
+def refuse_unawaited(calls: Calls) -> None:
+    """Raise RuntimeError if one of a handler's calls has not begun."""
+    forgotten = [(call, name) for call, name in calls if _is_waiting(call)]
+    for call, _ in forgotten:
+        call.close()  # prevents Python's own warning
+    if forgotten:
+        raise RuntimeError(
+            f"the handler has not awaited {forgotten[0][1]}(...), so that call did nothing. Add "
+            "`await`. In a handler without `async`, use `.sync`, or the client of ritornello.sync"
+        )
+
+
+def _is_waiting(call: Coroutine[Any, Any, Any]) -> bool:
+    return getcoroutinestate(call) == CORO_CREATED

@@ -1,0 +1,55 @@
+"""A handler that does not await a call fails its attempt."""
+
+import asyncio
+
+import pytest
+
+import ritornello
+
+pytestmark = pytest.mark.live
+
+
+@pytest.mark.parametrize("options", [{}, {"timeout": 60}, {"batch": 2}], ids=str)
+@pytest.mark.parametrize("call", ["mail.new", "ship.start", "client.new", "client.send"])
+async def test_a_call_without_await_fails_the_attempt(ritornello_server, caplog, call, options):
+    app = ritornello.App()
+
+    @app.handler("mail")
+    async def mail(_session: ritornello.Session, _address: str):
+        return ritornello.Remove()
+
+    @app.function
+    async def ship() -> None: ...
+
+    calls = {
+        "mail.new": lambda: mail.new("ada"),
+        "ship.start": ship.start,
+        "client.new": lambda: app.client().new("mail", after=0),
+        "client.send": lambda: app.client().send(("mail", "ada"), "hello"),
+    }
+
+    @app.handler("order", **options)
+    async def order(_session):
+        calls[call]()
+        await mail.new("bob")
+        return ritornello.Remove()
+
+    async with ritornello_server.run(app) as running:
+        created = await app.client().new("order", after=0)
+        await running.advance(0)
+        assert (await app.client().get(created.id)).history[-1].cause == "failed"
+    assert f"has not awaited {call}(...)" in caplog.text
+
+
+async def test_a_call_in_a_new_task_counts_as_awaited(ritornello_server):
+    app, tasks = ritornello.App(), []
+
+    @app.handler("order", max_attempts=1)
+    async def order(_session):
+        tasks.append(asyncio.create_task(app.client().new("mail", after="1h")))
+        return ritornello.Finish(b"", keep="1h")
+
+    async with ritornello_server.run(app):
+        created = await app.client().new("order", after=0)
+        assert (await app.client().get(created.id, wait=50)).phase == "done"
+        assert (await tasks[0]).created
