@@ -1,7 +1,7 @@
 """The pytest plugin with the fixtures of `ritornello.testing`.
 
 pytest loads the plugin in every project of an environment. So the plugin adds no markers or
-settings and only two options, and imports `ritornello` only when a fixture is used. For the same
+settings and only one option, and imports `ritornello` only when a fixture is used. For the same
 reason, the plugin is a separate package, and must work with pytest 6 and pluggy 0.
 """
 
@@ -24,6 +24,7 @@ _SERVER = "ritornello_local_server"  # attribute of a test item, with its in-mem
 _PARKED = "parked {}s that the test has not looked at"  # the title in reports
 _LOOKS = {"run": "run.status()", "session": "client.get(id).phase"}
 _PARKED_MAX = 10  # lines for each test
+_TO_ACCEPT = 'To accept this, use pytest\'s warning filter "ignore::ritornello.DeterminismWarning".'
 
 
 def pytest_addoption(parser: "pytest.Parser") -> None:
@@ -31,11 +32,6 @@ def pytest_addoption(parser: "pytest.Parser") -> None:
         "--ritornello-kill",
         action="store_true",
         help="kill durable functions after each step, to test that they resume",
-    )
-    parser.getgroup("ritornello").addoption(
-        "--ritornello-strict",
-        action="store_true",
-        help="fail a test if a durable function triggers a determinism (replay) warning",
     )
 
 
@@ -145,18 +141,18 @@ def _add_parked(report: "pytest.TestReport", noun: str, lines: list[str]) -> Non
 
 
 def _add_warnings(item: pytest.Item, report: "pytest.TestReport") -> None:
-    """Show the warnings about replays in pytest's summary, or fail the test with them."""
+    """Fail a test with its determinism warnings, and show the others in pytest's summary."""
     shown = getattr(sys.modules.get("ritornello.functions.log"), "shown", [])
     pending = [shown.pop(0) for _ in range(len(shown))]  # a worker's thread may add more
+    pending = [*filterfalse(_is_ignored, pending)]
     is_wrong = any(issubclass(warning.category, RuntimeWarning) for warning in pending)
-    if is_wrong and report.passed and item.config.getoption("--ritornello-strict"):
+    if is_wrong and report.passed:
+        lines = [f"{warning.filename}:{warning.lineno}: {warning.message}" for warning in pending]
         report.outcome = "failed"
-        report.longrepr = "\n".join(
-            f"{warning.filename}:{warning.lineno}: {warning.message}" for warning in pending
-        )
+        report.longrepr = "\n".join([*lines, _TO_ACCEPT])
         return
 
-    for warning in filterfalse(_is_ignored, pending):
+    for warning in pending:
         fields = {
             "warning_message": warning,
             "when": "runtest",

@@ -1,4 +1,4 @@
-"""Runs of the formats 12 and 17, which later commits must open and continue."""
+"""Runs of the formats 12, 17 and 21, which later commits must open and continue."""
 
 import pytest
 
@@ -51,3 +51,17 @@ def test_a_run_with_the_print_of_a_loop_continues(ritornello_server):
         client.append(made.id, IN_A_LOOP)
         assert mail.get("a").result() == [7, 1]
         assert not mail.get("a").status().warnings
+
+
+@pytest.mark.parametrize("uses", ["", ',"uses":4229358847'])
+def test_a_run_with_a_lambda_step_continues(ritornello_server, uses):
+    app = ritornello.sync.App()
+
+    @app.function(attempts=1)
+    def label():
+        return app.step(lambda: [ascii(letter).upper() for letter in "ab"])
+
+    with ritornello_server.run(app), ritornello_server.sync_client() as client:
+        made = client.new("label", '{"function":"label"}', key="a", after="1m")
+        client.append(made.id, f'{{"n":1,"step":"<lambda>"{uses},"value":"recorded"}}')
+        assert label.get("a").result() == "recorded"

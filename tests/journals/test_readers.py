@@ -87,6 +87,7 @@ def test_a_journal_is_read_as_its_case_says(case: dict[str, Any]) -> None:
 
 
 @pytest.mark.slow
+@pytest.mark.usefixtures("shown")
 def test_readers_and_workers_agree_on_the_journals_of_random_functions() -> None:
     views: dict[tuple[bytes, ...], SessionView] = {}
     view = Session.view

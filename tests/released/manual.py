@@ -48,7 +48,9 @@ def unpack_manual(folder: Path) -> None:
     unpack_commit(RELEASE, folder, *_PAGES, *_HELPERS, *files, _PORTS)
     for path in (folder / file for file in files):
         source = _UNUSED_IMPORT.sub("", path.read_text(encoding="utf-8"))
+        source = source.replace('"--ritornello-strict", ', "")  # that is the default now
         path.write_text(_PRIVATE_IMPORT.sub("from stand_ins ", source), encoding="utf-8")
+    (folder / "tests/sdk/docs/conftest.py").unlink()  # it only sets the same option
     page = folder / _PAGE_WITH_IDS
     page.write_text(_ID.sub("…", page.read_text(encoding="utf-8")), encoding="utf-8")
 

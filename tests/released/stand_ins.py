@@ -26,7 +26,7 @@ class Running:
 
 @pytest.fixture
 def shown() -> list[Warning]:
-    """The guard's warnings. They fail a test anyway, through `--ritornello-strict`."""
+    """The guard's warnings. They fail a test anyway."""
     return []
 
 

@@ -207,11 +207,10 @@ def test_verdict(ritornello_sync_client):
 @pytest.mark.parametrize(
     ("options", "failed", "shown"),
     [
-        ("", [], {"Determinism", "NoVerdict"}),
+        ("", ["test_replay"], {"NoVerdict"}),
         ("-W ignore::ritornello.DeterminismWarning", [], {"NoVerdict"}),
         ("-o filterwarnings=ignore::RuntimeWarning", [], {"NoVerdict"}),
-        ("-W error::ritornello.NoVerdictWarning", ["test_verdict"], {"Determinism", "NoVerdict"}),
-        ("--ritornello-strict", ["test_replay"], {"NoVerdict"}),
+        ("-W error::ritornello.NoVerdictWarning", ["test_replay", "test_verdict"], {"NoVerdict"}),
     ],
 )
 def test_pytest_filters_by_class(tmp_path, options, failed, shown):

@@ -4,7 +4,7 @@
 class DeterminismWarning(RuntimeWarning):
     """A durable function may behave differently in a replay, or not as its code suggests.
 
-    It fails a test under `--ritornello-strict`.
+    It fails a test, unless a filter of pytest ignores it.
     """
 
 

@@ -59,8 +59,8 @@ def warn_once(
 ) -> None:
     """Warn of a likely mistake in a line of code: once in each process, or in each test.
 
-    A test must still pass. So it gets no line in its log, and nothing for `-W error` or `recwarn`.
-    Only a `DeterminismWarning` fails it under `--ritornello-strict`. `code` is for the log.
+    A test gets no line in its log, and nothing for `-W error` or `recwarn`. The pytest plugin fails
+    it afterwards for a `DeterminismWarning`. `code` is for the log.
     """
     test = os.environ.get("PYTEST_CURRENT_TEST") if "ritornello_pytest" in sys.modules else None
     if (subject, test) in _warned:

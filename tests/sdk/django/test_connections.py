@@ -70,6 +70,7 @@ def test_a_transaction_across_steps_is_refused_before_the_first_step(ritornello_
     assert "Move `transaction.atomic()` into a step" in str(raised.value)
 
 
+@pytest.mark.usefixtures("shown")
 def test_a_transaction_inside_a_step_is_rolled_back_and_done_again(shop, ritornello_server):
     from django.db import transaction
 

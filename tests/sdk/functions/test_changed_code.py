@@ -135,3 +135,36 @@ async def test_a_loop_over_a_set_goes_on_once_all_its_steps_have_names(
         await client.unpark(run.id)
         await run.result()
     assert done == ["ship a", "ship b", "pack a", "pack b"]
+
+
+@pytest.mark.parametrize("repair", ["earlier code", "name"])
+async def test_a_lambda_does_not_get_the_result_of_another(
+    ritornello_server: LocalServer, repair: str
+) -> None:
+    app, code = ritornello.App(), "earlier code"
+
+    def is_in_stock() -> bool:
+        return True
+
+    def is_honest() -> bool:
+        return False
+
+    @app.function(attempts=1)
+    async def sell() -> str:
+        step = app.step.options(name="check") if code == "name" else app.step
+        if code == "earlier code":
+            may_pay = await step(lambda: bool(is_in_stock()))
+        else:
+            may_pay = await step(lambda: bool(is_honest()))
+        await app.sleep("1h")
+        return "paid" if may_pay else "refused"
+
+    async with ritornello_server.run(app) as running, ritornello_server.client() as client:
+        run = await sell.start()
+        await running.advance(0)
+        code = "new code"
+        with pytest.raises(RunParked, match="operation 1 was another lambda"):
+            await run.result()
+        code = repair
+        await client.unpark(run.id)
+        assert await run.result() == "paid"

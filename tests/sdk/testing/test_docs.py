@@ -25,4 +25,4 @@ def test_the_examples_of_the_page_pass(
         pytester.makepyfile(**{named[1] if named else f"test_{number}": block})
     tests = sum(block.count("def test_") for block in BLOCKS)
     assert tests > 8
-    run(pytester, "--ritornello-strict", *arguments).assert_outcomes(passed=tests)
+    run(pytester, *arguments).assert_outcomes(passed=tests)

@@ -132,24 +132,6 @@ RISKY = """
 from ritornello.sync import App
 from ritornello.testing import LocalServer
 
-def test_lambdas(ritornello_server):
-    app = App()
-
-    @app.function
-    def sell():
-        app.step(lambda: 1)
-        app.step(lambda: 2)
-
-    @app.function
-    def clear():
-        for _ in range(2):
-            app.step(lambda: 1)
-        app.step.options(name="two")(lambda: 2)
-
-    with ritornello_server.run(app):
-        sell.start().result()
-        clear.start().result()
-
 def test_elsewhere(ritornello_server):
     def ship(): ...
 
@@ -176,20 +158,19 @@ def test_an_option_kills_functions(pytester: pytest.Pytester) -> None:
     killed.stdout.fnmatch_lines(["FAILED *wrong-1* - assert 2 == 1"])
 
 
-def test_a_warning_fails_tests_only_in_the_strict_mode(pytester: pytest.Pytester) -> None:
+def test_a_determinism_warning_fails_its_test(pytester: pytest.Pytester) -> None:
     fresh = "import os; id = os.getpid()\n    await app.step(paid.append, 1)\n    assert id"
     pytester.makepyfile(test_functions=FUNCTIONS.replace('paid.append("outside a step")', fresh))
-    run(pytester).assert_outcomes(passed=2, warnings=1)
-    strict = run(pytester, "--ritornello-strict")
-    strict.assert_outcomes(passed=1, failed=1)
-    strict.stdout.fnmatch_lines(["*test_functions.py:15: the variable id of wrong comes from*"])
+    result = run(pytester)
+    result.assert_outcomes(passed=1, failed=1)
+    result.stdout.fnmatch_lines(["*test_functions.py:15: the variable id of wrong comes from*"])
 
 
 def test_risks_are_shown_and_fail_no_test(pytester: pytest.Pytester) -> None:
     pytester.makepyfile(RISKY)
-    result = run(pytester, "--ritornello-strict", "-W", "error")
-    result.assert_outcomes(passed=2, warnings=2)
-    result.stdout.fnmatch_lines(["*:10: *the lambda steps of sell*", "*:27: *starts ship at http*"])
+    result = run(pytester, "-W", "error")
+    result.assert_outcomes(passed=1, warnings=1)
+    result.stdout.fnmatch_lines(["*:9: *starts ship at http*"])
 
 
 def test_parked_runs_are_listed_unless_the_test_has_looked(pytester: pytest.Pytester) -> None:

@@ -99,6 +99,7 @@ async def test_a_step_spans_a_suspend(
     assert done == ["slept", "next"]
 
 
+@pytest.mark.usefixtures("shown")
 def test_no_step_begins_if_the_cluster_has_taken_the_run_during_a_suspend(
     ritornello_server: LocalServer, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -1,4 +1,4 @@
-"""Warns of effects outside of steps, which each replay repeats.
+"""Warns of effects outside of steps, which each replay repeats. Stops those of the app's client.
 
 Django and SQLAlchemy report their statements through public hooks, so each worker watches those.
 To see sends and subprocesses, the standard library must be patched. That is done only while
@@ -8,7 +8,8 @@ somebody develops. An audit hook would slow down all code, and miss sends on ope
 import asyncio
 import re
 import sys
-from collections.abc import Callable
+import threading
+from collections.abc import Callable, Iterable
 from functools import cache, wraps
 from importlib import import_module
 from socket import AF_INET, AF_INET6, SOCK_STREAM, socket
@@ -38,6 +39,7 @@ from ritornello.functions.execution.own_thread import this_thread
 from ritornello.functions.log import never_failing
 from ritornello.runs.failures import is_suspension
 from ritornello.sessions.bridge import running_loop
+from ritornello.verdicts import Park
 
 _REPEATED = (
     "{} {} outside of a step, so each replay does that again. Move the call into a step that "
@@ -123,9 +125,27 @@ def _on_statement(sql: object) -> None:
 
 
 def on_client_write(writer: str) -> None:
-    """Call this before the client of an app writes."""
-    if _calling_run() is not None:
-        _on_effect(f"writes with {writer}", _line_of_write)
+    """Call this before the client of an app writes. Parks a run whose replays would repeat it."""
+    run = _calling_run()
+    if run is None or not run.definition.access.backend.has_guard:
+        return
+
+    action = f"writes with {writer}"
+    is_replayed = run.has_operations or run.journal.has_steps_or_waits
+    if not is_replayed or _is_repeatable(map(module_of, callers())):
+        _on_effect(action, _line_of_write)
+        return
+
+    line = _line_of_write(run)
+    reason = f"{_REPEATED.format(run.definition.name, action)} ({line.file}, line {line.number})"
+    if threading.get_ident() != run.thread:
+        run.warn_of_refusal(refusal := Park(reason))
+        raise refusal
+    run.park(reason)
+
+
+def _is_repeatable(modules: Iterable[str]) -> bool:
+    return any(f"{module}.".startswith(_REPEATABLE) for module in modules)
 
 
 def _line_of_write(run: Activation) -> Line:
@@ -173,7 +193,7 @@ def _line_to_blame(run: Activation) -> Line | None:
     frames = [*callers(), *callers_of_greenlet()]
     job = this_thread.job
     modules = [*map(module_of, frames), *(job.modules if job else ())]
-    if any(f"{module}.".startswith(_REPEATABLE) for module in modules):
+    if _is_repeatable(modules):
         return None
 
     package = run.definition.package

@@ -35,6 +35,7 @@ from ritornello.functions.execution.frames import (
     line_of,
     place_of,
 )
+from ritornello.functions.execution.guard.changed_ids import ChangedIds
 from ritornello.functions.execution.guard.watching import look, look_after, warn
 from ritornello.functions.execution.leaks import warn_if_plain_run
 from ritornello.functions.execution.results import not_stored
@@ -43,6 +44,7 @@ from ritornello.functions.log import log
 from ritornello.functions.values.arguments import Arguments
 from ritornello.functions.values.copies import edits_in
 from ritornello.functions.values.final import error_of, lost_in
+from ritornello.functions.values.lambdas import checksum_of_lambda
 from ritornello.functions.values.mutations import (
     Contents,
     is_argument,
@@ -101,6 +103,8 @@ def step_of(
         activation.names.add(name)
 
     record = Record(n, task.path, step, args.checksums, name, *args[1:4], cluster=cluster)
+    if step == "<lambda>" and name is None and type(call) is partial:
+        record = replace(record, uses=checksum_of_lambda(call.func))
     work = Work(activation, call, tries, type_of_answer(call), values=args.values)
     return Wait(For.STEP, task, record, is_spared=task.is_undoing() or tries.always, work=work)
 
@@ -161,6 +165,8 @@ async def do(step: Wait) -> Any:  # noqa: ANN401 - any result
                     check_kind(work.kind, f"the result of the step {step.record.step}")
                 except TypeError as error:
                     activation.park(f"the step {step.record.step} was not done: {error}")
+            elif step.event is not None and step.event.exact != step.record.exact:
+                _note_other_arguments(activation, step, step.event)
             await activation.wait(step)
             activation.unused.clear()
     finally:  # also if a test kills the function after the step
@@ -172,6 +178,18 @@ async def do(step: Wait) -> Any:  # noqa: ANN401 - any result
     if step.event is not None and step.event.changed and type(work.call) is partial:
         _note_changes(work, step.event, work.before or reachable_by(work.call))
     return _result_of(activation, step, work.kind, activation.definition.final)
+
+
+def _note_other_arguments(activation: Activation, step: Wait, recorded: Record) -> None:
+    """Let the guard find the ids and times that differ from those of a recorded step."""
+    is_comparable = recorded.exact and recorded.step == step.record.step
+    if (
+        is_comparable
+        and recorded.cancelled is None
+        and activation.definition.access.backend.has_guard
+    ):
+        activation.changed_ids = activation.changed_ids or ChangedIds(activation.known)
+        activation.changed_ids.add(activation, step, recorded)
 
 
 def _warn_if_unhandled(activation: Activation, step: Wait, messages: list[SessionMessage]) -> None:

@@ -6,7 +6,7 @@ affect open runs.
 
 Programs often create an id, a time or a random token between two steps. These values differ when
 the function runs again. So they are compared only if they occur in the run's arguments or in an
-earlier result.
+earlier result. `changed_ids` stops a run that passes such a value on to another step.
 
 Mutable values, such as dicts, may differ, because a step may have changed them. But if they now
 equal the arguments of another recorded step, the function has probably called its steps in a
@@ -128,6 +128,16 @@ class Known:
         text = text[:end]
         return text if _DIGIT.search(text) is None else MADE.sub(self._known_or_not, text)
 
+    def new_in(self, text: str) -> set[str]:
+        """The ids and times in a text that are new to the run."""
+        return {token for token in MADE.findall(text[:_TEXT_CHARS]) if token not in self}
+
+    def new_in_value(self, value: object) -> set[str]:
+        """Like `new_in`, for the plain items of a value. Calls no code of the value's classes."""
+        items = (leaf for _, items in contents_of([value]) for leaf in items)
+        texts = (leaf if type(leaf) is str else _json_of(leaf) for leaf in filter(_is_leaf, items))
+        return set().union(*map(self.new_in, texts))
+
     def _known_or_not(self, match: re.Match[str]) -> str:
         return match[0] if match[0] in self else "?"
 
@@ -167,6 +177,15 @@ def arguments_of(
     exact = _sorted_checksum(text)
     amounts = _amounts_in(text) if "." in text else 0
     return Arguments(checksums, data, exact, amounts, (*args, *sorted(kwargs.items()), *captured))
+
+
+def is_covered(text: str) -> bool:
+    """Whether `Arguments.data` covers the whole JSON of a call."""
+    return len(text) <= _TEXT_CHARS
+
+
+def _is_leaf(value: object) -> bool:
+    return type(value) in _LEAVES
 
 
 def _with_sorted_sets(text: str, values: tuple[Any, ...]) -> str:

@@ -12,13 +12,14 @@ import subprocess
 import sys
 import threading
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
 import aiohttp
 import pytest
 
 import ritornello.sync
+from ritornello.errors import RunParked
 from ritornello.functions.execution import effects
 from tests.sdk.apps import connections_of
 from tests.sdk.cli.commands import Shell
@@ -306,55 +307,85 @@ def test_a_developers_worker_sees_sends_with_await(ritornello_server, tmp_path, 
     assert warning.startswith("notify uses the network")
 
 
-async def test_new_of_a_typed_handler(ritornello_server, shown):
-    app = ritornello.App(ritornello_server.url)
+@pytest.mark.parametrize("style", ["async", "task", "thread", "sync"])
+@pytest.mark.usefixtures("shown")
+async def test_new_outside_a_step_parks_the_run_before_a_replay_repeats_it(
+    ritornello_server, style
+):
+    app, mails = ritornello.App(), []
 
-    @app.handler("audit")
-    async def audit(_, _entry: int):
+    @app.handler("mail")
+    async def mail(_, to: str):
+        mails.append(to)
         return ritornello.Remove()
 
     @app.function
-    async def ship():
-        assert (await app.step(audit.new, 1)).created
+    async def remind():
+        with suppress(ValueError):
+            if style == "async":
+                await mail.new("ann")
+            elif style == "task":
+                await asyncio.gather(mail.new("ann"))
+            else:
+                await asyncio.to_thread(mail.sync.new, "ann")
         await app.sleep("1d")
-        await audit.new(2)  # warns: ship writes with audit.new() outside
+        await app.sleep("1d")
 
     @app.sync.function
-    def bill():
-        assert app.sync.step(audit.sync.new, 3, key="a").created
-        audit.sync.new(4)  # warns: bill writes with
+    def remind_sync():
+        with suppress(Exception):
+            mail.sync.new("ann")
+        app.sync.sleep("1d")
+        app.sync.sleep("1d")
 
     async with ritornello_server.run(app):
-        await (await ship.start()).result()
-        await (await bill.aio.start()).result()
-    assert_marked_lines_warn(test_new_of_a_typed_handler, shown)
+        run = await (remind_sync.aio if style == "sync" else remind).start()
+        with pytest.raises(RunParked, match=r"writes with mail.new\(\) outside of a step"):
+            await run.result()
+    assert mails == ["ann"]
 
 
-async def test_writes_of_the_apps_client(ritornello_server, shown):
-    app = ritornello.App()
+async def test_the_apps_client_may_write_where_no_replay_repeats_it(ritornello_server, shown):
+    app, errors = ritornello.App(), [OSError()]
     client = app.client()
 
     @app.function
     async def ship():
         created = await app.step(client.new, "audit", after=0)
+        await app.sleep("1d")
         await client.get(created.id)
-        await client.new("audit", after=0)  # warns: ship writes with app.client() outside
-        await client.pause_theme("other")  # warns: ship writes with app.client() outside
 
-    @app.sync.function
-    def bill():
-        app.sync.client().send(("audit", "a"), "x", start="")  # warns: bill writes with
-        assert app.sync.step(app.sync.client().new, "audit", after=0).created
+    @app.function
+    async def order():
+        await client.new("audit", after=0)
+        child = await ship.start()
+        if errors:
+            raise errors.pop()
+        return child.id
 
     @app.handler("parcel")
     async def parcel(_):
         await client.new("audit", after=0)
-        await app.sleep(0)  # warns: a handler has no steps
+        await app.sleep(0)
         return ritornello.Remove()
 
     async with ritornello_server.run(app) as running:
+        await (await order.start()).result()
         await (await ship.start()).result()
-        await (await bill.aio.start()).result()
         await client.new("parcel", after=0)
         await running.advance(0)
-    assert_marked_lines_warn(test_writes_of_the_apps_client, shown)
+    assert ["a handler has no steps" in str(one.message) for one in shown] == [False, True]
+
+
+async def test_a_write_after_a_step_is_not_done(run_to_end, ritornello_server):
+    app = ritornello.App()
+
+    @app.function
+    async def ship():
+        await app.step(int)
+        await app.client().new("audit", after=0)
+
+    with pytest.raises(RunParked, match=rf"writes with app.client\(\) outside .*{__file__}"):
+        await run_to_end(app, ship)
+    async with ritornello_server.client() as client:
+        assert [session async for session in client.list("audit")] == []

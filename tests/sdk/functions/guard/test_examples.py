@@ -2,6 +2,7 @@
 
 import pytest
 
+from ritornello.errors import RunParked
 from tests.sdk.functions.guard import mistakes, right
 
 pytestmark = [pytest.mark.live, pytest.mark.usefixtures("shown")]
@@ -15,8 +16,12 @@ async def warnings_of(module, names):
     """Each function goes alone, because they share a stand-in for a database."""
     for name in sorted(names):
         run = await getattr(module, name).aio.start()
-        await run.result()
-        yield name, " ".join((await run.status()).warnings)
+        try:
+            await run.result()
+        except RunParked as error:
+            yield name, str(error)
+        else:
+            yield name, " ".join((await run.status()).warnings)
 
 
 async def test_each_mistake_is_named(ritornello_server, monkeypatch, tmp_path):

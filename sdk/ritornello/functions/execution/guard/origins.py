@@ -16,7 +16,7 @@ from typing import NamedTuple
 
 from ritornello.functions.execution.guarded import UNREADABLE
 
-_OF_ENVIRONMENT = "Read it in a step"
+OF_ENVIRONMENT = "Read it in a step"
 # Patterns for the full names of fresh sources, each with the advice for its warning
 _FRESH = {
     r"(.*\.)?uuid[1467]": "Use app.uuid()",
@@ -24,7 +24,7 @@ _FRESH = {
     r"time\.(time|monotonic|perf_counter)(_ns)?": "Use app.now()",
     r"random\.(?!seed)[a-z_]+": "Use app.random(), or let a step return the value",
     r"secrets\.(token_.*|choice|rand.*)|tempfile\.mk.*|os\.urandom": "Let a step return the value",
-    r"os\.(environ|environ\.get|getenv|getpid)|socket\.gethostname": _OF_ENVIRONMENT,
+    r"os\.(environ|environ\.get|getenv|getpid)|socket\.gethostname": OF_ENVIRONMENT,
 }
 # These read the clock if they get only this number of arguments.
 _NOW_BY_DEFAULT = {
@@ -74,7 +74,7 @@ class FunctionSource(NamedTuple):
         }
         fresh = reader.fresh_in(condition)
         # A switch in the environment seldom changes while a run is open.
-        return None if fresh is None or fresh.cure == _OF_ENVIRONMENT else fresh
+        return None if fresh is None or fresh.cure == OF_ENVIRONMENT else fresh
 
     def full_name(self, node: ast.expr) -> str:
         return _Reader(self.module).full_name(node)

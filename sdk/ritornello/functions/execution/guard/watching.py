@@ -8,18 +8,19 @@
 A print is a checksum of the code, and one byte for each variable. More would betray a password.
 A replay compares the last print of each task, unless the code has changed.
 
-The guard only warns: it changes no key, and its own errors never reach the function.
+These findings are guesses, so they only warn. The guard changes no key, and its own errors never
+reach the function.
 """
 
 from collections.abc import Iterable, Iterator
 from functools import partial
-from types import CodeType, FrameType, FunctionType, MethodType
+from types import FrameType, FunctionType, MethodType
 from typing import NamedTuple, Protocol
 
 from msgspec import Struct
 from msgspec.structs import replace
 
-from ritornello.common.warning_classes import DeterminismWarning, UsageWarning
+from ritornello.common.warning_classes import DeterminismWarning
 from ritornello.functions.backend.interface import RunBackend
 from ritornello.functions.core.journal import Journal
 from ritornello.functions.core.waits import For, Wait
@@ -53,11 +54,6 @@ _OTHER_ITEM = (
     "the variable {name} of {function} has another value in this replay than before, so its loop "
     "may skip or repeat items. Let a step return the list that the loop goes through"
 )
-_LAMBDAS = (
-    "a replay cannot tell the lambda steps of {} apart, so a new one can take the result of "
-    "another, which is then done twice. Name each with app.step.options(name=...). While runs "
-    "without these names are open, put new steps behind app.patched()"
-)
 _HARMLESS = ". If this does no harm, name the variable _{name}"
 _CONDITION = (
     "a condition in {function} depends on {source}, so a replay can take another path. {cure}. If "
@@ -82,7 +78,6 @@ class Watched(Protocol):
     warnings: dict[str, str]
     looks: int
     seen_steps: frozenset[object]
-    first_lambda: CodeType | None
     known: Known
     names: set[str]
     has_read_clock: bool
@@ -114,8 +109,6 @@ def look(run: Watched, wait: Wait) -> Before | None:
             with never_failing():
                 warn(run, *run.early_effect, code="effect_outside_step")
 
-    if wait.record.step == "<lambda>" and wait.record.name is None:
-        _warn_if_second_lambda(run, wait.work.call)
     if not _is_due(run, wait):
         return None
     try:
@@ -135,30 +128,6 @@ def look_after(run: Watched, step: Wait, before: Before) -> None:
                 _warn_of(run, variable, text, variable.site.line.number, step=step.record)
     except Exception:  # noqa: BLE001 - see `look`
         log.debug("the guard cannot look after %s", step.record, exc_info=True)
-
-
-def _warn_if_second_lambda(run: Watched, call: object) -> None:
-    """Warn if a function has a second lambda step without a name.
-
-    Such code is right until it changes. So only the developer gets the warning: it is added neither
-    to the run nor to the verdict of a check.
-    """
-    if type(call) is not partial or type(call.func) is not FunctionType:
-        return
-    code = call.func.__code__
-    run.first_lambda = run.first_lambda or code
-    if code is not run.first_lambda:
-        text = _LAMBDAS.format(run.definition.name)
-        line = code.co_firstlineno
-        warn_once(
-            text,
-            text,
-            code.co_filename,
-            line,
-            is_test=run.run_backend.is_test,
-            kind=UsageWarning,
-            code="lambda_steps",
-        )
 
 
 def _is_due(run: Watched, wait: Wait) -> bool:

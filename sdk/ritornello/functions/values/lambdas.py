@@ -1,0 +1,32 @@
+"""Tells lambda steps apart, which all have the same name."""
+
+from collections.abc import Iterator
+from functools import lru_cache
+from types import CodeType, FunctionType
+from zlib import crc32
+
+
+def checksum_of_lambda(call: object) -> int:
+    """A checksum of the globals, attributes and local functions that a lambda uses. Else 0.
+
+    It is stored, so it leaves out what changes with Python's version, or with a renamed variable.
+    """
+    if type(call) is not FunctionType:
+        return 0
+    functions: tuple[str, ...] = ()
+    for cell in call.__closure__ or ():
+        if type(cell.cell_contents) is FunctionType:
+            functions += (cell.cell_contents.__name__,)
+    return _checksum(call.__code__, functions)
+
+
+@lru_cache(1024)
+def _checksum(code: CodeType, functions: tuple[str, ...]) -> int:
+    return crc32(" ".join(sorted({*_names_in(code), *functions})).encode()) or 1
+
+
+def _names_in(code: CodeType) -> Iterator[str]:
+    yield from code.co_names
+    for constant in code.co_consts:
+        if isinstance(constant, CodeType):  # before Python 3.12, a comprehension has its own code
+            yield from _names_in(constant)
