@@ -1,5 +1,7 @@
 """Open runs meet code that has changed."""
 
+import asyncio
+
 import pytest
 
 import ritornello
@@ -168,3 +170,31 @@ async def test_a_lambda_does_not_get_the_result_of_another(
         code = repair
         await client.unpark(run.id)
         assert await run.result() == "paid"
+
+
+async def test_a_run_does_not_go_on_after_a_reaction_to_a_failure_that_is_gone(
+    ritornello_server: LocalServer,
+) -> None:
+    app, errors, done = ritornello.App(), [OSError()], []
+
+    def charge() -> None:
+        if errors:
+            raise errors.pop()
+
+    async def watch(charging: asyncio.Task[None]) -> None:
+        await asyncio.wait([charging])
+        if charging.exception():
+            await app.step(done.append, "refund")
+
+    @app.function(attempts=3)
+    async def sell() -> None:
+        charging = asyncio.create_task(app.step(charge))
+        await asyncio.create_task(watch(charging))
+        await charging
+        await app.step(done.append, "ship")
+
+    async with ritornello_server.run(app):
+        run = await sell.start()
+        with pytest.raises(RunParked, match="is missing now: it followed a failed step"):
+            await run.result()
+    assert done == ["refund"]
