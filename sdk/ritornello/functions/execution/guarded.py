@@ -6,7 +6,6 @@ That only decides whether a waiting function may stay in memory. Without the sou
 import ast
 import linecache
 import time
-from collections.abc import Iterator
 from functools import cache
 from pathlib import Path
 from types import CodeType, FrameType
@@ -14,6 +13,7 @@ from typing import Any
 
 from ritornello.functions.execution.clean_ups import is_of_runtime
 from ritornello.functions.execution.frames import first_line_of, line_of, place_of
+from ritornello.functions.values.lambdas import codes_in
 
 _HARMLESS = ("asyncio.timeout", "asyncio.TaskGroup")  # context managers that hold nothing
 _STARTED_S = time.time()
@@ -52,14 +52,7 @@ def _source(file: str) -> str:
 def _compiled(file: str) -> set[tuple[CodeType, bytes]]:
     """All code in a file, with its line numbers."""
     module = compile(_source(file), file, "exec", dont_inherit=True)
-    return {(code, code.co_linetable) for code in _nested_in(module)}
-
-
-def _nested_in(code: CodeType) -> Iterator[CodeType]:
-    for constant in code.co_consts:
-        if isinstance(constant, CodeType):
-            yield constant
-            yield from _nested_in(constant)
+    return {(code, code.co_linetable) for code in codes_in(module)}
 
 
 def _guards(node: Any) -> bool:  # noqa: ANN401 - any node

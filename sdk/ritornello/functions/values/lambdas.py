@@ -22,11 +22,13 @@ def checksum_of_lambda(call: object) -> int:
 
 @lru_cache(1024)
 def _checksum(code: CodeType, functions: tuple[str, ...]) -> int:
-    return crc32(" ".join(sorted({*_names_in(code), *functions})).encode()) or 1
+    names = {name for inner in codes_in(code) for name in inner.co_names}
+    return crc32(" ".join(sorted({*names, *functions})).encode()) or 1
 
 
-def _names_in(code: CodeType) -> Iterator[str]:
-    yield from code.co_names
+def codes_in(code: CodeType) -> Iterator[CodeType]:
+    """The code with its inner functions. Before Python 3.12, a comprehension is one."""
+    yield code
     for constant in code.co_consts:
-        if isinstance(constant, CodeType):  # before Python 3.12, a comprehension has its own code
-            yield from _names_in(constant)
+        if isinstance(constant, CodeType):
+            yield from codes_in(constant)
