@@ -105,16 +105,23 @@ def change(value: Any, back: Any, kind: Kind, *, may_drop_keys: bool) -> str | N
             if after is _ABSENT:
                 if not may_drop_keys:
                     return f"{_at(where)}{_owner(back, kind)} has no field {step!r}"
-            elif not _is_same_scalar(before, after):
+            elif not _is_plainly_kept(before, after):
                 found = search(before, after, part_kind, where + step, is_input=is_input)
                 if found is not None:
                     return found + _remedy(type(value), step)
         return None
 
+    if _is_plainly_kept(value, back):
+        return None
     return search(value, back, kind, "$", is_input=False)
 
 
-def _is_same_scalar(value: object, back: object) -> bool:
+def _is_plainly_kept(value: object, back: object) -> bool:
+    """A quick test for the usual parts: a scalar, or a flat dict that has become an object."""
+    if type(value) is dict:
+        is_flat = _SCALARS.issuperset(map(type, value.values()))
+        attributes = getattr(back, "__dict__", None)
+        return is_flat and attributes is not None and value.items() <= attributes.items()
     return type(value) in _SCALARS and type(value) is type(back) and value == back
 
 
@@ -320,7 +327,7 @@ def _pairs_of_dict_and_object(value: dict[Any, Any], back: object, kind: Kind) -
             yield key, Any, part, _ABSENT
         elif (name := names[key]) is not None:
             after = getattr(back, name, None)
-            if not _is_same_scalar(part, after):  # a path is slow to create
+            if not _is_plainly_kept(part, after):  # a path is slow to create
                 yield _item(key), fields[name].kind, part, after
 
 
