@@ -73,6 +73,8 @@ CANCEL: Final = "ritornello.cancel"  # the name of the message that asks a run t
 SCHEDULE_KEY: Final = b"schedule"
 # A shutdown whose reason begins like this is a *hand-back*: see `interruptions`.
 UNSTARTED: Final = "handed back unstarted"
+# Follows the number in the name of a consumer that confirms: see `last_attempts`.
+CONFIRMS: Final = b"~"
 # The name of the value in which a worker stores a handler's traceback.
 ERROR: Final = "ritornello.error"
 

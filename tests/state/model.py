@@ -18,6 +18,7 @@ from math import ceil
 from typing import Any
 
 from ritornello_state import parked_messages
+from ritornello_state.apply.last_attempts import NEVER_CONFIRMED, UNCONFIRMED
 from ritornello_state.codec import plain
 from ritornello_state.errors import (
     Failure,
@@ -144,6 +145,7 @@ from ritornello_state.results import (
 )
 from ritornello_state.transitions import Act, Phase
 
+CONFIRMING = b"n/1/1~"  # a consumer that confirms its last attempts
 MALFORMED = Malformed("")
 ASLEEP = (Phase.STORED, Phase.WAITING, Phase.DONE)
 PAUSES = (Cause.REQUESTED, Cause.PARKED, Cause.REPEATED, Cause.PAUSES_GROUP)
@@ -1163,6 +1165,8 @@ class Model:
         self._forget_key_if_used(session, operation.epoch)
         self._revise(session)
         self._renew_if_active(session)
+        if operation.epoch is not None:
+            self._drop_unconfirmed(session)
         if operation.data:
             session.chunks.append(operation.data)
         self._emit(EventKind.APPENDED, session)
@@ -1746,6 +1750,7 @@ class Model:
         source = self.phase(session)
         policy = self.state.themes[session.theme].policy
         parks = False
+        was_unconfirmed = source is Phase.ACTIVE and self._drop_unconfirmed(session)
         keeps_place = source is Phase.ACTIVE and self._keeps_place(session, cause, repeat_after_ms)
         failures = session.attempts if source is not Phase.ACTIVE else self.failures(session)
         if source is Phase.ACTIVE:
@@ -1760,7 +1765,11 @@ class Model:
             ):
                 cause = Cause.REPEATED
             elif cause != Cause.PAUSES_GROUP and 0 < policy.max_attempts <= failures:
-                parks, repeat_after_ms = True, 0
+                if was_unconfirmed:
+                    session.attempts -= 1
+                    cause, reason, keeps_place = Cause.SHUTDOWN, NEVER_CONFIRMED, False
+                else:
+                    parks, repeat_after_ms = True, 0
         if repeat_after_ms is None:
             repeat_after_ms = policy.delay_ms(session.session_id, failures)
         is_hand_back = source is Phase.ACTIVE and self._is_hand_back(cause, reason)
@@ -2173,6 +2182,10 @@ class Model:
         session.consumer = consumer
         session.lease_ms = policy.lease_ms
         session.progress_ms = policy.progress_ms
+        is_last = 0 < policy.max_attempts <= self.failures(session)
+        if is_last and consumer == CONFIRMING and self.level >= PARKING_LEVEL:
+            mark = HistoryEntry(Cause.SHUTDOWN, UNCONFIRMED, 1, self.now_ms, self.now_ms)
+            session.history.append(mark)
         if session.first_unseen is not None:
             session.first_unseen = session.next_message
             session.start = None
@@ -2188,7 +2201,14 @@ class Model:
         self._move(source, act, session)
         return Acquired(session.session_id, session.epoch, session.revision)
 
+    def _drop_unconfirmed(self, session: ModelSession) -> bool:
+        is_unconfirmed = bool(session.history) and session.history[-1].reason == UNCONFIRMED
+        if is_unconfirmed:
+            session.history.pop()
+        return is_unconfirmed
+
     def _deactivate(self, session: ModelSession, cause: int, reason: str) -> None:
+        self._drop_unconfirmed(session)
         session.phase = Phase.STORED
         session.consumer = None
         session.lease_ms = session.progress_ms = 0

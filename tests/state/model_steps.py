@@ -76,6 +76,7 @@ from ritornello_state.policy import POLICY_RANGES
 from ritornello_state.records import CANCEL, NOTICE, SCHEDULE_KEY
 from tests.state.model import (
     ASLEEP,
+    CONFIRMING,
     IN_IDEMPOTENT,
     IN_TXN,
     MALFORMED,
@@ -838,7 +839,7 @@ class Writer:
         return self.mostly(usual, 1, b"", b"x" * 257)
 
     def _consumer(self) -> bytes | None:
-        usual = self.random.choice((None, b"c", b"c", b"d", b"ee"))
+        usual = self.random.choice((None, b"c", b"c", b"d", CONFIRMING))
         return self.mostly(usual, 1, b"", b"x" * 65, b"f", b"g")
 
     def _data(self) -> bytes:

@@ -69,7 +69,6 @@ def batch_handler_for(
         call=handle_async if original.is_async else handle_sync,
         is_async=original.is_async,
         batching=batching,
-        max_attempts=int(original.defaults.get("max_attempts", 0)),
         timeout_s=lambda: original.newest.timeout_s,
     )
 

@@ -137,7 +137,7 @@ class Receiver:
         self._core = broker.client._core
         self._queues: dict[int, str] = {}  # by theme; cancelled queues stay
         self._is_over = False
-        self._intake = self._core.intake(self._on_arrival, self._on_refusal)
+        self._intake = self._core.intake(self._on_arrival, self._on_refusal, confirms=False)
 
     def subscribe(self, queues: list[str], prefetch: int) -> None:
         themes = {build.theme_of(self._broker.queue_theme(queue)): queue for queue in queues}

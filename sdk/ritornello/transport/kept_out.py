@@ -50,9 +50,6 @@ class KeptOut:
         self._group_due_s = -FOREVER  # when the last hand-back returns
         self._recalled_id = ""
         self._last_added: Held | None = None
-        # A *wave* is a series of sessions that stay, and follow each other closely.
-        self._wave_begun_s = -FOREVER
-        self._wave_ends_s = -FOREVER
 
     def is_leaving(self, now_s: float) -> bool:
         """Whether a crash could count against the last hand-back, or against its successors."""
@@ -94,18 +91,11 @@ class KeptOut:
         with self._lock:
             self._absent.pop(held.id, None)
 
-    def pause_s(self, held: Held, now_s: float, *, is_shared: bool) -> float:
-        """How long the neighbours of a session that stays may still be in flight.
-
-        A whole wave can share one pause, because a dead worker may have held thousands of sessions.
-        """
+    def pause_s(self, held: Held, now_s: float) -> float:
+        """How long the neighbours of a suspect that stays may still be in flight."""
         with self._lock:
-            if now_s > self._wave_ends_s:
-                self._wave_begun_s = now_s
-            self._wave_ends_s = now_s + 2 * PAUSE_S
             if held.id != self._recalled_id:
-                begun_s = max(self._wave_begun_s, self._added_s) if is_shared else now_s
-                return max(begun_s + PAUSE_S - now_s, 0)
+                return PAUSE_S
 
             # A recalled session comes alone, unless another has just left, or is nearly due.
             self._recalled_id = ""

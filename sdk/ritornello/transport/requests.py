@@ -191,6 +191,7 @@ class Held:
     # because they read the session first.
     users: int = 0
     is_unstarted: bool = False  # it was pushed, and no code of the program has got it yet
+    is_last_attempt: bool = False  # if so, confirm it with an `append` before the work begins
     is_isolating: bool = False  # a session that was kept out may get its slot: see `kept_out`
     is_detached: bool = False  # no task or thread waits for its verdict: see `sessions.detached`
 

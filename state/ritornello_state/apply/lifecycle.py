@@ -11,6 +11,7 @@ from ritornello_state import parked_messages
 from ritornello_state.apply import histories
 from ritornello_state.apply.capacity import Capacity
 from ritornello_state.apply.inboxes import Inboxes, Parking, Resend
+from ritornello_state.apply.last_attempts import UNCONFIRMED, is_unconfirmed, needs_confirmation
 from ritornello_state.ended import End, Ended
 from ritornello_state.errors import (
     LeaseLost,
@@ -295,12 +296,26 @@ class Lifecycle:
         session.progress_ms = policy.progress_ms
         self._tables.enter(session)
 
+        is_possibly_last = 0 < policy.max_attempts <= session.attempts  # saves the call
+        if is_possibly_last and needs_confirmation(session, self._tables.level):
+            now_ms = self._tables.now_ms
+            entry = HistoryEntry(int(Cause.SHUTDOWN), UNCONFIRMED, 1, now_ms, now_ms)
+            self._set_history(session, (*session.history, entry))
+
         if self.has_mail(session):
             # The response to a transaction has no messages.
             with_messages = self.with_messages and self._change_tracker.undo is None
             self.inboxes.hand_out(session, with_messages=with_messages)
         self.emit(_ACQUIRED, session)
         return Acquired(session.session_id, session.epoch, session.revision)
+
+    def drop_unconfirmed(self, session: Session) -> bool:
+        """Delete the mark of an unconfirmed last attempt. Returns whether there was one."""
+        if not is_unconfirmed(session, self._tables.level):
+            return False
+        self._change_tracker.will_change(session)
+        self._set_history(session, session.history[:-1])
+        return True
 
     def deactivate(
         self, session: Session, rule: Rule, phase: Phase, cause: Cause, reason: str
@@ -310,6 +325,8 @@ class Lifecycle:
         if session.theme.theme_id in self._functions and phase is not DONE:
             self._report_move(session, phase, int(cause))
 
+        if session.history:
+            self.drop_unconfirmed(session)
         self.revise(session)
         self._tables.leave(session)
         session.phase = phase

@@ -24,6 +24,7 @@ from ritornello_state.apply.interruptions import (
     may_keep_place,
     refund_delivery,
 )
+from ritornello_state.apply.last_attempts import NEVER_CONFIRMED
 from ritornello_state.apply.lifecycle import Lifecycle, raise_exceeded
 from ritornello_state.ended import End
 from ritornello_state.errors import (
@@ -381,6 +382,8 @@ class SessionOperations:
         self._lifecycle.revise_and_renew(session)
         if self._tables.unused:
             self._tables.mark_used(session, epoch)
+        if session.history and epoch is not None:
+            self._lifecycle.drop_unconfirmed(session)
         if data:
             self._tables.add_chunk(session, data)
 
@@ -551,6 +554,7 @@ class SessionOperations:
         if tables.is_hand_back(cause, reason):
             return self._hand_back(session, repeat_after_ms or 0, reason)
 
+        was_unconfirmed = self._lifecycle.drop_unconfirmed(session)
         last_due_ms = session.due_ms
         keeps_place = (
             tables.level >= INTERRUPTIONS_LEVEL
@@ -575,6 +579,10 @@ class SessionOperations:
             parks = 0 < policy.max_attempts <= failures
             if repeat_after_ms is None:
                 repeat_after_ms = policy.delay_ms(session.session_id, failures)
+
+        if parks and was_unconfirmed:
+            # The delay stays, in case the delivery itself kills its worker.
+            return self._hand_back(session, repeat_after_ms, NEVER_CONFIRMED)
 
         self._lifecycle.deactivate(session, rule, PARKED if parks else STORED, cause, reason)
         session.attempts = attempts

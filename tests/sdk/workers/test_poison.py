@@ -78,7 +78,7 @@ def test_few_recalled_suspects_need_a_pause(count, return_rate):
     pauses = 0
     while (absent := kept_out.recall()) is not None:
         del due_s[absent.held]
-        pause_s = kept_out.pause_s(absent.held, now_s, is_shared=False)
+        pause_s = kept_out.pause_s(absent.held, now_s)
         pauses += pause_s > 0
         now_s += pause_s + chance.uniform(0, 0.02)
         while due_s and due_s[first := next(iter(due_s))] <= now_s:

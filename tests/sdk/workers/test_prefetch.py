@@ -230,7 +230,7 @@ async def test_groups_keep_their_order(node, client, is_async):
 
 @pytest.mark.parametrize(
     ("why", "expected"),
-    [("max_attempts", 20), ("progress_ms", 11), ("max_active", 11), ("on_handled", 20)],
+    [("max_attempts", 21), ("progress_ms", 11), ("max_active", 11), ("on_handled", 20)],
 )
 async def test_it_stays_off_and_says_why(node, client, is_async, why, expected, caplog):
     def add_hook(worker):
@@ -249,13 +249,13 @@ async def test_it_stays_off_and_says_why(node, client, is_async, why, expected, 
     assert why in warning
 
 
-async def test_the_only_attempt_is_never_requested_ahead(node, client, is_async):
+async def test_the_only_attempt_costs_one_more_commit(node, client, is_async):
     await client.set_policy("job", max_attempts=1)
     await fill(client, 10)
     commits = Commits(node)
     async with working(node, is_async, lambda _: Remove(), prefetch=0):
         await until(lambda: commits.ended == 10)
-    assert commits.count == 2 * 10
+    assert commits.count == 1 + 2 * 10
 
 
 async def test_the_session_of_a_dead_worker_never_waits(node, client, is_async):

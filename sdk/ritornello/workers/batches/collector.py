@@ -11,9 +11,7 @@ from math import isqrt
 from typing import NamedTuple
 
 from ritornello.common.clock import now_s
-from ritornello.models import SessionView
-from ritornello.sessions.bridge import LoopBridge
-from ritornello.transport.core import Core, Intake
+from ritornello.transport.core import Intake
 from ritornello.transport.kept_out import PAUSE_S, has_lost_worker
 from ritornello.transport.requests import FOREVER, Held
 from ritornello.transport.slots import WAIT_MAX_S, Arrival
@@ -26,7 +24,7 @@ _RETURN_RATE_MAX = 10  # see `KeptOut.return_rate`
 _SETTLE_MAX_S = 5.0
 _POLL_S = 0.002
 _NO_PUSHES_MAX_S = 30.0  # a call that hangs must not block its theme
-_POLICY_S = 1.0  # how long the theme's `max_attempts` is cached
+_SERIES_S = 1.0  # risky calls that follow each other this closely share one pause
 
 
 class Batching(NamedTuple):
@@ -41,17 +39,13 @@ class Collector:
 
     def __init__(
         self,
-        core: Core,
         intake: Intake,
         theme: int,
         batching: Batching,
-        max_attempts: int,
         *,
         count_free_calls: Callable[[], int],
         start_call: Callable[[list[Arrival]], None],
     ) -> None:
-        """`max_attempts` is the handler's, which applies until the cluster has told its own."""
-        self._bridge = LoopBridge(core)
         self._consumer = intake.consumer
         self._slots = intake.consumer.slots
         self._theme = theme
@@ -59,10 +53,8 @@ class Collector:
         self._count_free_calls = count_free_calls
         self._start_call = start_call
 
-        self._max_attempts = max_attempts
-        self._policy_expires_s = -FOREVER
         self._fetch_size = batching.size
-        self._failed: list[Arrival] = []  # arrivals after a failure that were not checked yet
+        self._failed: list[Arrival] = []  # arrivals after a death that were not checked yet
         self._changed = asyncio.Event()
         self._risky: set[Held] = set()  # the first sessions of the calls that stop pushes
         self._risky_s = -FOREVER  # when the last such call began
@@ -77,12 +69,7 @@ class Collector:
         self._slots.on_waiting = self._on_arrival
         while True:
             self._changed.clear()
-            if self._failed:
-                self._isolate()  # at once, because a suspect may be about to start
-                await self._read_policy()
-                self._isolate()
-                self._failed.clear()
-
+            self._isolate()
             due_s = self._start_due_batches()
             with suppress(TimeoutError):
                 async with asyncio.timeout(None if due_s == FOREVER else due_s - now_s()):
@@ -99,7 +86,7 @@ class Collector:
         self._subscribe()
         timer = asyncio.get_running_loop().call_later(_NO_PUSHES_MAX_S, self._end_risk, first)
         try:
-            if now_s() > self._risky_s + _POLICY_S:  # other handlers hand their sessions back
+            if now_s() > self._risky_s + _SERIES_S:  # other handlers hand their sessions back
                 await asyncio.sleep(PAUSE_S)
             end_s = now_s() + _SETTLE_MAX_S
             while not self._is_settled() and now_s() < end_s:  # noqa: ASYNC110 - rare
@@ -125,25 +112,19 @@ class Collector:
             self._consumer.credit.subscribe(() if self._risky else (self._theme,), 0)
 
     def _on_arrival(self, arrival: Arrival) -> None:
-        if arrival.view.history and _failures_of(arrival.view) != _NO_FAILURES:
+        if arrival.view.history and has_lost_worker(arrival.view):
             self._failed.append(arrival)
         self._changed.set()
 
-    async def _read_policy(self) -> None:
-        if now_s() >= self._policy_expires_s:
-            max_attempts = await poison_isolation.read_max_attempts(self._bridge, self._theme)
-            if max_attempts is not None:
-                self._max_attempts = max_attempts
-            self._policy_expires_s = now_s() + _POLICY_S
-
     def _isolate(self) -> None:
         """Hand back the new sessions that must not share this process with another one."""
-        for arrival in self._failed:
+        failed, self._failed = self._failed, []
+        for arrival in failed:
             held = arrival.held
             view = arrival.view
-            if held not in self._slots.waiting or not has_lost_worker(view):
+            if held not in self._slots.waiting:
                 continue
-            is_suspect = self._is_suspect(view)
+            is_suspect = self._is_suspect(arrival)
             if not poison_isolation.enter(held, view, is_suspect=is_suspect, has_handler=True):
                 self._slots.take((held,))
                 verdict = poison_isolation.hand_back(held, view)
@@ -151,22 +132,17 @@ class Collector:
                     held, "shutdown", verdict.reason, verdict.after
                 )
 
-    def _is_suspect(self, view: SessionView) -> bool:
+    def _is_suspect(self, arrival: Arrival) -> bool:
         """Whether a session may share its process with no other one of a dead worker."""
-        attempt, is_after_death = _failures_of(view)
-        has_failed_often = attempt >= poison_isolation.SUSPECT_ATTEMPT or self._is_last(attempt)
-        return is_after_death and has_failed_often and self._size_for(view) == 1
+        attempt, is_after_death, is_last = _failures_of(arrival)
+        has_failed_often = attempt >= poison_isolation.SUSPECT_ATTEMPT or is_last
+        return is_after_death and has_failed_often and self._size_for(arrival) == 1
 
-    def _is_last(self, attempt: int) -> bool:
-        if self._consumer.credit.no_prefetch == "max_attempts":
-            return True
-        return attempt > 1 and 0 < self._max_attempts <= attempt
-
-    def _size_for(self, view: SessionView) -> int:
+    def _size_for(self, arrival: Arrival) -> int:
         """The largest batch in which a session may run."""
-        attempt = _failures_of(view).attempt
+        attempt, _, is_last = _failures_of(arrival)
         size = self._batching.size
-        if self._is_last(attempt):
+        if is_last:
             return 1
         if attempt == 1:
             return size
@@ -186,7 +162,7 @@ class Collector:
             if first is None:
                 break
 
-            size = self._size_for(first.view)
+            size = self._size_for(first)
             is_full = len(slots.waiting) >= min(size, self._fetch_size)
             lingers_until_s = first.at_s + self._batching.linger_s
             if is_full or slots.waiting_bytes >= BATCH_BYTES or now_s() >= lingers_until_s:
@@ -204,11 +180,11 @@ class Collector:
 
     def _take_batch(self, first: Arrival, size: int) -> list[Arrival]:
         """Take the first waiting session, and later sessions with the same failure count."""
-        failures = _failures_of(first.view)
+        failures = _failures_of(first)
         batch: list[Arrival] = []
         size_bytes = 0
         for arrival in self._slots.waiting.values():
-            if _failures_of(arrival.view) != failures:
+            if _failures_of(arrival) != failures:
                 continue
             if batch and (len(batch) == size or size_bytes + arrival.size_bytes > BATCH_BYTES):
                 break
@@ -219,7 +195,7 @@ class Collector:
         # If the next sessions are like these, fetch no more of them than can start soon.
         fitting = BATCH_BYTES * len(batch) // max(size_bytes, 1)
         self._fetch_size = max(min(self._batching.size, fitting, size * _SHRINK), 1)
-        if self._is_suspect(first.view):  # further suspects would only go back
+        if self._is_suspect(first):  # further suspects would only go back
             self._fetch_size = 1
         return batch
 
@@ -227,12 +203,15 @@ class Collector:
 class _Failures(NamedTuple):
     attempt: int  # 1, plus the failures in a row
     has_lost_worker: bool
+    is_last: bool
 
 
-_NO_FAILURES = _Failures(attempt=1, has_lost_worker=False)
+_NO_FAILURES = _Failures(attempt=1, has_lost_worker=False, is_last=False)
 
 
-def _failures_of(view: SessionView) -> _Failures:
-    if not view.history:
+def _failures_of(arrival: Arrival) -> _Failures:
+    view = arrival.view
+    is_last = arrival.held.is_last_attempt
+    if not view.history and not is_last:
         return _NO_FAILURES
-    return _Failures(poison_isolation.attempt_of(view), has_lost_worker(view))
+    return _Failures(poison_isolation.attempt_of(view), has_lost_worker(view), is_last)

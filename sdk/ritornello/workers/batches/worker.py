@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Any
 from ritornello import limits
 from ritornello.common.clock import awake_s, now_s
 from ritornello.common.log import Log
+from ritornello.errors import RitornelloError
 from ritornello.runs.lines import one_line
 from ritornello.sessions.bridge import LoopBridge, ThreadBridge
 from ritornello.sessions.session import Session
@@ -21,7 +22,7 @@ from ritornello.sessions.session_base import TOLD_TO_STOP, HeldSession, NotAVerd
 from ritornello.sessions.sync_session import Session as SyncSession
 from ritornello.transport.core import Core, Intake
 from ritornello.transport.kept_out import has_lost_worker
-from ritornello.transport.requests import FOREVER
+from ritornello.transport.requests import FOREVER, Request
 from ritornello.transport.slots import Arrival
 from ritornello.verdicts import Verdict
 from ritornello.workers.batches.collector import Batching, Collector
@@ -66,7 +67,6 @@ class BatchHandler:
     call: Callable[[Batch], Any]  # it raises no errors
     is_async: bool
     batching: Batching
-    max_attempts: int
     timeout_s: Callable[[], float | None]  # a redefinition can change it
 
 
@@ -108,11 +108,9 @@ class BatchWorker:
             _never_called, owner._on_refused, owner._worker_id, lambda: owner._is_stopping
         )
         self._collector = Collector(
-            self._core,
             self.intake,
             self._handler.theme,
             self._handler.batching,
-            self._handler.max_attempts,
             count_free_calls=self._count_free_calls,
             start_call=self._start_call,
         )
@@ -184,11 +182,26 @@ class BatchWorker:
         first = arrivals[0].held
         is_risky = has_lost_worker(arrivals[0].view)
         async with self._collector.without_pushes(first) if is_risky else nullcontext():
-            if sessions := self._open_sessions(arrivals):
+            if sessions := self._open_sessions(await self._confirm(arrivals)):
                 batch = Batch(sessions)
                 await self._run_handler(batch)
                 await self._end(batch)
         consumer.free_slot(first)  # recalls a session that was kept out
+
+    async def _confirm(self, arrivals: list[Arrival]) -> list[Arrival]:
+        """Confirm a last attempt, which runs alone. Returns the sessions that may begin."""
+        held = arrivals[0].held
+        if not held.is_last_attempt or self._owner._is_stopping:
+            return arrivals
+
+        fields = {"op": "append", "id": held.id, "epoch": held.epoch, "data": b""}
+        request = Request(fields, now_s() + self._core.options.timeout_s, held=(held,))
+        try:
+            await LoopBridge(self._core).ask(request, held.consumer)
+        except RitornelloError:
+            held.consumer.give_back(held)
+            return []
+        return arrivals
 
     def _open_sessions(self, arrivals: list[Arrival]) -> list[HeldSession]:
         sessions: list[HeldSession] = []
