@@ -214,8 +214,13 @@ class Operations(LazyBase):
         if len(consumers) > 1:
             raise ValueError("one client or worker must hold all sessions of a transaction")
 
+        # Only the holder's thread may use its connection, even if another client began this.
+        bridge = self._bridge()
+        if self._sessions and self._sessions[0]._core is not bridge.core:
+            bridge = type(bridge)(self._sessions[0]._core)
+
         try:
-            await self._bridge().ask(request, consumers.pop() if consumers else None)
+            await bridge.ask(request, consumers.pop() if consumers else None)
         except RitornelloError as error:
             # The transaction can be committed again, unless it may have been done.
             self._is_committed = error.outcome is Outcome.UNKNOWN

@@ -37,6 +37,8 @@ from ritornello.errors import (
     WrongPhase,
 )
 from ritornello.testing import LocalServer
+from ritornello.transport.consumer import Consumer
+from ritornello.transport.requests import Request
 from ritornello_api.security.tokens import new_token
 from tests.api.security.files import entry
 from tests.api.servers import HTTP, Running, cluster_of_three, server
@@ -154,6 +156,30 @@ async def test_a_transaction_is_all_or_nothing(client: Client) -> None:
     with pytest.raises(ValueError, match="at least one"):
         async with client.txn():
             pass
+
+
+async def test_a_transaction_through_another_client_runs_in_the_holders_thread(
+    ritornello_server: LocalServer, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """In the other client's thread, it would be committed, but return late or never."""
+    threads = {}
+    ask = Consumer.ask
+
+    def recording_ask(consumer: Consumer, request: Request) -> None:
+        threads[request.op] = threading.get_ident()
+        ask(consumer, request)
+
+    monkeypatch.setattr(Consumer, "ask", recording_ask)
+    async with (
+        ritornello_server.client() as holder,
+        ritornello_server.client() as other,
+        holder.new(THEME) as session,
+    ):
+        async with asyncio.timeout(20), other.txn() as txn:
+            txn.remove(session)
+            txn.new(OTHER)
+        assert not session.is_held
+    assert threads["txn"] == threads["new"]
 
 
 async def test_a_transaction_needs_no_held_session(client: Client) -> None:
