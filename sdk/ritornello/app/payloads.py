@@ -38,7 +38,8 @@ def payload_type_of(
 
     if is_batch:
         _check_sessions(call, signature)
-    elif given is not None or not _accepts(signature, 1):
+    elif given is not None or not _accepts(signature, 1) or not hasattr(call, "__wrapped__"):
+        # A wrapper may turn the session into the argument that its function expects.
         _check_session(call, signature)
 
     # A default value or a wrapper may supply a second argument. Such a handler has no payload.
@@ -76,7 +77,7 @@ def _check_session(call: Callable[..., Any], signature: inspect.Signature) -> No
     kind = None
     with suppress(Exception):
         kind = _annotation_of(call, signature, 0)
-    if isinstance(kind, type) and is_structured_class(kind):
+    if isinstance(kind, type) and (kind in (str, int, bytes) or is_structured_class(kind)):
         raise TypeError(
             f"the first parameter of {name_of(call)} gets the session: write (session, "
             f"payload: {kind.__name__})"

@@ -91,6 +91,8 @@ def test_a_handler_that_one_argument_can_call_stays_a_function(app):
 
     assert app.handler("a")(with_default) is with_default
     assert app.handler("b")(injecting) is injecting
+    parsing = wraps(only_payload)(lambda session: only_payload(*session.json(Order)))
+    assert app.handler("d")(parsing) is parsing
     assert isinstance(app.handler("c", payload=Order)(injecting), ritornello.sync.TypedHandler)
 
 
@@ -118,6 +120,12 @@ def test_the_annotation_is_found_behind_wrappers(app):
 def unknown(session, order: "Session"): ...
 
 
+def only_payload(order: Order): ...
+
+
+def only_number(order_id: int): ...
+
+
 def unstorable(session, order: ritornello.Client): ...
 
 
@@ -128,6 +136,8 @@ def unstorable(session, order: ritornello.Client): ...
         (lambda app: app.handler("a")(lambda _a, _b, _c: None), "or two: the session and its"),
         (lambda app: app.handler("a", payload=Order)(lambda _: None), "with payload="),
         (lambda app: app.handler("a")(unknown), "'Session' is not defined.*payload="),
+        (lambda app: app.handler("a")(only_payload), r"write \(session, payload: Order\)"),
+        (lambda app: app.handler("a")(only_number), r"write \(session, payload: int\)"),
         (lambda app: app.handler("a")(unstorable), "Client cannot be stored"),
         (lambda app: app.handler("a")(ship).new(Label(7)), "the payload of ship"),
         (lambda app: app.handler("a")(ship).new(Order(7)), "Expected `str`"),
