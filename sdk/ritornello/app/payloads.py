@@ -154,10 +154,23 @@ def read_payload(session: HeldSession, payload_type: PayloadType) -> object:
     """Decode a session's payload. Raises `Park` if it is invalid."""
     session._payload_type = payload_type
     chunks = session._view.chunks
+    if len(chunks) > 1:
+        session._has_unread_payload = any(_is_payload(chunk, payload_type) for chunk in chunks[1:])
     try:
         return payload_type.read(split_mark(chunks[0])[1] if chunks else b"")
     except InvalidPayload as fault:
         raise Park(f"invalid payload: {fault}") from None
+
+
+def _is_payload(chunk: bytes, payload_type: PayloadType) -> bool:
+    """Whether a producer may have appended this chunk, as with `bring_forward`."""
+    if split_mark(chunk)[0] is not None:  # saved progress
+        return False
+    try:
+        payload_type.read(chunk)
+    except Exception:  # noqa: BLE001 - a user's class may refuse other data with any error
+        return False
+    return True
 
 
 def log_invalid(session: HeldSession, parked: Park) -> None:

@@ -369,6 +369,8 @@ class Operations(LazyBase):
 
     def remove(self, session: HeldSession | Target) -> None:
         """Delete a session."""
+        if isinstance(session, HeldSession):
+            session._check_payloads_read()
         self._add("remove", session, {})
 
     def store(

@@ -1,0 +1,77 @@
+"""A payload that `bring_forward` has appended is read, or its session is parked."""
+
+import pytest
+
+import ritornello.sync
+from ritornello import Finish, Remove
+from tests.sdk.apps import connections_of
+
+pytestmark = pytest.mark.live
+
+
+@pytest.fixture
+def app(ritornello_server):
+    app = ritornello.sync.App(ritornello_server.url)
+    with connections_of(app):
+        yield app
+
+
+def after_work(app, *chunks):
+    """The session with these chunks, once a worker has ended or parked it."""
+    client = app.client()
+    for chunk in chunks:
+        created = client.new("ship", chunk, key="a", after=0, on_conflict="bring_forward")
+    with app.working():
+        return client.get(created.id, wait=50)
+
+
+def remove_in_transaction(app, session):
+    with app.client().txn() as txn:
+        txn.remove(session)
+
+
+@pytest.mark.parametrize(
+    "end",
+    [
+        lambda *_: Remove(),
+        lambda *_: Finish("sent", keep="1h"),
+        lambda _, session: session.remove(),
+        lambda _, session: session.replace("503"),
+        remove_in_transaction,
+    ],
+    ids=["Remove", "Finish", "remove", "replace", "txn"],
+)
+def test_an_unread_payload_is_not_deleted(app, caplog, end):
+    @app.handler("ship")
+    def ship(session, _order: int):
+        verdict = end(app, session)
+        return verdict if session.is_held else None
+
+    ended = after_work(app, "501", "502")
+    assert (ended.phase, ended.chunks) == ("parked", (b"501", b"502"))
+    assert ended.history[-1].reason.startswith("unread payload")
+    assert [getattr(record, "code", "") for record in caplog.records].count("payload_unread") == 1
+
+
+def test_a_batch_keeps_an_unread_payload(app):
+    @app.handler("ship", batch=5)
+    def ship(_sessions, _orders: list[int]):
+        return Remove()
+
+    assert after_work(app, "501", "502").phase == "parked"
+
+
+def test_a_handler_can_read_all_payloads(app):
+    @app.handler("ship")
+    def ship(session, order: int):
+        return Finish([order, *session.saved(int)], keep="1h")
+
+    assert after_work(app, "501", "502").json() == [[501, 502]]
+
+
+def test_other_chunks_need_not_be_read(app):
+    @app.handler("ship")
+    def ship(_session, _order: int):
+        return Finish(keep="1h")
+
+    assert after_work(app, "501", "paid").phase == "done"
