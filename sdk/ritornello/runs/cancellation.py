@@ -61,7 +61,10 @@ def is_at_rest(session: Session) -> bool:
 
 
 def is_cancelled(session: Session) -> bool:
-    return any(message.name == CANCEL for message in session.messages or ())
+    """Whether a run has a cancellation, other than that of a schedule's earlier round."""
+    numbers = {message.number for message in session.messages or () if message.name == CANCEL}
+    call = call_of(session.chunks[0]) if numbers and session.chunks else None
+    return call is not None and not numbers.issubset(call.received)
 
 
 def has_begun(call: Call, records: Iterable[Record], history: Iterable[Cause]) -> bool:

@@ -386,6 +386,17 @@ async def test_after_a_conflict_a_run_is_cancelled_if_it_still_passes_the_filter
     assert (await http.get(f"/v1/sessions/{id}")).status == (200 if skipped else 404)
 
 
+async def test_a_run_that_is_parked_during_the_action_is_cancelled(
+    ritornello_server: LocalServer, http: Client
+) -> None:
+    await http.post("/v1/functions/ship/runs")
+    plan = await act(http, "function=ship", "cancel", dry_run=True)
+    ritornello_server.clock.advance(1)
+    await park(http, "1")
+    done = await act(http, "function=ship", "cancel", id=plan["id"])
+    assert (done["count"], done["skipped"]) == (1, {})
+
+
 async def test_a_cancellation_says_why_it_leaves_runs_out(
     ritornello_server: LocalServer, http: Client
 ) -> None:

@@ -7,7 +7,10 @@ import pytest
 
 import ritornello
 from ritornello.testing import LocalServer
+from ritornello_api.routes.runs import cancel_and_repair
+from ritornello_api.schemas.problems import refusal
 from tests.api.http.client import Client
+from tests.api.runs.calls import act
 
 pytestmark = pytest.mark.live
 
@@ -57,6 +60,85 @@ async def test_a_run_that_has_not_begun_needs_no_worker_to_be_cancelled(http: Cl
     await http.post(START, json={"after": "7d"})
     assert (await http.post("/v1/runs/1/cancel")).json == {"id": "1", "undoes": False}
     assert (await http.get("/v1/sessions/1")).status == 404
+
+
+@pytest.fixture
+def shipped(app: ritornello.App) -> list[str]:
+    """Defines `order`, whose child ships after an hour."""
+    names: list[str] = []
+
+    @app.function
+    async def ship(name: str) -> None:
+        await app.sleep("1h")
+        await app.step(names.append, name)
+
+    @app.function
+    async def order(name: str) -> None:
+        await (await ship.start(name)).result()
+
+    return names
+
+
+async def test_a_repeated_cancel_spares_the_children_of_a_later_run(
+    ritornello_server: LocalServer, http: Client, app: ritornello.App, shipped: list[str]
+) -> None:
+    async with ritornello_server.run(app) as running:
+        for name in ("first", "second"):
+            await http.post("/v1/functions/order/runs", json={"key": "a", "args": [name]})
+            await running.advance("1s")
+            headers = {"Idempotency-Key": "once"}
+            answer = await http.post("/v1/functions/order/keys/a/cancel", headers=headers)
+            assert answer.json["undoes"]
+            await running.advance("1s")
+        await running.advance("2h")
+    assert shipped == ["second"]
+
+
+@pytest.mark.usefixtures("shipped")
+@pytest.mark.parametrize("is_bulk", [False, True])
+async def test_a_repeated_cancel_reaches_the_children_that_the_first_has_missed(
+    ritornello_server: LocalServer,
+    http: Client,
+    app: ritornello.App,
+    monkeypatch: pytest.MonkeyPatch,
+    is_bulk: bool,
+) -> None:
+    async with ritornello_server.run(app) as running:
+        await http.post("/v1/functions/order/runs", json={"args": ["first"]})
+        await running.advance("1m")
+    submit = cancel_and_repair.submit
+
+    async def refusing_the_child(call, operations, *args, **kwargs) -> bool:
+        if operations[0]["id"] == "2":
+            monkeypatch.undo()
+            raise refusal("run_changed", "the run changes too quickly", retryable=True)
+        return await submit(call, operations, *args, **kwargs)
+
+    monkeypatch.setattr(cancel_and_repair, "submit", refusing_the_child)
+    path, fields = "/v1/runs/1/cancel", {}
+    if is_bulk:
+        plan = await act(http, "function=order", "cancel", dry_run=True)
+        path, fields = "/v1/run_actions?function=order", {"action": "cancel", "id": plan["id"]}
+    assert (await http.post(path, json=fields)).json["outcome"] == "unknown"
+    assert (await http.post(path, json=fields)).status == 200
+    messages = (await http.get("/v1/sessions/2")).json.get("messages", [])
+    assert [message["name"] for message in messages] == ["ritornello.cancel"]
+
+
+@pytest.mark.usefixtures("shipped")
+async def test_the_audit_log_has_each_cancelled_child(
+    ritornello_server: LocalServer,
+    http: Client,
+    app: ritornello.App,
+    caplog: pytest.LogCaptureFixture,
+) -> None:
+    async with ritornello_server.run(app) as running:
+        await http.post("/v1/functions/order/runs", json={"args": ["first"]})
+        await running.advance("1m")
+    with caplog.at_level(logging.INFO, "ritornello_api.audit"):
+        await http.post("/v1/runs/1/cancel")
+    lines = [record for record in caplog.records if record.message == "runs_cancel"]
+    assert [line.details["theme"] for line in lines] == ["order", "ship"]
 
 
 async def test_a_parked_run_shows_its_failure_and_is_repaired(

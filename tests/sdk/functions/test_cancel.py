@@ -82,6 +82,19 @@ async def test_a_late_cancel_does_not_charge_twice(ritornello_server, app, force
     assert charges == [100]
 
 
+async def test_a_run_that_is_gone_cannot_be_cancelled(ritornello_server, app):
+    @app.function
+    async def hold() -> None:
+        await app.receive("paid")
+
+    async with ritornello_server.run(app) as running:
+        run = await hold.start()
+        await running.advance("1m")
+        await run.cancel(force=True)
+        with pytest.raises(RunNotFound):
+            await run.cancel()
+
+
 def test_the_next_run_of_a_group_waits_for_a_blocking_step(ritornello_server):
     app = ritornello.sync.App()
     done = []
@@ -378,6 +391,56 @@ def test_a_released_worker_hands_a_cancelled_run_back(ritornello_server, tmp_pat
         printed, _ = worker.communicate(timeout=60)
     assert done == ["release"]
     assert printed.split() == ([b"charge"] if phase == "waiting" else [])
+
+
+@pytest.mark.slow
+@pytest.mark.needs("history")
+def test_beside_a_released_worker_a_cancel_still_waits_for_the_step(ritornello_server, tmp_path):
+    app = ritornello.sync.App(ritornello_server.url)
+    has_begun, may_end = threading.Event(), threading.Event()
+
+    @app.function
+    def hold() -> None:
+        app.step(lambda: has_begun.set() or may_end.wait(120))
+
+    unpack_commit(RELEASE, tmp_path, "sdk")
+    command = [sys.executable, "-c", RELEASED_WORKER, ritornello_server.url, "0"]
+    environment = os.environ | {"PYTHONPATH": str(tmp_path / "sdk")}
+    with app.working(concurrency=1), ritornello_server.sync_client() as client:
+        run = hold.start()
+        assert has_begun.wait(60)
+        with Popen(command, env=environment, stdin=PIPE, stdout=PIPE) as worker:  # noqa: S603
+            try:
+                hold.start()
+                assert worker.stdout.readline() == b"charge\n"
+                run.cancel()
+                assert not client.get(run.id).history, "the attempt goes on"
+            finally:
+                may_end.set()
+
+
+@pytest.mark.slow
+@pytest.mark.needs("history")
+def test_a_cancel_takes_a_child_from_a_released_worker(ritornello_server, tmp_path):
+    app = ritornello.sync.App(ritornello_server.url)
+    hold = ritornello.sync.App(ritornello_server.url).function(name="hold")(lambda: None)
+
+    @app.function
+    def order() -> None:
+        hold.start(key="a").result()
+
+    unpack_commit(RELEASE, tmp_path, "sdk")
+    command = [sys.executable, "-c", RELEASED_WORKER, ritornello_server.url, "3"]
+    environment = os.environ | {"PYTHONPATH": str(tmp_path / "sdk")}
+    with app.working():
+        run = order.start()
+        until_sync(lambda: run.status().phase == "waiting")
+        child = hold.get("a")
+        with Popen(command, env=environment, stdin=PIPE, stdout=PIPE) as worker:  # noqa: S603
+            until_sync(lambda: child.status().phase == "running")
+            run.cancel()
+            until_sync(lambda: child.status().phase not in {"running", "ready"})
+            assert worker.communicate(timeout=60)[0] == b""
 
 
 @pytest.mark.parametrize("force", [False, True])

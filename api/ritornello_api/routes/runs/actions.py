@@ -113,6 +113,10 @@ async def act(call: Call) -> web.Response:
         await _log_once(call, fields, filter_options)
         await _wait_past_dry_run(call, began_ms)
     await _make_changes(changes, answer, dry_run=fields.dry_run)
+    if fields.action == "cancel" and not fields.dry_run:
+        # A repeated page skips the runs that it has cancelled, but not their descendants.
+        ids = [conversions.session_of(run.session.id) for run in runs if isinstance(run, OpenRun)]
+        await cancel_and_repair.cancel_descendants(call, ids, is_logged=False)
     return call.answer(answer)
 
 
@@ -241,7 +245,6 @@ async def _plan_repair(
             operations, _ = plan(latest)
         if fields.action == "cancel":
             await cancel_and_repair.wake_cancelled(call, id, latest.session, is_logged=False)
-            await cancel_and_repair.cancel_descendants(call, id)
 
     if filters.search:
         effects = partial_match(filters, run.view(with_details=False)) | effects
@@ -266,9 +269,10 @@ def _plan(
     if session.created_ms > began_ms:
         raise RefusedError(IS_NEWER)
     # A busy run changes all the time, so cancel it even if it has changed since the dry run. This
-    # is safe, because a run cannot be cancelled twice.
-    is_busy = fields.action == "cancel" and session.phase != "parked"
-    if session.updated_ms > began_ms and not is_busy:
+    # is safe, because a run cannot be cancelled twice. But a parked cleanup would be repeated.
+    is_parked_clean_up = session.phase == "parked" and cancellation.is_cancelled(session)
+    is_safe = fields.action == "cancel" and not is_parked_clean_up
+    if session.updated_ms > began_ms and not is_safe:
         raise RefusedError("the run has changed since this action began")
 
     if fields.action == "unpark":
