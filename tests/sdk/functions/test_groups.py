@@ -169,7 +169,7 @@ async def test_all_runs_of_a_function_are_cancelled(app: ritornello.App) -> None
         runs = [await ship.start(2), *await ship.start_many([(3,)] * 600, after="1h")]
         await begun.wait()
         assert await ship.cancel_all(progress.append, force=True) == 601
-        assert progress == [499, 601]  # the first page has the schedule
+        assert progress == [200, 400, 600, 601]
         assert await done.result() == 1
         assert (await ship.get("schedule")).key == "schedule"
         for run in (runs[0], runs[-1]):
