@@ -209,7 +209,7 @@ def test_a_check_passes_no_cancellation_on(ritornello_server: LocalServer) -> No
     with ritornello_server.run(app) as running:
         tour.start(True, key="root")  # noqa: FBT003
         running.advance(0)
-    tour.get("root").cancel()
     with ritornello_server.sync_client() as client:
+        client.send(("tour", "root"), "ritornello.cancel")  # `cancel` would reach the child itself
         assert Checker(app._definitions[0]).check([client.get(("tour", "root"))]) == [None]
         assert not client.get(("tour", "child")).messages
