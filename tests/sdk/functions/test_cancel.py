@@ -188,6 +188,34 @@ def test_a_cancel_ends_a_run_that_only_restarts(ritornello_server):
         count.start(0, key="all").result()
 
 
+@pytest.mark.parametrize("is_redelivered", [False, True])
+def test_a_cancel_just_before_a_restart_skips_no_cleanup(ritornello_server, is_redelivered):
+    app = ritornello.sync.App()
+    done = []
+
+    def reserve() -> None:
+        hold.get("a").cancel()
+        until_sync(lambda: ritornello.current_run().is_cancelled)
+
+    @app.function
+    def hold(turn: int) -> None:
+        try:
+            if turn == 1:
+                app.step(reserve)
+                if is_redelivered and not done:
+                    done.append("fail")
+                    raise Later(0)
+                app.restart(2)
+            app.sleep("1d")
+        except ritornello.Cancelled:
+            app.step(done.append, "release")
+            raise
+
+    with ritornello_server.run(app), pytest.raises(RunNotFound):
+        hold.start(1, key="a").result()
+    assert done.count("release") == 1
+
+
 def test_a_cleanup_needs_no_source_file(ritornello_server):
     app = ritornello.sync.App()
     done = []

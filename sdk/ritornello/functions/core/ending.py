@@ -78,6 +78,7 @@ class Circumstances(Struct):
     pause_s: float | None  # the pause before a retry; None if the theme's policy decides
     fits_nobody: bool  # whether it is certain that no worker has code for the run
     has_cancel: bool = False  # whether the run was cancelled before this attempt
+    has_replayed: bool = False  # whether this attempt began with records
     answer: object = None  # the function's return value
     deadline_ms: int | None = None
     is_late: bool = False  # whether the deadline has passed
@@ -213,7 +214,8 @@ def _without_error(report: Report, run: Circumstances) -> AttemptEnding | Need:
     # A cancelled run must not restart: it would be cancelled again and again.
     if report.is_cancelled or (report.restarts and report.has_raised_cancelled):
         return _after_deadline(report.overdue, run) if report.overdue else _cancelled(run)
-    if report.restarts and run.has_cancel:  # the function has no step that could raise `Cancelled`
+    # After a replay, the next call may raise `Cancelled`. Otherwise the function has no such step.
+    if report.restarts and run.has_cancel and not run.has_replayed:
         return _cancelled(run)
     if report.restarts:
         return AttemptEnding(Next.RESTART)
