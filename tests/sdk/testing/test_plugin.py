@@ -129,15 +129,19 @@ def test_it(ritornello_server, ritornello_sync_client, then):
 """
 
 RISKY = """
+from contextlib import suppress
 from ritornello.sync import App
-from ritornello.testing import LocalServer
 
-def test_elsewhere(ritornello_server):
-    def ship(): ...
+def test_a_caught_error(ritornello_server):
+    app = App()
 
-    with LocalServer() as other:
-        for server in (other, ritornello_server):
-            App(server.url).function(ship).start()
+    @app.function
+    def sell():
+        with suppress(ValueError):
+            app.step(int, "x")
+
+    with ritornello_server.run(app):
+        sell.start().result()
 """
 
 # Makes pytest behave as if the server were not installed.
@@ -170,7 +174,7 @@ def test_risks_are_shown_and_fail_no_test(pytester: pytest.Pytester) -> None:
     pytester.makepyfile(RISKY)
     result = run(pytester, "-W", "error")
     result.assert_outcomes(passed=1, warnings=1)
-    result.stdout.fnmatch_lines(["*:9: *starts ship at http*"])
+    result.stdout.fnmatch_lines(["*:7: UsageWarning: sell returns after the step int has failed*"])
 
 
 def test_parked_runs_are_listed_unless_the_test_has_looked(pytester: pytest.Pytester) -> None:
