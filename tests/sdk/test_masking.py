@@ -5,7 +5,7 @@ from dataclasses import dataclass
 import pytest
 
 from ritornello.functions.values.final import error_of, raised_of, with_shapes
-from ritornello.runs.masking import masked
+from ritornello.runs.masking import mask_urls
 
 
 @pytest.mark.parametrize(
@@ -24,7 +24,7 @@ from ritornello.runs.masking import masked
     ],
 )
 def test_a_credential_is_masked(text, expected):
-    assert masked(text) == masked(expected) == expected
+    assert mask_urls(text) == mask_urls(expected) == expected
 
 
 @pytest.mark.parametrize(
@@ -38,7 +38,7 @@ def test_a_credential_is_masked(text, expected):
     ],
 )
 def test_other_text_stays(text):
-    assert masked(text) == text
+    assert mask_urls(text) == text
 
 
 @dataclass

@@ -40,7 +40,7 @@ from ritornello.functions.values.final import checked, first_error, is_final, ma
 from ritornello.functions.views import status_of
 from ritornello.models import SessionView
 from ritornello.runs.failures import all_failures
-from ritornello.runs.masking import masked
+from ritornello.runs.masking import mask_urls
 from ritornello.runs.records import Call
 from ritornello.sessions.bridge import run
 from ritornello.sessions.calls import session_of
@@ -67,7 +67,7 @@ __all__ = [
     "is_in_function",
     "make_queue",
     "mark_final",
-    "masked",
+    "mask_urls",
     "outside_of_run",
     "step_key",
     "summary_of",

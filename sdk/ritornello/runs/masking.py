@@ -16,7 +16,7 @@ _PARAMETER = re.compile(r"([?#&][^\s=?#&]+=)(?!=)([^\s&\"]+)")
 _AFTER_URL = "'`)]}>,.:;"
 
 
-def masked(text: str) -> str:
+def mask_urls(text: str) -> str:
     """Replace the password and all query values of each URL."""
     if "@" in text:
         text = _PASSWORD.sub(rf"\g<1>{_MASK}", text)
@@ -26,10 +26,10 @@ def masked(text: str) -> str:
     if query is None:
         return text
     # An invalid URL may contain spaces, so its parameters can follow anywhere.
-    return text[: query.start()] + _PARAMETER.sub(_masked_parameter, text[query.start() :])
+    return text[: query.start()] + _PARAMETER.sub(_mask_parameter, text[query.start() :])
 
 
-def _masked_parameter(parameter: re.Match[str]) -> str:
+def _mask_parameter(parameter: re.Match[str]) -> str:
     name, value = parameter.groups()
     length = len(value.rstrip(_AFTER_URL))
     return name + _MASK + value[length:] if length else parameter[0]

@@ -16,7 +16,7 @@ from msgspec.structs import replace
 
 from ritornello.functions.values.shapes import Restorer, Shape, full_name, shape_of
 from ritornello.runs.lines import error_line
-from ritornello.runs.masking import masked
+from ritornello.runs.masking import mask_urls
 from ritornello.runs.records import Raised
 
 Final = type[Exception] | tuple[type[Exception], ...]
@@ -205,7 +205,7 @@ def _members(kind: type) -> set[str]:
 def _text(error: Exception) -> str:
     """Return the text of an error, masked, shortened and as valid Unicode."""
     try:
-        text = masked(str(error)).encode(errors="backslashreplace")
+        text = mask_urls(str(error)).encode(errors="backslashreplace")
     except Exception:  # noqa: BLE001 - `__str__` may raise anything
         return ""
     if len(text) <= _VALUE_BYTES:
@@ -224,18 +224,19 @@ def _plain(value: Any) -> Any:  # noqa: ANN401 - any value
 
 def _plain_and_masked(value: Any) -> Any:  # noqa: ANN401 - any value
     # Bytes must be masked before they become Base64.
-    return _plain(_masked(msgspec.to_builtins(value, builtin_types=(bytes,))))
+    return _plain(_mask_members(msgspec.to_builtins(value, builtin_types=(bytes,))))
 
 
-def _masked(value: object) -> object:
+def _mask_members(value: object) -> object:
     match value:
         case str():
-            return masked(value)
+            return mask_urls(value)
         case bytes():
-            return masked(value.decode(errors="surrogateescape")).encode(errors="surrogateescape")
+            text = value.decode(errors="surrogateescape")
+            return mask_urls(text).encode(errors="surrogateescape")
         case list() | tuple():
-            return [*map(_masked, value)]
+            return [*map(_mask_members, value)]
         case dict():
-            return {_masked(key): _masked(member) for key, member in value.items()}
+            return {_mask_members(key): _mask_members(member) for key, member in value.items()}
         case _:
             return value
