@@ -43,12 +43,18 @@ class Cause(IntEnum):
     PARKED = 5  # parked by its consumer
     REPEATED = 6  # stored until a time or a message; not a failure; appears only in the history
     PAUSES_GROUP = 7  # like REPEATED, and its group is paused until it is due; from level 5 on
+    POSTPONES_GROUP = 8  # like SHUTDOWN, and its group is paused until it is due; from level 15 on
 
+
+# These causes neither count as an attempt, nor reset the number of failures.
+SHUTDOWNS = frozenset((Cause.SHUTDOWN, Cause.POSTPONES_GROUP))
+GROUP_PAUSES = frozenset((Cause.PAUSES_GROUP, Cause.POSTPONES_GROUP))
 
 # The names of the causes, as clients see them.
 CAUSE_NAMES = {int(cause): cause.name.lower() for cause in Cause} | {
     int(Cause.REPEATED): "requested",
     int(Cause.PAUSES_GROUP): "requested",
+    int(Cause.POSTPONES_GROUP): "shutdown",
 }
 
 
@@ -143,7 +149,7 @@ class Store(Operation):
 
     Without `repeat_after_ms`, the theme's policy determines the due time, but an active session
     with the cause `SHUTDOWN` is due at once. The reaper uses the cause `STALE`, with the epoch
-    whose lease has expired. The cause `PAUSES_GROUP` needs an epoch and `repeat_after_ms`.
+    whose lease has expired. The causes in `GROUP_PAUSES` need an epoch and `repeat_after_ms`.
     """
 
     target: Target

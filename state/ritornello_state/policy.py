@@ -9,10 +9,12 @@ from dataclasses import dataclass
 from enum import IntEnum
 from typing import NamedTuple
 
+from ritornello_state.levels import LEVEL, PARKING_LEVEL
 from ritornello_state.limits import DAY_MS, HOUR_MS, LIMIT_RANGES, SECOND_MS, Range, bounded, ranges
 
 _MASK = 2**64 - 1
 _REPEAT_MAX_MS = LIMIT_RANGES["repeat_after_ms"].default
+_REPEAT_MS = 10 * SECOND_MS
 _MINUTE_US = 60_000_000
 _BURST_US = 250_000  # a few times the interval between Ticks
 
@@ -42,7 +44,7 @@ class Policy:
     """
 
     repeat_ms: int = bounded(
-        10 * SECOND_MS, 0, _REPEAT_MAX_MS, "Retry delay, for a Store without repeat_after_ms."
+        _REPEAT_MS, 0, _REPEAT_MAX_MS, "Retry delay, for a Store without repeat_after_ms."
     )
     backoff: int = bounded(
         int(Backoff.FIXED),
@@ -111,12 +113,16 @@ class Policy:
         since=9,
     )
 
-    def delay_ms(self, session_id: int, attempts: int) -> int:
+    def delay_ms(self, session_id: int, attempts: int, level: int = LEVEL) -> int:
         """The delay until a session is due again after `attempts` attempts."""
         delay_ms = self.repeat_ms
         if self.backoff == Backoff.EXPONENTIAL:
+            cap_ms = self.repeat_cap_ms
+            # The cap shortens only a first delay that nobody has chosen.
+            if level >= PARKING_LEVEL and delay_ms != _REPEAT_MS:
+                cap_ms = max(cap_ms, delay_ms)
             # Every possible `repeat_cap_ms` is below 2**42 ms, so a larger shift is not needed.
-            delay_ms = min(delay_ms << min(max(attempts - 1, 0), 42), self.repeat_cap_ms)
+            delay_ms = min(delay_ms << min(max(attempts - 1, 0), 42), cap_ms)
         if self.jitter_permille:
             spread_ms = delay_ms * self.jitter_permille // 1000
             delay_ms += _mix(session_id, attempts) % (2 * spread_ms + 1) - spread_ms

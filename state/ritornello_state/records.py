@@ -31,7 +31,7 @@ from ritornello_state.limits import (
     VALUE_OVERHEAD_BYTES,
     WORKER_OVERHEAD_BYTES,
 )
-from ritornello_state.operations import Cause
+from ritornello_state.operations import GROUP_PAUSES, SHUTDOWNS, Cause
 from ritornello_state.policy import DEFAULT_POLICY, Defaults, Policy
 from ritornello_state.results import Result, weight
 from ritornello_state.size_accounting import SizeDiscounts
@@ -510,14 +510,14 @@ class Session(Record):
         for entry in reversed(self.history):
             if entry.cause in {Cause.REPEATED, Cause.PAUSES_GROUP}:
                 break
-            if entry.cause != Cause.SHUTDOWN:
+            if entry.cause not in SHUTDOWNS:
                 failures += entry.times
         return min(failures, self.attempts)  # unparking resets `attempts`, but not the history
 
     @property
     def pauses_group(self) -> bool:
         """Whether the session pauses its group as long as it is not due."""
-        return bool(self.history) and self.history[-1].cause == Cause.PAUSES_GROUP
+        return bool(self.history) and self.history[-1].cause in GROUP_PAUSES
 
     @property
     def last_reason(self) -> str:

@@ -132,7 +132,15 @@ from ritornello_state.operations import (
 )
 from ritornello_state.parked_messages import UNRECEIVED, ParkedMessage
 from ritornello_state.policy import POLICY_RANGES, Backoff, Policy
-from ritornello_state.records import CANCEL, HELD_MS, NEVER, NOTICE, SCHEDULE_KEY, HistoryEntry
+from ritornello_state.records import (
+    CANCEL,
+    ERROR,
+    HELD_MS,
+    NEVER,
+    NOTICE,
+    SCHEDULE_KEY,
+    HistoryEntry,
+)
 from ritornello_state.results import (
     Acquired,
     Created,
@@ -149,6 +157,8 @@ CONFIRMING = b"n/1/1~"  # a consumer that confirms its last attempts
 MALFORMED = Malformed("")
 ASLEEP = (Phase.STORED, Phase.WAITING, Phase.DONE)
 PAUSES = (Cause.REQUESTED, Cause.PARKED, Cause.REPEATED, Cause.PAUSES_GROUP)
+SHUTDOWNS = (Cause.SHUTDOWN, Cause.POSTPONES_GROUP)
+GROUP_PAUSES = {Cause.PAUSES_GROUP: DEFAULTS_LEVEL, Cause.POSTPONES_GROUP: PARKING_LEVEL}
 UNSTARTED = "handed back unstarted"
 LAST_ID = 2**64  # larger than every session id
 
@@ -569,7 +579,7 @@ class Model:
             for one in self.of_theme(theme_id)
             if one.group
             and self.phase(one) is Phase.STORED
-            and [entry.cause for entry in one.history[-1:]] == [Cause.PAUSES_GROUP]
+            and any(entry.cause in GROUP_PAUSES for entry in one.history[-1:])
         }
 
     def parked_expiries(self) -> list[tuple[int, int, int, int]]:
@@ -692,7 +702,13 @@ class Model:
         if self.level >= VERDICTS_LEVEL:
             session = copy.copy(session)
             session.messages = {}
-        _check_limit("session_bytes", session.limited_bytes, self.limits.session_bytes)
+        _check_limit("session_bytes", self._limited_bytes(session), self.limits.session_bytes)
+
+    def _limited_bytes(self, session: ModelSession) -> int:
+        if self.level >= PARKING_LEVEL:
+            session = copy.copy(session)
+            session.values = {name: one for name, one in session.values.items() if name != ERROR}
+        return session.limited_bytes
 
     def evictable(self) -> list[ModelSession]:
         return [one for one in self.state.sessions.values() if one.lost_key and not one.links]
@@ -1245,7 +1261,7 @@ class Model:
         if session.first_unseen is None or self.is_run(session):
             return None
         last_causes = {entry.cause for entry in session.history[-1:]}
-        if not is_held and last_causes - {*PAUSES, Cause.FAILED}:
+        if not is_held and last_causes - {*PAUSES, Cause.FAILED, Cause.POSTPONES_GROUP}:
             return 0
         return session.first_unseen if seen is None else seen
 
@@ -1485,15 +1501,17 @@ class Model:
                 new.values.pop(name, None)
             elif name not in new.values or new.values[name][1] != data:
                 new.values[name] = self.now_ms, data
-        if new.size_bytes > session.size_bytes:
+        if self._limited_bytes(new) > self._limited_bytes(session):
             self._check_own_bytes(new)
+        if new.size_bytes > session.size_bytes:
             self._check_share(
                 new.size_bytes - session.size_bytes, is_held=self._has_epoch(operation)
             )
         self._forget_key_if_used(session, operation.epoch)
         self._renew_if_active(session)
         session.values = new.values
-        self._emit(EventKind.PUBLISHED, session)
+        if list(values) != [ERROR] or self.level < VERDICTS_LEVEL:
+            self._emit(EventKind.PUBLISHED, session)
         self._notify(session, of_value=True)
         return session
 
@@ -1540,7 +1558,7 @@ class Model:
                 added_bytes += len(operation.start)
                 _check_limit("chunk_bytes", len(operation.start), limits.chunk_bytes)
                 _check_limit("session_bytes", added_bytes, limits.session_bytes)
-        data_bytes = session.limited_bytes + message_bytes
+        data_bytes = self._limited_bytes(session) + message_bytes
         _check_limit("chunk_bytes", len(data), limits.chunk_bytes)
         _check_limit("session_chunks", len(session.ordinary) + 1, limits.session_chunks)
         _check_limit("session_bytes", data_bytes, limits.session_bytes)
@@ -1700,12 +1718,10 @@ class Model:
     def do_Store(self, operation: Store) -> Result:  # noqa: N802
         if operation.cause not in list(Cause) or operation.cause == Cause.PARKED:
             raise Fail(MALFORMED)
-        has_all = self.level >= DEFAULTS_LEVEL and None not in {
-            operation.epoch,
-            operation.repeat_after_ms,
-        }
-        if operation.cause == Cause.PAUSES_GROUP and not has_all:
-            raise Fail(MALFORMED)
+        if operation.cause in GROUP_PAUSES:
+            has_all = None not in {operation.epoch, operation.repeat_after_ms}
+            if self.level < GROUP_PAUSES[Cause(operation.cause)] or not has_all:
+                raise Fail(MALFORMED)
         stale = operation.cause == Cause.STALE
         _check_limit("reason_chars", len(operation.reason), self.limits.reason_chars)
         if operation.repeat_after_ms is not None:
@@ -1754,7 +1770,7 @@ class Model:
         keeps_place = source is Phase.ACTIVE and self._keeps_place(session, cause, repeat_after_ms)
         failures = session.attempts if source is not Phase.ACTIVE else self.failures(session)
         if source is Phase.ACTIVE:
-            if cause == Cause.SHUTDOWN:
+            if cause in SHUTDOWNS:
                 session.attempts -= 1
                 if repeat_after_ms is None:
                     repeat_after_ms = 0
@@ -1771,7 +1787,7 @@ class Model:
                 else:
                     parks, repeat_after_ms = True, 0
         if repeat_after_ms is None:
-            repeat_after_ms = policy.delay_ms(session.session_id, failures)
+            repeat_after_ms = policy.delay_ms(session.session_id, failures, self.level)
         is_hand_back = source is Phase.ACTIVE and self._is_hand_back(cause, reason)
         if is_hand_back:
             self._refund(session)
@@ -1836,7 +1852,7 @@ class Model:
         for success in (Cause.REPEATED, Cause.PAUSES_GROUP):
             while success in causes:
                 causes = causes[causes.index(success) + 1 :]
-        failed = [one for one in causes if one != Cause.SHUTDOWN]
+        failed = [one for one in causes if one not in SHUTDOWNS]
         return min(len(failed) + 1, session.attempts)
 
     def do_Park(self, operation: Park) -> Result:  # noqa: N802
@@ -2240,8 +2256,8 @@ class Model:
             # Drop shutdowns first, since they do not count as attempts.
             causes = [one.cause for one in session.history[:-1]]
             places = [at for at, one in enumerate(session.history) if one.cause in pauses]
-            if Cause.SHUTDOWN in causes:
-                del session.history[causes.index(Cause.SHUTDOWN)]
+            if shutdowns := [at for at, cause in enumerate(causes) if cause in SHUTDOWNS]:
+                del session.history[shutdowns[0]]
             elif places in merged_after and len(causes) > 2 and self.level >= LINKS_LEVEL:
                 one = session.history.pop(1)
                 two = session.history[1]

@@ -73,7 +73,7 @@ from ritornello_state.operations import (
     Unpark,
 )
 from ritornello_state.policy import POLICY_RANGES
-from ritornello_state.records import CANCEL, NOTICE, SCHEDULE_KEY
+from ritornello_state.records import CANCEL, ERROR, NOTICE, SCHEDULE_KEY
 from tests.state.model import (
     ASLEEP,
     CONFIRMING,
@@ -800,7 +800,7 @@ class Writer:
                 values = {self._name(): self.random.choice((None, self._data())) for _ in range(2)}
                 return SetValues(target, epoch, tuple(values.items()))
             case "Publish":
-                return Publish(target, epoch, self._name(), self._data())
+                return Publish(target, epoch, self.mostly(self._name(), 30, ERROR), self._data())
             case "Await":
                 return Await(target, epoch, self._seen(session) or 0, self._repeat())
             case _:
@@ -866,7 +866,7 @@ class Writer:
             (Cause.REQUESTED, Cause.FAILED, Cause.DISCONNECTED, Cause.SHUTDOWN, Cause.STALE)
         )
         if self.chance(25 if self.model.level >= DEFAULTS_LEVEL else 2):
-            return Cause.PAUSES_GROUP
+            return self.random.choice((Cause.PAUSES_GROUP, Cause.POSTPONES_GROUP))
         return self.mostly(usual, 1, Cause.PARKED, 9, -1)
 
     def _reason(self) -> str:

@@ -150,6 +150,7 @@ OPERATION_SAMPLES: dict[str, Operation] = {
     "Store-by-key": Store(KEY, 2, 0),
     **{f"Store-cause-{cause.name.lower()}": Store(1, 2, cause=cause) for cause in Cause},
     "Store-cause-pauses_group": Store(1, 2, 60_000, Cause.PAUSES_GROUP),
+    "Store-cause-postpones_group": Store(1, 2, 60_000, Cause.POSTPONES_GROUP),
     "Store-long-repeat": Store(1, 2, 10 * 365 * 86_400_000),
     "Store-reason-of-many-tongues": Store(1, 2, None, Cause.FAILED, "zu spät ritornéllo 音楽"),
     "Acquire-absent": Acquire((7,)),

@@ -58,6 +58,7 @@ def additions() -> Iterator[tuple[int, Operation, type[Failure]]]:
     yield 4, op.Replace(1, None, b"", None, (0,)), Malformed
     yield 15, op.Send((7, b"key"), "paid", start=b"", group="ann"), Malformed
     yield 5, op.Store(1, 1, 1000, op.Cause.PAUSES_GROUP), Malformed
+    yield 15, op.Store(1, 1, 1000, op.Cause.POSTPONES_GROUP), Malformed
 
 
 def test_the_table_has_all_additions() -> None:

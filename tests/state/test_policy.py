@@ -2,6 +2,7 @@
 
 from collections import Counter
 
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -52,8 +53,15 @@ def test_an_exponential_delay_never_exceeds_the_cap(session_id: int, attempt: in
     assert exponential(1, REPEAT_MAX_MS).delay_ms(session_id, 64 + attempt) == REPEAT_MAX_MS
 
 
-def test_the_cap_also_applies_to_the_first_delay() -> None:
-    assert exponential(60_000, 1000).delay_ms(1, 1) == 1000
+@pytest.mark.parametrize(
+    ("level", "repeat_ms", "delay_ms"),
+    [(14, 60_000, 1000), (15, 60_000, 60_000), (15, 10_000, 1000)],
+)
+def test_the_cap_shortens_only_the_default_first_delay(
+    level: int, repeat_ms: int, delay_ms: int
+) -> None:
+    policy = exponential(repeat_ms, 1000)
+    assert [policy.delay_ms(1, attempt, level) for attempt in (1, 5)] == [delay_ms] * 2
 
 
 def test_the_cap_does_not_apply_to_a_fixed_delay() -> None:

@@ -113,6 +113,7 @@ ConnectionName = Annotated[str, Meta(min_length=1, max_length=256)]
 IdempotencyKey = Annotated[str, Meta(min_length=1, max_length=4096)]
 
 _CAUSES = {"requested": Cause.REQUESTED, "failed": Cause.FAILED, "shutdown": Cause.SHUTDOWN}
+_GROUP_CAUSES = {"requested": Cause.PAUSES_GROUP, "shutdown": Cause.POSTPONES_GROUP}
 _CONFLICTS = {choice.name.lower(): choice for choice in OnConflict}
 
 CauseName = Literal["requested", "failed", "shutdown"]
@@ -366,11 +367,11 @@ class Store(HolderRequest, tag="store", kw_only=True):
             self.epoch is None
             or self.repeat_after is None
             or self.seen is not None
-            or self.cause != "requested"
+            or self.cause not in _GROUP_CAUSES
         ):
             raise bad_request(
                 "`pause_group` needs `epoch` and `repeat_after`, and cannot be combined with "
-                "`cause` or `seen`"
+                "`seen` or the cause `failed`"
             )
         if self.seen is not None:
             if self.cause != "requested" or self.reason or self.if_revision is not None:
@@ -382,7 +383,7 @@ class Store(HolderRequest, tag="store", kw_only=True):
             target,
             self.epoch,
             optional_ms(self.repeat_after),
-            Cause.PAUSES_GROUP if self.pause_group else _CAUSES[self.cause],
+            _GROUP_CAUSES[self.cause] if self.pause_group else _CAUSES[self.cause],
             self.reason,
             self.if_revision,
         )

@@ -25,7 +25,7 @@ from ritornello_runs.failures import shown_length
 from ritornello_runs.records import CONTINUES_LATER
 from ritornello_state import Cause, Phase
 from ritornello_state.limits import THEME_MAX
-from ritornello_state.operations import CAUSE_NAMES
+from ritornello_state.operations import CAUSE_NAMES, SHUTDOWNS
 from ritornello_state.records import ID_MASK, HistoryEntry
 
 TURN_IDS = 256  # ids to check in one turn: 2 ms, if all sessions are packed
@@ -131,7 +131,7 @@ def _has_failed(session: Session) -> bool:
     ended_attempts = session.attempts - 1 if session.phase is Phase.ACTIVE else session.attempts
     for entry in reversed(_shown_history(session)):
         # A shutdown is no attempt. But after `Later`, the session waits for a chosen time.
-        if entry.cause != Cause.SHUTDOWN or entry.reason.startswith(CONTINUES_LATER):
+        if entry.cause not in SHUTDOWNS or entry.reason.startswith(CONTINUES_LATER):
             return entry.cause in FAILURES and ended_attempts > 0
     return False
 

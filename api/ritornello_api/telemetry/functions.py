@@ -41,6 +41,7 @@ _CAUSES: dict[int, str] = {
     Cause.DISCONNECTED: "lost",
     Cause.STALE: "lost",
     Cause.SHUTDOWN: _NO_ATTEMPT,
+    Cause.POSTPONES_GROUP: _NO_ATTEMPT,
 }
 
 

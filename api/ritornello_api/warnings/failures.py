@@ -14,6 +14,7 @@ from ritornello_api.node.readonly import Session
 from ritornello_api.schemas.identifiers import session_text
 from ritornello_api.warnings import rules
 from ritornello_state import Cause, Phase
+from ritornello_state.operations import SHUTDOWNS
 from ritornello_state.records import SCHEDULE_KEY
 
 _EXAMPLES_MAX = 10  # for each theme
@@ -106,6 +107,6 @@ def _keeps_failing(session: Session) -> bool:
     for entry in reversed(session.history):
         if entry.cause in FAILURES:
             failures += entry.times
-        elif entry.cause != Cause.SHUTDOWN:
+        elif entry.cause not in SHUTDOWNS:
             break
     return failures >= rules.FAILURES_MIN

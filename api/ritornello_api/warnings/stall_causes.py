@@ -19,6 +19,7 @@ from ritornello_runs.lines import one_line
 from ritornello_runs.records import CONTINUES_LATER
 from ritornello_state import Cause, Phase
 from ritornello_state.limits import MINUTE_MS
+from ritornello_state.operations import SHUTDOWNS
 from ritornello_state.records import HistoryEntry
 
 STALLED_MS = 15 * MINUTE_MS  # time without progress from which work counts as stalled
@@ -48,7 +49,7 @@ def interruptions_in(setbacks: Sequence[HistoryEntry]) -> int:
 
 def is_later(entry: HistoryEntry) -> bool:
     """Whether a handler has ended an attempt with `Later`."""
-    return entry.cause == Cause.SHUTDOWN and entry.reason.startswith(CONTINUES_LATER)
+    return entry.cause in SHUTDOWNS and entry.reason.startswith(CONTINUES_LATER)
 
 
 def warning_of(gateway: Gateway, theme: int, stall: Stall, *, is_full: bool) -> ClusterWarning:

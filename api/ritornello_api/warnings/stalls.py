@@ -23,8 +23,9 @@ from ritornello_api.node.readonly import Session, Theme
 from ritornello_api.node.views import is_group_free
 from ritornello_api.warnings.attempts import Attempt, observe
 from ritornello_api.warnings.stall_causes import STALLED_MS, Stall, interruptions_in, is_later
-from ritornello_state import Cause, Phase
+from ritornello_state import Phase
 from ritornello_state.limits import HOUR_MS, MINUTE_MS, SECOND_MS
+from ritornello_state.operations import SHUTDOWNS
 from ritornello_state.records import ID_MASK, HistoryEntry
 
 _INTERRUPTIONS_MIN = 10  # so many in a row are a stall, however short
@@ -295,7 +296,7 @@ def _setbacks_of(session: Session) -> list[HistoryEntry]:
                 setbacks.append(entry._replace(times=1, first_ms=entry.last_ms))
                 break
         resumed_ms = entry.first_ms
-        if entry.cause != Cause.SHUTDOWN:
+        if entry.cause not in SHUTDOWNS:
             if entry.times > attempts:
                 if attempts > 0:
                     setbacks.append(entry._replace(times=attempts, first_ms=entry.last_ms))

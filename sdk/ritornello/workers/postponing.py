@@ -25,11 +25,9 @@ def store_for(error: BaseException | None, session: HeldSession) -> Store | None
 
     after_s = max(delay_of(later), _DELAY_MIN_S)
     reason = f"{CONTINUES_LATER}: {later.reason}" if later.reason else CONTINUES_LATER
-    if later.group:
-        if session.group:
-            return Store(after_s, reason, pause_group=True)  # the server allows no cause with it
+    if later.group and not session.group:
         _warn_of_no_group(session)
-    return Store(after_s, reason, "shutdown")
+    return Store(after_s, reason, "shutdown", pause_group=later.group and bool(session.group))
 
 
 def check_group_pause(verdict: Verdict | None, session: HeldSession) -> None:

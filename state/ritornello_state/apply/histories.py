@@ -9,7 +9,7 @@ from typing import Final
 from ritornello_state.apply.interruptions import PAUSES, lasting_history
 from ritornello_state.limits import HOLDERS_PERCENT, SHORT_HISTORY_ENTRIES
 from ritornello_state.old_levels import LINKS_LEVEL, OVERFLOW_LEVEL
-from ritornello_state.operations import Cause
+from ritornello_state.operations import SHUTDOWNS, Cause
 from ritornello_state.records import HistoryEntry, Session
 from ritornello_state.tables import Tables
 
@@ -57,10 +57,10 @@ def with_entry(
 
 def _shorten(entries: list[HistoryEntry], level: int, *, is_short: bool) -> None:
     """Drop an entry, or merge two. The last entry always stays."""
-    causes = [entry.cause for entry in entries[:-1]]
-    if Cause.SHUTDOWN in causes:
-        del entries[causes.index(Cause.SHUTDOWN)]
-        return
+    for position, entry in enumerate(entries[:-1]):
+        if entry.cause in SHUTDOWNS:
+            del entries[position]
+            return
 
     if is_short:
         merges = _RESETS.isdisjoint([entry.cause for entry in entries[1:]])

@@ -43,6 +43,7 @@ from ritornello_state.policy import History
 from ritornello_state.records import (
     CANCEL,
     CANCELLED_BY,
+    ERROR,
     HELD_MS,
     NOTICE,
     SCHEDULE_KEY,
@@ -54,6 +55,7 @@ from ritornello_state.records import (
     SessionLink,
     Theme,
     ThemeName,
+    Value,
 )
 from ritornello_state.results import Acquired
 from ritornello_state.tables import Tables
@@ -170,8 +172,17 @@ class Lifecycle:
         return self._tables.notices.get(session.session_id) or 0
 
     def limited_bytes(self, session: Session) -> int:
-        """The size that `session_bytes` limits. Notices do not count."""
-        return session.data_bytes - NOTICE_BYTES * self.notice_count(session)
+        """The size that `session_bytes` limits. Notices and a traceback do not count."""
+        notices_bytes = NOTICE_BYTES * self.notice_count(session)
+        return session.data_bytes - notices_bytes - self._traceback_bytes(session)
+
+    def is_limited(self, value: Value) -> bool:
+        """Whether `session_bytes` counts a value. A traceback must leave room for the retry."""
+        return value.name != ERROR or self._tables.level < PARKING_LEVEL
+
+    def _traceback_bytes(self, session: Session) -> int:
+        traceback = self._tables.values_of(session.session_id).get(ERROR)
+        return 0 if traceback is None or self.is_limited(traceback) else traceback.size_bytes
 
     def check_session_bytes(self, session: Session, growth_bytes: int) -> None:
         """Check `session_bytes` for a change of the chunks or values."""
@@ -182,6 +193,7 @@ class Lifecycle:
             # Senders must not use up the capacity that the holder needs to handle their messages.
             messages_bytes = sum([message.size_bytes for message in tables.messages_of(session)])
             size_bytes = session.data_bytes - messages_bytes + growth_bytes
+            size_bytes -= self._traceback_bytes(session)
         if size_bytes > bound:
             raise_exceeded("session_bytes", size_bytes, bound)
 

@@ -284,11 +284,12 @@ class MessageOperations:
         count = len(values) - len(old) + len(new)
         if count > SESSION_VALUES_MAX:
             raise_exceeded("session_values", count, SESSION_VALUES_MAX)
+        limited_growth_bytes = self._limited_bytes(new) - self._limited_bytes(old)
+        if limited_growth_bytes > 0:
+            self._lifecycle.check_session_bytes(session, limited_growth_bytes)
         growth_bytes = sum([value.size_bytes for value in new]) - sum(
             [value.size_bytes for value in old]
         )
-        if growth_bytes > 0:
-            self._lifecycle.check_session_bytes(session, growth_bytes)
         self._capacity.check(growth_bytes, has_headroom=epoch is not None)
 
         if session.phase is ACTIVE:
@@ -311,3 +312,6 @@ class MessageOperations:
             self._lifecycle.emit(_PUBLISHED, session)
         self._lifecycle.notify_parents(session, ON_VALUE)
         return session.revision
+
+    def _limited_bytes(self, values: list[Value]) -> int:
+        return sum([value.size_bytes for value in values if self._lifecycle.is_limited(value)])

@@ -52,6 +52,8 @@ from ritornello_state.limits import (
 )
 from ritornello_state.old_levels import DEFAULTS_LEVEL, FUNCTIONS_LEVEL, INTERRUPTIONS_LEVEL
 from ritornello_state.operations import (
+    GROUP_PAUSES,
+    SHUTDOWNS,
     Cause,
     Handled,
     Link,
@@ -98,6 +100,10 @@ _DONE: Final = EventKind.DONE
 
 _STORE_CAUSES: Final = {
     int(cause): cause for cause in Cause if cause not in {Cause.PARKED, Cause.REPEATED}
+}
+_LEVEL_BY_CAUSE: Final = {
+    int(Cause.PAUSES_GROUP): DEFAULTS_LEVEL,
+    int(Cause.POSTPONES_GROUP): PARKING_LEVEL,
 }
 _RELEASE_CAUSES: Final = {
     int(cause): cause for cause in (Cause.FAILED, Cause.DISCONNECTED, Cause.SHUTDOWN)
@@ -476,8 +482,9 @@ class SessionOperations:
 
     def store(self, operation: tuple[Any, ...]) -> Stored:
         _, target, epoch, repeat_after_ms, cause, reason, if_revision = operation
-        pauses_group = cause == Cause.PAUSES_GROUP
-        if cause not in _STORE_CAUSES or (pauses_group and self._tables.level < DEFAULTS_LEVEL):
+        pauses_group = cause in GROUP_PAUSES
+        is_too_new = pauses_group and self._tables.level < _LEVEL_BY_CAUSE[cause]
+        if cause not in _STORE_CAUSES or is_too_new:
             raise Refused(Malformed("cause is out of range"))
         if pauses_group and (epoch is None or repeat_after_ms is None):
             raise Refused(Malformed("a Store that pauses a group needs an epoch and a time"))
@@ -502,7 +509,9 @@ class SessionOperations:
 
         # A producer changes only the due time, so a waiting session still waits for a message.
         if repeat_after_ms is None:
-            repeat_after_ms = session.theme.policy.delay_ms(session.session_id, session.attempts)
+            repeat_after_ms = session.theme.policy.delay_ms(
+                session.session_id, session.attempts, self._tables.level
+            )
         self._lifecycle.reschedule(session, _STORE, session.phase, repeat_after_ms)
         return Stored(session.session_id, session.revision, session.due_ms, parked=False)
 
@@ -566,7 +575,7 @@ class SessionOperations:
         knows_functions = tables.level >= FUNCTIONS_LEVEL
         attempts = session.attempts
         parks = False
-        if cause is Cause.SHUTDOWN:
+        if cause in SHUTDOWNS:
             # A shutdown does not count as an attempt.
             attempts -= 1
             repeat_after_ms = repeat_after_ms or 0
@@ -578,7 +587,7 @@ class SessionOperations:
             failures = session.failures if knows_functions else attempts
             parks = 0 < policy.max_attempts <= failures
             if repeat_after_ms is None:
-                repeat_after_ms = policy.delay_ms(session.session_id, failures)
+                repeat_after_ms = policy.delay_ms(session.session_id, failures, tables.level)
 
         if parks and was_unconfirmed:
             # The delay stays, in case the delivery itself kills its worker.

@@ -12,7 +12,7 @@ import ritornello.sync
 from ritornello import Hooks, Later, Remove, Store, otel, sentry
 from tests.sdk.functions.observers import events, exporter  # noqa: F401 - fixtures
 from tests.sdk.functions.working import in_a_task
-from tests.support.waiting import until, until_sync
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.live
 
@@ -50,10 +50,12 @@ def raising(*errors):
     return handle
 
 
-def test_it_neither_counts_nor_resets_failures(app, define, ritornello_server):
-    define(raising(KeyError(), KeyError(), Later(60, "a 429"), KeyError()), max_attempts=3)
+@pytest.mark.parametrize("group", [False, True])
+def test_it_neither_counts_nor_resets_failures(app, define, ritornello_server, group):
+    later = Later(60, "a 429", group=group)
+    define(raising(KeyError(), KeyError(), later, KeyError()), max_attempts=3)
     with ritornello_server.run(app) as running:
-        id = app.client().new("mail", after=0).id
+        id = app.client().new("mail", after=0, group="provider").id
         running.advance("20m")
         view = app.client().get(id)
     assert (view.phase, view.attempts) == ("parked", 3)
@@ -75,12 +77,22 @@ def test_park_works_in_a_task_group_too(app, define, ritornello_server, others, 
     assert (view.history[-1].reason == "no address") == (phase == "parked")
 
 
-def test_a_backoff_above_its_cap_is_logged(app, ritornello_server, caplog):
-    app.handler("daily", repeat_ms="1d")(lambda _: None)
-    app.handler("weekly", repeat_ms="1d", repeat_cap_ms="7d")(lambda _: None)
-    with ritornello_server.run(app):
-        until_sync(lambda: "Raise repeat_cap_ms" in caplog.text)
-    assert "retries of weekly" not in caplog.text
+def test_a_group_pause_keeps_the_failures_of_a_batch(app, ritornello_server):
+    handle = raising(*[KeyError(), Later(1, group=True)] * 3)
+    app.handler("mail", batch=10, max_attempts=3)(handle)
+    with ritornello_server.run(app) as running:
+        id = app.client().new("mail", after=0, group="provider").id
+        running.advance("20m")
+        view = app.client().get(id)
+    assert (view.phase, view.attempts) == ("parked", 3)
+
+
+def test_a_long_first_delay_is_not_capped(app, define, ritornello_server):
+    define(raising(*[KeyError()] * 9), repeat_ms="1d")
+    with ritornello_server.run(app) as running:
+        id = app.client().new("mail", after=0).id
+        running.advance("36h")
+        assert app.client().get(id).attempts == 2
 
 
 def test_later_hides_no_other_error_of_its_group(app, define, ritornello_server):

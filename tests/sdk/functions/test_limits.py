@@ -60,7 +60,7 @@ async def test_a_limit_that_leaves_the_code_leaves_the_cluster(
 ) -> None:
     await deploy(ritornello_server, max_active=20, pause="2h")
     policy = (await deploy(ritornello_server, pause="2h")).policy
-    assert (policy.max_active, policy.repeat_cap_ms) == (0, 7_200_000)
+    assert (policy.max_active, policy.repeat_ms) == (0, 7_200_000)
     assert (await deploy(ritornello_server)).policy.repeat_ms == 10_000
 
 

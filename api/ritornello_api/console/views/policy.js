@@ -31,6 +31,7 @@ const CHOICES = { fixed: "fixed delay", exponential: "exponential" };
 const ORDER = Object.keys(TITLES);
 const NONE = "no limit"; // shown for the value 0
 const SHOWN = 6; // number of attempts in the preview
+const DEFAULT_REPEAT_MS = 10_000; // the only first delay that the cap shortens
 const STEADY = 50; // after so many failures, delays no longer grow
 
 // How to show, edit and parse a field, which depends on the unit or prefix in its name. For a bound,
@@ -192,9 +193,10 @@ function limitOf({ max_attempts }, attempts) {
 /** @param {{ policy: Api.PolicyView, attempts?: number | null }} props */
 function Preview({ policy, attempts }) {
   const { repeat_ms, repeat_cap_ms } = policy;
+  const capMs = repeat_ms === DEFAULT_REPEAT_MS ? repeat_cap_ms : Math.max(repeat_cap_ms, repeat_ms);
   const delay = (failures) =>
     policy.backoff === "exponential"
-      ? Math.min(repeat_ms * 2 ** (failures - 1), repeat_cap_ms)
+      ? Math.min(repeat_ms * 2 ** (failures - 1), capMs)
       : repeat_ms;
   const parked = (most) => {
     let allMs = 0;

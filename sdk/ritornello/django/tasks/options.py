@@ -48,7 +48,8 @@ class Retries(NamedTuple):
             raise ValueError("timeout is 0, so no attempt could succeed")
 
         policy = defaults_of(options.get("pause"), options.get("pause_max"), None, {})
-        pauses_ms = policy.get("repeat_ms", PAUSE_MS), policy.get("repeat_cap_ms", PAUSE_MAX_MS)
+        first_ms = policy.get("repeat_ms", PAUSE_MS)
+        pauses_ms = first_ms, policy.get("repeat_cap_ms", max(first_ms, PAUSE_MAX_MS))
         return cls(attempts, _final_of(options), timeout_s, pauses_ms)
 
     def pause_s(self, failures: int) -> float:

@@ -44,6 +44,7 @@ from ritornello.errors import SecretMissing
 from ritornello.functions.core.divergence import HAND_BACK
 from ritornello.functions.core.interruptions import Later, Unreachable
 from ritornello.functions.core.reports import Misfit, Report
+from ritornello.functions.options import PAUSE_MS
 from ritornello.functions.values.final import is_final, summary_of
 from ritornello.models import Cause, Policy, SessionView
 from ritornello.runs.choices import Choices
@@ -292,7 +293,10 @@ def longest_pause_ms(policy: Policy, failures: int) -> int:
     """The longest time until a run is retried after this many failures in a row."""
     pause_ms = policy.repeat_ms
     if policy.backoff == "exponential":
-        pause_ms = min(pause_ms << min(failures - 1, 64), policy.repeat_cap_ms)
+        cap_ms = policy.repeat_cap_ms
+        if pause_ms != PAUSE_MS:  # the cap shortens only the default first pause
+            cap_ms = max(cap_ms, pause_ms)
+        pause_ms = min(pause_ms << min(failures - 1, 64), cap_ms)
     return pause_ms + pause_ms * policy.jitter_permille // 1000
 
 
