@@ -16,11 +16,11 @@ class Finish:
     """Verdict: the work is done, and has a result.
 
     For the retention period `keep`, the session keeps its key, and the result is its only chunk.
-    Without `keep`, no client gets the result, not even a waiting client.
+    With `keep=0`, no client gets the result, not even a waiting client.
     """
 
     result: Value = b""
-    keep: Seconds = 0
+    keep: Seconds = "1d"
     # For handlers without `Session.receive`: with a message of this number, the session stays open.
     seen: int | None = None
 

@@ -8,7 +8,7 @@ reason, the plugin is a separate package, and must work with pytest 6 and pluggy
 import sys
 import warnings
 from collections.abc import Callable, Generator, Iterator
-from itertools import filterfalse
+from itertools import filterfalse, product
 from typing import TYPE_CHECKING
 
 import pytest
@@ -21,9 +21,10 @@ if TYPE_CHECKING:
 
 _CLUSTERS = "ritornello_clusters"  # attribute of a test item, with its clusters
 _SERVER = "ritornello_local_server"  # attribute of a test item, with its in-memory server
-_PARKED = "parked {}s that the test has not looked at"  # the title in reports
+_UNSEEN = "{} {}s that the test has not looked at"  # the title in reports
+_STATES = ("parked", "failing")
 _LOOKS = {"run": "run.status()", "session": "client.get(id).phase"}
-_PARKED_MAX = 10  # lines for each test
+_UNSEEN_MAX = 10  # lines for each test
 _TO_ACCEPT = 'To accept this, use pytest\'s warning filter "ignore::ritornello.DeterminismWarning".'
 
 
@@ -106,7 +107,7 @@ def ritornello_cluster(
 def pytest_runtest_makereport(
     item: pytest.Item, call: "pytest.CallInfo[None]"
 ) -> "Generator[None, pluggy.Result[pytest.TestReport], None]":
-    """Hide the client's frames in tracebacks, and add warnings, parked runs and the nodes' logs."""
+    """Hide the client's frames in tracebacks, and add warnings, failed work and the nodes' logs."""
     if call.excinfo is not None and "ritornello.errors" in sys.modules:
         from ritornello.errors import RitornelloError  # noqa: PLC0415 - only if it is used
         from ritornello.workers.tracebacks import hide_ours  # noqa: PLC0415
@@ -118,13 +119,9 @@ def pytest_runtest_makereport(
     _add_warnings(item, report)
 
     if call.when == "call" and _SERVER in vars(item):
-        try:
-            parked = vars(item).pop(_SERVER)._unseen_parked()
-        except Exception as error:  # noqa: BLE001 - a test's mocks must not end the whole session
-            parked = [f"cannot list them: {error!r}"]
-        sessions = [line for line in parked if line.startswith("session ")]
-        _add_parked(report, "session", sessions)
-        _add_parked(report, "run", [line for line in parked if not line.startswith("session ")])
+        server = vars(item).pop(_SERVER)
+        _add_unseen(report, "parked", server._unseen_parked)
+        _add_unseen(report, "failing", server._unseen_failing)
 
     if report.failed:
         for number, cluster in enumerate(vars(item).get(_CLUSTERS, ())):
@@ -133,11 +130,19 @@ def pytest_runtest_makereport(
                     report.sections.append((f"log of {name} of cluster {number}", log))
 
 
-def _add_parked(report: "pytest.TestReport", noun: str, lines: list[str]) -> None:
-    if len(lines) > _PARKED_MAX:
-        lines[_PARKED_MAX:] = [f"and {len(lines) - _PARKED_MAX:,} more"]
-    if lines:
-        report.sections.append((_PARKED.format(noun), "\n".join(lines)))
+def _add_unseen(report: "pytest.TestReport", state: str, find: Callable[[], list[str]]) -> None:
+    try:
+        found = find()
+    except Exception as error:  # noqa: BLE001 - a test's mocks must not end the whole session
+        found = [f"cannot list them: {error!r}"]
+
+    sessions = [line for line in found if line.startswith("session ")]
+    runs = [line for line in found if not line.startswith("session ")]
+    for noun, lines in (("session", sessions), ("run", runs)):
+        if len(lines) > _UNSEEN_MAX:
+            lines[_UNSEEN_MAX:] = [f"and {len(lines) - _UNSEEN_MAX:,} more"]
+        if lines:
+            report.sections.append((_UNSEEN.format(state, noun), "\n".join(lines)))
 
 
 def _add_warnings(item: pytest.Item, report: "pytest.TestReport") -> None:
@@ -175,22 +180,22 @@ def _is_ignored(warning: warnings.WarningMessage) -> bool:
 
 
 def pytest_terminal_summary(terminalreporter: "pytest.TerminalReporter") -> None:
-    """List parked work. A warning would fail a test that expects it, under `-W error`."""
-    for noun in _LOOKS:
-        _list_parked(terminalreporter, noun)
+    """List failed work. A warning would fail a test that expects it, under `-W error`."""
+    for state, noun in product(_STATES, _LOOKS):
+        _list_unseen(terminalreporter, _UNSEEN.format(state, noun), _LOOKS[noun])
 
 
-def _list_parked(terminalreporter: "pytest.TerminalReporter", noun: str) -> None:
-    parked = [
+def _list_unseen(terminalreporter: "pytest.TerminalReporter", heading: str, look: str) -> None:
+    unseen = [
         (report.nodeid, text)
         for reports in terminalreporter.stats.values()
         for report in reports
         if getattr(report, "when", None) == "call"
         for title, text in getattr(report, "sections", ())
-        if title == _PARKED.format(noun)
+        if title == heading
     ]
-    if parked:
-        terminalreporter.section(_PARKED.format(noun), yellow=True)
-        for test, text in parked:
+    if unseen:
+        terminalreporter.section(heading, yellow=True)
+        for test, text in unseen:
             terminalreporter.line("\n  ".join([test, *text.splitlines()]))
-        terminalreporter.line(f"If a test expects this, let it check `{_LOOKS[noun]}`.")
+        terminalreporter.line(f"If a test expects this, let it check `{look}`.")

@@ -1,8 +1,8 @@
-"""Knows the themes for which workers have handlers.
+"""Knows the themes for which workers have handlers, and their policy defaults.
 
-A worker's record in the state has only its functions. The worker names its other themes with each
-renewal, and the node that gets them relays them. So a node that has restarted, or has missed a
-relay, knows them after the next renewal.
+A worker's record in the state has only its functions. The worker sends its other themes and its
+defaults with each renewal, and the node that gets them relays them. So a node that has restarted,
+or has missed a relay, knows them after the next renewal.
 """
 
 from collections.abc import Callable
@@ -12,11 +12,14 @@ from msgspec import DecodeError, Struct, msgpack
 
 from ritornello_api.node.readonly import State, Worker
 
+Settings = dict[str, int]  # of a policy, by name
+
 
 class _Handled(Struct, tag=True):
     worker_id: bytes
     themes: tuple[int, ...]
     log_index: int  # the state had the worker at this index
+    defaults: dict[int, Settings] = {}  # by theme
 
 
 _decode = msgpack.Decoder(_Handled).decode
@@ -37,9 +40,25 @@ class WorkerThemes:
         handled = self._handled.get(worker.worker_id)
         return themes if handled is None else themes.union(handled.themes)
 
-    def announce(self, worker_id: bytes, themes: tuple[int, ...]) -> None:
-        """Tell all nodes the themes of a registered worker's handlers."""
-        handled = _Handled(worker_id, themes, self._state().applied_index)
+    @property
+    def knows_all(self) -> bool:
+        """Whether this node has heard from each live worker."""
+        return all(worker_id in self._handled for worker_id in self._state().workers)
+
+    def live_defaults(self, theme: int) -> list[Settings]:
+        """The defaults that live workers have sent for a theme."""
+        workers = self._state().workers
+        return [
+            handled.defaults[theme]
+            for worker_id, handled in self._handled.items()
+            if theme in handled.defaults and worker_id in workers
+        ]
+
+    def announce(
+        self, worker_id: bytes, themes: tuple[int, ...], defaults: dict[int, Settings]
+    ) -> None:
+        """Tell all nodes the themes of a registered worker's handlers, and its defaults."""
+        handled = _Handled(worker_id, themes, self._state().applied_index, defaults)
         self._add(handled)
         self._relay(msgpack.encode(handled))
 

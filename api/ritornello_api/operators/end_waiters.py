@@ -142,7 +142,7 @@ class EndWaiters:
             for kind, session_id, _, _, _ in applied.raw_events:
                 if session_id not in waiting:
                     continue
-                # A session that finishes without `keep` is gone at once, together with its result.
+                # A session that finishes with `keep` 0 is gone at once, together with its result.
                 # The events look the same if this batch has removed or replaced a kept result.
                 if kind is EventKind.DONE and not self._gateway.session_id(session_id):
                     for ending in list(waiting[session_id]):

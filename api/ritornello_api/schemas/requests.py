@@ -390,12 +390,12 @@ class Store(HolderRequest, tag="store", kw_only=True):
 
 
 class Finish(HolderRequest, tag="finish", kw_only=True):
-    """End a session with a result, which is retained for `keep`."""
+    """End a session with a result, which is retained for `keep`: a day by default."""
 
     epoch: Epoch
     data: bytes = b""
     text: str | None = None
-    keep: Seconds = 0.0
+    keep: Seconds = 86_400.0
     seen: WholeNumber | None = None  # number of seen messages; Finish is refused if there are more
     handled: Handled | None = None
     received: Received | None = None

@@ -155,11 +155,12 @@ def policy_defaults_of(settings: Mapping[str, object]) -> dict[str, int | str]:
 
     kinds = PolicyChanges.__annotations__
     refuse_unknown("handler", settings, ["timeout", "errors", "payload", "batch", "linger", *kinds])
-    return {
+    chosen = {
         name: _checked(name, value, () if name in RANGES else get_args(kinds[name]))
         for name, value in settings.items()
         if value is not None
     }
+    return {"max_attempts": limits.HANDLER_ATTEMPTS, **chosen}
 
 
 def _checked(name: str, value: object, choices: tuple[str, ...]) -> int | str:

@@ -9,7 +9,12 @@ from typing import Generic, TypeVar
 from ritornello.app.batch_attempt import batch_handler_for
 from ritornello.app.parts import AnyDefinition, AppParts
 from ritornello.app.registration.name_collisions import warn_of_namesakes
-from ritornello.app.registration.policies import send_limits, send_limits_again, watch_limits
+from ritornello.app.registration.policies import (
+    send_limits,
+    send_limits_again,
+    wait_for_room,
+    watch_batches,
+)
 from ritornello.app.registration.presence import Presence
 from ritornello.app.registration.unserved_runs import log_unserved_runs
 from ritornello.errors import ClientClosed
@@ -52,6 +57,7 @@ class WorkerShell(Generic[A]):
         self._is_stopped = False
         self._presence: Presence | None = None
         self._watching: Future[None] | None = None
+        self._waiting: Future[None] | None = None  # for the cluster to have room for a theme
         self._around: Around | None = None
         self._ctrl_c: CtrlC | None = None
         self._prepare: Callable[[AnyWorker], object] | None = None  # before `run`
@@ -91,10 +97,7 @@ class WorkerShell(Generic[A]):
 
         definitions = self._parts.served_functions
         has_folder = folder_of(client._addresses) is not None
-        handled = [work.theme for work in self._parts.served if not isinstance(work, Definition)]
-        presence = Presence(
-            client._core, worker, definitions, names_files=has_folder, handled_themes=handled
-        )
+        presence = Presence(client._core, worker, self._parts.served, names_files=has_folder)
         self._presence = presence
         self._parts.workers.add(self)
         worker._join_app(presence.id, {definition.theme for definition in definitions})
@@ -104,7 +107,9 @@ class WorkerShell(Generic[A]):
         if sealed := self._parts.without_secret:
             log.error(_CANNOT_OPEN, ", ".join(sealed), extra={"code": "secret_missing"})
         log_unserved_runs(client, self._parts)
-        await send_limits(client, self._parts.served, lambda: self._is_stopped)
+        if without_room := await send_limits(client, self._parts.served, lambda: self._is_stopped):
+            worker._held_back_themes = frozenset(work.theme for work in without_room)
+            self._waiting = client._core.run(partial(wait_for_room, client, without_room, worker))
         if has_folder:
             await warn_of_namesakes(client, definitions)
 
@@ -121,7 +126,7 @@ class WorkerShell(Generic[A]):
         presence.keep(is_due=not is_declared, has_timer=self._parts.test_environment is None)
         if self._parts.test_environment is None:
             self._ctrl_c = CtrlC(client._core, worker)
-            self._watching = client._core.run(partial(watch_limits, client, self._parts.served))
+            self._watching = client._core.run(partial(watch_batches, client, self._parts.served))
         if self._prepare is not None:
             self._prepare(worker)
         if self._is_stopped:
@@ -140,6 +145,8 @@ class WorkerShell(Generic[A]):
         self._presence = None
         if self._watching is not None:
             self._watching.cancel()
+        if self._waiting is not None:
+            self._waiting.cancel()
         if self._ctrl_c is not None:
             self._ctrl_c.end()
         try:
@@ -170,7 +177,7 @@ class WorkerShell(Generic[A]):
             presence.redefine(definition)
             has_schedule = definition.schedule is not None
         if has_schedule or definition.defaults != before.defaults:
-            send_limits_again(self._client, definition, lambda: self._is_stopped)
+            send_limits_again(self._client, definition, lambda: self._is_stopped, self._renew)
 
     def stop(self) -> None:
         """Stop accepting work, and exit when the current calls return, fail or sleep."""

@@ -34,10 +34,11 @@ from ritornello.functions.execution.leaks import (
     refuse_plain_receiver,
 )
 from ritornello.functions.needs import hand_back_for
-from ritornello.functions.options import PAUSE_MAX_MS, PAUSE_MS, defaults_of
+from ritornello.functions.options import defaults_of
 from ritornello.functions.schedules.times import Schedule
 from ritornello.functions.values.final import checked, first_error, is_final, mark_final, summary_of
 from ritornello.functions.views import status_of
+from ritornello.limits import PAUSE_MAX_MS, PAUSE_MS
 from ritornello.models import SessionView
 from ritornello.runs.failures import all_failures
 from ritornello.runs.masking import mask_urls

@@ -9,6 +9,8 @@ from ritornello.app.async_app import App
 from ritornello.app.sync_app import App as SyncApp
 from ritornello.fields import Seconds
 from ritornello.limits import Options
+from ritornello.models import SessionView
+from ritornello.runs.failures import FAILURES
 from ritornello.runs.lines import one_line
 from ritornello.sessions.client import Client
 from ritornello.sessions.sync_client import Client as SyncClient
@@ -16,7 +18,7 @@ from ritornello.testing import timers
 from ritornello.testing.faults import Faults
 from ritornello.testing.found import load
 from ritornello.testing.proxy import Proxy
-from ritornello.testing.run_inspection import sessions_in
+from ritornello.testing.run_inspection import WAITING, sessions_in
 from ritornello.testing.running import ClockDriver, RunningApp, RunningSyncApp, ahead_ms
 from ritornello.transport.thread import CoreThread
 
@@ -220,18 +222,31 @@ class LocalServer:
         return RunningSyncApp(app, self, schedules=schedules, concurrency=concurrency)
 
     def _unseen_parked(self) -> list[str]:
-        """A line for each parked run that no client has read since it was parked."""
+        """A line for each parked session or run that no client has read since it was parked."""
+        return [
+            f"{self._clock_driver.name_of(view)} is parked: "
+            + one_line(view.history[-1].reason if view.history else "")
+            for view in self._unseen("parked")
+        ]
+
+    def _unseen_failing(self) -> list[str]:
+        """A line for each session or run that has failed, and that no client has read since."""
+        lines = []
+        for phase in WAITING:
+            for view in self._unseen(phase, failed="true"):
+                last = next(end for end in reversed(view.history) if end.cause in FAILURES)
+                name = self._clock_driver.name_of(view)
+                lines.append(f"{name} still fails: {one_line(last.reason or last.cause)}")
+        return lines
+
+    def _unseen(self, phase: str, **filters: str) -> list[SessionView]:
+        """The apps' sessions in a phase that no client has read since their last attempt."""
         driver = self._started_driver
         proxy = self._proxy
         if driver is None or proxy is None or not driver.nouns or self._is_stopped:
             return []
-        parked = self._run(partial(sessions_in, driver.server.url, "parked", driver.nouns))
-        return [
-            f"{driver.name_of(run)} is parked: "
-            + one_line(run.history[-1].reason if run.history else "")
-            for run in parked
-            if run not in proxy.seen
-        ]
+        views = self._run(partial(sessions_in, driver.server.url, phase, driver.nouns, **filters))
+        return [view for view in views if view not in proxy.seen]
 
     def client(self, options: Options | None = None) -> Client:
         """Create a client for this server, for `async with`."""

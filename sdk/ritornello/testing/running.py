@@ -16,7 +16,7 @@ from ritornello.app.base import AppBase
 from ritornello.app.parts import AnyDefinition
 from ritornello.app.worker import WorkerShell
 from ritornello.common.clock import now_s
-from ritornello.common.times import seconds_of
+from ritornello.common.times import clocks, seconds_of
 from ritornello.errors import DeadlineExceeded, SessionNotFound
 from ritornello.fields import Seconds, Target
 from ritornello.functions.definition import Definition
@@ -235,6 +235,9 @@ class RunningBase(Generic[A]):
         """The time of the server's clock, in milliseconds since 1970."""
         return self._clock_driver.server.now_ms
 
+    def _now_s(self) -> float:
+        return self._now_ms / 1000
+
     def _begun(self, session: HeldSession) -> None:
         """Register a run that a worker has taken."""
         with self._adding:
@@ -344,6 +347,8 @@ class RunningBase(Generic[A]):
         self._server.clock.freeze()
         self._renewed_ms = self._now_ms
         self._app_overrides.enter_context(self._app._parts.under_test(client, self))
+        clocks.append(self._now_s)
+        self._app_overrides.callback(clocks.remove, self._now_s)
         self._clock_driver.apps.append(self)
         self._note_themes()
 

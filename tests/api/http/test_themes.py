@@ -5,7 +5,7 @@ from typing import Any
 import msgspec
 import pytest
 
-from ritornello_api.routes.sessions.themes import PolicyView
+from ritornello_api.http.policies import PolicyView
 from ritornello_state.policy import POLICY_RANGES
 from tests.api.http.client import Client
 

@@ -363,7 +363,7 @@ async def test_a_first_retry_does_not_inherit_its_wait_in_a_busy_group(shop: Sho
     for _ in range(24):
         (held,) = await shop.take()
         await shop.stays_healthy(1)
-        await shop.tell(held, "finish")
+        await shop.tell(held, "finish?keep=0")
 
 
 async def test_a_rate_limit_does_not_hide_that_each_first_attempt_fails(shop: Shop) -> None:
@@ -466,7 +466,7 @@ async def test_all_slots_hang_without_a_backlog_while_results_expire(shop: Shop)
         f"Work of mail has stalled for 15 min: session {held['id']} makes no progress at the "
         "consumer w1"
     )
-    await shop.tell(held, "finish")
+    await shop.tell(held, "finish?keep=0")
     assert await shop.warning() == {}
 
 
@@ -723,7 +723,7 @@ async def test_nearly_all_attempts_fail(shop: Shop, failed: int, done: int, warn
     await shop.add(failed + done)
     last, *others = await shop.take(failed + done)
     for number, held in enumerate(others):
-        await shop.tell(held, "finish" if number < done else "store?cause=failed")
+        await shop.tell(held, "finish?keep=0" if number < done else "store?cause=failed")
     activity = shop.node.front.activity
     await activity.end_step(wall_ms())
     assert await shop.warning("sessions_failing") == {}  # a single worker may have died

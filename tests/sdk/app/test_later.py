@@ -133,7 +133,7 @@ def test_each_date_format_of_http_is_accepted(header):
 
 
 @pytest.mark.parametrize(
-    ("after", "delay_s"), [(0, 1), ("Thu, 01 Jan 1970 00:00:00 GMT", 1), (1e11, 3650 * 86_400)]
+    ("after", "delay_s"), [(0, 1), ("Thu, 01 Jan 1970 00:00:00 GMT", 1), (4e8, 3650 * 86_400)]
 )
 def test_the_delay_has_bounds(after, delay_s, app, ritornello_server):
     app.handler("mail")(raising(Later(after)))
@@ -145,7 +145,9 @@ def test_the_delay_has_bounds(after, delay_s, app, ritornello_server):
 
 
 def test_every_after_takes_an_http_date(app, ritornello_server):
-    app.handler("mail")(lambda _: Store(formatdate(time.time() + 7200, usegmt=True)))
+    app.handler("mail")(
+        lambda _: Store(formatdate(ritornello_server.clock.now_ms / 1000 + 7200, usegmt=True))
+    )
     with ritornello_server.run(app) as running:
         id = app.client().new("mail", after=formatdate(0, usegmt=True)).id
         running.advance(0)
@@ -256,8 +258,8 @@ def test_a_unix_time_is_refused(after):
         Later(after)
 
 
-def test_a_date_counts_by_the_real_clock_as_in_after(app, define, ritornello_server):
-    date = formatdate(time.time() + 3_600, usegmt=True)
+def test_a_date_counts_by_the_clock_of_the_test(app, define, ritornello_server):
+    date = formatdate(time.time() + 25 * 3_600, usegmt=True)
     define(raising(Later(date)))
     with ritornello_server.run(app) as running:
         running.advance("1d")

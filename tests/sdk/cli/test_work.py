@@ -37,6 +37,13 @@ def run(shell: Shell, theme: int, script: str, *options: object) -> Result:
     return result
 
 
+def test_attempts_are_limited_by_default(shell: Shell, client: Client, theme: int) -> None:
+    client.set_policy(theme, repeat_ms=0)
+    job = client.new(theme, after=0)
+    assert finished(shell, "work", theme, "--count", 20, *SH, "exit 1").status == 0
+    assert client.get(job.id).phase == "parked"
+
+
 def test_the_exit_status_is_the_verdict(shell: Shell, client: Client, theme: int) -> None:
     client.set_policy(theme, repeat_ms=3_600_000, jitter_permille=0)
     verdicts = {

@@ -16,7 +16,6 @@ from ritornello import Later
 from ritornello.errors import BadRequest, RunParked
 from ritornello.testing import LocalServer
 from tests.sdk.functions.working import in_background
-from tests.support.waiting import until
 
 pytestmark = pytest.mark.live
 
@@ -251,25 +250,18 @@ async def test_a_scheduled_run_that_continues_later_is_not_missed(
     assert keys == [keys[0]] * 2
 
 
-async def test_a_worker_warns_if_a_canary_replaces_its_defaults(
-    app, ritornello_server, monkeypatch, caplog
-):
-    monkeypatch.setattr("ritornello.app.registration.policies._WATCH_S", 0.01)
-    monkeypatch.setattr("ritornello.app.registration.policies._WATCH_GAP_S", 0.01)
-    handled = asyncio.Event()
-
-    @app.handler("ship", in_order=1, max_active=3)
-    async def ship(_):
-        handled.set()
-        return ritornello.Remove()
-
-    async with app.working(), ritornello_server.client() as client:
-        await client.new("ship", b"", after=0)
-        await handled.wait()
-        await client.set_policy("ship", max_active=5)
-        assert "were replaced" not in caplog.text
-        await deploy(ritornello_server, max_active=4)
-        await until(lambda: "other code: in_order is unset (here: 1). They" in caplog.text)
+async def test_a_canary_loosens_no_limit_and_leaves_nothing_behind(
+    ritornello_server: LocalServer, caplog: pytest.LogCaptureFixture
+) -> None:
+    stable = app_with(in_order=True, max_active=3, pause="1s")
+    canary = app_with(max_active=4, max_active_per_group=1, pause="2s")
+    async with ritornello_server.run(stable), ritornello_server.client() as client:
+        before = (await client.theme("ship")).defaults
+        async with ritornello_server.run(canary):
+            during = (await client.theme("ship")).defaults
+        assert (await client.theme("ship")).defaults == before
+    assert during == before | {"max_active_per_group": 1, "repeat_ms": 2000}
+    assert "administrator" not in caplog.text
 
 
 async def test_a_worker_works_until_its_schedule_has_capacity(app, ritornello_server, caplog):

@@ -284,12 +284,12 @@ def test_a_failure_with_seen_is_a_failure(ritornello_server, client):
     assert view.due_ms < ritornello_server.clock.now_ms + 60_000
 
 
-def test_a_result_without_keep_is_logged_once(client, caplog):
-    for _ in range(2):
-        one_turn(client, Finish("bye"))
-        client.send(ANN, "said", "again", start="")
-    (warning,) = warnings_in(caplog)
-    assert "`keep` is 0" in warning
+def test_a_result_is_kept_for_a_day(ritornello_server, client):
+    one_turn(client, Finish("bye"))
+    ritornello_server.clock.advance("23h")
+    assert client.get(ANN).data == b"bye"
+    ritornello_server.clock.advance("2h")
+    assert not list(client.list(ANN[0]))
 
 
 @pytest.mark.parametrize("is_async", [False, True])

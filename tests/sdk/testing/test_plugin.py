@@ -92,6 +92,34 @@ async def test_it_pays_once(ritornello_server, function, expected):
         assert await run.result() == expected
 """
 
+FAILING = """
+import pytest
+import ritornello.sync
+
+app = ritornello.sync.App()
+
+@app.handler("mail")
+def mail(session):
+    if session.key == "recovers" and session.attempts > 1:
+        return ritornello.Store(after="1d")
+    raise KeyError
+
+@app.function
+def pay(key):
+    if key != "recovers":
+        raise KeyError
+
+@pytest.mark.parametrize("key", ["ignored", "seen", "recovers"])
+def test_it(ritornello_server, key):
+    with ritornello_server.run(app) as running:
+        job = app.client().new("mail", key=key, after=0)
+        run = pay.start(key, key=key)
+        running.advance("1h")
+        if key == "seen":
+            app.client().get(job.id)
+            run.status()
+"""
+
 PARKED = """
 import pytest
 import ritornello.sync
@@ -184,6 +212,14 @@ def test_parked_runs_are_listed_unless_the_test_has_looked(pytester: pytest.Pyte
     listed = re.findall(r"(?m)^( *)run (\w+) of pay is parked: .*no money", result.stdout.str())
     assert listed[0] == ("", "fail")  # in its own report
     assert sorted(key for _, key in listed[1:]) == ["again", "fail", "nothing"]
+
+
+def test_failing_jobs_are_listed_unless_the_test_has_looked(pytester: pytest.Pytester) -> None:
+    pytester.makepyfile(FAILING)
+    result = run(pytester)
+    result.assert_outcomes(passed=3)
+    listed = re.findall(r"(\w+) (\w+) of \w+ still fails: KeyError", result.stdout.str())
+    assert listed == [("run", "ignored"), ("session", "ignored")]
 
 
 def test_a_project_uses_the_server(pytester: pytest.Pytester) -> None:

@@ -7,6 +7,7 @@ from msgspec import Struct
 from ritornello_api.http.bodies import JSON, SESSION
 from ritornello_api.http.calls import APPLIED_INDEX, EPOCH, PHASE
 from ritornello_api.http.calls import SESSION as SESSION_HEADER
+from ritornello_api.http.policies import PolicyFields
 from ritornello_api.http.route import (
     CONSISTENCY,
     PAGING,
@@ -377,7 +378,7 @@ THEME_ROUTES = (
         problems=(404, *READ_PROBLEMS),
     ),
     _theme_change(
-        "PATCH", "policy", "themes_set_policy", themes.set_policy, Scope.ADMIN, themes.PolicyFields
+        "PATCH", "policy", "themes_set_policy", themes.set_policy, Scope.ADMIN, PolicyFields
     ),
     _theme_change(
         "DELETE", "policy/{setting}", "themes_reset_policy", themes.reset_policy, Scope.ADMIN
@@ -388,7 +389,7 @@ THEME_ROUTES = (
         "themes_set_defaults",
         themes.set_defaults,
         Scope.OPERATE,
-        themes.PolicyFields,
+        PolicyFields,
     ),
     _theme_change("POST", "pause", "themes_pause", themes.pause, Scope.ADMIN),
     _theme_change("POST", "resume", "themes_resume", themes.resume, Scope.ADMIN),

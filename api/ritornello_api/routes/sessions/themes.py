@@ -1,18 +1,18 @@
 """Themes: their policies, numbers of sessions, pause and resume."""
 
 import asyncio
-from collections.abc import Iterable
-from typing import Any, Literal, get_args
+from typing import get_args
 
 from aiohttp import web
-from msgspec import UNSET, Struct, UnsetType, defstruct
+from msgspec import UNSET, Struct, UnsetType
 
 from ritornello_api.http.calls import Call, flag_in, number_in
 from ritornello_api.http.cursors import cursor_in, cursor_text
-from ritornello_api.http.settings import changes_in, settings_in, settings_type
+from ritornello_api.http.policies import PolicyFields, PolicyView, with_names, with_numbers
+from ritornello_api.http.settings import changes_in
+from ritornello_api.http.worker_defaults import defaults_in, settle_defaults
 from ritornello_api.node.gateway import ThemeOrder, ThemeView
 from ritornello_api.schemas.problems import bad_request
-from ritornello_api.telemetry.audit import DONE
 from ritornello_state import encode
 from ritornello_state.limits import THEME_MAX
 from ritornello_state.operations import (
@@ -20,7 +20,6 @@ from ritornello_state.operations import (
     Pause,
     ResetPolicy,
     Resume,
-    SetDefaults,
     SetPolicy,
 )
 from ritornello_state.policy import POLICY_RANGES
@@ -28,27 +27,6 @@ from ritornello_state.policy import POLICY_RANGES
 _PAGE = 100
 _PAGE_MAX = 1000
 _AT_ONCE = 20  # themes to read before the event loop can do other work
-
-BackoffName = Literal["fixed", "exponential"]
-HistoryName = Literal["auto", "off", "summary", "keep", "full"]
-# Settings whose values have names, in the order of their numbers
-_TYPES: dict[str, Any] = {"backoff": BackoffName, "history": HistoryName}
-_NAMES = {name: get_args(literal) for name, literal in _TYPES.items()}
-
-
-PolicyView: Any = defstruct(
-    "PolicyView",
-    [(name, _TYPES.get(name, int)) for name in POLICY_RANGES],
-    namespace={
-        "__doc__": "A theme's policy for retries, leases and limits. A limit of 0 means no limit."
-    },
-)
-
-
-# The cluster checks whether numbers are in range, and its errors name the range.
-PolicyFields: Any = settings_type(
-    "PolicyFields", POLICY_RANGES, "The settings of a policy to change.", **_TYPES
-)
 
 
 class ThemeAnswer(Struct, kw_only=True):
@@ -93,7 +71,7 @@ class ThemesAnswer(Struct, kw_only=True):
 
 def _answer(call: Call, view: ThemeView) -> ThemeAnswer:
     ended, failed = call.front.activity.last_minute(view.theme) or (None, None)
-    policy = _with_names((name, getattr(view.policy, name)) for name in POLICY_RANGES)
+    policy = with_names((name, getattr(view.policy, name)) for name in POLICY_RANGES)
     return ThemeAnswer(
         theme=view.theme,
         theme_name=view.name or UNSET,
@@ -111,19 +89,8 @@ def _answer(call: Call, view: ThemeView) -> ThemeAnswer:
         ended_last_minute=ended,
         failed_last_minute=failed,
         policy=PolicyView(**policy),
-        defaults=PolicyFields(**_with_names(view.defaults)),
+        defaults=PolicyFields(**with_names(view.defaults)),
         manual=list(view.manual),
-    )
-
-
-def _with_names(settings: Iterable[tuple[str, int]]) -> dict[str, Any]:
-    return {name: _NAMES[name][value] if name in _NAMES else value for name, value in settings}
-
-
-def _with_numbers(settings: dict[str, Any]) -> tuple[tuple[str, int], ...]:
-    return tuple(
-        (name, _NAMES[name].index(value) if name in _NAMES else value)
-        for name, value in settings.items()
     )
 
 
@@ -176,7 +143,7 @@ async def set_policy(call: Call) -> web.Response:
     """Change some settings of a theme's policy."""
     theme = call.allowed_theme()
     changes = changes_in(await call.fields(PolicyFields))
-    return await _change(call, theme, SetPolicy(theme, _with_numbers(changes)))
+    return await _change(call, theme, SetPolicy(theme, with_numbers(changes)))
 
 
 async def reset_policy(call: Call) -> web.Response:
@@ -192,19 +159,13 @@ async def reset_policy(call: Call) -> web.Response:
 async def set_defaults(call: Call) -> web.Response:
     """Replace the defaults of a theme's policy. Workers send the values from their code.
 
-    Settings that an administrator has set keep their values.
+    Settings that an administrator has set keep their values. So do stricter limits of live workers.
     """
     theme = call.allowed_theme()
-    settings = _with_numbers(settings_in(await call.fields(PolicyFields)))
+    defaults = defaults_in(await call.fields(PolicyFields))
     await call.catch_up()
-    view = call.front.gateway.theme(theme)
-    if dict(view.defaults) == dict(settings):  # the usual case, because each worker sends them
-        return call.answer(_answer(call, view))
-
-    response = await _change(call, theme, SetDefaults(theme, settings))
-    details = {"theme": call.front.gateway.theme_label(theme), **_with_names(settings)}
-    call.front.audit.write(call.actor, "themes_set_defaults", DONE, details)
-    return response
+    await settle_defaults(call, theme, defaults, is_starting=True)
+    return call.answer(_answer(call, call.front.gateway.theme(theme)))
 
 
 async def pause(call: Call) -> web.Response:

@@ -44,8 +44,8 @@ from ritornello.errors import SecretMissing
 from ritornello.functions.core.divergence import HAND_BACK
 from ritornello.functions.core.interruptions import Later, Unreachable
 from ritornello.functions.core.reports import Misfit, Report
-from ritornello.functions.options import PAUSE_MS
 from ritornello.functions.values.final import is_final, summary_of
+from ritornello.limits import PAUSE_MS
 from ritornello.models import Cause, Policy, SessionView
 from ritornello.runs.choices import Choices
 from ritornello.runs.records import CONTINUES_LATER, HANDED_BACK, NEEDS_SECRET, in_a_row, own_reason
