@@ -39,7 +39,9 @@ await first(() => client.functions());
 test("a run is found by any key, and keeps its steps", async () => {
   const key = "a/steps ü?#%2F";
   const run = await client.start("dispatch", { kwargs: { address: "<1>" }, key });
-  const again = await client.start("dispatch", { args: ["other"], key });
+  const other = { args: ["other"], key };
+  await assert.rejects(client.start("dispatch", other), { code: "key_conflict" });
+  const again = await client.start("dispatch", { ...other, on_conflict: "return_existing" });
   assert.deepEqual([run.created, run.declared], [true, true]);
   assert.deepEqual([again.created, again.id], [false, run.id]);
   await (await client.find("dispatch", key)).send("paid");

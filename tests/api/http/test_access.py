@@ -20,7 +20,8 @@ READER, WORKER = "rit_" + "r" * 43, "rit_" + "w" * 43
 TOKENS = entry(READER, "reader", '["read"]') + entry(
     WORKER, "worker", '["operate"]', 'themes = ["1-99", 200]', "expires = 2100-01-01T00:00:00Z"
 )
-NEW = "/v1/themes/7/sessions?hold=true"
+LIST = "/v1/themes/7/sessions"
+NEW = f"{LIST}?hold=true"
 WEBSOCKET = {"protocols": ("ritornello.json.v1",)}
 
 
@@ -78,9 +79,12 @@ async def test_a_ticket_works_where_headers_cannot_be_sent(guarded: Running) -> 
                 while b"event: created" not in await events.content.readline():
                     pass
     async with client(guarded) as caller:
-        listed = await caller.get(f"{NEW}&ticket={ticket}&limit=1")
+        listed = await caller.get(f"{LIST}?ticket={ticket}&limit=1")
         assert len(listed.json["sessions"]) == 1
-        assert (await caller.get(f"{NEW}&ticket={ticket[:-1]}")).problem == (401, "unauthenticated")
+        assert (await caller.get(f"{LIST}?ticket={ticket[:-1]}")).problem == (
+            401,
+            "unauthenticated",
+        )
         # A ticket allows no changes, and cannot be used to get another ticket.
         assert (await caller.post(f"{NEW}&ticket={ticket}")).problem == (401, "unauthenticated")
         cookie = {"Cookie": f"ritornello={ticket}", "Sec-Fetch-Site": "same-origin"}

@@ -19,7 +19,7 @@ LIMITS = "/v1/cluster/limits"
 
 async def test_any_node_serves_any_request(callers: list[Client]) -> None:
     first, second, third = callers
-    created = await first.post(f"{NEW}&key=k&repeat_after=0", b"a")
+    created = await first.post("/v1/themes/7/sessions?key=k&repeat_after=0", b"a")
     waiting = asyncio.ensure_future(second.post("/v1/acquire?themes=7&wait=20"))
     (acquired,) = (await waiting).json["sessions"]
     assert acquired["id"] == created.json["id"]

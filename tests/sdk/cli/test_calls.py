@@ -245,3 +245,27 @@ def test_commands_say_which_runs_the_history_has_dropped(
     assert (found.status, found.out) == (0, "")
     assert "has dropped the runs that ended until 20" in found.errors
     assert "history.size_bytes" in shell("runs", "show", run.id).errors
+
+
+def test_a_repeated_start_with_other_arguments_is_refused(shell: Shell) -> None:
+    start = ("runs", "start", "echo", "--key", "repeated")
+    (id,) = shell.good(*start, "a").rows[0]
+    refused = shell(*start, "b")
+    assert refused.status != 0
+    assert "has this key, and other arguments" in refused.errors
+    again = shell.good(*start, "b", "--on-conflict", "return_existing")
+    assert again.rows == [[id, "already exists"]]
+
+
+def test_sealed_arguments_are_compared_too(
+    ritornello_server: LocalServer, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv("RITORNELLO_SECRETS", "02" * 32)
+    app = App()
+    app.function(sealed=True)(invert)
+    shell = Shell(ritornello_server.url)
+    start = ("runs", "start", "invert", "--key", "k", "--after", "1h")
+    with ritornello_server.run(app):
+        (id,) = shell.good(*start, "2").rows[0]
+        assert shell.good(*start, "--arg", "number=2").rows == [[id, "already exists"]]
+        assert "pass --on-conflict return_existing" in shell(*start, "4").errors
