@@ -57,7 +57,7 @@ _HEADER_BYTES: Final = 512
 # its header with an `Unpacker` first.
 _SMALL_BYTES: Final = 64 * KIB
 
-_ARRAY_LENGTH_MAX: Final = LIMIT_RANGES["batch_operations"].maximum
+ARRAY_LENGTH_MAX: Final = LIMIT_RANGES["batch_operations"].maximum
 
 _FIXARRAY_6: Final = 0x96
 _PREFIX: Final = bytes((_FIXARRAY_6, BATCH_VERSION))
@@ -278,7 +278,7 @@ def _explain_prefix(data: bytes) -> UnsupportedVersion | Malformed:
 def decode(data: bytes) -> Any:  # noqa: ANN401 - any decoded value
     """Decode plain values, arrays as tuples. Raises `Refused` with Malformed."""
     try:
-        return msgpack.unpackb(data, max_array_len=_ARRAY_LENGTH_MAX, **_STRICT)
+        return msgpack.unpackb(data, max_array_len=ARRAY_LENGTH_MAX, **_STRICT)
     except MemoryError:
         raise  # `Refused` is a result, which must not depend on this node's free memory
     except Exception as error:

@@ -36,6 +36,7 @@ from ritornello_api.schemas.reserved import RESERVED_THEME, check_message
 from ritornello_api.schemas.times import TIME_PATTERN, is_date
 from ritornello_state import Cause, OnConflict, Operation, encode_fields
 from ritornello_state import operations as op
+from ritornello_state.codec import ARRAY_LENGTH_MAX
 from ritornello_state.errors import Failure, SessionNotFound, TxnAborted
 from ritornello_state.limits import (
     DAY_MS,
@@ -43,7 +44,6 @@ from ritornello_state.limits import (
     NAME_CHARS_MAX,
     PRIORITY_DEFAULT,
     PRIORITY_MAX,
-    SESSION_VALUES_MAX,
     THEME_MAX,
 )
 from ritornello_state.operations import Target
@@ -519,8 +519,8 @@ class SetValues(HolderRequest, tag="set_values", kw_only=True):
 
     becomes: ClassVar[type[Operation]] = op.SetValues
     epoch: Epoch | None = None
-    # Enough to delete all values of a session, and set as many others
-    values: Annotated[dict[ValueName, bytes | None], Meta(max_length=2 * SESSION_VALUES_MAX)]
+    # The log cannot decode a longer array.
+    values: Annotated[dict[ValueName, bytes | None], Meta(max_length=ARRAY_LENGTH_MAX)]
 
     def fields_on(self, target: Target, _consumer: bytes | None) -> Fields:
         return target, self.epoch, tuple(self.values.items())
