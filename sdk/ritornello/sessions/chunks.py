@@ -67,7 +67,8 @@ class _Sought:  # noqa: PLW1641 - it is only compared
         if not isinstance(chunk, bytes):
             return NotImplemented
         class_name, json = split_mark(chunk)
-        if chunk is self._payload or class_name not in {None, self._class_name}:
+        is_other_class = class_name and self._class_name and class_name != self._class_name
+        if chunk is self._payload or is_other_class:
             return False
         try:
             return self._matches(json, is_marked=class_name is not None)

@@ -92,7 +92,8 @@ def test_each_class_finds_only_its_own_chunks(session, value, ritornello_server)
 def test_plain_json_has_no_class(session):
     session.append(Charged(7))
     assert session.json() == session.saved(dict[str, int]) == [{"id": 7}]
-    assert MailedDict(id=7) not in session.chunks
+    assert {"id": 7} in session.chunks
+    assert {"id": 8} not in session.chunks
     with pytest.raises(ValueError, match="its class is Charged"):
         session.saved(MailedDict)
 
