@@ -19,7 +19,7 @@ from ritornello.runs.questions import belongs_to_question
 from ritornello.runs.records import Record
 from ritornello.runs.values import is_sealed, is_too_deep, reference_in
 from ritornello.values.encoding import check_kind, check_unions, decode
-from ritornello.values.messages import bare_word_in, read_message, too_deep
+from ritornello.values.messages import bare_word_in, json_of_message, read_message, too_deep
 
 # Messages that look false but would count as true, each with the type that `receive` has asked for.
 _SEEM_FALSE = ((b"False", Any), (b"None", Any), (b"", bool))
@@ -142,7 +142,7 @@ def _read(data: bytes, kind: Any, what: str, *, is_refused: bool) -> Any:  # noq
     if kind is Any:
         return plain
     try:
-        typed = decode(msgspec.Raw(msgspec.json.encode(plain)), kind, f"{what} does not fit")
+        typed = decode(json_of_message(data), kind, f"{what} does not fit")
     except TypeError:
         # A text such as `false`, sent as text/plain, may also mean that JSON value.
         if (word := bare_word_in(data)) is not None:

@@ -7,8 +7,8 @@ from typing import Any, ClassVar, Protocol
 import msgspec
 
 from ritornello.values.encoding import check_kind, check_unions, encode_input
+from ritornello.values.exact_readers import reader_in_sessions
 from ritornello.values.faults import fault_in
-from ritornello.values.readers import reader_of
 
 # Other errors come from a bug in the user's class, and say nothing about the data.
 _UNREADABLE = (msgspec.DecodeError, UnicodeDecodeError, RecursionError)
@@ -46,7 +46,7 @@ def read(data: bytes, kind: Any, what: str) -> Any:  # noqa: ANN401 - any value
     """Decode JSON as a type. Raises ValueError, which quotes no data."""
     data = data.removeprefix(BOM_UTF8)
     try:
-        return reader_of(kind).decode(data)
+        return reader_in_sessions(kind).decode(data)
     except _UNREADABLE as error:
         fault = fault_in(error, data, kind)
     # Outside of `except`, the error has no context that an error tracker could show.
@@ -66,7 +66,7 @@ class PayloadType:
         self._what = f"the payload of {handler}"
         check_kind(kind, self._what)
         check_unions(kind, self._what)
-        self._decode = reader_of(kind).decode
+        self._decode = reader_in_sessions(kind).decode
 
     def write(self, payload: object) -> bytes:
         """Encode a payload. Raises TypeError if the handler would not get the same value."""

@@ -26,9 +26,11 @@ from ritornello.values.changes import (
     not_finite,
     unwritable,
 )
-from ritornello.values.readers import fault_of, reader_of
+from ritornello.values.exact_readers import reader_in_runs
+from ritornello.values.readers import fault_of
 from ritornello.values.unions import ambiguity_in
-from ritornello.values.writers import write, write_without_unset
+from ritornello.values.unset import write_marking_unset, write_without_unset
+from ritornello.values.writers import write
 
 # Return annotations by function, because reading them is slow.
 _answers: WeakKeyDictionary[Callable[..., Any], Any] = WeakKeyDictionary()
@@ -64,7 +66,7 @@ def encode(value: Any, kind: Any, what: str) -> msgspec.Raw:  # noqa: ANN401 - a
 
     `what` names the value in errors.
     """
-    encoded = msgspec.Raw(write_plain(value, what))
+    encoded = msgspec.Raw(write_plain(value, what, write_marking_unset))
     _check_read_back(value, encoded, kind, what, may_drop_keys=True)
     return encoded
 
@@ -96,7 +98,7 @@ def _check_read_back(
         return
 
     try:
-        back = reader_of(kind).decode(encoded)
+        back = reader_in_runs(kind).decode(encoded)
     except Exception as error:
         why = _run_search(not_finite, value) or f"{error}{alias_remedy(kind)}"
         raise NotKept(f"{what}: {why}", encoded) from error
@@ -112,10 +114,10 @@ def _check_read_back(
         raise NotKept(f"{what}: {changed}", encoded)
 
 
-def write_plain(value: Any, what: str) -> bytes:  # noqa: ANN401 - any value
+def write_plain(value: object, what: str, writer: Callable[[object], bytes] = write) -> bytes:
     """Write a value for readers that get plain JSON values. Raises `NotKept`."""
     try:
-        return write(value)
+        return writer(value)
     except Exception as error:  # a user's class may raise anything
         why = _run_search(unwritable, value, error)
         raise NotKept(f"{what} cannot be written as JSON: {why}") from error
@@ -148,7 +150,7 @@ def check_unions(kind: Any, what: str) -> None:  # noqa: ANN401 - any type
 def decode(encoded: msgspec.Raw, kind: Any, what: str) -> Any:  # noqa: ANN401 - any value
     """Decode a value. Raises TypeError if the value does not fit the type `kind`."""
     try:
-        return reader_of(kind).decode(encoded)
+        return reader_in_runs(kind).decode(encoded)
     except Exception as error:
         raise TypeError(f"{what}: {error}") from error
 

@@ -141,6 +141,10 @@ def fields_in(kind: Kind) -> dict[str, Field]:
     """The fields of a class, by name. Empty for other types. Raises NameError."""
     owner = class_of(kind)
     fields: list[Field] = []
+    if is_model(owner) and not has_fields(owner):  # `BaseModel` itself
+        return {}
+    if is_model(owner):
+        owner.model_rebuild(raise_errors=False)  # its fields may name classes from further down
     if is_pydantic_class(owner):
         fields += (_pydantic_field(*named) for named in owner.__pydantic_fields__.items())
     elif has_fields(owner):

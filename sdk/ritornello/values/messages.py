@@ -10,7 +10,9 @@ import msgspec
 
 from ritornello.runs.values import BARE_WORD, DEPTH_MAX, is_too_deep
 from ritornello.values.changes import field_names
+from ritornello.values.decimals import Parse, parse_keeping_amounts
 from ritornello.values.encoding import NotKept, encode
+from ritornello.values.unset import UNSET_MARK
 
 
 def too_deep(what: str) -> str:
@@ -60,14 +62,22 @@ def bare_word_in(data: bytes) -> bytes | None:
     return None
 
 
-def read_message(data: bytes) -> Any:  # noqa: ANN401 - any JSON
+def json_of_message(data: bytes) -> msgspec.Raw:
+    """The JSON from which a message is read by type. Text and bytes become a string."""
+    plain = read_message(data, parse_keeping_amounts)
+    if UNSET_MARK in data and isinstance(plain, dict | list):
+        return msgspec.Raw(data.removeprefix(BOM_UTF8))
+    return msgspec.Raw(msgspec.json.encode(plain))
+
+
+def read_message(data: bytes, parse: Parse = msgspec.json.decode) -> Any:  # noqa: ANN401 - any JSON
     """Decode data: JSON, or else text or bytes, for example from curl. Never raises."""
     if not data:
         return True  # not None, which `receive` returns after a timeout
     if not is_too_deep(data):
         with suppress(ValueError):
             # Files from Windows may begin with a byte order mark.
-            return msgspec.json.decode(data.removeprefix(BOM_UTF8))
+            return parse(data.removeprefix(BOM_UTF8))
     with suppress(UnicodeDecodeError):
         return data.decode("utf-8-sig")
     return data

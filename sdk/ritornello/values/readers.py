@@ -119,7 +119,7 @@ def _is_pydantic_dataclass(kind: Kind) -> bool:
     return is_pydantic_class(kind) and not is_model(class_of(kind))
 
 
-def _has_pydantic_marks(kind: Kind) -> bool:
+def has_pydantic_marks(kind: Kind) -> bool:
     modules = (type(mark).__module__ for mark in getattr(kind, "__metadata__", ()))
     return any(module.startswith(("pydantic", "annotated_types")) for module in modules)
 
@@ -127,7 +127,7 @@ def _has_pydantic_marks(kind: Kind) -> bool:
 def _is_for_pydantic(kind: Kind) -> bool:
     if is_model(class_of(kind)):
         return True
-    if not (is_pydantic_class(kind) or _has_pydantic_marks(kind)):
+    if not (is_pydantic_class(kind) or has_pydantic_marks(kind)):
         return False
     # Outside of models, msgspec has written the value. Pydantic would take its Base64 for the bytes
     # themselves, and does not know the classes of msgspec and attrs.
@@ -145,7 +145,7 @@ def _is_for_msgspec(kind: Kind) -> bool:
     except TypeError:
         return False
     return not any(
-        _is_pydantic_dataclass(part) or (_has_pydantic_marks(part) and _is_for_pydantic(part))
+        _is_pydantic_dataclass(part) or (has_pydantic_marks(part) and _is_for_pydantic(part))
         for part in parts_of(kind, stops_at=is_model)
     )
 

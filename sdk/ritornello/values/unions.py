@@ -132,6 +132,11 @@ def ambiguity_in(kind: Kind) -> str | None:
                 f"{_both(pair)} can be confused, because JSON has no class names. Give each a tag "
                 f'field with a different value, such as `kind: Literal["{tag}"]{default}`'
             )
+        if pair := _rival_branches(part):
+            return (
+                f"{_both(pair)} contain their own union, so Pydantic would try both at each level, "
+                'in exponential time. Write `Annotated[A | B, Field(discriminator="kind")]`'
+            )
         if part in outside_pydantic and (pair := _rival_containers(part)):
             return (
                 f"{_both(pair)} can be confused in JSON. Use one of them, as in `list[A | B]`, "
@@ -148,6 +153,16 @@ def _has_discriminator(union: Kind) -> bool:
     return (
         len(with_objects) == 1 and is_union(with_objects[0]) and _has_discriminator(*with_objects)
     )
+
+
+def _rival_branches(union: Kind) -> tuple[Kind, Kind] | None:
+    """Two Pydantic classes that have their union within a field of the same name."""
+    owners: dict[str, Kind] = {}
+    for member in filter(is_pydantic_class, members_of(union)):
+        for name, field in fields_in(member).items():
+            if union in parts_of(field.kind) and owners.setdefault(name, member) is not member:
+                return owners[name], member
+    return None
 
 
 def _rival_containers(union: Kind) -> tuple[Kind, Kind] | None:

@@ -184,7 +184,158 @@ def test_a_function_has_the_rules_of_a_handler(ritornello_server: Any) -> None:
             update.start({"acitve": False})
 
 
+def unset_in(*patches: Patch) -> list[list[str]]:
+    return [sorted(Patch.model_fields.keys() - patch.model_fields_set) for patch in patches]
+
+
+PATCH = Patch(name="Ada", role="user")
+PATCH_JSON = {"name": "Ada", "active": True, "role": "user", "labels": []}
+
+
+@pytest.mark.live
+def test_fields_stay_unset_in_a_session_although_plain_json_has_all(ritornello_server: Any) -> None:
+    app = ritornello.sync.App()
+
+    @app.handler("a")
+    def update(_session, patch: Patch):
+        return ritornello.Finish(Event(patches={1: [patch]}), keep="1h")
+
+    with ritornello_server.run(app):
+        client = app.client()
+        done = client.get(client.new("a", PATCH, after=0).id, wait=50)
+        waiting = client.new("b", after="1h").id
+        client.send(waiting, "m", [PATCH])
+        message = client.get(waiting).messages[0]
+
+    arrivals = [*done.json(Event)[0].patches[1], *message.json(list[Patch])]
+    assert unset_in(*arrivals) == [["active", "labels"]] * 2
+    assert done.json()[0]["patches"]["1"] == message.json() == [PATCH_JSON]
+
+
+@pytest.mark.live
+def test_fields_stay_unset_in_a_run(ritornello_server: Any) -> None:
+    app = ritornello.sync.App()
+
+    def parse() -> Patch:
+        return PATCH
+
+    @app.function
+    def child() -> Patch:
+        return PATCH
+
+    @app.function
+    def parent() -> list[list[str]]:
+        patches = [app.step(parse), child.start().result(), *app.results([child.start()])]
+        return unset_in(*patches, app.receive("patch", type=Patch))
+
+    with ritornello_server.run(app):
+        run = parent.start()
+        run.send("patch", PATCH)
+        assert run.result() == [["active", "labels"]] * 4
+        assert unset_in(child.start().result()) == [["active", "labels"]]
+
+
+def test_the_stored_mark_of_an_unset_field_never_changes_its_value() -> None:
+    patch = read(Patch, '{"name":\t"Ada","active":\t \ttrue,"role":\t \t"admin"}')
+    assert patch.model_dump(exclude_unset=True) == {"name": "Ada", "role": "admin"}
+
+
+# Decimals
+
+
+class Price(pydantic.BaseModel, strict=True):
+    kind: Literal["price"] = "price"
+    amount: Decimal = pydantic.Field(alias="Amount")
+    rate: float = 0.5
+
+
+class Weight(pydantic.BaseModel, strict=True):
+    kind: Literal["weight"] = "weight"
+    amount: float
+
+
+class Quote(pydantic.BaseModel):
+    prices: dict[str, tuple[int, Later | None]]
+
+
+class Later(pydantic.RootModel[Price | Weight]): ...
+
+
+class Offer(msgspec.Struct, rename="upper"):
+    price: Price
+
+
+@pytest.mark.parametrize("digits", ["1.123456789012345678", "19.90", "1E+400"])
+@pytest.mark.parametrize(
+    ("kind", "json", "price_in"),
+    [
+        (Price, "%s", lambda price: price),
+        (list[Weight | Price], "[%s]", lambda prices: prices[0]),
+        (Offer, '{"PRICE": %s}', lambda offer: offer.price),
+        (Quote, '{"prices": {"a": [1, %s]}}', lambda quote: quote.prices["a"][1].root),
+    ],
+)
+def test_a_model_keeps_all_digits(kind: Any, json: str, price_in: Any, digits: str) -> None:
+    price = price_in(read(kind, json % f'{{"kind": "price", "amount": {digits}, "rate": 0.50}}'))
+    assert (str(price.amount), price.rate) == (digits, 0.5)
+
+
+def test_a_number_is_not_rounded_or_taken_for_text() -> None:
+    loose = pydantic.create_model("Loose", amount=(Decimal | str, ...))
+    assert read(loose, '{"amount": 19.90}').amount == Decimal("19.9")
+    with pytest.raises(InvalidPayload):
+        read(loose, '{"amount": 1.123456789012345678}')
+
+
+@pytest.mark.live
+@pytest.mark.parametrize("kind", [Price, Decimal])
+def test_a_message_keeps_its_amount(ritornello_server: Any, kind: Any) -> None:
+    app = ritornello.sync.App()
+
+    @app.function
+    def pay() -> list[str]:
+        received = [app.receive("price", type=kind) for _ in range(2)]
+        return [str(getattr(one, "amount", one)) for one in received]
+
+    with ritornello_server.run(app):
+        run = pay.start()
+        for digits in ("1.123456789012345678", "19.90"):
+            json = f'{{"Amount": {digits}}}' if kind is Price else digits
+            app.client().send(run.id, "price", json)
+        assert run.result() == ["1.123456789012345678", "19.9"]  # as in the keys of recorded steps
+
+
 # Unions
+
+
+class All(pydantic.BaseModel):
+    op: Literal["all"] = "all"
+    terms: list[All | Some]
+
+
+class Some(pydantic.BaseModel):
+    op: Literal["some"] = "some"
+    terms: list[All | Some]
+
+
+class Both(pydantic.BaseModel):
+    op: Literal["both"] = "both"
+    terms: list[Annotated[Both | Either, pydantic.Field(discriminator="op")]]
+
+
+class Either(pydantic.BaseModel):
+    op: Literal["either"] = "either"
+    terms: list[Annotated[Both | Either, pydantic.Field(discriminator="op")]]
+
+
+def test_a_recursive_union_of_models_needs_a_discriminator() -> None:
+    with pytest.raises(TypeError, match=r"All and Some contain their own union.*discriminator"):
+        PayloadType(All, "filter")
+
+    term: Any = Both(terms=[])
+    for depth in range(40):
+        term = (Both, Either)[depth % 2](terms=[term])
+    assert arrived(Both | Either, term) == term
 
 
 @dataclass
@@ -361,6 +512,14 @@ def test_an_invalid_payload_does_not_arrive(kind: Any, json: str, fault: str) ->
     with pytest.raises(InvalidPayload) as raised:
         read(kind, json)
     assert str(raised.value) == fault
+
+
+def test_a_function_may_be_annotated_with_any_model() -> None:
+    @ritornello.sync.App().function
+    def describe(model: pydantic.BaseModel | None = None) -> None: ...
+
+    with pytest.raises(TypeError, match="argument model"):
+        describe.start(PATCH)
 
 
 def test_a_pydantic_that_ignores_field_names_is_refused(monkeypatch: pytest.MonkeyPatch) -> None:

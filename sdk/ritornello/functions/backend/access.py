@@ -143,7 +143,7 @@ class OtherRun(Protocol):
     _access: Access
 
     async def _read_in(self, state: Linked, *, is_value: bool = False) -> object:
-        """Return the result or value of a run that has one, or raise its error."""
+        """Return a run's value, or its result as `Raw` JSON. Or else raise its error."""
 
 
 async def state_of(runs: Sequence[OtherRun], value: str = "") -> list[Linked]:

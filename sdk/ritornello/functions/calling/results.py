@@ -198,13 +198,17 @@ async def _results_in(task: Task, runs: Sequence[RunBase], timeout: Seconds | No
             checksum = crc32(",".join(run.id for run in left).encode())
 
             for recorded in await await_runs(
-                task, "app.results", Arguments({"runs": checksum}), page
+                task,
+                "app.results",
+                Arguments({"runs": checksum}),
+                page,
+                list[list[msgspec.Raw] | Raised],
             ):
                 # A result is wrapped in a list. Anything else describes an error.
                 if isinstance(recorded, list):
                     outcomes[position] = runs[position]._convert_result(recorded[0])
                 else:
-                    outcomes[position] = error_of(msgspec.convert(recorded, Raised), OF_RUNS)
+                    outcomes[position] = error_of(recorded, OF_RUNS)
                 position += 1
             alarm = page.alarm
     return outcomes

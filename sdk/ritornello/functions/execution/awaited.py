@@ -130,7 +130,7 @@ class Page(Awaited):
             size_bytes += len(data) + 1
             if results and size_bytes > RECORD_BYTES:
                 break
-            results.append(msgspec.json.decode(data))
+            results.append(msgspec.Raw(data))
         return results
 
 

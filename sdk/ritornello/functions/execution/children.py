@@ -24,7 +24,7 @@ from ritornello.runs.records import ENDED, Alarm, Record
 from ritornello.runs.values import is_sealed, reference_in
 from ritornello.transport.frames import Linked
 
-WithResult = Callable[[Record, Any, Any, int], Awaitable[Record]]
+WithResult = Callable[[Record, object, int], Awaitable[Record]]
 
 
 class Awaited(ABC):
@@ -193,7 +193,7 @@ class Children:
         time_ms, value = arrived
         took_ms = max(now_ms - wait.asked_ms, 0)
         try:
-            event = await with_result(wait.record, await value(), Any, took_ms)
+            event = await with_result(wait.record, await value(), took_ms)
         except (RunParked, SessionNotFound) as error:
             event = replace(wait.record, error=raised_of(error), took=took_ms)
 

@@ -349,7 +349,9 @@ async def _sleep(task: Task, wait: Wait, time: Seconds) -> None:
     event_of(task.activation, wait)
 
 
-async def await_runs(task: Task, step: str, args: Arguments, awaited: Awaited) -> Any:  # noqa: ANN401 - any JSON
+async def await_runs(
+    task: Task, step: str, args: Arguments, awaited: Awaited, kind: object = Any
+) -> Any:  # noqa: ANN401 - any JSON
     """Wait for other runs. The journal has the result as a step."""
     activation = task.activation
     n = task.count()
@@ -372,7 +374,7 @@ async def await_runs(task: Task, step: str, args: Arguments, awaited: Awaited) -
     await activation.wait(wait)
     if activation.children.has_heard_sealed:
         warn_if_plain_run(activation, "a sealed value of another run")
-    return _result_of(activation, wait, Any, (*OF_RUNS, *activation.definition.final))
+    return _result_of(activation, wait, kind, (*OF_RUNS, *activation.definition.final))
 
 
 def restart(task: Task, call: Call) -> NoReturn:

@@ -8,6 +8,7 @@ import time
 from collections.abc import Iterable
 from typing import Any, Protocol
 
+import msgspec
 from msgspec.structs import replace
 
 from ritornello.errors import LimitExceeded
@@ -22,6 +23,7 @@ from ritornello.functions.values.secrets import Kind
 from ritornello.runs.lines import one_line
 from ritornello.runs.records import NO_VALUE, Record
 from ritornello.values.encoding import NotKept
+from ritornello.values.writers import write
 from ritornello.verdicts import Park
 
 # Once a run has used half of its 16 MiB, all but small results go to the store. So 10,000 records
@@ -71,9 +73,9 @@ class Results:
             record = replace(record, lost=str(error), kind=str(kind))
         return replace(record, value=value, took=took_ms)
 
-    async def with_result(self, record: Record, answer: Any, kind: Any, took_ms: int) -> Record:  # noqa: ANN401 - any result
-        """Add the result of a wait for other runs to its record."""
-        event = self.with_value(record, answer, kind, took_ms)
+    async def with_result(self, record: Record, answer: object, took_ms: int) -> Record:
+        """Add the result of a wait for other runs, which comes from JSON, to its record."""
+        event = replace(record, value=msgspec.Raw(write(answer)), took=took_ms)
         return await self._move_to_store(event) if self.is_large(event) else event
 
     def is_large(self, record: Record) -> bool:

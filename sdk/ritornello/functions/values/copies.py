@@ -10,6 +10,7 @@ from operator import is_
 from typing import Any
 
 from ritornello.functions.values.mutations import Contents
+from ritornello.values.unset import without_marks
 from ritornello.values.writers import write
 
 ITEMS_MAX = 100  # keys skip the items of longer dicts and lists, because encoding them is slow
@@ -24,6 +25,7 @@ def edits_in(before: Contents, result: bytes) -> Iterator[Edit]:
 
     Skips values that the step has returned: a copy probably comes from that recorded result.
     """
+    result = without_marks(result)
     for container, items in before:
         if type(container) in {dict, list} and items and 0 < len(container) <= ITEMS_MAX:
             with suppress(Exception):  # a user's class may raise anything
