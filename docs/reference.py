@@ -26,8 +26,8 @@ _SEE = {
 
 # The options of `App.function` by subject, in the order of the page.
 _OPTION_GROUPS = {
-    "Everyday": ("name", "attempts", "timeout", "keep"),
-    "Failures": ("pause", "pause_max", "final", "on_give_up", "keep_parked"),
+    "Everyday": ("name", "max_attempts", "timeout", "keep"),
+    "Failures": ("repeat_ms", "repeat_cap_ms", "final", "on_give_up", "keep_parked_ms"),
     "Schedules": ("every", "cron", "zone", "missed", "give_way"),
     "Limits and order": (
         "max_active",

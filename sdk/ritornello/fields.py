@@ -27,6 +27,8 @@ OnConflict = Literal["reject", "return_existing", "bring_forward"]  # See `Clien
 StoreCause = Literal["requested", "failed", "shutdown"]  # `shutdown` does not count as an attempt
 Fields = dict[str, Any]
 
+SWITCHES = ("in_order", "take_turns")  # the policy settings that are on or off
+
 _THEME_MAX = 2**32 - 1
 _KEY_BYTES = 256
 _GROUP_CHARS = 100
@@ -106,8 +108,13 @@ def number_of(number: int, name: str, most: int) -> int:
 
 def setting_of(name: str, value: object) -> object:
     """A policy setting as the cluster takes it: a duration such as "10s" becomes milliseconds."""
+    if name in SWITCHES and isinstance(value, bool):
+        return int(value)
+    if not name.endswith("_ms"):
+        return value
+
     # "10" stays text, and is refused: it could mean milliseconds, but elsewhere it means seconds.
-    if name.endswith("_ms") and isinstance(value, str) and _WITH_UNIT.fullmatch(value):
+    if isinstance(value, timedelta) or (isinstance(value, str) and _WITH_UNIT.fullmatch(value)):
         return round(1000 * duration_of(value, name))
     return value
 

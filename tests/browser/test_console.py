@@ -27,7 +27,7 @@ async def test_a_parked_order_can_be_unparked_while_a_node_restarts(
             raise ConnectionError("the carrier is closed")
         return f"label for {order}"
 
-    @app.function(attempts=1)
+    @app.function(max_attempts=1)
     async def ship(order: str) -> str:
         return await app.step(label_for, order)
 

@@ -57,7 +57,7 @@ async def test_a_run_has_all_its_failures_and_keeps_its_cause_once_it_has_recove
         if len(calls) <= 4:
             raise KeyError("card")
 
-    @app.function(attempts=1)
+    @app.function(max_attempts=1)
     async def pay() -> None:
         await app.step(charge)
 

@@ -55,7 +55,7 @@ async def shop(running: Running, app: ritornello.App) -> AsyncIterator[Shop]:
     await until(lambda: running.front.activity.is_counting)
     found = Shop(running.url)
 
-    @app.function(attempts=1, keep_steps=True)
+    @app.function(max_attempts=1, keep_steps=True)
     async def pay(order: int) -> None:
         await app.step(found.reserve, order)
         try:
@@ -260,7 +260,7 @@ async def test_a_task_without_code_is_not_for_later(page, running, app):
 
 
 async def test_tasks_go_by_their_names(page: "Page", running: Running, app: ritornello.App) -> None:
-    @app.function(name="tasks.default", attempts=1)
+    @app.function(name="tasks.default", max_attempts=1)
     async def queue(enqueued: dict[str, object]) -> dict[str, object]:
         """Has the records of Django's tasks, which this Python may lack."""
         if enqueued["args"]:

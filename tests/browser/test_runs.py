@@ -26,7 +26,7 @@ async def test_a_wrong_message_can_be_replaced(
     def book(payment: dict[str, int]) -> str:
         return f"booked {payment['cents']} cents"
 
-    @app.function(attempts=1)
+    @app.function(max_attempts=1)
     async def collect() -> str:
         receipt = uuid4()
         payment = await app.receive("paid")

@@ -43,7 +43,7 @@ async def test_the_search_finds_arguments_once_and_changes_only_exact_matches(
 ) -> None:
     app = ritornello.App(running.url, secrets="ab" * 32)
 
-    @app.function(attempts=1)
+    @app.function(max_attempts=1)
     async def invoice(order: int) -> None:
         if order > 1:
             raise KeyError(order)

@@ -45,7 +45,7 @@ def working(urls: str) -> Iterator[None]:
         """Returns all messages until the last one."""
         return [number, *iter(lambda: app.receive("part"), "last")]
 
-    @app.function(attempts=1)
+    @app.function(max_attempts=1)
     def divide(by: int) -> float | None:
         return None if by == 1 else app.step(lambda: 1 / by)
 

@@ -38,13 +38,13 @@ STATES = {
     "racing": State("waiting"),  # for a message, and for the end of a sleep
     "holding": State("waiting"),  # with a child, and before a clean-up
     "returning": State("waiting"),  # it returns after `Cancelled`
-    "failing": State("failing", {"pause": "1h"}, (_CLOSED,)),
-    "parked": State("parked", {"attempts": 1}, (_CLOSED,)),
+    "failing": State("failing", {"repeat_ms": "1h"}, (_CLOSED,)),
+    "parked": State("parked", {"max_attempts": 1}, (_CLOSED,)),
     "returned": State("returned"),
     "cancelled": State("cancelled"),
     "gone": State("gone"),
-    "restarted": State("waiting", {"pause": 0.001}, (_CLOSED,)),
-    "recovered": State("returned", {"pause": 0.001}, (*[_CLOSED] * 3, Later(0.001, "it restarts"))),
+    "restarted": State("waiting", {"repeat_ms": 1}, (_CLOSED,)),
+    "recovered": State("returned", {"repeat_ms": 1}, (*[_CLOSED] * 3, Later(0.001, "it restarts"))),
     "put_off": State("sleeping", {}, (Later("1h", "it sleeps"),)),
 }
 

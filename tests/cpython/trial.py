@@ -47,7 +47,7 @@ async def durable(body: Body) -> int:
     with LocalServer() as server, patch.object(Timers, "fire", note_and_fire):
         app = ritornello.App(server.url)
 
-        @app.function(attempts=1, keep="1d")
+        @app.function(max_attempts=1, keep="1d")
         async def function() -> None:
             activations.append(activation := Activation())
             try:

@@ -19,11 +19,15 @@ from typing import Any
 import ritornello
 from ritornello import Finish, Remove, Session, Store
 from ritornello.errors import RunNotFound, SessionNotFound, WrongPhase
+from ritornello.functions.options import FunctionOptions
 
 HANDLERS = ("renewal", "approvals", "talk", "tally", "skip", "ask", "pipeline", "reply")
 FUNCTIONS = ("report", "debounce", "entity", "deaf", "chat", "remind", "ask_cart", "cart")
 LARGE_CHARS = 60_000
 ROUND_S = 120
+RETRIES: dict[str, Any] = {"max_attempts": 1000, "repeat_ms": 200, "repeat_cap_ms": "2s"}
+if "attempts" in FunctionOptions.__annotations__:  # the names of 0.11.0
+    RETRIES = {"attempts": 1000, "pause": 0.2, "pause_max": 2}
 
 
 class Programs:
@@ -35,9 +39,10 @@ class Programs:
         self.app = ritornello.App(urls)
         self.directory = directory
         self.handlers = [name for name in names if name in HANDLERS]
-        options = {"attempts": 1000, "pause": 0.2, "pause_max": 2, "keep": "30d"}
         self.functions = {
-            name: self.app.function(name=self.theme(name), **options)(getattr(self, name))
+            name: self.app.function(name=self.theme(name), keep="30d", **RETRIES)(
+                getattr(self, name)
+            )
             for name in names
             if name in FUNCTIONS
         }

@@ -17,7 +17,7 @@ from typing import Any
 
 import ritornello
 from ritornello.testing import LocalServer
-from tests.formats.runs import set_clock
+from tests.formats.runs import attempts, set_clock
 
 PAGED_STEPS = 600
 # The messages that a run gets after an hour, before it is saved
@@ -44,7 +44,7 @@ class Shop:
     def define(self, name: str) -> Any:
         call: Callable[..., Awaitable[Any]] = getattr(self, name)
         options = {"keep_steps": True} if name == "paged" else {}
-        return self.app.function(name=name, attempts=4, keep="1000d", **options)(call)
+        return self.app.function(name=name, keep="1000d", **attempts(4), **options)(call)
 
     async def work(self, what: str) -> str:
         self.done.append(what)

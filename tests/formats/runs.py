@@ -51,7 +51,7 @@ class Shop:
         self.done: list[str] = []
         self._fails = fails
 
-        @app.function(attempts=1, keep="1000d")
+        @app.function(keep="1000d", **attempts(1))
         async def label(text: str) -> str:
             if not text:
                 raise ValueError("no text")
@@ -82,7 +82,7 @@ class Shop:
         # Release 0.11.0 needs an option to raise `Cancelled`.
         has_option = "undo" in FunctionOptions.__annotations__
         how = {"undo": True} if has_option and call in {self.undo, self.interrupted} else {}
-        return self.app.function(name=call.__name__, attempts=2, keep="1000d", **how)(function)
+        return self.app.function(name=call.__name__, keep="1000d", **attempts(2), **how)(function)
 
     # Steps
 
@@ -197,6 +197,11 @@ class Shop:
         with suppress(DeadlineExceeded):
             await good.result(timeout=0)
         return [*found, *await self.app.results([good]), await self.app.step(self.work)]
+
+
+def attempts(limit: int) -> dict[str, Any]:
+    """The option `max_attempts`, under the name that the installed release has for it."""
+    return {"attempts" if "attempts" in FunctionOptions.__annotations__ else "max_attempts": limit}
 
 
 def set_clock(server: LocalServer) -> None:

@@ -22,9 +22,9 @@ async def test_a_run_with_a_saved_note_continues(ritornello_server, name, result
 
     @app.function
     async def pay() -> int:
-        return await app.step.options(attempts=3)(charge)
+        return await app.step.options(max_attempts=3)(charge)
 
-    @app.function(attempts=1)
+    @app.function(max_attempts=1)
     async def load() -> str:  # the saved step of another task has only followed the failure
         return await app.step.options(name="fetch")(str, "loaded")
 

@@ -57,7 +57,7 @@ def test_a_run_with_the_print_of_a_loop_continues(ritornello_server):
 def test_a_run_with_a_lambda_step_continues(ritornello_server, uses):
     app = ritornello.sync.App()
 
-    @app.function(attempts=1)
+    @app.function(max_attempts=1)
     def label():
         return app.step(lambda: [ascii(letter).upper() for letter in "ab"])
 

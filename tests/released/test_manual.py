@@ -25,6 +25,22 @@ EXCEPTIONS: dict[str, str] = {
     "test_pages_can_be_followed_with_one_server[runs]": "Each cancel is now a request",
     "test_pages_can_be_followed_with_one_server[sessions]": "no longer fail with `unseen_messages`",
 }
+EXCEPTIONS |= dict.fromkeys(
+    (
+        *(
+            f"test_the_output_of_a_recipe_for_functions_is_correct[{title}]"
+            for title in (
+                "Retry a step",
+                "Failure callbacks: when a run gives up",
+                "Let parked runs expire",
+                "Failed attempts",
+            )
+        ),
+        "test_pages_can_be_followed_with_one_server[incidents]",
+        "test_pages_can_be_followed_with_one_server[django-tasks]",
+    ),
+    "rename `attempts` to `max_attempts`",
+)
 
 STEPS = upgrade_steps((ROOT / "CHANGELOG.md").read_text(encoding="utf-8"))
 INTERFACE = "tests/sdk/interface.txt"

@@ -37,7 +37,7 @@ class Listener(Talker):
     def __init__(self, cluster: "Cluster", name: str) -> None:
         self.runs = cluster.runs
         self.app = ritornello.App(guard=False)
-        self.app.function(name=FUNCTION, attempts=1000, keep=0.5)(self.listen)
+        self.app.function(name=FUNCTION, max_attempts=1000, keep=0.5)(self.listen)
         (self.definition,) = self.app._definitions  # noqa: SLF001
         super().__init__(cluster, name)
 

@@ -517,7 +517,7 @@ def of_failing(
     noun = "run" if is_function else "session"
     text = f"{noun.title()}s of {name} keep failing, such as {noun} {session}"
     limit = (
-        "limit the function's `attempts`"
+        "limit the function's `max_attempts`"
         if is_function
         else f"run `ritornello themes policy {name} max_attempts=20`"
     )

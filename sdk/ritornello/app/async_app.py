@@ -70,7 +70,7 @@ class App(AppBase):
 
         app = ritornello.App()
 
-        @app.function(attempts=20)
+        @app.function(max_attempts=20)
         async def ship(order: Order) -> None:
             label = await app.step(carrier.label_for, order.address)
             await app.sleep("2h")

@@ -8,8 +8,8 @@ from ritornello import limits
 from ritornello.app.payloads import with_payload
 from ritornello.common.origins import Origin
 from ritornello.common.times import duration_of
-from ritornello.fields import Seconds, Theme, setting_of, theme_of
-from ritornello.functions.options import refuse_unknown
+from ritornello.fields import Seconds, Theme, theme_of
+from ritornello.functions.options import choice_of, defaults_of, refuse_unknown
 from ritornello.models import PolicyChanges
 from ritornello.values.data import PayloadType
 from ritornello.workers.batches.collector import Batching
@@ -17,25 +17,6 @@ from ritornello.workers.batches.collector import Batching
 Errors = Literal["type", "place", "message"]  # how much a handler's failures reveal
 
 _DAY_MS = 86_400_000
-_DELAY_MAX_MS = 3650 * _DAY_MS
-_COUNT_MAX = 2**31 - 1
-
-# What the cluster accepts. It would refuse other values only when a worker starts.
-RANGES = {
-    "repeat_ms": (0, _DELAY_MAX_MS),
-    "repeat_cap_ms": (1, _DELAY_MAX_MS),
-    "jitter_permille": (0, 1000),
-    "lease_ms": (100, _DAY_MS),
-    "progress_ms": (0, 30 * _DAY_MS),
-    "max_attempts": (0, 1000),
-    "max_active": (0, _COUNT_MAX),
-    "max_sessions": (0, _COUNT_MAX),
-    "max_active_per_group": (0, _COUNT_MAX),
-    "max_starts_per_minute": (0, 1_000_000),
-    "in_order": (0, 1),
-    "take_turns": (0, 1),
-    "keep_parked_ms": (0, _DELAY_MAX_MS),
-}
 
 # Options that other job queues have, and what to use instead.
 _SCHEDULE = (
@@ -144,7 +125,7 @@ def batching_of(
 def check_errors(errors: Errors | None) -> None:
     """Check the option `errors` of `App.handler`. Raises ValueError."""
     if errors is not None:
-        _checked("errors", errors, get_args(Errors))
+        choice_of("errors", errors, get_args(Errors))
 
 
 def policy_defaults_of(settings: Mapping[str, object]) -> dict[str, int | str]:
@@ -154,27 +135,7 @@ def policy_defaults_of(settings: Mapping[str, object]) -> dict[str, int | str]:
             raise TypeError(f"@app.handler has no option {name!r}: {_ALTERNATIVES[name]}")
 
     kinds = PolicyChanges.__annotations__
-    refuse_unknown("handler", settings, ["timeout", "errors", "payload", "batch", "linger", *kinds])
-    chosen = {
-        name: _checked(name, value, () if name in RANGES else get_args(kinds[name]))
-        for name, value in settings.items()
-        if value is not None
-    }
-    return {"max_attempts": limits.HANDLER_ATTEMPTS, **chosen}
-
-
-def _checked(name: str, value: object, choices: tuple[str, ...]) -> int | str:
-    if choices:
-        if value not in choices:
-            raise ValueError(f"{name} is {value!r}; it must be one of {', '.join(choices)}")
-        return str(value)
-
-    least, most = RANGES[name]
-    number = setting_of(name, value)
-    if isinstance(number, int | float) and least <= number <= most and number % 1 == 0:
-        return int(number)
-
-    expected = f"a whole number from {least} to {most}"
-    if name.endswith("_ms"):
-        expected = f'a whole number of milliseconds from {least} to {most}, or a time such as "10s"'
-    raise ValueError(f"{name} is {value!r}; it must be {expected}")
+    refuse_unknown(
+        "@app.handler", settings, ["timeout", "errors", "payload", "batch", "linger", *kinds]
+    )
+    return {"max_attempts": limits.HANDLER_ATTEMPTS, **defaults_of(settings)}

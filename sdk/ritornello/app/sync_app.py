@@ -57,7 +57,7 @@ class App(AppBase):
 
         app = ritornello.sync.App()
 
-        @app.function(attempts=20)
+        @app.function(max_attempts=20)
         def ship(order: Order) -> None:
             label = app.step(carrier.label_for, order.address)
             app.sleep("2h")

@@ -34,7 +34,7 @@ from ritornello.functions.execution.leaks import (
     refuse_plain_receiver,
 )
 from ritornello.functions.needs import hand_back_for
-from ritornello.functions.options import defaults_of
+from ritornello.functions.options import attempts_of, delays_of, refuse_renamed, timeout_of
 from ritornello.functions.schedules.times import Schedule
 from ritornello.functions.values.final import checked, first_error, is_final, mark_final, summary_of
 from ritornello.functions.views import status_of
@@ -58,9 +58,10 @@ __all__ = [
     "QueuedTask",
     "Schedule",
     "allow_redefinition",
+    "attempts_of",
     "blocking_access",
     "checked",
-    "defaults_of",
+    "delays_of",
     "enqueue_with",
     "first_error",
     "function_and_key",
@@ -70,8 +71,10 @@ __all__ = [
     "mark_final",
     "mask_urls",
     "outside_of_run",
+    "refuse_renamed",
     "step_key",
     "summary_of",
+    "timeout_of",
 ]
 
 _DEATHS_MAX = 20
@@ -84,7 +87,7 @@ class QueuedTask(ABC):
     """The task that one run executes. The library subclasses this, and sets the attributes."""
 
     package: str  # the top package of the task's code
-    attempts: int | None  # None: an error or a timeout fails the task
+    attempts: float | None  # None: an error or a timeout fails the task
     final: tuple[type[Exception], ...]
     timeout_s: float | None
 

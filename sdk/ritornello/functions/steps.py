@@ -5,9 +5,8 @@ import inspect
 from collections.abc import Awaitable, Callable, Coroutine
 from contextlib import nullcontext
 from functools import partial
-from typing import Any, ParamSpec, Self, TypeVar, overload
+from typing import Any, Never, ParamSpec, Self, TypeVar, overload
 
-from ritornello.common.times import duration_of
 from ritornello.fields import Seconds
 from ritornello.functions.event_loop.thread_steps import InThread, may_block
 from ritornello.functions.execution.context import Task, current, refuse
@@ -15,13 +14,16 @@ from ritornello.functions.execution.operations import do, step_of
 from ritornello.functions.execution.own_thread import refuse_elsewhere
 from ritornello.functions.execution.tries import ONCE, Tries
 from ritornello.functions.execution.unrecorded import warn_of_plain_call
-from ritornello.functions.options import timeout_of
+from ritornello.functions.options import attempts_of, number_of, refuse_unknown, timeout_of
 from ritornello.functions.values.arguments import arguments_of, captured_by
+from ritornello.models import Milliseconds
 from ritornello.values.encoding import name_of
 from ritornello.verdicts import Park
 
 P = ParamSpec("P")
 R = TypeVar("R")
+
+_OPTIONS = ("name", "max_attempts", "repeat_ms", "timeout", "thread", "always")
 
 
 def bind_call(call: Any, /, *args: Any, **kwargs: Any) -> partial[Any]:  # noqa: ANN401 - any step
@@ -55,13 +57,11 @@ def is_on(option: object, name: str, *, default: bool) -> bool:
     return default if option is None else option
 
 
-def _check_options(name: object, attempts: object) -> None:
+def _check_name(name: object) -> None:
     if name is not None and not isinstance(name, str):
         raise TypeError(f"the name of a step must be text, not {type(name).__name__}")
     if name == "":
         raise ValueError("the name of a step must not be empty")
-    if attempts is not None and (type(attempts) is not int or attempts < 1):
-        raise ValueError(f"attempts is {attempts!r}; it must be a whole number from 1 on")
 
 
 class StepBase:
@@ -81,11 +81,12 @@ class StepBase:
         self,
         *,
         name: str | None = None,
-        attempts: int | None = None,
-        pause: Seconds = 1,
+        max_attempts: int | None = None,
+        repeat_ms: Milliseconds = 1000,
         timeout: Seconds | None = None,
         thread: bool | None = None,
         always: bool = False,
+        **unknown: Never,
     ) -> Self:
         """Set a step's name, retries or timeout, or run it in a thread.
 
@@ -95,19 +96,19 @@ class StepBase:
             for customer in customers:
                 await app.step.options(name=f"charge {customer}")(charge, customer)
 
-        With `attempts`, a failed step is retried with exponential backoff: the delay starts at
-        `pause`, and doubles up to a minute. After the last attempt, the step raises `StepFailed`,
-        which the function can catch:
+        With `max_attempts`, a failed step is retried with exponential backoff: the delay starts at
+        `repeat_ms`, and doubles up to a minute. 0 attempts means no limit. After the last attempt,
+        the step raises `StepFailed`, which the function can catch:
 
             try:
-                await app.step.options(attempts=5)(charge, order)
+                await app.step.options(max_attempts=5)(charge, order)
             except StepFailed:
                 await app.step(refund, order)
 
         The run stays on its worker meanwhile. If the worker stops or dies, the next one continues
         the count. It calls at once, and that call counts only if the delay is over. An interrupted
-        call does not count, so even `attempts=1` can call twice. If the run fails or is parked
-        before the step ends, the count restarts.
+        call does not count, so even `max_attempts=1` can call twice. If the run fails or is
+        parked before the step ends, the count restarts.
 
         `timeout` ends an attempt of an `async def` with a `TimeoutError`. For a `def`, it needs
         `ritornello run --isolate`, which kills the process. If the function is called directly,
@@ -121,10 +122,13 @@ class StepBase:
         `except`, or at the exit of a context manager does not need it.
         """
         try:
-            _check_options(name, attempts)
+            if unknown:
+                refuse_unknown("app.step.options", unknown, _OPTIONS)
+            _check_name(name)
+            attempts = None if max_attempts is None else attempts_of(max_attempts)
             in_thread = is_on(thread, "thread", default=self._tries.in_thread)
             always = is_on(always, "always", default=False)
-            pause_s = duration_of(pause, "pause")
+            pause_s = number_of("repeat_ms", repeat_ms) / 1000
             tries = Tries(attempts, pause_s, timeout_of(timeout), in_thread, always)
         except (TypeError, ValueError) as error:
             # The values may come from the run's data, so the function may catch this error.

@@ -118,7 +118,7 @@ class OpenRun:
 
     @property
     def _failures_since_unpark(self) -> int:
-        """The count that `attempts` limits. It stays right if the history is truncated."""
+        """The count that `max_attempts` limits. It stays right if the history is truncated."""
         session = self.session
         noted = self.timeline.failures
         history = session.history

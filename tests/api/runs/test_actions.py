@@ -46,7 +46,7 @@ async def test_the_same_error_at_the_same_place_is_one_cause(
     def charge(name: str) -> int:
         return dict[str, int]()[name]
 
-    @app.function(attempts=2)
+    @app.function(max_attempts=2)
     async def ship(how: str, name: str) -> None:
         if how == "step":
             await app.step(charge, name)
@@ -105,7 +105,7 @@ async def test_a_quoted_cause_selects_no_other(http: Client) -> None:
 async def test_unparking_keeps_the_count_of_failures_and_parking_by_hand_adds_none(
     ritornello_server: LocalServer, http: Client, app: ritornello.App
 ) -> None:
-    @app.function(attempts=1)
+    @app.function(max_attempts=1)
     async def ship() -> None:
         raise KeyError("street")
 
@@ -181,7 +181,7 @@ async def test_cancelled_runs_undo_their_steps_and_are_started_again_once(
     seats: list[str] = []
     is_broken = True
 
-    @app.function(attempts=1)
+    @app.function(max_attempts=1)
     async def ship(name: str) -> str:
         await app.step(seats.append, name)
         try:
@@ -221,7 +221,7 @@ async def test_cancelled_runs_undo_their_steps_and_are_started_again_once(
 async def test_a_retry_ends_no_sleep_and_a_rewind_says_what_is_done_again(
     ritornello_server: LocalServer, http: Client, app: ritornello.App
 ) -> None:
-    @app.function(attempts=5)
+    @app.function(max_attempts=5)
     async def ship(name: str) -> None:
         await app.step(len, name)
         await (app.step(int, name) if name == "failing" else app.sleep("1d"))
@@ -344,7 +344,7 @@ async def test_a_cause_says_since_when_its_runs_have_failed(
 ) -> None:
     errors = [OSError("down"), KeyError(1), KeyError(2), KeyError(3), KeyError(4), KeyError(5)]
 
-    @app.function(attempts=3, pause="1h", pause_max="1h")
+    @app.function(max_attempts=3, repeat_ms="1h", repeat_cap_ms="1h")
     async def ship() -> None:
         raise errors.pop(0)
 

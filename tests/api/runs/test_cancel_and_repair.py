@@ -23,7 +23,7 @@ async def test_a_cancelled_run_undoes_its_steps_even_if_it_is_parked(
 ) -> None:
     done: list[str] = []
 
-    @app.function(attempts=1)
+    @app.function(max_attempts=1)
     async def ship(name: str) -> None:
         try:
             await (app.step(int, "x") if name == "parked" else app.sleep("1d"))
@@ -152,7 +152,7 @@ async def test_a_parked_run_shows_its_failure_and_is_repaired(
     def charge(cents: str) -> int:
         return int(cents)
 
-    @app.function(attempts=1)
+    @app.function(max_attempts=1)
     async def ship() -> list[object]:
         return [await app.step(label), await app.step(charge, await app.receive("paid"))]
 

@@ -40,7 +40,7 @@ def shop(app: App, secret: str, is_busy: asyncio.Event, may_end: asyncio.Event) 
         await may_end.wait()
         return secret
 
-    @app.function(name="mail", attempts=1)
+    @app.function(name="mail", max_attempts=1)
     async def mail(text: str, how: str = "") -> str:
         if how == "fail":
             raise ValueError(text)
@@ -56,7 +56,7 @@ def shop(app: App, secret: str, is_busy: asyncio.Event, may_end: asyncio.Event) 
         await (await mail.start(text)).result()
         return text
 
-    @app.function(name="order", keep_steps=True, pause=0.01)
+    @app.function(name="order", keep_steps=True, repeat_ms=10)
     async def order(text: str, is_new: bool = True) -> str:  # noqa: FBT002
         if is_new:
             app.restart(text, is_new=False)

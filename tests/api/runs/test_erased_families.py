@@ -59,7 +59,7 @@ class Shop:
             if not cause.group:
                 await app.receive("seen")
 
-        @app.function(name="relative", keep_steps=True, attempts=1, on_give_up=alarm)
+        @app.function(name="relative", keep_steps=True, max_attempts=1, on_give_up=alarm)
         async def relative(text: str, plan: Plan) -> str:
             await app.publish("note", await app.step(str, text))
             if plan["restarts"]:

@@ -25,7 +25,7 @@ class Kind:
     def noun(self):
         return "session" if self.is_handler else "run"
 
-    def define(self, app, work, *, name=THEME, attempts=20, **options):
+    def define(self, app, work, *, name=THEME, max_attempts=20, **options):
         """`work(key)` does the job. It can return what to wait for: seconds, or an `Event`."""
 
         def work_sync(key):
@@ -58,10 +58,10 @@ class Kind:
 
         view = app.aio if self.is_async else app.sync
         if self.is_handler:
-            decorate = view.handler(name, max_attempts=attempts, **options)
+            decorate = view.handler(name, max_attempts=max_attempts, **options)
             decorate(handler_async if self.is_async else handler_sync)
         else:
-            decorate = view.function(name=name, attempts=attempts, **options)
+            decorate = view.function(name=name, max_attempts=max_attempts, **options)
             decorate(function_async if self.is_async else function_sync)
 
 

@@ -47,7 +47,7 @@ class Shop:
     @contextmanager
     def working(self, concurrency=10, **options):
         app = ritornello.sync.App(self.url)
-        self.kind.define(app, self._work, attempts=2, **options)
+        self.kind.define(app, self._work, max_attempts=2, **options)
         worker = app.worker(concurrency=concurrency)
         with connections_of(app), in_background(worker):
             try:

@@ -36,7 +36,7 @@ def test_failures_are_retried_by_the_tests_clock_and_then_parked(kind, app, rito
             times_ms.append(ritornello_server.clock.now_ms)
             end(2)
 
-    kind.define(app, work, attempts=3)
+    kind.define(app, work, max_attempts=3)
     client = app.client()
     with ritornello_server.run(app) as running:
         start(client, "bad")
@@ -124,7 +124,7 @@ def test_a_slow_hook_cannot_keep_a_run_from_being_parked(kind, ritornello_server
             yield
 
     app = ritornello.sync.App(ritornello_server.url, hooks=[Slow()])
-    kind.define(app, lambda _: 1, attempts=1, timeout=0.01)
+    kind.define(app, lambda _: 1, max_attempts=1, timeout=0.01)
     client = app.client()
     with app.working():
         run = start(client, "slow")

@@ -114,7 +114,7 @@ def test_poison_parks_only_itself(run, client, attempts):
         return {*phases()} <= {"done", "parked"}
 
     while not is_over():
-        with run(attempts=attempts) as process:
+        with run(max_attempts=attempts) as process:
             until_sync(lambda: process.poll() is not None or is_over())
         until_sync(lambda: "active" not in phases())
     assert phases() == ["done", "parked", "done"]
@@ -126,17 +126,17 @@ def test_suspects_spread_to_an_idle_worker(run, client):
         start(client, key)
     lose_worker(client, 2)
 
-    with run(attempts=2) as busy:
+    with run(max_attempts=2) as busy:
         wait_for_line(busy, "begun")
         until_sync(lambda: client.theme(THEME).stored == 1)
-        with run(attempts=2) as idle:
+        with run(max_attempts=2) as idle:
             wait_for_line(idle, "begun")
 
 
 def test_isolation_kills_work_that_blocks(run, client, kind):
     blocks = start(client, "blocks")
     quick = start(client, "quick")
-    with run("--isolate", attempts=1, timeout=1) as process:
+    with run("--isolate", max_attempts=1, timeout=1) as process:
         wait_for_line(process, f"killed {kind.noun} blocks of job: not done within 1 s")
         assert client.get(blocks, wait=50).phase == "parked"
         assert client.get(quick, wait=50).phase == "done"

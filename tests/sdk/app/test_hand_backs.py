@@ -36,7 +36,7 @@ def work(key):
     return 0 if int(key) < 10 and os.path.exists("crashed") else 600
 
 app = ritornello.App()
-{kind!r}.define(app, work, attempts=2)
+{kind!r}.define(app, work, max_attempts=2)
 """
 
 

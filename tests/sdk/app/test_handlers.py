@@ -28,7 +28,7 @@ def remove(_):
     [
         (lambda app: app.handler(remove), 'as in @app.handler\\("ship"\\)'),
         (lambda app: app.handler(), "at least one theme"),
-        (lambda app: app.handler("a", attempts=3), "Did you mean max_attempts"),
+        (lambda app: app.handler("a", attempts=3), "write max_attempts=3"),
         (lambda app: app.handler("a", repeat_ms="10"), "whole number of milliseconds"),
         (lambda app: app.handler("a", lease_ms="2d"), "from 100 to"),
         (lambda app: app.handler("a", max_active="10s"), "whole number from"),

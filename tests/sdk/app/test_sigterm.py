@@ -29,7 +29,7 @@ def mail(session):
     return ritornello.Finish(keep="1h")
 """
 THREADS = """
-@app.function(attempts=1)
+@app.function(max_attempts=1)
 def ship():
     app.step(wait)
     app.step(print, "too far")
@@ -38,7 +38,7 @@ with app.working():
     time.sleep(600)
 """
 LOOP = """
-@app.aio.function(attempts=1)
+@app.aio.function(max_attempts=1)
 async def ship():
     await app.aio.step(wait)
     await app.aio.step(print, "too far")

@@ -43,8 +43,8 @@ def function_of(name, style, **options):
         await app.aio.step.options(thread=True)(step, number, deed)
 
     if style == "def":
-        return app.function(name=name, pause="1h", **options)(plain).start
-    start = app.aio.function(name=name, pause="1h", **options)(on_loop).start
+        return app.function(name=name, repeat_ms="1h", **options)(plain).start
+    start = app.aio.function(name=name, repeat_ms="1h", **options)(on_loop).start
     return lambda *args, **more: asyncio.run(start(*args, **more))
 
 
@@ -62,14 +62,14 @@ def task_of(name, style, queue):
     globals()[name] = task(takes_context=True, queue_name=queue)(call)
 
 
-STUCK = {"attempts": CASE["attempts"]} | ({"timeout": 0.5} if CASE["stuck"] == "hangs" else {})
+STUCK = {"max_attempts": CASE["attempts"]} | ({"timeout": 0.5} if CASE["stuck"] == "hangs" else {})
 
 if CASE["is_task"]:
     import django
     from asgiref.sync import sync_to_async
     from django.conf import settings
 
-    options = {"attempts": 5, "pause": "1h", "tasks": {"shop.stuck": STUCK}}
+    options = {"max_attempts": 5, "repeat_ms": "1h", "tasks": {"shop.stuck": STUCK}}
     backend = {"BACKEND": "ritornello.django.tasks.Backend", "QUEUES": ["default", "other"]}
     settings.configure(
         INSTALLED_APPS=["ritornello.django"], TASKS={"default": backend | {"OPTIONS": options}}

@@ -24,14 +24,14 @@ KINDS = {
     "loop": """
 app = ritornello.App(options=options)
 
-@app.function(name="run_{theme}", attempts=1)
+@app.function(name="run_{theme}", max_attempts=1)
 async def work(number: float) -> None:
     await app.step(do, number)
 """,
     "threads": """
 app = ritornello.sync.App(options=options)
 
-@app.function(name="run_{theme}", attempts=1)
+@app.function(name="run_{theme}", max_attempts=1)
 def work(number: float) -> None:
     app.step(do, number)
 """,

@@ -48,7 +48,7 @@ def shell(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Shell]:
         def pack(size: Size | None) -> str:
             return repr(size)
 
-        @app.function(attempts=1)
+        @app.function(max_attempts=1)
         def divide(number: int) -> float:
             return app.step(invert, number)
 

@@ -44,23 +44,23 @@ def block(how, seconds):
             ctypes.PyDLL(None).sleep(seconds) if how == "gil" else time.sleep(seconds)
     say("effect")
 
-@function(timeout=1, attempts=2, pause=0.001)
+@function(timeout=1, max_attempts=2, repeat_ms=1)
 def limited(how, seconds):
     block(how, seconds)
 
-@function(app.aio, attempts=1)
+@function(app.aio, max_attempts=1)
 async def step_limited(how, seconds):
     async def ask():
         block(how, seconds)
     await app.aio.step.options(timeout=0.5)(ask)
 
-@function(attempts=1, pause='1h')
+@function(max_attempts=1, repeat_ms='1h')
 def def_limited(how, seconds):
     app.step.options(timeout=0.5)(say, "in time")
     time.sleep(0.7)
     app.step.options(timeout=0.5)(block, how, seconds)
 
-@function(app.aio, attempts=1)
+@function(app.aio, max_attempts=1)
 async def thread_limited(how, seconds):
     await app.aio.step.options(timeout=0.5, thread=True)(block, how, seconds)
 
@@ -82,7 +82,7 @@ def undoing(how, seconds):
         app.step(say, "undone")
         raise
 
-@function(attempts=3, pause=0.001)
+@function(max_attempts=3, repeat_ms=1)
 def batch(is_poison):
     time.sleep(0.05 if is_poison else 0.4)
     if is_poison:

@@ -32,7 +32,7 @@ def pay(node: Running, theme: int) -> Iterator[Function[[str], int]]:
     def audit() -> None:
         app.sleep("1h")
 
-    @app.function(name=f"pay-{theme}", attempts=1)
+    @app.function(name=f"pay-{theme}", max_attempts=1)
     def pay(currency: str) -> int:
         app.step(len, currency)
         found = app.step(rate, currency)

@@ -35,7 +35,7 @@ os.set_inheritable(lock.fileno(), True)  # like a connection of a C library
 fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
 imported = time.time()
 
-@function(timeout=0.3, pause="1h")
+@function(timeout=0.3, repeat_ms="1h")
 def hang():
     time.sleep(300)
 
@@ -51,10 +51,10 @@ def quick():
     return imported
 """
 ON_A_LOOP = HANGS.replace(
-    """@function(timeout=0.3, pause="1h")
+    """@function(timeout=0.3, repeat_ms="1h")
 def hang():
     time.sleep(300)""",
-    """@function(app.aio, timeout=0.3, pause="1h")
+    """@function(app.aio, timeout=0.3, repeat_ms="1h")
 async def hang():
     await app.aio.step(time.sleep, 300)""",
 )
@@ -72,7 +72,7 @@ ALARMS = """
 def ring(*_):
     raise TimeoutError
 
-@function(attempts=1)
+@function(max_attempts=1)
 def alarmed():
     signal.signal(signal.SIGALRM, ring)
     try:
@@ -81,19 +81,19 @@ def alarmed():
     except TimeoutError:
         return asyncio.run(asyncio.sleep(0, os.getpid()))
 
-@function(attempts=1)
+@function(max_attempts=1)
 def careless():
     signal.signal(signal.SIGTERM, signal.SIG_IGN)
     signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGTERM])
     signal.alarm(300)
     raise ValueError("no paper")
 
-@function(attempts=1)
+@function(max_attempts=1)
 def look():
     return [os.getpid(), signal.alarm(0), signal.getsignal(signal.SIGALRM) is signal.SIG_DFL]
 """
 ASYNC = """
-@function(app.aio, attempts=1)
+@function(app.aio, max_attempts=1)
 async def look_async():
     signal.signal(signal.SIGUSR1, signal.SIG_DFL)
     return await asyncio.sleep(0.01, os.getpid())

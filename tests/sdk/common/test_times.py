@@ -91,7 +91,9 @@ def test_a_time_is_shown_even_if_it_is_out_of_range(at_ms: int, text: str) -> No
     assert utc(at_ms) == text
 
 
-@pytest.mark.parametrize("option", ["keep", "timeout", "deadline", "every", "pause", "pause_max"])
+@pytest.mark.parametrize(
+    "option", ["keep", "timeout", "deadline", "every", "repeat_ms", "repeat_cap_ms"]
+)
 def test_the_options_of_a_function_cannot_be_dates(option: str) -> None:
     with pytest.raises(ValueError, match=f"{option} is a date"):
 

@@ -40,22 +40,22 @@ def query(name):
     connection.cursor().execute("SELECT 1")
     return name
 
-@app.function(attempts=1)
+@app.function(max_attempts=1)
 def in_step():
     try:
-        return app.step.options(attempts=1)(query, "step")
+        return app.step.options(max_attempts=1)(query, "step")
     except ritornello.errors.StepFailed:
         return "fallback"
 
-@app.aio.function(attempts=1)
+@app.aio.function(max_attempts=1)
 async def in_async_step():
     return await app.aio.step(sync_to_async(query), "async")
 
-@app.function(attempts=1)
+@app.function(max_attempts=1)
 def in_body():
     return query("body")
 
-@app.function(attempts=1)
+@app.function(max_attempts=1)
 def buggy():
     raise ValueError
 

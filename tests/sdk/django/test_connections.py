@@ -146,7 +146,7 @@ def test_the_async_orm_calls_of_a_run_do_not_wait_for_other_runs(shop, ritornell
         await sync_to_async(both.wait)(LONG_S)
         return await shop.Entry.objects.acount()
 
-    @app.aio.function(attempts=1)
+    @app.aio.function(max_attempts=1)
     async def report():
         return await app.aio.step(count)
 
@@ -185,14 +185,14 @@ def test_no_run_fails_after_a_restart_of_the_database(
         async def write_later(text):
             await shop.Entry.objects.acreate(text=text)
 
-        @app.function(attempts=1)
+        @app.function(max_attempts=1)
         def book(restarts):
             app.step(write, "before")
             if restarts:
                 app.step(postgres.restart)
             app.step(write, "after")
 
-        @app.aio.function(attempts=1)
+        @app.aio.function(max_attempts=1)
         async def book_later():
             await app.aio.step(write, "thread")
             await app.aio.step(write_later, "async")
@@ -227,9 +227,9 @@ def test_the_next_try_of_a_step_gets_a_new_connection(
                 faults.pop()()
             shop.durable.write("credit")
 
-        @app.function(attempts=1)
+        @app.function(max_attempts=1)
         def transfer():
-            app.step.options(attempts=2)(both)
+            app.step.options(max_attempts=2)(both)
             return app.step(texts, shop)
 
         with ritornello_server.run(app):

@@ -37,7 +37,7 @@ class Provider:
 
 
 def with_def(app, call):
-    return app.function(timeout=0.3, pause="1h", name="ask")(lambda: app.step(call))
+    return app.function(timeout=0.3, repeat_ms="1h", name="ask")(lambda: app.step(call))
 
 
 def beside_async_def(app, call):
@@ -49,7 +49,7 @@ def beside_async_def(app, call):
 
 
 def with_a_step_in_a_thread(app, call):
-    @app.aio.function(timeout=0.3, pause="1h")
+    @app.aio.function(timeout=0.3, repeat_ms="1h")
     async def ask():
         await app.aio.step(call)
 
@@ -66,7 +66,7 @@ def with_sync_to_async(app, call, step_s=None):
     async def query():
         await sync_to_async(call)()
 
-    @app.aio.function(timeout=None if step_s else 0.3, pause="1h")
+    @app.aio.function(timeout=None if step_s else 0.3, repeat_ms="1h")
     async def ask():
         await (app.aio.step.options(timeout=step_s)(query) if step_s else query())
 
@@ -149,7 +149,7 @@ def test_a_run_that_is_cancelled_while_it_hangs_frees_its_place(ritornello_serve
         await app.aio.step(provider.call)
 
     owner, call = (app, lambda: app.step(provider.call)) if style == "def" else (app.aio, on_loop)
-    ask = owner.function(timeout=1, pause="1h", name="ask")(call).sync
+    ask = owner.function(timeout=1, repeat_ms="1h", name="ask")(call).sync
     last = app.function(name="last")(lambda: None)
     with app.working(concurrency=1):
         try:

@@ -354,7 +354,7 @@ def test_a_worker_with_other_code_leaves_a_task_to_later_workers(
     shop, tasks, ritornello_server, monkeypatch, caplog
 ):
     task = tasks.record.using(run_after=soon(ritornello_server, minutes=1))
-    with with_options(attempts=1), ritornello_server.run(shop.app) as worker:
+    with with_options(max_attempts=1), ritornello_server.run(shop.app) as worker:
         result = task.enqueue("tea")
         with monkeypatch.context() as old:
             old.delattr(tasks, "record")
@@ -376,7 +376,7 @@ def test_a_task_that_fits_no_worker_fails_after_ten_minutes(
     source = "from django.tasks import task\n%s\n@task\ndef send(%s): ..."
     mails(source % ("", ""))
     task = import_module("mails").send
-    with with_options(attempts=1), ritornello_server.run(shop.app) as worker:
+    with with_options(max_attempts=1), ritornello_server.run(shop.app) as worker:
         result = task.using(run_after=soon(ritornello_server, minutes=1)).enqueue()
         del sys.modules["mails"]
         mails(source % (code, "to"))
@@ -490,10 +490,10 @@ def test_the_settings_have_options_for_all_tasks_and_for_one(shop, tasks, ritorn
     from django.tasks.exceptions import TaskResultDoesNotExist
 
     own = {
-        tasks.restock.module_path: {"attempts": 2},
+        tasks.restock.module_path: {"max_attempts": 2},
         tasks.write.module_path: {"final": [f"{tasks.__name__}.OutOfStock"]},
     }
-    options = {"attempts": 5, "keep_parked": "1d", "tasks": own}
+    options = {"max_attempts": 5, "keep_parked_ms": "1d", "tasks": own}
     tasks.broken.add("tea")
     with with_options(**options), ritornello_server.run(shop.app) as worker:
         results = [one.enqueue("tea") for one in (tasks.record, tasks.restock, tasks.write)]
@@ -505,7 +505,10 @@ def test_the_settings_have_options_for_all_tasks_and_for_one(shop, tasks, ritorn
 
 @pytest.mark.parametrize("attempts", [None, 2])
 def test_a_task_fails_at_its_time_limit(attempts, shop, tasks, signals, ritornello_server):
-    with with_options(attempts=attempts, pause="1h"), ritornello_server.run(shop.app) as worker:
+    with (
+        with_options(max_attempts=attempts, repeat_ms="1h"),
+        ritornello_server.run(shop.app) as worker,
+    ):
         result = after(worker, tasks.dawdle.enqueue(), "70m" if attempts else 0)
         (cause,) = shop.app.count_runs().counts
     assert cause.value.startswith("not done within")
@@ -559,9 +562,10 @@ def test_wrong_options_are_refused(tasks):
     from django.tasks import task, task_backends
 
     for options, told in [
-        ({"max_retries": 3}, "no key 'max_retries'; its keys are attempts"),
-        ({"keep_parked": "1d"}, "set it in the backend's OPTIONS"),
-        ({"attempts": "5"}, "attempts is '5'"),
+        ({"max_retries": 3}, "no key 'max_retries'; its keys are cron"),
+        ({"attempts": 3, "pause": 10}, 'write max_attempts=3, repeat_ms="10s"'),
+        ({"keep_parked_ms": "1d"}, "set it in the backend's OPTIONS"),
+        ({"max_attempts": "5"}, "attempts is '5'"),
         ({"final": "shop.Nothing"}, "final is 'shop.Nothing'"),
         ({"timeout": "soon"}, "not a time"),
         ({"zone": "UTC"}, "cron"),
@@ -574,7 +578,7 @@ def test_wrong_options_are_refused(tasks):
     own = backend(OPTIONS={"tasks": {tasks.record.module_path: {"every": "1h"}}})
     with pytest.raises(ImproperlyConfigured, match="need defaults"), overridden(TASKS=own):
         pass
-    with with_options(tasks={"shop.typo": {"attempts": 2}}):
+    with with_options(tasks={"shop.typo": {"max_attempts": 2}}):
         assert [one.id for one in task_backends["default"].check()] == ["ritornello.W100"]
 
 
@@ -686,7 +690,7 @@ def test_a_task_of_the_backport(mails, worker, ritornello_server):
     def receive(task_result, **_):
         got.append(task_result.status)
 
-    mails("from django_tasks import task\n@task(attempts=2)\ndef send(to): return to")
+    mails("from django_tasks import task\n@task(max_attempts=2)\ndef send(to): return to")
     send = import_module("mails").send
     django_tasks.signals.task_finished.connect(receive)
     result = send.using(run_after=soon(ritornello_server, hours=1)).enqueue("Ada")
@@ -725,7 +729,7 @@ def test_a_check_fails_for_a_task_that_the_code_lacks(tasks, ritornello_server, 
 
 def test_a_task_survives_a_killed_worker(ritornello_cluster, tmp_path):
     settings = {
-        "TASKS": backend(OPTIONS={"pause": 0}),
+        "TASKS": backend(OPTIONS={"repeat_ms": 0}),
         "RITORNELLO": {"URL": ritornello_cluster(1).urls[0]},
         "DATABASES": {"default": sqlite(tmp_path / "shop.db")},
     }
@@ -767,7 +771,7 @@ def test_an_isolated_worker_of_a_queue_keeps_its_limits_and_schedules(
     url = ritornello_cluster(1).urls[0]
     own = {tasks.echo.module_path: {"every": "1s"}}
     settings = {
-        "TASKS": backend(OPTIONS={"pause": 0, "tasks": own}),
+        "TASKS": backend(OPTIONS={"repeat_ms": 0, "tasks": own}),
         "RITORNELLO": {"URL": url},
         "DATABASES": {"default": sqlite(tmp_path / "shop.db")},
     }
@@ -798,10 +802,10 @@ assert cause.startswith("not done within … s at tasks.py:"), cause
             worker.terminate()
 
 
-def ends_of(calls, options, cluster, folder, pause=0):
+def ends_of(calls, options, cluster, folder, repeat_ms=0):
     """Enqueue tasks, and keep a worker running until all have ended. Returns how they did."""
     settings = {
-        "TASKS": backend(OPTIONS={"pause": pause}),
+        "TASKS": backend(OPTIONS={"repeat_ms": repeat_ms}),
         "RITORNELLO": {"URL": cluster.urls[0], "OUTBOXES": []},
         "DATABASES": {"default": sqlite(folder / "shop.db")},
     }
@@ -832,7 +836,7 @@ for one in results:
 def test_a_task_whose_process_is_killed_uses_up_its_attempts(ritornello_cluster, tmp_path):
     """The first death and the last attempt have no pause."""
     calls = ["crash", "block_in_a_step"]
-    ends = ends_of(calls, ["--isolate"], ritornello_cluster(1), tmp_path, pause="1h")
+    ends = ends_of(calls, ["--isolate"], ritornello_cluster(1), tmp_path, repeat_ms="1h")
     assert ends == ["FAILED 2", "FAILED 1"]
 
 

@@ -41,7 +41,7 @@ def test_pages_are_indexed_through_a_killed_worker_and_a_restart_of_the_database
 
     monkeypatch.setenv("PYTHONPATH", str(WAGTAIL), prepend=os.pathsep)
     url, log = ritornello_cluster(1).urls[0], tmp_path / "worker.log"
-    options = {"pause": 0.2, "pause_max": 1, "attempts": 100}
+    options = {"repeat_ms": 200, "repeat_cap_ms": "1s", "max_attempts": 100}
     settings = {
         "INSTALLED_APPS": APPS,
         "STATIC_URL": "/static/",

@@ -80,7 +80,7 @@ async def patch_last():
     await app.aio.step(patch)
 
 
-@app.function(attempts=1)
+@app.function(max_attempts=1)
 def with_threads():
     outcomes = []
 
@@ -119,7 +119,7 @@ async def with_tasks():
 
 if NEIGHBOUR != "gevent":  # a worker under gevent can have only `def` functions
     patch_last = app.aio.function(patch_last)
-    with_tasks = app.aio.function(attempts=2, pause=0.001)(with_tasks)
+    with_tasks = app.aio.function(max_attempts=2, repeat_ms=1)(with_tasks)
 
 with app.working():
     has_begun.wait()  # so that the worker opens the client

@@ -227,7 +227,7 @@ async def test_a_cancellation_interrupts_a_step_after_a_stay(app: ritornello.App
 async def test_the_wait_does_not_count_for_a_timeout(
     app: ritornello.App, ritornello_server: LocalServer
 ) -> None:
-    chat = Chat(app, "async", timeout="1h", attempts=1)
+    chat = Chat(app, "async", timeout="1h", max_attempts=1)
     async with working(app):
         run = await chat.start("a")
         await asyncio.to_thread(ritornello_server.clock.advance, 7_200)

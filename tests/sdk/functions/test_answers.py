@@ -53,7 +53,7 @@ async def test_a_loop_in_another_order_charges_no_customer_twice(
     orders = iter(["abcd", "dbca", "badc", "cadb"])
     charged: list[str] = []
 
-    @app.function(attempts=10)
+    @app.function(max_attempts=10)
     async def bill() -> None:
         for customer in next(orders):
             await app.step(charged.append, customer)
@@ -98,7 +98,7 @@ async def test_swapped_steps_do_not_get_each_others_results(
 ) -> None:
     currencies = ["EUR", "USD"]
 
-    @app.function(attempts=1)
+    @app.function(max_attempts=1)
     async def quote() -> list[str]:
         rates = [await app.step("rate of {}".format, one) for one in currencies]
         await app.sleep("1h")
@@ -120,7 +120,7 @@ async def test_a_step_that_moves_to_another_task_is_not_done_again(
     charged: list[str] = []
     is_new = False
 
-    @app.function(attempts=1)
+    @app.function(max_attempts=1)
     async def pay() -> None:
         if is_new:
             await app.step(charged.append, "anna")
@@ -181,7 +181,7 @@ async def test_a_cancelled_step_is_cancelled_in_a_replay_too(
         await asyncio.sleep(0 if carrier == "quick" else 60)
         return carrier
 
-    @app.function(attempts=1)
+    @app.function(max_attempts=1)
     async def ship() -> list[str]:
         found = []
         try:
@@ -239,7 +239,7 @@ async def test_a_loop_over_a_set_does_not_mix_up_its_runs_and_steps(
     @app.function
     async def bill(customer: str) -> None: ...
 
-    @app.function(attempts=10)
+    @app.function(max_attempts=10)
     async def bill_all() -> None:
         order = orders.pop()
         for customer in order:
@@ -276,7 +276,7 @@ async def test_tasks_may_also_wait_outside_of_steps(
         await app.sleep("1h")
         await app.step(done.append, "quick 2")
 
-    @app.function(attempts=1)
+    @app.function(max_attempts=1)
     async def ship() -> None:
         await asyncio.gather(slow(), quick())
 
@@ -297,7 +297,7 @@ async def test_the_loser_of_a_race_may_be_cancelled_at_any_time(
         for one in late:
             one.cancel()
 
-    @app.function(attempts=1)
+    @app.function(max_attempts=1)
     async def ship() -> None:
         await asyncio.gather(*(race() for _ in range(20)))
         await app.sleep("1h")
@@ -319,7 +319,7 @@ async def test_a_sleep_that_ended_first_is_first_in_a_replay_too(
         while time.monotonic() < end_s:
             await asyncio.create_task(asyncio.sleep(0))
 
-    @app.function(attempts=1)
+    @app.function(max_attempts=1)
     async def ship() -> None:
         working = asyncio.create_task(work())
         tasks = [asyncio.create_task(one) for one in (app.step(asyncio.sleep, 0.02), remind())]
@@ -337,7 +337,7 @@ async def test_code_that_does_not_fit_a_run_leaves_it_unchanged(
 ) -> None:
     is_new = False
 
-    @app.function(attempts=1)
+    @app.function(max_attempts=1)
     async def ship() -> str:
         async def ask() -> None:
             with suppress(TimeoutError):
@@ -372,7 +372,7 @@ async def test_start_many_with_other_arguments_does_not_fit_the_run(
     async def charge(customer: str) -> str:
         return customer
 
-    @app.function(attempts=1)
+    @app.function(max_attempts=1)
     async def bill() -> list[str]:
         runs = await charge.start_many([(one,) for one in customers])
         await app.sleep("1h")
@@ -393,7 +393,7 @@ async def test_a_named_step_of_code_that_does_not_fit_does_no_harm(
 ) -> None:
     is_new = False
 
-    @app.function(attempts=1)
+    @app.function(max_attempts=1)
     async def ship() -> str:
         await asyncio.create_task(app.step(str, "begun"))
         with suppress(TimeoutError):
@@ -427,7 +427,7 @@ async def test_generators_may_be_closed_at_any_time(
     async def pack() -> str:
         return await app.step(str, "packed")
 
-    @app.function(attempts=1)
+    @app.function(max_attempts=1)
     async def ship() -> str:
         starts.append("")
         if len(starts) > 1:  # only in the replay, as the garbage collector may run at any time
@@ -475,7 +475,7 @@ async def test_the_key_of_a_cancelled_step_is_not_used_again(
 async def test_a_message_is_not_lost_when_its_receiver_is_cancelled(app: ritornello.App) -> None:
     """If the function cancels a `receive`, the next `receive` gets the message."""
 
-    @app.function(attempts=1)
+    @app.function(max_attempts=1)
     async def collect() -> object:
         step = asyncio.create_task(app.step(str, "reminded"))
         paid = asyncio.create_task(app.receive("paid"))
@@ -500,7 +500,7 @@ async def test_a_sleep_may_end_while_a_step_is_recorded(
 ) -> None:
     """If a sleep ends while a step is recorded, the step counts as the first to end."""
 
-    @app.function(attempts=1)
+    @app.function(max_attempts=1)
     async def ship() -> None:
         for _ in range(50):
             tasks = [
@@ -667,7 +667,7 @@ async def test_a_new_named_step_may_come_before_recorded_steps(
     done: list[str] = []
     is_new = False
 
-    @app.function(attempts=1)
+    @app.function(max_attempts=1)
     async def order() -> None:
         async def pack() -> None:
             if is_new:
@@ -690,7 +690,7 @@ async def test_a_new_named_step_may_come_before_recorded_steps(
 async def test_sleeps_may_be_longer_than_the_cluster_can_store_a_session(
     app: ritornello.App, ritornello_server: LocalServer
 ) -> None:
-    @app.function(attempts=1)
+    @app.function(max_attempts=1)
     async def remind() -> float:
         await app.sleep("3700d")
         return time.time()
@@ -710,7 +710,7 @@ async def test_a_step_is_not_done_if_the_run_has_no_room_for_its_result(
 ) -> None:
     done: list[int] = []
 
-    @app.function(attempts=1)
+    @app.function(max_attempts=1)
     async def count() -> None:
         for number in range(10_000):
             await app.step(done.append, number)

@@ -78,7 +78,7 @@ async def test_a_failed_run_is_retried_and_repeats_no_step(
 ) -> None:
     done: list[str] = []
 
-    @app.function(attempts=3)
+    @app.function(max_attempts=3)
     async def pay(cents: int) -> None:
         await app.step(done.append, f"reserve {cents}")
         raise ConnectionError("the bank is closed")
@@ -108,7 +108,7 @@ async def test_a_failed_run_is_retried_and_repeats_no_step(
 async def test_a_failure_is_logged_if_attempts_are_unlimited(
     app: ritornello.App, caplog: pytest.LogCaptureFixture
 ) -> None:
-    @app.function(attempts=float("inf"))
+    @app.function(max_attempts=0)
     async def pay() -> None:
         raise ConnectionError
 
@@ -226,7 +226,7 @@ async def test_a_call_in_place_of_a_function_is_not_repeated(app: ritornello.App
 async def test_a_function_that_exits_fails_and_its_worker_continues(
     app: ritornello.App, caplog: pytest.LogCaptureFixture
 ) -> None:
-    @app.function(attempts=1)
+    @app.function(max_attempts=1)
     async def ship() -> None:
         await app.step(sys.exit, 3)
 
@@ -303,7 +303,7 @@ async def test_a_run_that_crashes_its_workers_is_parked(
 ) -> None:
     done: list[str] = []
 
-    @app.function(attempts=2)
+    @app.function(max_attempts=2)
     async def crash() -> None:
         done.append("crashed")
 
@@ -406,7 +406,7 @@ async def test_a_function_cannot_continue_after_a_failed_step(app: ritornello.Ap
 
     done: list[str] = []
 
-    @app.function(attempts=1)
+    @app.function(max_attempts=1)
     async def pay() -> None:
         for _ in range(3):
             with suppress(Exception):
@@ -421,7 +421,7 @@ async def test_an_error_in_a_task_group_is_recorded(app: ritornello.App) -> None
     def charge() -> None:
         raise ConnectionError("the bank is closed")
 
-    @app.function(attempts=1)
+    @app.function(max_attempts=1)
     async def pay() -> None:
         async with asyncio.TaskGroup() as group:
             group.create_task(app.step(charge))
@@ -434,7 +434,7 @@ async def test_a_run_with_a_failed_step_does_not_wait_for_messages(app: ritornel
         await asyncio.sleep(0.01)
         raise ConnectionError
 
-    @app.function(attempts=1)
+    @app.function(max_attempts=1)
     async def ship() -> None:
         await asyncio.gather(app.step(weigh), app.receive("packed"), return_exceptions=True)
 
@@ -448,7 +448,7 @@ async def test_a_cancelled_step_is_not_a_failure(app: ritornello.App) -> None:
         begun.set()
         await asyncio.sleep(60)
 
-    @app.function(attempts=1)
+    @app.function(max_attempts=1)
     async def quote() -> object:
         asking = asyncio.create_task(app.step(ask))
         offer = asyncio.create_task(app.receive("offer"))
@@ -471,7 +471,7 @@ async def test_a_run_waits_for_all_its_steps(app: ritornello.App) -> None:
         await asyncio.sleep(0.01)
         raise ConnectionError
 
-    @app.function(attempts=1)
+    @app.function(max_attempts=1)
     async def ship() -> None:
         tasks.append(asyncio.create_task(app.step(tell)))
         await asyncio.sleep(0)
@@ -705,7 +705,7 @@ async def test_a_run_gets_messages_in_order(
 
 
 async def test_an_invalid_timeout_fails_even_if_a_message_is_there(app: ritornello.App) -> None:
-    @app.function(attempts=1)
+    @app.function(max_attempts=1)
     async def ship() -> None:
         await app.receive("paid", timeout="5 months")
 
@@ -821,7 +821,7 @@ async def test_a_restarted_run_keeps_the_messages_that_it_has_not_received(
 ) -> None:
     done: list[int] = []
 
-    @app.function(attempts=1)
+    @app.function(max_attempts=1)
     async def count(total: int = 0, *, times: int = 0) -> int:
         await app.step(done.append, times)
         if times < 3:

@@ -337,7 +337,7 @@ async def test_a_worker_with_an_event_loop_replaces_a_thread_that_hangs(
     app = ritornello.App(ritornello_server.url, options=ritornello.Options(close_s=0.2))
     release = threading.Event()
 
-    @app.sync.function(timeout=0.5, pause="1h")
+    @app.sync.function(timeout=0.5, repeat_ms="1h")
     def ship(hangs: bool) -> None:
         app.sync.step(release.wait, 60 * hangs)
 

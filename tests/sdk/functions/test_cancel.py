@@ -129,7 +129,7 @@ async def test_a_cancel_does_not_start_a_run_without_steps(
 ):
     calls = []
 
-    @app.function(pause="1h")
+    @app.function(repeat_ms="1h")
     async def mail() -> None:
         calls.append("mail")
         if first is not None and len(calls) == 1:
@@ -157,7 +157,7 @@ async def test_a_first_step_without_a_result_is_undone(ritornello_server, app, e
     def reserve() -> None:
         raise error
 
-    @app.function(pause="1h")
+    @app.function(repeat_ms="1h")
     async def hold() -> None:
         try:
             await app.step(reserve)

@@ -41,7 +41,7 @@ class Provider:
 async def test_an_async_function_can_only_end(app, run_to_end, shown, way, result, calls):
     provider = Provider()
 
-    @app.function(attempts=2)
+    @app.function(max_attempts=2)
     async def load() -> str:
         try:
             return await app.step(provider.fetch)
@@ -65,7 +65,7 @@ def test_a_def_function_can_only_end(run_to_end_sync, way, result, calls):
     app = ritornello.sync.App()
     provider = Provider()
 
-    @app.function(attempts=2)
+    @app.function(max_attempts=2)
     def load() -> str:
         try:
             return app.step(provider.fetch)
@@ -108,7 +108,7 @@ async def test_a_retry_need_not_repeat_the_reaction_of_another_task(app, run_to_
     async def fetch() -> str:
         return await app.step.options(name=name)(provider.fetch)
 
-    @app.function(attempts=2)
+    @app.function(max_attempts=2)
     async def load() -> str:
         task = asyncio.create_task(fetch())
         await asyncio.create_task(watch(task))
@@ -129,13 +129,13 @@ REFUSALS = {
 
 @pytest.mark.parametrize("reason", REFUSALS)
 async def test_a_function_cannot_swallow_a_refusal(app, run_to_end, reason):
-    @app.function(attempts=1)
+    @app.function(max_attempts=1)
     async def waiting() -> None:
         await app.step.options(name="first")(str)
         with suppress(BaseException):
             await REFUSALS[reason](app)
 
-    @app.sync.function(attempts=1)
+    @app.sync.function(max_attempts=1)
     def blocking() -> None:
         app.sync.step.options(name="first")(str)
         with suppress(BaseException):
@@ -153,7 +153,7 @@ async def test_a_refusal_that_can_be_caught_warns(app, ritornello_server, shown)
             await app.step.options(timeout="10s")(print)
         fallback = await app.step(str)
         with suppress(ValueError):
-            await app.step.options(attempts=0)(print)
+            await app.step.options(max_attempts=-1)(print)
         return fallback
 
     run = await mail.start(after="1m")
@@ -162,4 +162,4 @@ async def test_a_refusal_that_can_be_caught_warns(app, ritornello_server, shown)
         assert await run.result() == "letter"
     in_replay, of_option = (str(warning.message) for warning in shown)
     assert "cannot have a timeout" in in_replay
-    assert "attempts is 0" in of_option
+    assert "max_attempts is -1" in of_option

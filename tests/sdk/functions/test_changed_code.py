@@ -18,7 +18,7 @@ async def test_code_that_ends_before_recorded_steps_is_refused(
 ) -> None:
     app, is_new = ritornello.App(), False
 
-    @app.function(attempts=1)
+    @app.function(max_attempts=1)
     async def sell() -> str:
         if is_new:
             return "refused" if way == "return" else app.restart()
@@ -40,7 +40,7 @@ async def test_code_that_ends_before_recorded_steps_is_refused(
 async def test_another_argument_may_mean_changed_code(ritornello_server: LocalServer) -> None:
     app, cents = ritornello.App(), 100
 
-    @app.function(attempts=1)
+    @app.function(max_attempts=1)
     async def sell() -> None:
         await app.step(str, cents)
         await app.sleep("1h")
@@ -114,7 +114,7 @@ async def test_a_loop_over_a_set_goes_on_once_all_its_steps_have_names(
             raise ConnectionError
         done.append(f"pack {item}")
 
-    @app.function(attempts=1)
+    @app.function(max_attempts=1)
     async def deliver() -> None:
         for item in order:
             for step in (ship, pack):
@@ -151,7 +151,7 @@ async def test_a_lambda_does_not_get_the_result_of_another(
     def is_honest() -> bool:
         return False
 
-    @app.function(attempts=1)
+    @app.function(max_attempts=1)
     async def sell() -> str:
         step = app.step.options(name="check") if code == "name" else app.step
         if code == "earlier code":
@@ -186,7 +186,7 @@ async def test_a_run_does_not_go_on_after_a_reaction_to_a_failure_that_is_gone(
         if charging.exception():
             await app.step(done.append, "refund")
 
-    @app.function(attempts=3)
+    @app.function(max_attempts=3)
     async def sell() -> None:
         charging = asyncio.create_task(app.step(charge))
         await asyncio.create_task(watch(charging))

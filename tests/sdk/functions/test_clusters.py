@@ -117,7 +117,7 @@ async def test_a_run_refuses_the_id_of_another_cluster(
     """The function chose another cluster when it ran again, as after a change of their number."""
     parts = [there.function(double), here.function(double)]
 
-    @here.function(attempts=1)
+    @here.function(max_attempts=1)
     async def spread() -> None:
         run = await parts[0].start(1)
         await here.sleep(1.1)

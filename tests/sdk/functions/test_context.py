@@ -91,7 +91,7 @@ def test_a_time_in_the_context_does_not_change_how_steps_are_recognised(run_to_e
     app = ritornello.sync.App(hooks=[Carrying(lambda: {"day": "2030-01-01"})])
     today = iter(["2030-01-01", "2030-01-02"])
 
-    @app.function(attempts=1)
+    @app.function(max_attempts=1)
     def job() -> str:
         found = app.step(str, next(today))
         app.sleep("1d")

@@ -40,7 +40,7 @@ class Address(pydantic.BaseModel):
 async def test_a_worker_declares_its_functions_while_it_runs(
     app: ritornello.App, ritornello_server: LocalServer
 ) -> None:
-    @app.function(attempts=3, keep="2h", history="full", cron="@daily")
+    @app.function(max_attempts=3, keep="2h", history="full", cron="@daily")
     async def ship(id: int = 1, /, note="", *more: int, fast: bool = False, **rest: int) -> None:
         """
         Ship an order.
@@ -113,7 +113,7 @@ def test_an_annotation_without_a_schema_stops_no_worker(ritornello_server: Local
         def odd(value=None) -> None: ...
 
         odd.__annotations__, odd.__doc__ = {"value": kind}, "\ud800" * 600
-        app.function(name=f"odd{number}", attempts=float("inf"))(odd)
+        app.function(name=f"odd{number}", max_attempts=0)(odd)
     with ritornello_server.run(app):
         (worker,) = get(ritornello_server, "workers")["workers"]
     assert len(worker["functions"]) == len(kinds)
@@ -149,7 +149,7 @@ async def test_a_worker_renews_its_record_while_its_event_loop_is_blocked(
     monkeypatch.setattr("ritornello_api.routes.functions.workers.WORKER_RENEWS_MS", 20)
     app = ritornello.App(ritornello_server.url)
 
-    @app.function(attempts=1)
+    @app.function(max_attempts=1)
     async def block() -> None:
         for _ in range(2):
             while [one["active"] for one in get(ritornello_server, "workers")["workers"]] != [1]:

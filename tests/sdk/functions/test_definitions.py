@@ -122,9 +122,9 @@ def test_a_factory_cannot_make_two_functions_with_the_same_name(cell: Cell) -> N
 async def test_a_function_that_is_defined_again_is_declared_again(
     app: ritornello.App, ritornello_server: LocalServer, cell: Cell
 ) -> None:
-    cell("@app.function(attempts=1)\nasync def ship(): ...")
+    cell("@app.function(max_attempts=1)\nasync def ship(): ...")
     async with ritornello_server.run(app) as running:
-        cell("@app.function(attempts=2)\nasync def ship(): ...")
+        cell("@app.function(max_attempts=2)\nasync def ship(): ...")
         await running.advance("1m")
         assert get(ritornello_server, "functions/ship")["declaration"]["attempts"] == 2
 
@@ -218,7 +218,7 @@ async def test_text_from_users_adds_no_lines_to_the_log(
     async def ship() -> None:
         raise ritornello.Park(FORGED)
 
-    @app.function(attempts=1)
+    @app.function(max_attempts=1)
     async def pack() -> None:
         raise ConnectionError(f"\x1b[2J{FORGED}")
 

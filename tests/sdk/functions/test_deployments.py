@@ -48,7 +48,7 @@ def test_a_worker_without_the_schedule_hands_a_run_back_but_finishes_one_that_ha
     ritornello_server: LocalServer,
 ) -> None:
     done: list[str] = []
-    old, new = release("old", done, "1m"), release("new", done, "1m", every="1h", attempts=1)
+    old, new = release("old", done, "1m"), release("new", done, "1m", every="1h", max_attempts=1)
     work_for(ritornello_server, new, 0)
     work_for(ritornello_server, old, 65)
     assert done == ["begun by new", "ended by old"]

@@ -42,7 +42,7 @@ async def first_of(**calls):
 async def test_a_late_worker_sees_events_in_their_order(
     app: ritornello.App, ritornello_server: LocalServer, happens: list[str], winner: str, timer: str
 ) -> None:
-    @app.function(attempts=1)
+    @app.function(max_attempts=1)
     async def collect() -> str:
         expired = app.sleep("1h") if timer == "app" else asyncio.sleep(3600)
         name, _ = await first_of(
@@ -95,7 +95,7 @@ async def test_a_task_sleeps_while_another_waits_for_a_message(app: ritornello.A
 async def test_timeouts_of_asyncio_end_waits_without_a_worker(
     app: ritornello.App, ritornello_server: LocalServer, *, kills: bool
 ) -> None:
-    @app.function(attempts=1)
+    @app.function(max_attempts=1)
     async def collect() -> list[int]:
         times = [await app.step(lambda: ritornello_server.clock.now_ms)]
         with suppress(TimeoutError):
@@ -118,7 +118,7 @@ async def test_timeouts_of_asyncio_end_waits_without_a_worker(
 async def test_a_timeout_that_fails_the_attempt_begins_anew(
     app: ritornello.App, ritornello_server: LocalServer
 ) -> None:
-    @app.function(attempts=2)
+    @app.function(max_attempts=2)
     async def collect() -> object:
         return await asyncio.wait_for(app.receive("paid"), 3600)
 
@@ -164,7 +164,7 @@ async def test_a_ticking_task_neither_keeps_the_worker_nor_fills_the_journal(
         while True:  # noqa: ASYNC110 - as a heartbeat does
             await asyncio.sleep(seconds)
 
-    @app.function(attempts=1)
+    @app.function(max_attempts=1)
     async def collect() -> object:
         return (await first_of(ticked=tick(), paid=app.receive("paid")))[1]
 
@@ -182,7 +182,7 @@ async def test_a_set_of_tasks_has_the_same_order_in_a_replay(
 ) -> None:
     kept: list[object] = []  # so that new tasks get other addresses
 
-    @app.function(attempts=1)
+    @app.function(max_attempts=1)
     async def ship() -> None:
         done, _ = await asyncio.wait([asyncio.create_task(app.step(int, n)) for n in range(8)])
         kept.append(done)
@@ -196,7 +196,7 @@ async def test_a_set_of_tasks_has_the_same_order_in_a_replay(
 async def test_a_thread_keeps_its_place_in_a_replay(
     app: ritornello.App, run_to_end: RunToEnd
 ) -> None:
-    @app.function(attempts=1)
+    @app.function(max_attempts=1)
     async def parse() -> list[str]:
         order: list[str] = []
 
@@ -265,7 +265,7 @@ async def test_the_other_steps_end_before_a_failure_counts(
             raise ConnectionError
         await asyncio.sleep(0.01)
 
-    @app.function(attempts=2)
+    @app.function(max_attempts=2)
     async def ship() -> None:
         if way == "gather":
             await asyncio.gather(*(app.step(work, one) for one in "abc"))
@@ -289,7 +289,7 @@ async def test_tasks_go_on_after_another_has_caught_a_failure(
         if begun == [0]:
             raise ConnectionError
 
-    @app.function(attempts=2)
+    @app.function(max_attempts=2)
     async def ship() -> None:
         lock = asyncio.Lock()
 
@@ -329,7 +329,7 @@ async def test_a_step_that_raises_cancelled_error_has_failed(
     async def fetch() -> None:
         raise asyncio.CancelledError
 
-    @app.function(attempts=2)
+    @app.function(max_attempts=2)
     async def load(*, in_group: bool) -> None:
         async with asyncio.TaskGroup() as group:
             await (group.create_task(app.step(fetch)) if in_group else app.step(fetch))
@@ -438,7 +438,7 @@ async def test_a_large_gather_ends(
     """Notes about slow steps must not fill the journal."""
     monkeypatch.setattr("ritornello.functions.backend.slow_steps.SLOW_S", 0 if is_slow else 5)
 
-    @app.function(attempts=1)
+    @app.function(max_attempts=1)
     async def spread() -> int:
         steps = [app.step(asyncio.sleep, 1.5 * is_slow, 1) for _ in range(7_000)]
         return sum(await asyncio.gather(*steps))

@@ -103,7 +103,7 @@ async def test_a_timeout_that_has_passed_cancels_the_first_step(
 ) -> None:
     done: list[str] = []
 
-    @app.function(attempts=1)
+    @app.function(max_attempts=1)
     async def ship() -> None:
         with suppress(TimeoutError):
             async with asyncio.timeout(0):

@@ -116,7 +116,7 @@ async def test_steps_and_programs_get_fresh_values(ritornello_server: LocalServe
         assert await app.random() != await app.random()
         return await app.now()
 
-    @app.function(attempts=1, keep_steps=True)
+    @app.function(max_attempts=1, keep_steps=True)
     async def draw() -> list[datetime]:
         return [await app.step(in_thread), await app.step(on_loop)]
 
@@ -137,7 +137,7 @@ async def test_wrong_calls_are_refused(app: ritornello.App, ritornello_server: L
     async def blocks() -> float:
         return app.sync.random()
 
-    @app.sync.function(attempts=1)
+    @app.sync.function(max_attempts=1)
     def other_thread() -> datetime:
         with ThreadPoolExecutor() as pool:
             return pool.submit(app.sync.now).result()

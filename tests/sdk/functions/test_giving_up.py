@@ -47,7 +47,7 @@ async def test_each_giving_up_starts_the_function_with_its_cause(
     app = ritornello.App()
     notify, heard = listening(app)
 
-    @app.function(attempts=3, final=ValueError, deadline="1d", on_give_up=notify)
+    @app.function(max_attempts=3, final=ValueError, deadline="1d", on_give_up=notify)
     async def pay() -> None:
         await (app.sleep("2d") if error is None else app.step(charge, error))
 
@@ -72,7 +72,7 @@ async def test_a_lost_answer_starts_no_second_run(
     @app.function
     def notify(run: GivenUp) -> None: ...
 
-    @app.function(attempts=1, every="1d" if is_scheduled else None, on_give_up=notify)
+    @app.function(max_attempts=1, every="1d" if is_scheduled else None, on_give_up=notify)
     def pay() -> None:
         raise OSError("down")
 
@@ -94,7 +94,7 @@ async def test_a_run_that_loses_its_workers_gives_up(ritornello_server: LocalSer
     app = ritornello.App()
     notify, heard = listening(app)
 
-    @app.function(attempts=1, on_give_up=notify)
+    @app.function(max_attempts=1, on_give_up=notify)
     async def pay() -> None: ...
 
     async with ritornello_server.run(app) as running, ritornello_server.client() as client:
@@ -110,7 +110,7 @@ async def test_a_run_that_cannot_be_read_gives_up(ritornello_server: LocalServer
     app = ritornello.App()
     notify, heard = listening(app)
 
-    @app.function(attempts=1, on_give_up=notify)
+    @app.function(max_attempts=1, on_give_up=notify)
     async def pay() -> None: ...
 
     async with ritornello_server.run(app) as running, ritornello_server.client() as client:
@@ -125,7 +125,7 @@ async def test_each_failed_round_counts_and_receives_no_message_again(
 ) -> None:
     notify, heard = listening(app)
 
-    @app.function(every="1h", give_way=True, pause="25m", on_give_up=notify)
+    @app.function(every="1h", give_way=True, repeat_ms="25m", on_give_up=notify)
     async def report() -> None:
         if text := await app.receive("fail", timeout="1m"):
             raise OSError(text)
@@ -167,7 +167,7 @@ async def test_the_function_gets_the_context_and_the_parent(ritornello_server: L
 
     app = ritornello.App(hooks=[Tenants()])
 
-    @app.sync.function(attempts=1)
+    @app.sync.function(max_attempts=1)
     def notify(run: GivenUp) -> None:
         raise OSError(run.function)
 
@@ -193,7 +193,7 @@ async def test_the_run_is_parked_even_if_the_start_is_refused(
     @app.function
     async def notify(run: kind) -> None: ...  # type: ignore[valid-type]
 
-    @app.function(attempts=1, on_give_up=notify)
+    @app.function(max_attempts=1, on_give_up=notify)
     async def pay() -> None:
         raise OSError("down")
 
@@ -230,7 +230,7 @@ async def test_a_run_is_given_up_at_once_after_its_last_timeout(
     app = ritornello.App()
     notify, heard = listening(app)
 
-    @app.function(timeout=0.1, attempts=1, pause="1h", on_give_up=notify)
+    @app.function(timeout=0.1, max_attempts=1, repeat_ms="1h", on_give_up=notify)
     async def pay() -> None:
         while True:
             await app.step(asyncio.sleep, 60 if hangs else 0.04)
@@ -249,7 +249,7 @@ async def test_a_timeout_after_progress_is_not_the_last(ritornello_server: Local
         if ritornello.current_run().attempt == 1:
             raise KeyError
 
-    @app.function(timeout=0.5, attempts=2, pause="1h")
+    @app.function(timeout=0.5, max_attempts=2, repeat_ms="1h")
     async def pay() -> None:
         await app.step(fail_once)
         await app.step(asyncio.sleep, 60)
@@ -268,7 +268,7 @@ async def test_a_run_is_parked_after_its_last_timeout_before_the_queue_goes_on(
     app = ritornello.App(ritornello_server.url)
     phases = []
 
-    @app.function(timeout=1, attempts=1)
+    @app.function(timeout=1, max_attempts=1)
     async def pay(number: int) -> None:
         if number:
             await app.step(note_phase_of_first)

@@ -224,7 +224,7 @@ async def test_a_late_run_does_not_block_its_group(
 def test_other_runs_with_a_deadline_are_parked(ritornello_server: LocalServer, cause: str) -> None:
     app = ritornello.sync.App()
 
-    @app.function(in_order=cause != "no order", deadline="1h", attempts=1)
+    @app.function(in_order=cause != "no order", deadline="1h", max_attempts=1)
     def apply() -> None:
         try:
             app.step(int, "x" if cause == "failure" else "1")

@@ -48,7 +48,7 @@ def run_steps(request, ritornello_server):
     def with_threads(hooks, *steps, **options):
         app = ritornello.sync.App(hooks=hooks)
 
-        @app.function(attempts=3)
+        @app.function(max_attempts=3)
         def job() -> list:
             return [app.step.options(**options)(one) if one else app.sleep("1h") for one in steps]
 
@@ -58,7 +58,7 @@ def run_steps(request, ritornello_server):
     async def with_tasks(hooks, *steps, **options):
         app = ritornello.App(hooks=hooks)
 
-        @app.function(attempts=3)
+        @app.function(max_attempts=3)
         async def job() -> list:
             step = app.step.options(**options)
             return [await (step(one) if one else app.sleep("1h")) for one in steps]
@@ -102,7 +102,7 @@ def test_hooks_see_errors_but_no_sleeps_or_replays_and_cannot_swallow(run_steps)
 
 def test_the_first_hook_is_outermost_around_each_try(run_steps):
     notes = []
-    run_steps([Noting(notes, "a "), Noting(notes, "b ")], failing(OSError()), attempts=2)
+    run_steps([Noting(notes, "a "), Noting(notes, "b ")], failing(OSError()), max_attempts=2)
     assert [one for one in notes if "flaky" in one] == [
         *("a flaky", "b flaky", "b flaky: OSError", "a flaky: OSError"),
         *("a flaky", "b flaky", "b flaky: ok", "a flaky: ok"),
@@ -146,7 +146,7 @@ def test_a_step_whose_work_was_rolled_back_is_not_recorded(run_steps):
 
     notes = []
     with pytest.raises(RunParked, match="rolled back"):
-        run_steps([Noting(notes), RollingBack()], first, attempts=2)
+        run_steps([Noting(notes), RollingBack()], first, max_attempts=2)
     assert notes[2:-1] == ["first", "first: NotDone", "job 1: NotDone"]
 
 
@@ -174,7 +174,7 @@ async def test_a_hook_sees_the_timeout_of_a_step(run_to_end):
     @app.function
     async def job() -> None:
         with pytest.raises(StepFailed):
-            await app.step.options(attempts=1, timeout=0.01)(asyncio.sleep, 60)
+            await app.step.options(max_attempts=1, timeout=0.01)(asyncio.sleep, 60)
 
     await run_to_end(app, job)
     assert "sleep: TimeoutError" in notes
@@ -185,7 +185,7 @@ async def test_a_hook_sees_the_timeout_of_a_function(run_to_end, step_s):
     notes = []
     app = ritornello.App(hooks=[Noting(notes)])
 
-    @app.function(timeout=0.1, attempts=1)
+    @app.function(timeout=0.1, max_attempts=1)
     async def job() -> None:
         while True:
             await app.step(asyncio.sleep, step_s)

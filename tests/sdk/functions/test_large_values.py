@@ -115,7 +115,7 @@ async def test_a_function_never_gets_a_wrong_value(
 ) -> None:
     app = ritornello.App(large_values=tmp_path)
 
-    @app.function(attempts=2)
+    @app.function(max_attempts=2)
     async def export() -> int:
         try:
             text = await app.step(str, LARGE)

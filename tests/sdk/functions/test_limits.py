@@ -14,6 +14,7 @@ import ritornello
 import ritornello.sync
 from ritornello import Later
 from ritornello.errors import BadRequest, RunParked
+from ritornello.functions.options import RANGES
 from ritornello.testing import LocalServer
 from tests.sdk.functions.working import in_background
 
@@ -42,8 +43,8 @@ async def deploy(server: LocalServer, **options: Any) -> ritornello.ThemeView:
 async def test_workers_bring_their_limits(ritornello_server: LocalServer) -> None:
     theme = await deploy(
         ritornello_server,
-        pause="1s",
-        pause_max="1m",
+        repeat_ms="1s",
+        repeat_cap_ms="1m",
         max_active=20,
         max_active_per_group=2,
         max_starts_per_minute=600,
@@ -57,8 +58,8 @@ async def test_workers_bring_their_limits(ritornello_server: LocalServer) -> Non
 async def test_a_limit_that_leaves_the_code_leaves_the_cluster(
     ritornello_server: LocalServer,
 ) -> None:
-    await deploy(ritornello_server, max_active=20, pause="2h")
-    policy = (await deploy(ritornello_server, pause="2h")).policy
+    await deploy(ritornello_server, max_active=20, repeat_ms="2h")
+    policy = (await deploy(ritornello_server, repeat_ms="2h")).policy
     assert (policy.max_active, policy.repeat_ms) == (0, 7_200_000)
     assert (await deploy(ritornello_server)).policy.repeat_ms == 10_000
 
@@ -117,7 +118,11 @@ async def test_a_test_advances_its_clock_for_a_pace(ritornello_server: LocalServ
     assert times_ms[-1] - times_ms[0] == pytest.approx(60_000, abs=1000)
 
 
-async def test_a_worker_does_not_start_without_its_limits(app: ritornello.App) -> None:
+async def test_a_worker_does_not_start_without_its_limits(
+    app: ritornello.App, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setitem(RANGES, "max_starts_per_minute", (0, 2_000_000))  # more than nodes accept
+
     @app.function(max_starts_per_minute=2_000_000)
     async def ship() -> None: ...
 
@@ -128,11 +133,11 @@ async def test_a_worker_does_not_start_without_its_limits(app: ritornello.App) -
 @pytest.mark.parametrize(
     ("options", "text"),
     [
-        ({"max_active": 0}, "max_active is 0; it must be a whole number from 1 on"),
+        ({"max_active": -1}, "max_active is -1; it must be a whole number from 0"),
         ({"max_active_per_group": "2"}, "max_active_per_group is '2'"),
-        ({"pause": "soon"}, "pause is 'soon', which is not a time"),
-        ({"pause": "1h", "pause_max": "1m"}, "pause_max is 1m, which is less than the pause of 1h"),
-        ({"keep_parked": 0}, "keep_parked is 0"),
+        ({"repeat_ms": "soon"}, "repeat_ms is 'soon'; it must be a whole number of milliseconds"),
+        ({"repeat_ms": "1h", "repeat_cap_ms": "1m"}, "repeat_cap_ms is '1m', which is less than"),
+        ({"in_order": "false"}, "in_order is 'false'; it must be True or False"),
         ({"timeout": 0}, "timeout is 0"),
     ],
 )
@@ -150,7 +155,7 @@ async def test_an_attempt_that_takes_too_long_fails(
         calls.append(None)
         await asyncio.Event().wait()
 
-    @app.function(timeout="200ms", attempts=2)
+    @app.function(timeout="200ms", max_attempts=2)
     async def ship() -> None:
         await app.step(hang)
 
@@ -174,7 +179,7 @@ def test_a_blocked_thread_does_not_keep_its_run(ritornello_server: LocalServer) 
             return "too late"
         return "in time"
 
-    @app.function(timeout=1, pause=0)
+    @app.function(timeout=1, repeat_ms=0)
     def ship() -> str:
         return app.step(ask)
 
@@ -196,9 +201,9 @@ async def test_a_provider_can_pause_a_run_or_its_group(
         if order == "ann-1" and calls.count(order) <= 3:
             raise Later("5m", "too many requests", group=is_for_group)
 
-    @app.function(attempts=1, final=Exception)
+    @app.function(max_attempts=1, final=Exception)
     async def ship(order: str) -> None:
-        await app.step.options(attempts=2)(call, order)
+        await app.step.options(max_attempts=2)(call, order)
 
     async with ritornello_server.run(app) as running:
         first = await ship.start("ann-1", group="ann")
@@ -253,8 +258,8 @@ async def test_a_scheduled_run_that_continues_later_is_not_missed(
 async def test_a_canary_loosens_no_limit_and_leaves_nothing_behind(
     ritornello_server: LocalServer, caplog: pytest.LogCaptureFixture
 ) -> None:
-    stable = app_with(in_order=True, max_active=3, pause="1s")
-    canary = app_with(max_active=4, max_active_per_group=1, pause="2s")
+    stable = app_with(in_order=True, max_active=3, repeat_ms="1s")
+    canary = app_with(max_active=4, max_active_per_group=1, repeat_ms="2s")
     async with ritornello_server.run(stable), ritornello_server.client() as client:
         before = (await client.theme("ship")).defaults
         async with ritornello_server.run(canary):

@@ -38,12 +38,12 @@ async def test_no_password_or_query_value_of_an_error_reaches_a_node(tmp_path):
         async def alarm(cause: GivenUp) -> None:
             causes.put_nowait(cause.error_text)
 
-        @app.function(name="call", attempts=2, pause=0.01, final=Declined, on_give_up=alarm)
+        @app.function(name="call", max_attempts=2, repeat_ms=10, final=Declined, on_give_up=alarm)
         async def call(how: str) -> None:
-            step = app.step.options(attempts=2, pause=0.01) if how == "retried" else app.step
+            step = app.step.options(max_attempts=2, repeat_ms=10) if how == "retried" else app.step
             await step(request, how)
 
-        @app.function(name="report", every="1s", attempts=1, history="full")
+        @app.function(name="report", every="1s", max_attempts=1, history="full")
         async def report() -> None:
             await app.step(request, "error")
 

@@ -69,13 +69,13 @@ async def absent(server: LocalServer) -> AsyncIterator[None]:
 async def test_a_canary_on_a_follower_gets_its_runs_and_none_fails(nodes: list[Running]) -> None:
     leader = next(one for one in nodes if one.front.gateway.leader == one.node_id)
     follower = next(one for one in nodes if one is not leader)
-    canary, refund = release(follower.url, is_new=True, attempts=1)
+    canary, refund = release(follower.url, is_new=True, max_attempts=1)
     async with AsyncExitStack() as stack:
         await stack.enter_async_context(working(canary))
         runs = [await refund.start(f"{number}") for number in range(50)]
         await waiting.until(lambda: orders_with("check"))
         for _ in range(3):
-            old, _ = release(leader.url, is_new=False, attempts=1)
+            old, _ = release(leader.url, is_new=False, max_attempts=1)
             await stack.enter_async_context(working(old))
         # The old workers start in the background, so continue until one has begun a run.
         async with asyncio.timeout(waiting.PATIENCE_S):
@@ -92,7 +92,7 @@ async def test_a_run_fails_only_when_no_live_worker_may_fit(ritornello_server: L
     async with ritornello_server.run(new) as running:
         id = (await refund.start("1")).id
         await running.advance(0)
-    old, refund = release(None, is_new=False, sleep="1m", pause=10)
+    old, refund = release(None, is_new=False, sleep="1m", repeat_ms="10s")
     async with ritornello_server.run(old) as running, ritornello_server.client() as client:
         run = await refund.get(id=id)
         await running.advance(60)
@@ -281,7 +281,7 @@ async def test_a_run_that_does_a_new_step_in_each_replay_still_fails(
         await first.sleep(2)
 
     first, second = ritornello.App(), ritornello.App()
-    function, _ = (one.function(pause="1h")(refund) for one in (first, second))
+    function, _ = (one.function(repeat_ms="1h")(refund) for one in (first, second))
     async with ritornello_server.run(first) as running, ritornello_server.run(second):
         run = await function.start("1")
         await running.advance(30)

@@ -46,7 +46,7 @@ def run_job(request, ritornello_server):
         def meet():
             barrier.wait(60)
 
-        @app.function(attempts=2)
+        @app.function(max_attempts=2)
         def job() -> None:
             begin()
             app.step(meet)
@@ -68,7 +68,7 @@ def run_job(request, ritornello_server):
         async def meet():
             await barrier.wait()
 
-        @app.function(attempts=2)
+        @app.function(max_attempts=2)
         async def job() -> None:
             begin()
             await app.step(meet)
@@ -302,7 +302,7 @@ def test_sentry_gets_one_event_for_each_failure_with_its_own_user(run_job, event
 
 
 def test_sentry_gets_no_event_for_an_error_that_the_function_catches(run_job, events):
-    run_job(fails_once, "a", hooks=[sentry.Reporting()], attempts=2)
+    run_job(fails_once, "a", hooks=[sentry.Reporting()], max_attempts=2)
     assert events == []
 
 
@@ -317,7 +317,7 @@ async def test_sentry_gets_an_event_for_a_timeout(run_to_end, events, monkeypatc
     # Only the step starts the limit. Or the attempt that parks the run could exceed it too.
     monkeypatch.setattr(ClusterBackend, "limit", lambda *arguments: limits.append(arguments))
 
-    @app.function(timeout=0.05, attempts=1)
+    @app.function(timeout=0.05, max_attempts=1)
     async def job() -> None:
         await app.step(hang)
 
@@ -334,7 +334,7 @@ def test_sentry_gets_no_variables_of_a_sealed_run(ritornello_server, events, sea
 
     errors = []
 
-    @app.function(sealed=sealed, attempts=1)
+    @app.function(sealed=sealed, max_attempts=1)
     def pay(card: str) -> None:
         log.error("declined", stack_info=True)
         sentry_sdk.capture_message("declined")

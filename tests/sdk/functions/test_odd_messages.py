@@ -54,7 +54,7 @@ def test_a_run_with_a_deeper_message_can_be_shown_and_repaired(
 ) -> None:
     app = ritornello.sync.App()
 
-    @app.function(attempts=1)
+    @app.function(max_attempts=1)
     def listen() -> Any:
         app.step(str, 1)
         return app.receive("news")

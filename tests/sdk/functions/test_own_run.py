@@ -72,7 +72,7 @@ async def test_a_run_is_parked_at_its_deadline(ritornello_server: LocalServer, w
     def put_off() -> None:
         raise ritornello.Later("7d")
 
-    @app.function(deadline="3h", attempts=100, pause="10m", pause_max="10m")
+    @app.function(deadline="3h", max_attempts=100, repeat_ms="10m", repeat_cap_ms="10m")
     async def collect() -> None:
         try:
             if way == "failures":

@@ -30,7 +30,7 @@ async def continued(
 async def test_a_recorded_message_is_not_lost_if_its_wait_is_cancelled(
     ritornello_server: LocalServer, app: ritornello.App
 ) -> None:
-    @app.function(attempts=1)
+    @app.function(max_attempts=1)
     async def sell() -> list[int]:
         paid, packed = (asyncio.create_task(app.receive(one)) for one in ("paid", "packed"))
         found = [await paid]
@@ -55,7 +55,7 @@ async def test_a_recorded_message_is_not_lost_if_its_wait_is_cancelled(
 async def test_a_patch_between_a_sleep_and_a_named_step_is_not_for_old_runs(
     ritornello_server: LocalServer, app: ritornello.App
 ) -> None:
-    @app.function(attempts=1)
+    @app.function(max_attempts=1)
     async def sell() -> bool:
         await app.sleep("1h")
         is_new = app.patched("fraud-check")
@@ -74,7 +74,7 @@ async def test_an_unrecorded_asyncio_sleep_is_repeated_only_once(
 ) -> None:
     slept_s = []
 
-    @app.function(attempts=1)
+    @app.function(max_attempts=1)
     async def poll() -> None:
         begun_s = asyncio.get_running_loop().time()
         await asyncio.sleep(0.3)
@@ -89,7 +89,7 @@ async def test_an_unrecorded_asyncio_sleep_is_repeated_only_once(
 
 
 async def test_a_thread_can_wait_for_the_result_of_a_later_one(app: ritornello.App) -> None:
-    @app.function(attempts=1)
+    @app.function(max_attempts=1)
     async def convert() -> bool:
         is_done = threading.Event()
         watching = asyncio.create_task(asyncio.to_thread(is_done.wait, 10))
@@ -107,7 +107,7 @@ async def test_a_short_timeout_ends_the_wait_for_a_thread(
 ) -> None:
     is_done = threading.Event()
 
-    @app.function(attempts=1)
+    @app.function(max_attempts=1)
     async def look_up() -> str:
         asyncio.get_running_loop().call_soon(time.sleep, blocked_s)
         try:
@@ -133,7 +133,7 @@ async def test_a_cancelled_step_cleans_up_before_the_function_goes_on(
             await asyncio.sleep(0.01)
             done.append("roll back")
 
-    @app.function(attempts=1)
+    @app.function(max_attempts=1)
     async def pay() -> None:
         with suppress(TimeoutError):
             async with asyncio.timeout(0.1):
@@ -147,7 +147,7 @@ async def test_a_cancelled_step_cleans_up_before_the_function_goes_on(
 async def test_a_task_factory_can_be_added_while_the_worker_runs(
     ritornello_server: LocalServer, app: ritornello.App, caplog: pytest.LogCaptureFixture
 ) -> None:
-    @app.function(attempts=1)
+    @app.function(max_attempts=1)
     async def count() -> list[int]:
         return [*await asyncio.gather(app.step(int, 1), app.step(int, 2))]
 

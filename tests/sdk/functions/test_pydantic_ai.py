@@ -53,8 +53,8 @@ def agent_of(app, model=None, *capabilities, **options):
     return Agent(model or TestModel(), name="support", capabilities=capabilities, **options)
 
 
-def function_of(app, agent, attempts=1, **options):
-    @app.function(attempts=attempts)
+def function_of(app, agent, max_attempts=1, **options):
+    @app.function(max_attempts=max_attempts)
     async def support(prompt):
         return (await agent.run(prompt, **options)).output
 
@@ -97,7 +97,7 @@ async def test_each_request_and_tool_call_is_done_once(ritornello_server, app):
             raise ModelRetry("no such item")
         return 350
 
-    @app.function(attempts=1, keep_steps=True)
+    @app.function(max_attempts=1, keep_steps=True)
     async def support() -> Answer:
         return (await agent.run("How much is tea?")).output
 
@@ -125,7 +125,7 @@ async def test_concurrent_calls_and_agents_get_their_own_results(run_to_end, app
         await asyncio.sleep(ms / 1000)
         return f"{context.deps}{ms}"
 
-    @app.function(attempts=1)
+    @app.function(max_attempts=1)
     async def support():
         found = await asyncio.gather(agent.run("Go", deps="a"), agent.run("Go", deps="b"))
         await app.sleep("1d")
@@ -154,7 +154,7 @@ class Deps:
 async def test_calls_in_another_order_fail_the_run(run_to_end, app, options):
     agent, names = agent_of(app), ["ann", "bob"]
 
-    @app.function(attempts=1)
+    @app.function(max_attempts=1)
     async def support():
         for name in names:
             await agent.run(**options(name))
@@ -238,7 +238,7 @@ async def test_a_reader_can_tell_that_a_response_begins_again(ritornello_server,
 
     first, second = (FunctionModel(stream_function=stream, model_name=one) for one in "ab")
     agent = with_fallback(app, first, second, emit_text="parts")
-    support = function_of(app, agent, attempts=2)
+    support = function_of(app, agent, max_attempts=2)
 
     @agent.tool_plain
     def look_up():
@@ -282,7 +282,7 @@ async def test_a_reader_can_tell_agents_apart(ritornello_server, app):
     async def ask():
         return (await inner.run("Who?")).output
 
-    @app.function(attempts=1)
+    @app.function(max_attempts=1)
     async def both():
         await asyncio.gather(outer.run("Who?"), outer.run("Who?"))
 
@@ -325,7 +325,7 @@ async def test_a_cancelled_run_can_undo_what_its_agent_did(ritornello_server, ap
     async def wait_for_payment():
         await app.receive("paid")
 
-    @app.function(attempts=1)
+    @app.function(max_attempts=1)
     async def support():
         try:
             await agent.run("Go")
@@ -342,7 +342,7 @@ async def test_a_cancelled_run_can_undo_what_its_agent_did(ritornello_server, ap
 async def test_ids_are_unique_and_stay_the_same_in_a_replay(ritornello_server, app):
     agent, seen = agent_of(app), []
 
-    @app.function(attempts=1)
+    @app.function(max_attempts=1)
     async def support(restarts):
         found = [await agent.run("Go"), await agent.run("Go")]
         found += await asyncio.gather(agent.run("Go"), agent.run("Go"))
@@ -392,7 +392,7 @@ async def test_cancelling_a_run_cancels_its_background_job(ritornello_server, ap
     model = Background()
     agent = agent_of(app, model)
 
-    @app.function(attempts=1)
+    @app.function(max_attempts=1)
     async def support():
         await agent.run("Go")
 
@@ -433,7 +433,7 @@ async def test_a_function_can_catch_the_errors_that_it_calls_final(run_to_end, a
     model = failing(http_error(429, ModelRateLimitError, retry_after="60"))
     agent = agent_of(app, model)
 
-    @app.function(attempts=1, final=ModelRateLimitError)
+    @app.function(max_attempts=1, final=ModelRateLimitError)
     async def support():
         try:
             await agent.run("Go")
@@ -460,7 +460,7 @@ def down(**headers):
 )
 async def test_a_hopeless_request_parks_its_run_and_is_not_recorded(ritornello_server, app, error):
     model = failing(error)
-    support = function_of(app, agent_of(app, model), attempts=20)
+    support = function_of(app, agent_of(app, model), max_attempts=20)
     async with ritornello_server.run(app), ritornello_server.client() as client:
         run = await support.start("Go")
         with pytest.raises(RunParked, match=type(error).__name__):
@@ -497,7 +497,7 @@ async def test_a_usage_limit_can_be_caught_and_is_final(run_to_end, app):
     ids=["outage", "key", "one of two"],
 )
 async def test_other_errors_of_a_model_are_retried(run_to_end, app, model):
-    support = function_of(app, agent_of(app, model()), attempts=2)
+    support = function_of(app, agent_of(app, model()), max_attempts=2)
     assert await run_to_end(app, support, "Go") == "model"
 
 
@@ -539,7 +539,7 @@ async def test_each_attempt_asks_all_models_of_a_fallback(
     second = failing(*(down() for _ in range(errors[1])), name="second")
     agent = with_fallback(app, first, second, emit_text=emit_text)
 
-    @app.function(attempts=3)
+    @app.function(max_attempts=3)
     async def support():
         output = (await agent.run("Go")).output
         await app.sleep("1d")
@@ -551,7 +551,7 @@ async def test_each_attempt_asks_all_models_of_a_fallback(
 
 async def test_a_request_that_all_models_reject_is_final(run_to_end, app):
     first, second = failing(rejected(), name="first"), failing(rejected(), name="second")
-    support = function_of(app, with_fallback(app, first, second), attempts=20)
+    support = function_of(app, with_fallback(app, first, second), max_attempts=20)
     with pytest.raises(RunParked, match="ModelRequestRejectedError"):
         await run_to_end(app, support, "Go")
 

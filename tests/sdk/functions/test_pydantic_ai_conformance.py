@@ -19,7 +19,7 @@ class Engine:
         self.agent = None
         self.outputs = []
 
-        @self.app.function(attempts=1)
+        @self.app.function(max_attempts=1)
         async def converse(prompt):
             try:
                 self.outputs.append((await self.agent.run(prompt)).output)

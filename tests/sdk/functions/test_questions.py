@@ -212,7 +212,7 @@ async def test_a_long_list_has_pages(app: ritornello.App, ritornello_server: Loc
 async def test_a_wrong_question_is_refused(
     app: ritornello.App, run_to_end: RunToEnd, text: str, choices: Any, error: str
 ) -> None:
-    @app.function(attempts=1)
+    @app.function(max_attempts=1)
     async def refund() -> None:
         await app.ask(text, choices)
 

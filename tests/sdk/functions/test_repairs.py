@@ -88,7 +88,7 @@ async def test_a_parked_run_can_be_rewound_to_an_earlier_step(app: ritornello.Ap
     async def child() -> str:
         return "child"
 
-    @app.function(attempts=1)
+    @app.function(max_attempts=1)
     async def pay(currency: str) -> int:
         await app.step(done.append, "begin")
         found = await app.step(rate, currency)
@@ -176,7 +176,7 @@ async def test_a_wrong_message_can_be_forgotten(app: ritornello.App) -> None:
 
 
 async def test_a_parked_run_stays_parked_when_it_forgets_a_message(app: ritornello.App) -> None:
-    @app.function(attempts=1)
+    @app.function(max_attempts=1)
     async def collect() -> int:
         return 100 // await app.receive("paid")
 
@@ -200,7 +200,7 @@ async def test_a_parked_run_stays_parked_when_it_forgets_a_message(app: ritornel
 async def test_a_full_run_can_only_be_rewound_to_its_start(app: ritornello.App) -> None:
     pages = 10_000
 
-    @app.function(attempts=1)
+    @app.function(max_attempts=1)
     async def read() -> str:
         found = await app.receive("go")
         for number in range(pages):
@@ -246,7 +246,7 @@ async def test_steps_are_listed_in_the_order_in_which_they_ended(app: ritornello
 async def test_steps_are_kept_as_long_as_the_result(
     app: ritornello.App, ritornello_server: LocalServer
 ) -> None:
-    @app.function(keep="1h", keep_steps=True, attempts=2)
+    @app.function(keep="1h", keep_steps=True, max_attempts=2)
     async def ship(address: str) -> str:
         label = await app.step(str.upper, address)
         await app.receive("stop", timeout=0.01)
@@ -318,7 +318,7 @@ async def test_step_keys_stay_the_same_when_a_run_of_an_earlier_release_is_rewou
 ) -> None:
     keys: list[str] = []
 
-    @app.function(attempts=1)
+    @app.function(max_attempts=1)
     async def pay() -> None:
         await app.step(lambda: keys.append(ritornello.step_key()))
         if len(keys) == 1:

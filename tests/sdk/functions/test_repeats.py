@@ -145,7 +145,7 @@ def test_a_step_may_leave_its_argument_unreadable(run_to_end_sync: RunToEnd) -> 
         calls.append("save")
         del row.name
 
-    @app.function(attempts=2)
+    @app.function(max_attempts=2)
     def register() -> None:
         app.step(save, Row("anna"))
 
@@ -210,7 +210,7 @@ async def test_a_run_leaves_a_stopping_worker_between_two_steps(
         for one in range(first, 12, width):
             await app.step(work, one)
 
-    @app.function(attempts=1)
+    @app.function(max_attempts=1)
     async def long() -> None:
         await (lane(0) if width == 1 else asyncio.gather(*map(lane, range(width))))
 
@@ -230,7 +230,7 @@ def test_a_timeout_lets_the_step_in_progress_end(ritornello_server: LocalServer)
         time.sleep(0.15)
         done.append(number)
 
-    @app.function(timeout=0.4, attempts=1)
+    @app.function(timeout=0.4, max_attempts=1)
     def long() -> None:
         for one in range(9):
             app.step(work, one)
@@ -248,7 +248,7 @@ async def test_a_cancelled_run_makes_no_further_attempt(
     ritornello_server: LocalServer, front: Any, *, force: bool
 ) -> None:
     app, calls, is_over = front.App(ritornello_server.url), [], threading.Event()
-    step = app.step.options(attempts=5, pause="50s")
+    step = app.step.options(max_attempts=5, repeat_ms="50s")
 
     def charge() -> None:
         calls.append("charge")
@@ -287,9 +287,9 @@ async def test_a_step_that_pauses_does_not_keep_a_stopping_worker(
 ) -> None:
     app, provider = ritornello.App(ritornello_server.url), Provider()
 
-    @app.function(attempts=1)
+    @app.function(max_attempts=1)
     async def pay() -> None:
-        await app.step.options(attempts=2000, pause="1h")(provider.charge)
+        await app.step.options(max_attempts=2000, repeat_ms="1h")(provider.charge)
 
     run = await pay.start()
     for times in (1, 2):
@@ -364,7 +364,7 @@ async def test_results_go_to_the_store_before_the_run_is_full(
 ) -> None:
     app, size = ritornello.App(large_values=tmp_path), 30_000 if room_bytes else 900_000
 
-    @app.function(attempts=1)
+    @app.function(max_attempts=1)
     async def pages() -> int:
         found = [await app.step(str.ljust, str(one), size) for one in range(22)]
         await app.sleep("1h")
@@ -389,7 +389,7 @@ async def test_progress_begins_the_count_of_failures_anew(ritornello_server: Loc
         if tried.count(number) == 1:
             raise ConnectionError
 
-    @app.function(attempts=2)
+    @app.function(max_attempts=2)
     async def long() -> None:
         for one in range(8):
             await app.step(flaky, one)
@@ -416,7 +416,7 @@ async def test_progress_of_another_task_does_not_excuse_a_step_that_keeps_failin
             await app.step(str, one)
             await app.sleep("5s")
 
-    @app.function(attempts=3)
+    @app.function(max_attempts=3)
     async def pay() -> None:
         await asyncio.gather(report(), app.step(charge))
 
@@ -432,9 +432,9 @@ async def test_a_step_can_have_thousands_of_attempts(run_to_end: RunToEnd) -> No
         calls.append(None)
         raise ConnectionError
 
-    @app.function(attempts=1)
+    @app.function(max_attempts=1)
     async def patient() -> None:
-        await app.step.options(attempts=1100)(down)
+        await app.step.options(max_attempts=1100)(down)
 
     with pytest.raises(RunParked, match="has failed 1100 times"):
         await run_to_end(app, patient)

@@ -17,7 +17,7 @@ def test_a_schedule_is_failing_from_a_failure_until_a_success(
     app = ritornello.sync.App()
     answers: list[Any] = [None, "x" * 5_000, object(), {"rows": 3}]
 
-    @app.function(every="1h", attempts=2, missed="skip")
+    @app.function(every="1h", max_attempts=2, missed="skip")
     def report() -> Any:
         if not answers:
             raise ValueError("no rows\nat all")
@@ -84,7 +84,7 @@ def test_a_failing_run_can_give_way_to_its_next_time(
     app, clock = ritornello.sync.App(), ritornello_server.clock
     firsts: dict[float, int] = {}
 
-    @app.function(every="1h", missed=missed, give_way=True, pause="25m", pause_max="25m")
+    @app.function(every="1h", missed=missed, give_way=True, repeat_ms="25m", repeat_cap_ms="25m")
     def report() -> None:
         firsts.setdefault(ritornello.current_run().scheduled.timestamp() * 1000, clock.now_ms)
         raise ValueError("no rows")

@@ -89,7 +89,7 @@ async def test_a_schedule_continues_after_a_failed_run(
     clock = ritornello_server.clock
     runs: asyncio.Queue[float] = asyncio.Queue()
 
-    @app.function(every="10m", attempts=1)
+    @app.function(every="10m", max_attempts=1)
     async def report() -> None:
         await app.step(runs.put_nowait, clock.now_ms)
         if runs.qsize() == 2:

@@ -44,7 +44,7 @@ def test_the_server_gets_no_value_in_clear(ritornello_server):
     def decline() -> None:
         raise Declined(marks["final error"])
 
-    @app.function(sealed=True, final=Declined, attempts=1)
+    @app.function(sealed=True, final=Declined, max_attempts=1)
     def pay(card: str, *, note: str) -> str:
         app.publish("state", marks["published"])
         app.step(lambda _: marks["step"], card)

@@ -72,13 +72,13 @@ async def use_everything(urls, folder: Path, *, sealed: bool) -> tuple[dict[str,
     async def alarm(cause: GivenUp) -> None:
         causes.append(cause.error_text)
 
-    @function("fail", attempts=2, pause=0.01, on_give_up=alarm)
+    @function("fail", max_attempts=2, repeat_ms=10, on_give_up=alarm)
     async def fail(how: str) -> None:
         if how == "later":
             raise Later("1h", reason=marks[how])
         raise (Park if how == "park" else ValueError)(f"{marks[how]}: no\n{marks[how]}")
 
-    @function("report", every="1s", attempts=1)
+    @function("report", every="1s", max_attempts=1)
     async def report() -> str:
         rounds.append(None)
         if len(rounds) == 1:

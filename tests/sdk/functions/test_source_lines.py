@@ -59,14 +59,14 @@ async def reason_of_hang(server: LocalServer, app: ritornello.App, how: str, **o
     """Let a run hang in one of several ways, until its timeout has failed it."""
     release = threading.Event()
 
-    @app.sync.function(timeout=1, attempts=1, name="blocking", **options)
+    @app.sync.function(timeout=1, max_attempts=1, name="blocking", **options)
     def blocking() -> None:
         def ask() -> None:
             block(release)  # ask
 
         app.sync.step(ask)  # def
 
-    @app.function(timeout=1, attempts=1, name="ship", **options)
+    @app.function(timeout=1, max_attempts=1, name="ship", **options)
     async def ship() -> None:
         if how == "await":
             await wait()  # await
@@ -126,7 +126,7 @@ async def test_the_timeout_of_a_sealed_run_has_no_place(
 async def test_the_cause_of_a_cancelled_step_is_the_line_where_it_has_waited(
     app: ritornello.App, ritornello_server: LocalServer
 ) -> None:
-    @app.function(attempts=1)
+    @app.function(max_attempts=1)
     async def ship() -> None:
         await app.step.options(timeout=0.01)(wait)
 
@@ -150,7 +150,7 @@ def installed_shop(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[
 async def test_errors_of_a_library_are_told_apart_by_the_lines_of_the_program(
     app: ritornello.App, ritornello_server: LocalServer, installed_shop: Any
 ) -> None:
-    ship = app.function(attempts=1)(installed_shop.ship)
+    ship = app.function(max_attempts=1)(installed_shop.ship)
     load, save = "ValueError at installed_shop.py:5", "ValueError at installed_shop.py:13"
     async with ritornello_server.run(app) as running:
         for how in ("load", "save", "group"):

@@ -61,7 +61,7 @@ def test_a_function_continues_after_hours(app: App, ritornello_server: LocalServ
 
 
 def test_a_run_can_restart(app: App) -> None:
-    @app.function(attempts=1)
+    @app.function(max_attempts=1)
     def count(total: int) -> int:
         number = app.receive("number", timeout=0)
         if number is not None:
@@ -88,7 +88,7 @@ def test_waiting_runs_make_room_if_no_thread_can_start(
     def child(number: int) -> int:
         return number
 
-    @app.function(attempts=1)
+    @app.function(max_attempts=1)
     def parent(number: int) -> int:
         (one,) = app.as_completed([child.start(number)])
         return one.result() + 1
@@ -109,7 +109,7 @@ def test_runs_that_wait_for_others_leave_room_for_them(app: App) -> None:
 
 
 def test_a_run_is_parked_after_its_last_attempt(app: App, ritornello_server: LocalServer) -> None:
-    @app.function(attempts=2)
+    @app.function(max_attempts=2)
     def pay() -> None:
         raise ConnectionError
 
@@ -124,7 +124,7 @@ def test_a_run_is_parked_after_its_last_attempt(app: App, ritornello_server: Loc
 def test_a_run_can_be_read_and_repaired(app: App) -> None:
     done: list[str] = []
 
-    @app.function(attempts=1, keep_steps=True)
+    @app.function(max_attempts=1, keep_steps=True)
     def pay() -> int:
         app.step.options(name="first")(done.append, "begin")
         return 100 // app.receive("cents")
@@ -191,7 +191,7 @@ def test_the_reason_of_a_parked_run_names_the_mistake(app: App) -> None:
         "1 failure in a row": in_a_thread,
     }
 
-    @app.function(attempts=1)
+    @app.function(max_attempts=1)
     def ship(mistake: str) -> None:
         mistakes[mistake]()
 

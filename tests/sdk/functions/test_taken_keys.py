@@ -65,7 +65,7 @@ async def test_the_command_line_refuses_the_key_of_a_cancelled_run(app, ritornel
 async def test_a_start_in_a_function_waits_for_the_key(app, run_to_end, kills):
     hold = holding(app)
 
-    @app.function(attempts=1)
+    @app.function(max_attempts=1)
     async def change_seat() -> str:
         first = await hold.start(key="14C")
         await app.sleep("1m")
@@ -153,7 +153,7 @@ async def test_a_rewound_fan_out_gets_no_stale_results(app, ritornello_server, m
     async def child(text: str) -> str:
         return text
 
-    @app.function(attempts=1)
+    @app.function(max_attempts=1)
     async def parent() -> list[str]:
         await app.now()
         text = await app.step(inputs.pop)

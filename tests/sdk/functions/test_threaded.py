@@ -41,7 +41,7 @@ async def test_a_blocking_step_holds_up_no_other_run(app):
     count = 40  # more than asyncio's own threads
     all_there = threading.Barrier(count, timeout=60)
 
-    @app.function(attempts=1)
+    @app.function(max_attempts=1)
     async def job() -> int:
         return await app.step(all_there.wait)
 
@@ -68,7 +68,7 @@ async def test_the_app_and_the_step_choose_the_thread(ritornello_server, make, d
 
     @app.function
     async def job() -> list[bool]:
-        options = {}, {"attempts": 2}, {"thread": True}, {"thread": False}
+        options = {}, {"max_attempts": 2}, {"thread": True}, {"thread": False}
         steps = app.step, *(app.step.options(**one) for one in options)
         return [await one(threading.get_ident) != threading.get_ident() for one in steps]
 
@@ -96,11 +96,11 @@ async def test_hooks_surround_each_try_in_its_thread(run_to_end):
         assert not notes
         return ritornello.step_key()
 
-    @app.function(attempts=1)
+    @app.function(max_attempts=1)
     async def job() -> int:
         assert await app.step(lambda: late())  # noqa: PLW0108 - a `def` that returns a coroutine
         with pytest.raises(StepFailed, match="StopIteration"):
-            await app.step.options(attempts=2)(lambda: next(iter(())))
+            await app.step.options(max_attempts=2)(lambda: next(iter(())))
         return await app.step(threading.get_ident)
 
     assert await run_to_end(app, job) == notes[3]
@@ -117,7 +117,7 @@ async def test_a_step_in_a_thread_uses_the_app_without_await(app):
         app.sync.publish("state", "begun")
         return child.sync.start().result(timeout=60)
 
-    @app.function(attempts=1)
+    @app.function(max_attempts=1)
     async def job() -> int:
         return await app.step(work)
 
@@ -129,7 +129,7 @@ async def test_a_step_in_a_thread_uses_the_app_without_await(app):
 async def test_a_cancelled_step_ends_before_its_function_goes_on(app):
     gate = Gate()
 
-    @app.function(attempts=1)
+    @app.function(max_attempts=1)
     async def job() -> None:
         steps = [
             asyncio.ensure_future(app.step(one)) for one in (gate.block, lambda: asyncio.sleep(99))
@@ -151,7 +151,7 @@ async def test_a_cancelled_step_ends_before_its_function_goes_on(app):
 async def test_a_stop_records_the_steps_in_threads_and_begins_no_others(app):
     gate, count = Gate(), THREADS_PER_RUN + 3
 
-    @app.function(attempts=1)
+    @app.function(max_attempts=1)
     async def job() -> None:
         await asyncio.gather(*(app.step(gate.block) for _ in range(count)))
 

@@ -42,10 +42,10 @@ async def test_a_step_is_tried_several_times(
     app, bank = ritornello.App(), Bank(*[ConnectionError("closed")] * failures)
     said: list[str] = []
 
-    @app.function(attempts=1)
+    @app.function(max_attempts=1)
     async def pay(cents: int) -> str:
         try:
-            found = await app.step.options(attempts=3)(bank.charge, cents)
+            found = await app.step.options(max_attempts=3)(bank.charge, cents)
         except StepFailed as error:
             said.append(str(error))
             return await app.step(str, "refunded")
@@ -71,7 +71,7 @@ def test_a_step_is_tried_several_times_without_an_event_loop(
         found: list[str] = []
         for name in ("first card", "second card"):
             try:
-                app.step.options(name=name, attempts=2, pause="1h")(bank.charge, cents)
+                app.step.options(name=name, max_attempts=2, repeat_ms="1h")(bank.charge, cents)
             except StepFailed as error:
                 found.append(error.detail)
         return found
@@ -91,7 +91,7 @@ async def test_a_run_that_does_not_catch_the_error_is_parked(
 
     @app.function
     async def pay() -> None:
-        await app.step.options(attempts=1)(bank.charge, 999)
+        await app.step.options(max_attempts=1)(bank.charge, 999)
 
     with pytest.raises(RunParked, match="step charge has failed once with ConnectionError"):
         await run_to_end(app, pay)
@@ -104,7 +104,7 @@ async def test_a_final_error_ends_the_attempts(run_to_end: RunToEnd) -> None:
     @app.function(final=Declined)
     async def pay() -> str:
         try:
-            await app.step.options(attempts=5)(bank.charge, 999)
+            await app.step.options(max_attempts=5)(bank.charge, 999)
         except Declined as error:
             return str(error)
         return "paid"
@@ -124,7 +124,7 @@ async def test_each_attempt_has_a_timeout(run_to_end: RunToEnd) -> None:
 
     @app.function
     async def ask() -> str:
-        return await app.step.options(attempts=3, timeout="10ms")(answer)
+        return await app.step.options(max_attempts=3, timeout="10ms")(answer)
 
     assert await run_to_end(app, ask) == "hello"
     assert len(begun) == 3
@@ -148,11 +148,11 @@ async def test_only_async_steps_have_a_timeout(run_to_end: RunToEnd) -> None:
 @pytest.mark.parametrize(
     ("options", "message"),
     [
-        ({"attempts": 0}, "attempts is 0; it must be a whole number from 1 on"),
-        ({"attempts": "3"}, "attempts is '3'; it must be a whole number from 1 on"),
+        ({"max_attempts": -1}, "max_attempts is -1; it must be a whole number from 0"),
+        ({"max_attempts": "3"}, "max_attempts is '3'; it must be a whole number from 0"),
         ({"timeout": 0}, "timeout is 0, so no attempt could succeed"),
         ({"timeout": "soon"}, "timeout"),
-        ({"pause": -1}, "pause is -1; it must be 0 or more"),
+        ({"repeat_ms": -1}, "repeat_ms is -1; it must be a whole number of milliseconds"),
         ({"name": ""}, "the name of a step must not be empty"),
     ],
 )
@@ -175,12 +175,12 @@ async def test_a_step_reads_its_own_attempt(run_to_end: RunToEnd, way: str) -> N
 
     @app.function
     async def waiting() -> None:
-        await app.step.options(attempts=2, pause=0)(charge)
+        await app.step.options(max_attempts=2, repeat_ms=0)(charge)
         await app.step(charge)
 
     @app.sync.function
     def blocking() -> None:
-        app.sync.step.options(attempts=2, pause=0)(charge)
+        app.sync.step.options(max_attempts=2, repeat_ms=0)(charge)
         app.sync.step(charge)
 
     await run_to_end(app, blocking.aio if way == "def" else waiting)
@@ -202,7 +202,7 @@ async def test_the_next_worker_continues_the_count(
     @app.function(sealed=bool(name))
     async def pay() -> None:
         # The second step ends after the first failure, so a rewind keeps that note.
-        charging = app.step.options(name=name, attempts=3, pause="1h")(charge)
+        charging = app.step.options(name=name, max_attempts=3, repeat_ms="1h")(charge)
         await asyncio.gather(charging, app.step(str))
 
     async with working(app):
@@ -228,7 +228,7 @@ async def test_a_call_during_the_pause_does_not_count(ritornello_server, sealed)
 
     @app.function(sealed=sealed)
     async def pay() -> None:
-        await app.step.options(attempts=3, pause="1h")(charge)
+        await app.step.options(max_attempts=3, repeat_ms="1h")(charge)
 
     await pay.start()
     for calls in (1, 2, 3):
@@ -247,10 +247,10 @@ async def test_the_count_begins_anew_after_the_run_has_failed(app, ritornello_se
         if len(attempts) == 1:
             raise ConnectionError
 
-    @app.function(attempts=1 if is_parked else 2, pause="2h")
+    @app.function(max_attempts=1 if is_parked else 2, repeat_ms="2h")
     async def pay() -> None:
         async with asyncio.timeout(None if attempts else 0.3):
-            await app.step.options(attempts=2, pause="1h")(charge)
+            await app.step.options(max_attempts=2, repeat_ms="1h")(charge)
 
     async with working(app):
         run = await pay.start()
@@ -267,7 +267,7 @@ async def test_the_count_begins_anew_after_later(app, run_to_end):
 
     @app.function
     async def pay() -> int:
-        return await app.step.options(attempts=2)(bank.charge, 999)
+        return await app.step.options(max_attempts=2)(bank.charge, 999)
 
     assert await run_to_end(app, pay) == 999
 
@@ -280,7 +280,7 @@ async def test_a_warning_precedes_a_step_that_a_kill_may_have_cut_off(
 
     @app.function
     async def pay() -> list[int]:
-        return [await app.step.options(attempts=1)(warnings) for _ in range(2)]
+        return [await app.step.options(max_attempts=1)(warnings) for _ in range(2)]
 
     run = await pay.start()
     session = await (await app._opened()).take(run.id)
@@ -295,7 +295,7 @@ async def test_failures_before_later_do_not_fill_the_journal(app, ritornello_ser
 
     @app.function
     async def pay() -> int:
-        return await app.step.options(attempts=2)(bank.charge, 999)
+        return await app.step.options(max_attempts=2)(bank.charge, 999)
 
     async with ritornello_server.run(app) as running:
         run = await pay.start()

@@ -1,4 +1,4 @@
-"""The options `take_turns` and `keep_parked`."""
+"""The options `take_turns` and `keep_parked_ms`."""
 
 import pytest
 
@@ -32,7 +32,7 @@ async def test_a_parked_run_expires_into_the_history(ritornello_server: LocalSer
         if order == "bad":
             raise LookupError("no card")
 
-    @app.function(attempts=3, keep_parked="30d", keep="1d", in_order=True)
+    @app.function(max_attempts=3, keep_parked_ms="30d", keep="1d", in_order=True)
     async def book(order: str) -> str:
         try:
             await app.step(str.upper, order)

@@ -133,7 +133,7 @@ async def test_a_function_cannot_ignore_its_cancellation(ritornello_server: Loca
 async def test_a_parked_run_undoes_its_steps(ritornello_server: LocalServer) -> None:
     app = ritornello.App()
 
-    @app.function(attempts=1)
+    @app.function(max_attempts=1)
     async def book() -> str:
         try:
             return str(await app.step(divmod, 1, 0))
@@ -207,7 +207,7 @@ async def test_each_step_that_was_done_is_undone_once(
             await (await book.get(key)).cancel()
         await asyncio.sleep(random.Random(name + key).choice([0, 0.002]))
 
-    @app.function(attempts=1)
+    @app.function(max_attempts=1)
     async def book(plan: list[Any], key: str, last: str) -> None:
         mine: list[str] = []
 
@@ -259,7 +259,7 @@ async def test_a_step_that_fails_during_the_cancellation_does_not_delay_the_undo
         await (await ship.get("a")).cancel()
         raise error
 
-    @app.function(attempts=1, final=Declined)
+    @app.function(max_attempts=1, final=Declined)
     async def ship() -> None:
         try:
             await app.step(done.append, "charge")
@@ -357,7 +357,7 @@ def test_a_parked_run_is_cancelled_unless_that_would_skip_its_cleanup(
             app.step(undone.append, "undone")
 
     call = {"except": with_except, "finally": with_finally, "none": without_block}[block]
-    parent = app.function(name="parent", attempts=2, final=KeyError, deadline="1d")(call)
+    parent = app.function(name="parent", max_attempts=2, final=KeyError, deadline="1d")(call)
     is_rejected = cause == "lost result of step" and block != "none"
     stays = is_rejected or (block == "except" and cause in _OWN_ERRORS)
 
@@ -382,7 +382,7 @@ async def test_a_parked_run_with_an_event_loop_is_cancelled(
     async def child() -> None:
         await app.sleep("30d")
 
-    @app.function(attempts=2)
+    @app.function(max_attempts=2)
     async def parent(number: int) -> None:
         await asyncio.gather(child.start(), child.start())
         if cause == "error":
@@ -412,7 +412,7 @@ async def test_a_cancelled_run_is_parked_if_a_repair_lets_it_undo(
         assert "step" not in broken
         return "refunded"
 
-    @app.function(attempts=1, final=KeyError)
+    @app.function(max_attempts=1, final=KeyError)
     async def book() -> str:
         assert "early" not in broken
         await app.step(repr if "changed code" in broken else str, "charge")
@@ -451,7 +451,7 @@ async def test_steps_in_finally_are_done_before_a_task_group_ends(app, run_to_en
 
     async def clean_up(what: str) -> None:
         await app.now()
-        await app.step.options(attempts=2)(release, what)
+        await app.step.options(max_attempts=2)(release, what)
 
     async def hold() -> None:
         try:
@@ -567,15 +567,15 @@ def test_a_clean_up_that_fails_after_the_cancel_parks_the_run(ritornello_server,
         if broken - {"bug"}:
             raise Declined if cause == "final" else ConnectionError
 
-    @app.function(attempts=2, final=Declined)
+    @app.function(max_attempts=2, final=Declined)
     def book() -> str:
         try:
             app.step(lambda: _cancel_own_run(book))
             if cause == "always":
-                app.step.options(attempts=1, always=True)(release)
+                app.step.options(max_attempts=1, always=True)(release)
         finally:
             if cause != "always":
-                app.step.options(attempts=2)(release)
+                app.step.options(max_attempts=2)(release)
             assert "bug" not in broken
         return "released"
 
@@ -605,9 +605,9 @@ def test_a_fallback_that_fails_after_the_cancel_parks_the_run(ritornello_server)
     @app.function
     def book() -> None:
         try:
-            app.step.options(attempts=1)(int, "x")
+            app.step.options(max_attempts=1)(int, "x")
         except ritornello.errors.StepFailed:
-            app.step.options(attempts=2)(fallback)
+            app.step.options(max_attempts=2)(fallback)
 
     with ritornello_server.run(app), pytest.raises(RunParked):  # it may be a compensation
         book.start().result()

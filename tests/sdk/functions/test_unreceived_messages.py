@@ -282,7 +282,7 @@ async def test_a_clean_up_keeps_the_large_arguments_of_the_next_run(ritornello_s
         for _ in range(2):
             assert await app.clean_large_values(keep=0) == (1, 0, 0)
 
-    @app.function(attempts=1)
+    @app.function(max_attempts=1)
     async def measure(text: str) -> int:
         await app.receive("go")
         if not text:

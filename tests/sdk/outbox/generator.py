@@ -52,7 +52,7 @@ _lasting_marks = patch.object(marks, "_LASTS_S", 3600)
 def _app(urls, seen):
     app = ritornello.sync.App(urls)
 
-    @app.function(keep=0, in_order=True, pause=0.1)
+    @app.function(keep=0, in_order=True, repeat_ms=100)
     def deliver(order: int):
         run = ritornello.current_run()
         seen[urls[0], run.id] = run.group, order  # an attempt may be repeated, but keeps the id

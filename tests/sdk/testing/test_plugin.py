@@ -127,7 +127,7 @@ from ritornello.errors import RunParked
 
 app = ritornello.sync.App()
 
-@app.function(attempts=1)
+@app.function(max_attempts=1)
 def pay() -> None:
     raise ValueError("no money")
 

@@ -160,7 +160,7 @@ async def test_a_run_that_cannot_end_is_reported(ritornello_server: LocalServer)
     async def wait() -> None:
         await other.receive("paid")
 
-    @other.function(attempts=3)
+    @other.function(max_attempts=3)
     async def fail() -> None:
         raise ConnectionError
 
@@ -200,7 +200,7 @@ async def test_a_function_that_uses_a_real_cluster_causes_a_warning(ritornello_s
     @billing.function
     async def charge() -> None: ...
 
-    @shop.function(attempts=1)
+    @shop.function(max_attempts=1)
     async def order() -> None:
         await charge.start()  # warnings are errors here, so nothing is sent
 

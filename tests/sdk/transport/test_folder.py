@@ -45,7 +45,7 @@ import ritornello.sync
 
 app = ritornello.sync.App(folder="data", options=ritornello.Options(timeout_s=90))
 
-@app.function(pause=0.1)
+@app.function(repeat_ms=100)
 def double(number: int) -> int:
     return app.step(int, 2 * number)
 

@@ -83,12 +83,12 @@ async def test_a_step_spans_a_suspend(
             patch.setattr(loop, "time", lambda: time.monotonic() + 601)
             await asyncio.sleep(0.01)
 
-    @app.function(attempts=1, timeout="1h")
+    @app.function(max_attempts=1, timeout="1h")
     def blocking() -> None:
         app.step(sleep_over)
         app.step(done.append, "next")
 
-    @app.aio.function(attempts=1, timeout="1h")
+    @app.aio.function(max_attempts=1, timeout="1h")
     async def waiting() -> None:
         await app.aio.step.options(timeout=600)(sleep_over_with_timers)
         await app.aio.step(done.append, "next")
@@ -105,7 +105,7 @@ def test_no_step_begins_if_the_cluster_has_taken_the_run_during_a_suspend(
 ) -> None:
     app, done, has_ended = ritornello.sync.App(ritornello_server.url), [], threading.Event()
 
-    @app.function(attempts=1)
+    @app.function(max_attempts=1)
     def pay() -> None:
         ritornello_server.faults.withhold(of="lease_lost")
         ritornello_server.clock.advance(LEASE_S + 2, heartbeats=False)
@@ -130,7 +130,7 @@ def test_an_answer_that_is_lost_in_a_suspend_is_no_failure(
     def child() -> None:
         app.step(done.append, "child")
 
-    @app.function(attempts=1)
+    @app.function(max_attempts=1)
     def parent() -> None:
         child.start().result()
 

@@ -192,7 +192,7 @@ async def label_for(address: str) -> bytes:
     return address.encode()
 
 
-@app.function(attempts=3)
+@app.function(max_attempts=3)
 async def ship(address: str, *, express: bool = False) -> bytes:
     label = await app.step(label_for, address)
     assert_type(label, bytes)

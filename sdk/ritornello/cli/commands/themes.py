@@ -9,7 +9,7 @@ from ritornello.cli import output
 from ritornello.cli.global_options import THEME, say_one, with_client
 from ritornello.common.names import theme_name
 from ritornello.common.times import duration_of
-from ritornello.models import PolicyChanges, ThemeView
+from ritornello.models import Milliseconds, PolicyChanges, ThemeView
 from ritornello.sync import Client
 
 _DEFAULT = "default"  # the value that resets a setting
@@ -155,7 +155,7 @@ def _setting(text: str) -> tuple[str, int | str]:
 
     if value.lower() == _DEFAULT:
         return name, _DEFAULT
-    if kinds[name] not in {int, int | str}:
+    if kinds[name] not in {int, Milliseconds}:
         return name, value
 
     # A longer number cannot be encoded, and is out of range anyway.

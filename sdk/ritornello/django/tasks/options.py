@@ -7,13 +7,21 @@ from typing import Any, NamedTuple
 
 from django.utils.module_loading import import_string
 
-from ritornello.common.times import duration_of
 from ritornello.django.tasks.library import Task
-from ritornello.functions.for_tasks import PAUSE_MAX_MS, PAUSE_MS, Schedule, checked, defaults_of
+from ritornello.functions.for_tasks import (
+    PAUSE_MAX_MS,
+    PAUSE_MS,
+    Schedule,
+    attempts_of,
+    checked,
+    delays_of,
+    refuse_renamed,
+    timeout_of,
+)
 
 OF_SCHEDULE = ("cron", "every", "missed", "zone")
-_OF_ATTEMPTS = ("attempts", "final", "pause", "pause_max", "timeout")
-_OF_QUEUE = ("history", "keep", "keep_parked", "keep_steps", "max_starts_per_minute", "sealed")
+_OF_ATTEMPTS = ("final", "max_attempts", "repeat_cap_ms", "repeat_ms", "timeout")
+_OF_QUEUE = ("history", "keep", "keep_parked_ms", "keep_steps", "max_starts_per_minute", "sealed")
 OF_TASK = (*_OF_ATTEMPTS, *OF_SCHEDULE)
 _OF_BACKEND = (*_OF_ATTEMPTS, *_OF_QUEUE, "tasks")
 _JITTER = 0.1
@@ -29,7 +37,7 @@ class TaskWithOptions(Task):
 class Retries(NamedTuple):
     """What the options say about the attempts of a task."""
 
-    attempts: int | None  # None: an error or a timeout fails the task
+    attempts: float | None  # None: an error or a timeout fails the task
     final: tuple[type[Exception], ...]
     timeout_s: float | None
     pauses_ms: tuple[int, int]  # the first and the longest
@@ -37,17 +45,11 @@ class Retries(NamedTuple):
     @classmethod
     def of(cls, options: Mapping[str, Any]) -> "Retries":
         """Raises TypeError and ValueError."""
-        attempts = options.get("attempts")
-        timeout = options.get("timeout")
-        is_number = type(attempts) in {int, float}
-        if attempts is not None and not (is_number and attempts >= 1):
-            raise ValueError(f"attempts is {attempts!r}; it must be a number from 1 on")
+        limit = options.get("max_attempts")
+        attempts = None if limit is None else attempts_of(limit)
+        timeout_s = timeout_of(options.get("timeout"))
 
-        timeout_s = None if timeout is None else duration_of(timeout, "timeout")
-        if timeout_s == 0:
-            raise ValueError("timeout is 0, so no attempt could succeed")
-
-        policy = defaults_of(options.get("pause"), options.get("pause_max"), None, {})
+        policy = delays_of(options.get("repeat_ms"), options.get("repeat_cap_ms"))
         first_ms = policy.get("repeat_ms", PAUSE_MS)
         pauses_ms = first_ms, policy.get("repeat_cap_ms", max(first_ms, PAUSE_MAX_MS))
         return cls(attempts, _final_of(options), timeout_s, pauses_ms)
@@ -86,7 +88,7 @@ def function_options(backend: Mapping[str, Any]) -> dict[str, Any]:
     check_names(entries, entries, "tasks")
     for path, entry in entries.items():
         check_names(entry, OF_TASK, f"the task {path}")
-    names = (*_OF_QUEUE, "attempts", "pause", "pause_max")  # the others are set for each run
+    names = (*_OF_QUEUE, "max_attempts", "repeat_ms", "repeat_cap_ms")  # each run sets the others
     return {name: backend[name] for name in names if backend.get(name) is not None}
 
 
@@ -94,6 +96,7 @@ def check_names(options: object, known: Collection[str], owner: str) -> None:
     """Raise TypeError unless `options` is a dict with known keys."""
     if not isinstance(options, Mapping):
         raise TypeError(f"{owner} must be a dict")
+    refuse_renamed(owner, options, known)
     for key in options:
         if key not in known:
             cure = "set it in the backend's OPTIONS" if key in _OF_QUEUE else ""

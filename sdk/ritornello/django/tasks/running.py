@@ -109,7 +109,7 @@ class _LoadedTask(QueuedTask):
         self.final = self.retries.final
         self.timeout_s = self.retries.timeout_s
         # A task without pauses of its own has those of its queue, which an operator can change.
-        self._has_pauses = "pause" in task_options or "pause_max" in task_options
+        self._has_pauses = "repeat_ms" in task_options or "repeat_cap_ms" in task_options
 
     def pause_s(self, failures: int) -> float | None:
         return self.retries.pause_s(failures) if self._has_pauses else None

@@ -74,7 +74,7 @@ class Circumstances(Struct):
     view: SessionView
     now_ms: int
     failures: int  # failed attempts in a row, if this attempt fails too
-    attempts: int
+    attempts: float
     final: tuple[type[Exception], ...]
     pause_s: float | None  # the pause before a retry; None if the theme's policy decides
     fits_nobody: bool  # whether it is certain that no worker has code for the run

@@ -1,9 +1,9 @@
 """The number of attempts that may fail in a row, by the kind of the last failure.
 
-                               a timeout          a death             anything else
-    a function                 `attempts`         `attempts`          `attempts`
-    a task before its import   no limit           20 of this kind     no limit
-    a task                     `attempts`, or 1   `attempts`, or 20   no limit
+                               a timeout              a death                 anything else
+    a function                 `max_attempts`         `max_attempts`          `max_attempts`
+    a task before its import   no limit               20 of this kind         no limit
+    a task                     `max_attempts`, or 1   `max_attempts`, or 20   no limit
 
 This is for the failures after which no worker could give up at once. A task has no limit for the
 others, because a worker without its code may have failed it without running it.

@@ -134,7 +134,7 @@ class Work(msgspec.Struct, eq=False):
     before: dict[str, Contents] | None = None  # a snapshot of what the step may change
     # All arguments, or none if the record's checksums cover them
     values: tuple[Any, ...] = ()
-    attempt: int = 0  # only counted if the step has `attempts` of its own
+    attempt: int = 0  # only counted if the step has `max_attempts` of its own
     _is_doubtful: bool = False  # whether the step keeps its key after a rewind despite other values
     _key: str = ""
 

@@ -60,7 +60,7 @@ class CurrentRun:
 
     @property
     def step_attempt(self) -> int:
-        """In a step with its own `attempts`, the current one, from 1. Otherwise `attempt`."""
+        """In a step with its own `max_attempts`, the current one, from 1. Otherwise `attempt`."""
         work = current_step.get()
         return work.attempt if work is not None and work.attempt else self.attempt
 

@@ -22,7 +22,7 @@ class PutOff(Exception):
 class Tries(NamedTuple):
     """The options of a step that limit its attempts."""
 
-    attempts: int | None = None  # None: the step fails at once, and the run is retried
+    attempts: float | None = None  # None: the step fails at once, and the run is retried
     pause_s: float = 1.0
     timeout_s: float | None = None  # the limit for each attempt
     in_thread: bool = False  # whether a `def` step runs in a thread, off the event loop

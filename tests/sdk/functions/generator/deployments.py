@@ -139,7 +139,7 @@ class Deployment:
         cron = None if code.minute is None else f"{code.minute}-59/3 * * * *"
         every = None if code.every_ms is None else code.every_ms / 1000
 
-        @app.function(cron=cron, every=every, attempts=code.version + 1)
+        @app.function(cron=cron, every=every, max_attempts=code.version + 1)
         def report() -> None:
             app.step(self.note)
             app.sleep(self.sleep_s)

@@ -60,7 +60,7 @@ class Rollout:
             old(number)
 
         code = new if change == "argument" else old
-        return app, app.function(name="ship", attempts=1)(code)
+        return app, app.function(name="ship", max_attempts=1)(code)
 
     def start(self, *, is_new: bool) -> None:
         self.story.append(f"start {'new' if is_new else 'old'}")

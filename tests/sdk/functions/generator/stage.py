@@ -136,7 +136,7 @@ class Stage:
 
     def define(self, call: Callable[..., Any], name: str, **how: Any) -> Any:
         """Make a coroutine function a durable function."""
-        return self.app.function(name=name, attempts=10**6, **how)(self.callable(call))
+        return self.app.function(name=name, max_attempts=10**6, **how)(self.callable(call))
 
     def start(self, function: Any, *args: Any, key: str | None, after_s: float | None) -> Session:
         definition = function._definition

@@ -159,7 +159,7 @@ async def a_key_from_the_environment(app, _replay):
 async def test_a_run_goes_on_without_certain_evidence(run_to_end, app, monkeypatch, body):
     replays = count(1)
 
-    @app.function(attempts=1)
+    @app.function(max_attempts=1)
     async def place():
         monkeypatch.setenv("SHOP_KEY", str(uuid4()))
         await body(app, next(replays))

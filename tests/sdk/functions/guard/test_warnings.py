@@ -103,7 +103,7 @@ async def test_a_loop_over_a_query_warns_also_after_20_calls(app, loop):
         await app.step(send, row)
         return sender
 
-    @app.function(pause=0.01)
+    @app.function(repeat_ms=10)
     async def mail():
         if loop == "plain":
             for row in unsent.copy():
@@ -183,7 +183,7 @@ async def test_a_test_looks_at_each_call_of_a_step(run_to_end, app, shown):
 
 
 async def test_a_wrapped_lambda_fails_no_run(run_to_end, app):
-    @app.function(attempts=1)
+    @app.function(max_attempts=1)
     async def price():
         return await app.step(cache(lambda: 7))
 
@@ -294,7 +294,7 @@ async def test_a_run_keeps_five_warnings_also_from_a_path_that_is_not_utf_8(rito
 
     names = {"app": app, "fill": fill, "__name__": __name__}
     exec(compile(code, "/caf\udce9/shop.py", "exec"), names)  # noqa: S102
-    ship = app.function(attempts=1)(names["ship"])
+    ship = app.function(max_attempts=1)(names["ship"])
     async with ritornello_server.run(app):
         run = await ship.start()
         assert await run.result() == 6
@@ -411,11 +411,11 @@ async def test_it_can_be_turned_off(run_to_end, shown):
 async def test_its_own_error_fails_no_run(run_to_end, app, monkeypatch, good_calls):
     checksums = [1] * good_calls
     monkeypatch.setattr(watching, "checksum_of", lambda *_, **__: checksums.pop())
-    assert await run_to_end(app, define(app, attempts=1))
+    assert await run_to_end(app, define(app, max_attempts=1))
 
 
 async def test_a_result_that_fills_its_record_is_still_stored(ritornello_server, run_to_end, app):
-    @app.function(attempts=1)
+    @app.function(max_attempts=1)
     async def export(size):
         return len(await app.step(lambda: "x" * size)) - size
 

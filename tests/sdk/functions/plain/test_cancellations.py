@@ -89,7 +89,7 @@ WAITS = {
 async def test_a_cancellation_reaches_each_wait(app, ritornello_server, way, cause):
     done = []
 
-    @app.function(attempts=1, **({} if cause == "cancel" else {"deadline": "1h"}))
+    @app.function(max_attempts=1, **({} if cause == "cancel" else {"deadline": "1h"}))
     async def book() -> None:
         await app.step(done.append, "reserve")
         try:
@@ -183,7 +183,7 @@ async def test_each_task_undoes_its_steps_before_the_run_ends(
             await app.step(done.append, f"release {name}")
             raise
 
-    @app.function(attempts=1)
+    @app.function(max_attempts=1)
     async def book() -> None:
         await together(app.receive("never"), seat("a"), seat("b"))
 
@@ -236,7 +236,7 @@ async def test_a_group_keeps_its_other_errors(app, ritornello_server):
         finally:
             int("the undoing has a bug")
 
-    @app.function(attempts=1)
+    @app.function(max_attempts=1)
     async def book() -> None:
         await in_group(app.receive("never"), seat())
 
@@ -330,7 +330,7 @@ async def test_a_cancellation_reaches_each_task_in_a_condition(app, ritornello_s
             await app.step(undone.append, number)
             raise
 
-    @app.function(attempts=1)
+    @app.function(max_attempts=1)
     async def book() -> None:
         condition = asyncio.Condition()
         await listening(app, in_group(*(wait(condition, one) for one in range(3))))

@@ -87,7 +87,7 @@ WAYS = [pool, tidy_pool, wait, first_exception, translated]
 async def test_an_unread_error_fails_the_attempt(app, ritornello_server, way):
     mailer = Mailer()
 
-    @app.function(attempts=2)
+    @app.function(max_attempts=2)
     async def send_all() -> str:
         await way(lambda item: app.step(mailer.send, item))
         return "all sent"
@@ -153,7 +153,7 @@ async def read_later(send):
 async def test_an_error_that_is_read_belongs_to_the_function(app, run_to_end, way, error):
     mailer = Mailer(error)
 
-    @app.function(attempts=1, final=Declined)
+    @app.function(max_attempts=1, final=Declined)
     async def count_failures() -> int:
         return await way(lambda item: app.step(mailer.send, item))
 
@@ -167,7 +167,7 @@ async def test_a_final_error_of_a_race_that_is_over_does_not_count(app, run_to_e
             await asyncio.sleep(0.02)
             raise Declined
 
-    @app.function(attempts=1, final=Declined)
+    @app.function(max_attempts=1, final=Declined)
     async def send_one() -> str:
         await next(iter(asyncio.as_completed(kind([app.step(send, item) for item in (0, 1)]))))
         await app.sleep("1h")
@@ -182,7 +182,7 @@ async def test_a_timeout_that_is_not_caught_counts_once(app, ritornello_server, 
     async def child() -> None:
         await app.receive("never")
 
-    @app.function(attempts=3, pause="1m", pause_max="1m")
+    @app.function(max_attempts=3, repeat_ms="1m", repeat_cap_ms="1m")
     async def collect() -> object:
         if kind == "own timeout":
             return await (await child.start()).result(timeout="3h")
@@ -215,7 +215,7 @@ def test_progress_ends_a_series_of_timeouts(ritornello_server):
     def child() -> None:
         app.receive("go")
 
-    @app.function(attempts=2, pause="1m", pause_max="1m")
+    @app.function(max_attempts=2, repeat_ms="1m", repeat_cap_ms="1m")
     def collect() -> str:
         for key in "abc":
             child.start(key=key).result(timeout="1h")
@@ -238,7 +238,7 @@ async def test_a_slow_step_in_wait_for_gets_another_try(app, run_to_end):
     async def fetch() -> str:
         return await asyncio.sleep(times_s.pop(), "fetched")
 
-    @app.function(attempts=2)
+    @app.function(max_attempts=2)
     async def load() -> str:
         return await asyncio.wait_for(app.step(fetch), 0.3)
 

@@ -85,7 +85,7 @@ async def test_an_operation_in_another_thread_is_refused(app, ritornello_server,
         PLACES[place](calls[name])
 
     define = app.function if is_async else blocking.function
-    function = define(attempts=1)(waiting if is_async else parent).aio
+    function = define(max_attempts=1)(waiting if is_async else parent).aio
     async with ritornello_server.run(app):
         for name in calls:
             with pytest.raises(RunParked, match=r"own thread|only a run can|blocking call"):
@@ -103,7 +103,7 @@ async def test_threads_of_steps_and_of_other_code_are_not_refused(app, ritornell
         child.sync.start()
         return app.sync.step(str, "done")
 
-    @app.function(attempts=1)
+    @app.function(max_attempts=1)
     async def parent() -> str:
         loop = asyncio.get_running_loop()
         await loop.run_in_executor(pool, lambda: child.sync.start(key="once"))
@@ -126,7 +126,7 @@ async def test_the_methods_of_the_loop_keep_their_signatures(app, ritornello_ser
         assert (task.get_name(), loop.get_task_factory()) == ("four", None)
         return [*first, await task, await loop.run_in_executor(executor=None, func=lambda: 5)]
 
-    @app.function(attempts=1)
+    @app.function(max_attempts=1)
     async def use() -> list[list[int]]:
         return [await app.step(use_loop), await use_loop()]
 
@@ -152,7 +152,7 @@ def test_anyio_works_on_a_loop_with_eager_tasks(app, ritornello_server):
     async def plain() -> list[str]:
         return await together(lambda name: asyncio.sleep(0, name))
 
-    @app.function(attempts=1)
+    @app.function(max_attempts=1)
     async def spread() -> list[list[str]]:
         found = [await together(lambda name: app.step(str, name)), await app.step(plain)]
         await app.sleep("1h")
@@ -176,11 +176,11 @@ class Chain:
 async def test_a_step_can_get_objects_that_have_every_method(app, run_to_end):
     mocks = [Mock(), MagicMock(), AsyncMock()]
 
-    @app.function(attempts=1)
+    @app.function(max_attempts=1)
     async def waiting() -> list[bool]:
         return [await app.step(callable, one) for one in (*mocks, Chain())]
 
-    @app.sync.function(attempts=1)
+    @app.sync.function(max_attempts=1)
     def blocking() -> int:
         return app.sync.step(len, [*mocks, Chain()])
 
@@ -191,11 +191,11 @@ async def test_a_step_can_get_objects_that_have_every_method(app, run_to_end):
 
 @pytest.mark.skipif(sys.version_info < (3, 14), reason="needs InterpreterPoolExecutor")
 async def test_a_function_can_use_other_interpreters(app, run_to_end):
-    @app.function(attempts=1)
+    @app.function(max_attempts=1)
     async def waiting() -> int:
         return await asyncio.get_running_loop().run_in_executor(pool, pow, 2, 3)
 
-    @app.sync.function(attempts=1)
+    @app.sync.function(max_attempts=1)
     def blocking() -> int:
         return pool.submit(pow, 2, exp=3).result()
 

@@ -26,7 +26,7 @@ class Customer:
 async def test_as_completed_gives_each_task_its_own_results(app, run_to_end, kind):
     kept, names = [], "abcdefghijkl"
 
-    @app.function(attempts=1)
+    @app.function(max_attempts=1)
     async def onboard_all() -> list[list[str]]:
         lock = asyncio.Lock()  # so the order in which the tasks begin counts too
 
@@ -77,7 +77,7 @@ def define_remind(app, done):
         finally:
             await app.step(done.append, f"close {name}")
 
-    @app.function(attempts=2)
+    @app.function(max_attempts=2)
     async def remind() -> None:
         await asyncio.wait_for(helper("first"), 3600)
         with pytest.raises(TimeoutError):
@@ -121,7 +121,7 @@ async def test_a_step_shares_the_context_of_its_task(app, run_to_end, before):
         await asyncio.sleep(0)
         tokens.append(tenant.set("acme"))
 
-    @app.function(attempts=1)
+    @app.function(max_attempts=1)
     async def report() -> list[str]:
         if before == "gather":
             await asyncio.gather(app.step(enter))
@@ -155,7 +155,7 @@ async def test_a_step_that_catches_its_cancellation_has_a_result(app, run_to_end
         while not begun:  # noqa: ASYNC110 - no event of the function
             await asyncio.sleep(0.001)
 
-    @app.function(attempts=1)
+    @app.function(max_attempts=1)
     async def search() -> list[str]:
         if way == "wait_for":
             found = await asyncio.wait_for(app.step(collect), timeout_s)

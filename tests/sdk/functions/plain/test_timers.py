@@ -118,7 +118,7 @@ WAYS = [
 
 @pytest.mark.parametrize("way", WAYS)
 async def test_messages_do_not_extend_a_deadline(app, ritornello_server, way):
-    @app.function(attempts=1)
+    @app.function(max_attempts=1)
     async def collect() -> int:
         begun = await app.now()
         await way(lambda: app.receive("item"))
@@ -137,7 +137,7 @@ async def test_messages_do_not_extend_a_deadline(app, ritornello_server, way):
 async def test_timeouts_that_begin_in_the_same_instant_of_a_replay_stay_apart(
     app, ritornello_server
 ):
-    @app.function(attempts=1)
+    @app.function(max_attempts=1)
     async def collect() -> int:
         total = 0
         with suppress(TimeoutError):
@@ -156,7 +156,7 @@ async def test_timeouts_that_begin_in_the_same_instant_of_a_replay_stay_apart(
 
 @pytest.mark.parametrize("way", ["asyncio", "anyio"])
 async def test_an_absolute_deadline_that_fails_the_attempt_begins_anew(app, ritornello_server, way):
-    @app.function(attempts=2)
+    @app.function(max_attempts=2)
     async def collect() -> object:
         if way == "anyio":
             with anyio.fail_after(3600):
@@ -191,7 +191,7 @@ async def test_a_stall_in_a_replay_fires_no_later_timeout(app, run_to_end, libra
             if scope.cancelled_caught:
                 raise TimeoutError
 
-    @app.function(attempts=1)
+    @app.function(max_attempts=1)
     async def load() -> None:
         with suppress(TimeoutError):
             async with timeout(0.013, stalls_s.pop()):
@@ -204,7 +204,7 @@ async def test_a_stall_in_a_replay_fires_no_later_timeout(app, run_to_end, libra
 
 
 async def test_anyio_ends_a_slow_step(app, run_to_end):
-    @app.function(attempts=1)
+    @app.function(max_attempts=1)
     async def load() -> bool:
         with anyio.move_on_after(0.02) as scope:
             await app.step(asyncio.sleep, 60)
@@ -236,7 +236,7 @@ async def test_the_clock_stays_real_for_a_limiter_that_runs_share(app, ritornell
             await asyncio.sleep(0.002)
         next_s = now_s() + 0.005
 
-    @app.function(attempts=1)
+    @app.function(max_attempts=1)
     async def call() -> None:
         for _ in range(2):
             await limit()

@@ -122,12 +122,12 @@ def order(text):
     return text
 
 
-@task(attempts=30, pause="1m", pause_max="4m", final=Discontinued)
+@task(max_attempts=30, repeat_ms="1m", repeat_cap_ms="4m", final=Discontinued)
 def restock(text):
     return order(text)
 
 
-@task(attempts=30, pause="1m", pause_max="4m", final=Discontinued)
+@task(max_attempts=30, repeat_ms="1m", repeat_cap_ms="4m", final=Discontinued)
 async def restock_async(text):
     return await app.aio.step(order, text)
 
@@ -154,7 +154,7 @@ def block(path):
     time.sleep(300)
 
 
-@task(attempts=2)
+@task(max_attempts=2)
 def crash():
     time.sleep(0.05)
     os.kill(os.getpid(), 9)
@@ -165,11 +165,11 @@ def block_in_a_step():
     app.step.options(timeout=0.2)(time.sleep, 300)
 
 
-@task(attempts=2)
+@task(max_attempts=2)
 def stand_by():
     time.sleep(0.5)
 
 
-@task(attempts=2)
+@task(max_attempts=2)
 async def stand_by_async():
     await asyncio.sleep(0.5)

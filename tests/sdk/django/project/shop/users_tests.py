@@ -31,7 +31,7 @@ async def count():
     return await Entry.objects.acount()
 
 
-@app.aio.function(attempts=1)
+@app.aio.function(max_attempts=1)
 async def book_later():
     await app.aio.step(write, "thread")
     return await app.aio.step(count)
@@ -58,7 +58,7 @@ def write_again(number):
     Entry.objects.create(pk=number, text="again")
 
 
-@app.function(attempts=1, final=IntegrityError)
+@app.function(max_attempts=1, final=IntegrityError)
 def collide(number):
     try:
         app.step(write_again, number)
@@ -80,7 +80,7 @@ def keep_and_drop(text):
         transaction.set_rollback(True)
 
 
-@app.function(attempts=1)
+@app.function(max_attempts=1)
 def mixed(text):
     app.step(keep_and_drop, text)
 
