@@ -4,6 +4,8 @@ from collections.abc import Callable, Collection
 from dataclasses import dataclass, field
 from typing import Any
 
+from msgspec.structs import replace
+
 from ritornello.errors import _request_error
 from ritornello.models import Cause, SessionMessage, SessionView
 from ritornello.runs.cancellation import cancellation
@@ -278,10 +280,14 @@ class Cluster:
             self.send(parent, ENDED, session.id.encode())
 
     def _note(self, session: Session, cause: str, reason: str) -> None:
-        now_ms = self._clock.now_ms
-        session.history.append(
-            Cause(cause=cause, reason=reason, times=1, first_ms=now_ms, last_ms=now_ms)
-        )
+        """Like the real cluster, merge equal entries. Pauses grow with the age of an entry."""
+        now_ms, history = self._clock.now_ms, session.history
+        if history and (history[-1].cause, history[-1].reason) == (cause, reason):
+            history[-1] = replace(history[-1], times=history[-1].times + 1, last_ms=now_ms)
+        else:
+            history.append(
+                Cause(cause=cause, reason=reason, times=1, first_ms=now_ms, last_ms=now_ms)
+            )
 
     def _schedule(self, session: Session, after_s: float | None) -> None:
         session.phase = "stored"
