@@ -1,10 +1,11 @@
 """Fails the attempt of a handler that has not awaited a call, because that work would be lost."""
 
 import asyncio
+import inspect
+import sys
 from collections.abc import Callable, Coroutine
 from contextvars import ContextVar
 from functools import wraps
-from inspect import CORO_CREATED, getcoroutinestate
 from typing import Any, ParamSpec, TypeVar
 
 P = ParamSpec("P")
@@ -32,6 +33,13 @@ def awaited(method: Callable[P, Coroutine[Any, Any, T]]) -> Callable[P, Coroutin
         owner = getattr(args[0], "__name__", "client")
         return watched(method(*args, **kwargs), f"{owner}.{method.__name__}")
 
+    # Mocks and frameworks await only coroutine functions. They would drop any other call's result.
+    if sys.version_info >= (3, 12):
+        inspect.markcoroutinefunction(call)
+    else:
+        function: Any = call
+        code = function.__code__
+        function.__code__ = code.replace(co_flags=code.co_flags | inspect.CO_COROUTINE)
     return call
 
 
@@ -62,4 +70,4 @@ def refuse_unawaited(calls: Calls) -> None:
 
 
 def _is_waiting(call: Coroutine[Any, Any, Any]) -> bool:
-    return getcoroutinestate(call) == CORO_CREATED
+    return inspect.getcoroutinestate(call) == inspect.CORO_CREATED

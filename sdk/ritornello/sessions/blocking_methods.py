@@ -2,7 +2,7 @@
 
 from collections.abc import AsyncIterator, Callable, Coroutine, Iterator
 from functools import wraps
-from inspect import signature
+from inspect import signature, unwrap
 from types import GenericAlias
 from typing import Any, Concatenate, ParamSpec, TypeVar, get_args
 
@@ -17,7 +17,7 @@ def blocking(
 ) -> Callable[Concatenate[Any, P], T]:
     """Convert a coroutine method to a blocking one."""
 
-    @wraps(method)
+    @wraps(unwrap(method))  # `wraps` would copy a wrapper's mark as a coroutine function
     def call(self: object, /, *args: P.args, **kwargs: P.kwargs) -> T:
         return run(method(self, *args, **kwargs))
 

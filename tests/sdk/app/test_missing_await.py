@@ -1,6 +1,7 @@
 """A handler that does not await a call fails its attempt."""
 
 import asyncio
+from inspect import iscoroutinefunction
 
 import pytest
 
@@ -53,3 +54,19 @@ async def test_a_call_in_a_new_task_counts_as_awaited(ritornello_server):
         created = await app.client().new("order", after=0)
         assert (await app.client().get(created.id, wait=50)).phase == "done"
         assert (await tasks[0]).created
+
+
+def test_frameworks_can_tell_which_calls_to_await():
+    """Starlette's background tasks and `create_autospec` ask `iscoroutinefunction`."""
+    app, sync_app = ritornello.App(), ritornello.sync.App()
+
+    @app.handler("mail")
+    async def mail(_session: ritornello.Session, _address: str): ...
+
+    @sync_app.handler("mail")
+    def sync_mail(_session: ritornello.sync.Session, _address: str): ...
+
+    assert iscoroutinefunction(mail.new)
+    assert iscoroutinefunction(ritornello.Client.send)
+    assert not iscoroutinefunction(sync_mail.new)
+    assert not iscoroutinefunction(ritornello.sync.Client.send)
