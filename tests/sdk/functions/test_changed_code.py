@@ -172,6 +172,19 @@ async def test_a_lambda_does_not_get_the_result_of_another(
         assert await run.result() == "paid"
 
 
+async def test_a_lambda_may_name_a_variable_without_a_value(ritornello_server: LocalServer) -> None:
+    app = ritornello.App()
+
+    @app.function(max_attempts=1)
+    async def price(coupon: str) -> int:
+        if coupon:
+            discount = len(coupon)
+        return await app.step(lambda: 100 - discount if coupon else 100)
+
+    async with ritornello_server.run(app):
+        assert await (await price.start("")).result() == 100
+
+
 async def test_a_run_does_not_go_on_after_a_reaction_to_a_failure_that_is_gone(
     ritornello_server: LocalServer,
 ) -> None:

@@ -31,6 +31,7 @@ from zlib import crc32
 import msgspec
 
 from ritornello.functions.values.copies import ITEMS_MAX, Edit, as_in_replay
+from ritornello.functions.values.lambdas import closure_of
 from ritornello.functions.values.mutations import Contents, contents_of
 from ritornello.values.writers import write
 
@@ -223,11 +224,7 @@ def captured_by(call: Callable[..., Any]) -> tuple[Any, ...]:
 
     if "<" not in getattr(call, "__qualname__", ""):
         return ()
-    cells = getattr(call, "__closure__", None) or ()
-    captured = (
-        *(getattr(call, "__defaults__", None) or ()),
-        *(cell.cell_contents for cell in cells),
-    )
+    captured = (*(getattr(call, "__defaults__", None) or ()), *closure_of(call))
     return tuple(value for value in captured if _text_of(value) != "?")
 
 

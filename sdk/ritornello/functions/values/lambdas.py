@@ -1,6 +1,7 @@
 """Tells lambda steps apart, which all have the same name."""
 
 from collections.abc import Iterator
+from contextlib import suppress
 from functools import lru_cache
 from types import CodeType, FunctionType
 from zlib import crc32
@@ -13,11 +14,17 @@ def checksum_of_lambda(call: object) -> int:
     """
     if type(call) is not FunctionType:
         return 0
-    functions: tuple[str, ...] = ()
-    for cell in call.__closure__ or ():
-        if type(cell.cell_contents) is FunctionType:
-            functions += (cell.cell_contents.__name__,)
+    functions = tuple(value.__name__ for value in closure_of(call) if type(value) is FunctionType)
     return _checksum(call.__code__, functions)
+
+
+def closure_of(call: object) -> list[object]:
+    """The values of the outer variables that a function uses. Skips those that have none."""
+    values = []
+    for cell in getattr(call, "__closure__", None) or ():
+        with suppress(ValueError):
+            values.append(cell.cell_contents)
+    return values
 
 
 @lru_cache(1024)
