@@ -123,8 +123,9 @@ def test_each_run_of_start_many_is_compared_but_no_start_in_a_step(ritornello_se
         runs = pay.start_many(calls)
         assert pay.start_many(calls) == runs
         with pytest.raises(KeyConflict) as raised:
-            pay.start_many(calls | {"29": (900,)})
+            pay.start_many({"new": (1,)} | calls | {"29": (900,)})
         assert raised.value.holder == runs[-1].id
+        assert pay.start(1, key="new").created
         assert pay.start_many(calls | {"29": (900,)}, on_conflict="return_existing") == runs
         assert parent.start().result() is False
 

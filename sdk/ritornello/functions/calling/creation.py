@@ -1,6 +1,6 @@
 """Starts runs. In a function, that is a step, and the runs are children of the function's run."""
 
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any, NamedTuple, TypeVar
 
@@ -16,7 +16,7 @@ from ritornello.errors import (
     SessionNotFound,
     TxnAborted,
 )
-from ritornello.fields import Seconds
+from ritornello.fields import Seconds, Target
 from ritornello.functions.backend.access import Access
 from ritornello.functions.backend.interface import RunBackend
 from ritornello.functions.backend.other_runs import read_all
@@ -192,26 +192,31 @@ class Start:
         if any(first.key is None for first in firsts):  # a replay finds only runs with a key
             refuse_elsewhere()
         check_start(self._access.backend, self._definition)
-        created = await self._create(firsts)
 
-        outcomes = [*zip(firsts, created, strict=True)]
         # A step that is repeated may pass a new id or time, and that is no mistake.
-        if current_step.get() is None:
-            await self._compare(
-                [(id, first.call) for first, (id, is_new) in outcomes if not is_new]
-            )
+        compares = current_step.get() is None
+        compared: set[str] = set()
+        if compares and len(firsts) > 1:  # a conflict must start none of the other runs
+            theme = self._definition.theme
+            compared = await self._compare([((theme, key), call) for key, call, _ in firsts if key])
+
+        outcomes = [*zip(firsts, await self._create(firsts), strict=True)]
+        if compares:
+            existing = ((id, first.call) for first, (id, is_new) in outcomes if not is_new)
+            await self._compare([(id, call) for id, call in existing if id not in compared])
         return [make(id, first.key, created=is_created) for first, (id, is_created) in outcomes]
 
-    async def _compare(self, repeats: list[tuple[str, Call]]) -> None:
-        """Raise `KeyConflict` if one of these existing runs has other arguments than its call."""
+    async def _compare(self, repeats: Sequence[tuple[Target, Call]]) -> set[str]:
+        """Raise `KeyConflict` if a run has other arguments than its call. Returns the runs' ids."""
         is_task = self._definition.for_run is not None  # its key is made from its arguments
         if self._on_conflict == "return_existing" or is_task:
-            return
+            return set()
         client = self._access.client
-        views = await read_all([(client, id) for id, _ in repeats])
+        views = await read_all([(client, target) for target, _ in repeats])
         for view, (_, call) in zip(views, repeats, strict=True):
             if view is not None:
                 await refuse_other_arguments(self._definition, view, call, client)
+        return {view.id for view in views if view is not None}
 
     def _adopt(self, task: Task, runs: list[R], *, is_clean_up: bool) -> None:
         """Note new runs as children of the current one, so that its cancellation reaches them."""
