@@ -3,6 +3,7 @@
 import asyncio
 import threading
 from contextlib import contextmanager
+from urllib.request import Request, urlopen
 
 import pytest
 
@@ -238,6 +239,23 @@ def test_a_handler_for_another_apps_function_does_not_start(app, ritornello_serv
         with pytest.raises(ValueError, match="choose another theme"), ritornello_server.run(app):
             pass
         assert other.client().theme("a").policy.max_active == 3
+
+
+@pytest.mark.live
+def test_a_handler_can_take_the_theme_of_a_forgotten_function(app, ritornello_server):
+    retired = ritornello.sync.App()
+    retired.function(name="a")(remove)
+    app.handler("a")(remove)
+    with ritornello_server.run(retired):
+        pass
+    with pytest.raises(ValueError, match="DELETE /v1/functions/a"), ritornello_server.run(app):
+        pass
+
+    urlopen(Request(f"{ritornello_server.url}/v1/functions/a", method="DELETE")).close()  # noqa: S310
+    with ritornello_server.run(app) as running:
+        app.client().new("a", after=0)
+        running.advance(0)
+        assert not [*app.client().list("a")]
 
 
 @pytest.mark.live
