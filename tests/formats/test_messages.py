@@ -4,6 +4,7 @@ import json
 from pathlib import Path
 from typing import Any
 
+import pydantic
 import pytest
 
 import ritornello
@@ -57,3 +58,28 @@ def test_from_format_21_on_a_record_says_if_a_false_text_was_refused(
             session.append(record)
             session.store(0)
         assert pay.get("k").result() == result
+
+
+class Patch(pydantic.BaseModel):
+    name: str | None = None
+    active: bool = True
+
+
+@pytest.mark.parametrize(
+    ("data", "fields"),
+    [
+        ('{"name":"Ada","active":true}', ["active", "name"]),
+        ('{"name":"Ada","active":\t \ttrue}', ["name"]),
+    ],
+)
+def test_a_mark_keeps_a_field_unset(ritornello_server, data, fields):
+    app = ritornello.sync.App()
+
+    @app.function
+    def rename() -> list[str]:
+        return sorted(app.receive("m", type=Patch).model_fields_set)
+
+    with ritornello_server.run(app), ritornello_server.sync_client() as client:
+        run = rename.start()
+        client.send(run.id, "m", data)
+        assert run.result() == fields
