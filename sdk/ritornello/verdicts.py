@@ -2,6 +2,7 @@
 
 from dataclasses import dataclass
 
+from ritornello.common.made_verdicts import note_made
 from ritornello.fields import Seconds, StoreCause, Value, data_of
 from ritornello.values.data import is_structured
 
@@ -16,15 +17,17 @@ class Finish:
     """Verdict: the work is done, and has a result.
 
     For the retention period `keep`, the session keeps its key, and the result is its only chunk.
-    With `keep=0`, no client gets the result, not even a waiting client.
+    The default is the handler's `keep`, or else a day. With `keep=0`, no client gets the result,
+    not even a waiting client.
     """
 
     result: Value = b""
-    keep: Seconds = "1d"
+    keep: Seconds | None = None
     # For handlers without `Session.receive`: with a message of this number, the session stays open.
     seen: int | None = None
 
     def __post_init__(self) -> None:
+        note_made(self)
         # Fail in the handler, so that the failure has its location and traceback.
         if not isinstance(self.result, bytes | str) and is_structured(self.result):
             data_of(self.result)
@@ -48,6 +51,9 @@ class Store:
     seen: int | None = None
     pause_group: bool = False
 
+    def __post_init__(self) -> None:
+        note_made(self)
+
 
 @dataclass(unsafe_hash=True)
 class Park(Exception):
@@ -57,6 +63,9 @@ class Park(Exception):
     """
 
     reason: str = ""
+
+    def __post_init__(self) -> None:
+        note_made(self)
 
     def __str__(self) -> str:
         return str(self.reason)

@@ -15,19 +15,22 @@ from ritornello.app.handler_errors import ErrorRecorder
 from ritornello.app.parts import AppParts
 from ritornello.app.payloads import log_invalid, read_payload
 from ritornello.common.interruptions import LaterBase, found_in, only_in
+from ritornello.common.made_verdicts import watch_verdicts
 from ritornello.common.unawaited import refuse_unawaited, refuse_unawaited_async, watch_calls
 from ritornello.functions.backend.testing import KILLED, Killed, in_test
 from ritornello.functions.hooks import AroundHandler
 from ritornello.functions.log import HandledBatch, handled_session
 from ritornello.functions.needs import hand_back_for
-from ritornello.sessions.session_base import HeldSession, NotAVerdict
+from ritornello.sessions.session_base import HeldSession
 from ritornello.verdicts import Park, Store, Verdict
 from ritornello.workers.batches.collector import Batching
 from ritornello.workers.batches.worker import Batch, BatchHandler
 from ritornello.workers.postponing import store_for
+from ritornello.workers.returning import verdict_for
 from ritornello.workers.tracebacks import exit_error
 
 _TEST_LINGER_S = 0.05  # it is real time, which a test's clock cannot skip
+_ONE_FOR_EACH = "return nothing, one verdict for all, or a list with a result or verdict for each"
 
 around_batch: ContextVar[Callable[[Batch], AbstractContextManager[object]]] = ContextVar(
     "ritornello_around_batch", default=nullcontext
@@ -47,9 +50,10 @@ def batch_handler_for(
             if arguments := call.prepare():
                 with call.in_hooks():
                     calls = watch_calls()
+                    made = watch_verdicts()
                     returned = await call.definition.call(*arguments)
                     await refuse_unawaited_async(calls)
-                    call.note(returned)
+                    call.note(returned, made)
 
     # `frames.stack_of_thread` knows this function by its name.
     def handle_sync(batch: Batch) -> None:
@@ -58,9 +62,10 @@ def batch_handler_for(
             if arguments := call.prepare():
                 with call.in_hooks():
                     calls = watch_calls()
+                    made = watch_verdicts()
                     returned = call.definition.call(*arguments)
                     refuse_unawaited(calls)
-                    call.note(returned)
+                    call.note(returned, made)
 
     if parts.test_environment is not None:
         batching = batching._replace(linger_s=min(batching.linger_s, _TEST_LINGER_S))
@@ -148,11 +153,13 @@ class _Call:
         for session in self._sessions:
             session._core_held.explain = explain
 
-    def note(self, returned: object) -> None:
-        """Assign the handler's verdicts to its sessions. Raises TypeError and ValueError."""
+    def note(self, returned: object, made: list[object]) -> None:
+        """Assign a verdict to each session. Raises ValueError, and the errors of `verdict_for`."""
         sessions = self._sessions
-        if not isinstance(returned, list | tuple):
+        if returned is None or isinstance(returned, Verdict | LaterBase):
             returned = [returned] * len(sessions)
+        elif not isinstance(returned, list | tuple):
+            raise ValueError(f"the handler returned {type(returned).__name__}: {_ONE_FOR_EACH}")
         elif self._has_reordered():
             raise ValueError(
                 "the handler has changed its list of sessions or payloads, so the order of its "
@@ -161,20 +168,19 @@ class _Call:
             )
         elif len(returned) != len(sessions):
             raise ValueError(
-                f"the handler returned {len(returned)} verdicts for {len(sessions)} sessions: "
-                "return one verdict for all, or a list with one for each"
+                f"the handler returned {len(returned)} values for {len(sessions)} sessions: "
+                f"{_ONE_FOR_EACH}"
             )
 
+        # A dropped verdict raises `Park`, so the batch is split until its session is alone.
+        used = set(map(id, returned)) if made else ()
+        unused = [verdict for verdict in made if id(verdict) not in used]
         for session, answer in zip(sessions, returned, strict=True):
-            verdict = store_for(answer, session) if isinstance(answer, LaterBase) else answer
-            if verdict is not None and not isinstance(verdict, Verdict):
-                raise NotAVerdict(verdict)
-            if not session.is_held:  # it was lost, or the handler has ended it
-                continue
-            if verdict is None:
-                raise NotAVerdict(None)
-            session.verdict = verdict
-            self._returned[session] = verdict
+            if session.is_held:  # or else it was lost, or the handler has ended it
+                verdict = verdict_for(answer, session, unused, self.definition.keeping)
+                if verdict is not None:
+                    session.verdict = verdict
+                    self._returned[session] = verdict
 
     @contextmanager
     def in_hooks(self) -> Iterator[None]:
@@ -221,8 +227,7 @@ class _Call:
             self._batch.error = failure
             if failure is not error:
                 session._trouble = type(error).__qualname__
-            if not isinstance(error, NotAVerdict):
-                self._recorder.record(failure, session, self.definition)
+            self._recorder.record(failure, session, self.definition)
 
     def _verdict_for(self, error: BaseException, session: HeldSession) -> Verdict | None:
         """The verdict for an error that is no failure."""

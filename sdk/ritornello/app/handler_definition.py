@@ -2,10 +2,11 @@
 
 import inspect
 from collections.abc import Callable, Mapping
+from functools import cached_property
 from typing import Any, Literal, get_args
 
 from ritornello import limits
-from ritornello.app.payloads import with_payload
+from ritornello.app.payloads import result_type_of, with_payload
 from ritornello.common.origins import Origin
 from ritornello.common.times import duration_of
 from ritornello.fields import Seconds, Theme, theme_of
@@ -13,6 +14,7 @@ from ritornello.functions.options import choice_of, defaults_of, refuse_unknown
 from ritornello.models import PolicyChanges
 from ritornello.values.data import PayloadType
 from ritornello.workers.batches.collector import Batching
+from ritornello.workers.returning import Keeping
 
 Errors = Literal["type", "place", "message"]  # how much a handler's failures reveal
 
@@ -45,7 +47,9 @@ class HandlerDefinition:
         errors: Errors | None = None,
         payload_type: PayloadType | None = None,
         batching: Batching | None = None,
+        keep_s: float | None = None,
     ) -> None:
+        self._annotated = call
         self.call = call
         if payload_type is not None and batching is None:
             self.call = with_payload(call, payload_type)
@@ -55,6 +59,7 @@ class HandlerDefinition:
         self.theme = theme_of(theme)
         self.name = theme if isinstance(theme, str) else str(int(theme))
         self.timeout_s = timeout_s
+        self._keep_s = keep_s
         self.defaults = defaults  # of the theme's policy
         self.errors: Errors = errors or ("type" if payload_type is None else "place")
 
@@ -62,6 +67,12 @@ class HandlerDefinition:
         self.package = str(getattr(call, "__module__", "")).partition(".")[0]
         self.origin = Origin(call)
         self.successor: HandlerDefinition | None = None
+
+    @cached_property
+    def keeping(self) -> Keeping:
+        """The result's class may be defined after the handler, so it is read at the first use."""
+        result_type = result_type_of(self._annotated, is_batch=self.batching is not None)
+        return Keeping(self._keep_s, result_type)
 
     @property
     def newest(self) -> "HandlerDefinition":
@@ -135,7 +146,6 @@ def policy_defaults_of(settings: Mapping[str, object]) -> dict[str, int | str]:
             raise TypeError(f"@app.handler has no option {name!r}: {_ALTERNATIVES[name]}")
 
     kinds = PolicyChanges.__annotations__
-    refuse_unknown(
-        "@app.handler", settings, ["timeout", "errors", "payload", "batch", "linger", *kinds]
-    )
+    own_options = ["timeout", "keep", "errors", "payload", "batch", "linger"]
+    refuse_unknown("@app.handler", settings, [*own_options, *kinds])
     return {"max_attempts": limits.HANDLER_ATTEMPTS, **defaults_of(settings)}

@@ -1,19 +1,20 @@
-"""Finds the type of a handler's payload, and passes the payload to the handler."""
+"""Finds the types of a handler's payload and result, and passes the payload to the handler."""
 
 import inspect
 import sys
 from collections.abc import Callable, Collection, Iterable, Sequence
 from contextlib import suppress
 from functools import partial, wraps
-from types import SimpleNamespace
-from typing import Any, get_args, get_origin, get_type_hints
+from types import NoneType, SimpleNamespace, UnionType
+from typing import Any, Union, get_args, get_origin, get_type_hints
 
+from ritornello.common.interruptions import LaterBase
 from ritornello.common.log import Log
 from ritornello.sessions.session_base import HeldSession
 from ritornello.values.class_marks import split_mark
 from ritornello.values.data import InvalidPayload, PayloadType, is_structured_class
 from ritornello.values.encoding import name_of
-from ritornello.verdicts import Park
+from ritornello.verdicts import Park, Verdict
 
 _log = Log("ritornello.worker")
 
@@ -123,16 +124,48 @@ def _annotation_of(call: Callable[..., Any], signature: inspect.Signature, posit
     if payload.annotation is payload.empty:
         return Any
 
-    function = inspect.unwrap(call.func if isinstance(call, partial) else call)
-    names = getattr(function, "__globals__", None) or vars(sys.modules[function.__module__])
-    only_payload = SimpleNamespace(__annotations__={"payload": payload.annotation})
     try:
-        return get_type_hints(only_payload, names, include_extras=True)["payload"]
+        return _evaluate(payload.annotation, call)
     except NameError as error:
         raise TypeError(
             f"cannot read the type of the payload of {name_of(call)}: {error}. Define or import "
             "it at the top of the module, or pass it as payload="
         ) from error
+
+
+def result_type_of(call: Callable[..., Any], *, is_batch: bool) -> object:
+    """The type of one job's result: the handler's return annotation, without its verdicts."""
+    annotation = signature_of(call).return_annotation
+    if annotation is inspect.Signature.empty:
+        return Any
+    try:
+        kinds = _members_of(_evaluate(annotation, call))
+    except (AttributeError, NameError, TypeError):  # it may be valid only for type checkers
+        return Any
+
+    if is_batch:
+        elements = [_element_of(kind, name_of(call)) for kind in kinds if _is_list(kind)]
+        kinds = [kind for element in elements for kind in _members_of(element)]
+    results = [kind for kind in kinds if kind not in get_args(Verdict) and not _is_later(kind)]
+    if results in ([], [NoneType]) or Any in results or object in results:
+        return Any
+    return Union[*results]
+
+
+def _members_of(kind: object) -> Sequence[object]:
+    return get_args(kind) if get_origin(kind) in (Union, UnionType) else [kind]
+
+
+def _is_later(kind: object) -> bool:
+    return isinstance(kind, type) and issubclass(kind, LaterBase)
+
+
+def _evaluate(annotation: object, call: Callable[..., Any]) -> object:
+    """Evaluate one of a handler's annotations in its module. Raises NameError."""
+    function = inspect.unwrap(call.func if isinstance(call, partial) else call)
+    names = getattr(function, "__globals__", None) or vars(sys.modules[function.__module__])
+    only_one = SimpleNamespace(__annotations__={"value": annotation})
+    return get_type_hints(only_one, names, include_extras=True)["value"]
 
 
 def with_payload(call: Callable[..., Any], payload_type: PayloadType) -> Callable[[Any], Any]:

@@ -3,6 +3,7 @@
 from datetime import datetime, timedelta
 from typing import TypeVar
 
+from ritornello.common.made_verdicts import note_made
 from ritornello.common.times import seconds_of
 
 E = TypeVar("E", bound=BaseException)
@@ -16,6 +17,10 @@ class LaterBase(Exception):
     after: float | timedelta | datetime | str
     reason: str
     group: bool
+
+    def __init__(self, *args: object) -> None:
+        super().__init__(*args)
+        note_made(self)
 
 
 def delay_of(later: LaterBase, now_s: float | None = None) -> float:

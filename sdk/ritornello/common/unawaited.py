@@ -27,10 +27,11 @@ def watched(call: Coroutine[Any, Any, T], name: str) -> Coroutine[Any, Any, T]:
 
 def awaited(method: Callable[P, Coroutine[Any, Any, T]]) -> Callable[P, Coroutine[Any, Any, T]]:
     """Decorator: a handler must `await` this method."""
+    class_name = method.__qualname__.partition(".")[0].lower()
 
     @wraps(method)
     def call(*args: P.args, **kwargs: P.kwargs) -> Coroutine[Any, Any, T]:
-        owner = getattr(args[0], "__name__", "client")
+        owner = getattr(args[0], "__name__", class_name)
         return watched(method(*args, **kwargs), f"{owner}.{method.__name__}")
 
     # Mocks and frameworks await only coroutine functions. They would drop any other call's result.

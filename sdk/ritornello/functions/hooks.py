@@ -70,10 +70,10 @@ class Hooks:
         """Return a context manager for each call of a session handler.
 
         The handler sees the context variables that it sets. It gets the handler's error,
-        `TimeoutError` after the `timeout`, `TypeError` without a verdict, and a `Park` that is
-        raised or returned. A `Store` is not an error, whatever its cause. If the worker stops or
-        loses the session, it gets `asyncio.CancelledError` or `LeaseLost`. It also gets `Later`,
-        which is no failure, so that it can roll back.
+        `TimeoutError` after the `timeout`, and a `Park` that is raised or returned. A `Store` is
+        not an error, whatever its cause. If the worker stops or loses the session, it gets
+        `asyncio.CancelledError` or `LeaseLost`. It also gets `Later`, which is no failure, so that
+        it can roll back.
 
         On exit, `session.verdict` contains the verdict. A returned verdict is sent only afterwards,
         so an error in the hook fails the attempt, even on exit.

@@ -18,7 +18,7 @@ from ritornello.fields import Fields, OnConflict, Seconds, Target, Theme, Value
 from ritornello.limits import Options
 from ritornello.models import Created, SessionView, Stored, Trace
 from ritornello.sessions.bridge import Bridge
-from ritornello.sessions.session_base import HeldSession
+from ritornello.sessions.session_base import VERDICT_OPS, HeldSession
 from ritornello.transport.core import Core
 from ritornello.transport.frames import Message, Result
 from ritornello.transport.requests import Held, Request, new_key
@@ -391,6 +391,8 @@ class Operations(LazyBase):
         self._check_open()
         if isinstance(session, HeldSession):
             self._sessions.append(session)
+            if op in VERDICT_OPS:
+                session._has_tried_verdict = True
             target_fields = {"id": session.id, "epoch": session.epoch}
         else:
             target_fields = build.target_of(session)

@@ -5,6 +5,7 @@ from collections.abc import Callable, Coroutine, Generator
 from typing import Any, ClassVar, Generic, Self, TypeVar
 
 from ritornello.common.lazy import LazyBase
+from ritornello.common.unawaited import awaited
 from ritornello.errors import LeaseLost
 from ritornello.fields import Seconds, StoreCause, Value, progress_of
 from ritornello.models import SessionView, Stored
@@ -75,6 +76,7 @@ class Session(HeldSession):
         """Verdict: acknowledge the work as done, and delete the session."""
         await self._end(self._verdict_request(Remove(), timeout))
 
+    @awaited
     async def store(
         self,
         after: Seconds | None = None,
@@ -96,6 +98,7 @@ class Session(HeldSession):
             id=self.id, revision=message.revision, due_ms=message.due_ms, parked=message.parked
         )
 
+    @awaited
     async def park(self, reason: str = "", *, timeout: Seconds | None = None) -> None:
         """Verdict: dead-letter the session. It keeps its data until it is unparked or removed."""
         await self._end(self._verdict_request(Park(reason), timeout))

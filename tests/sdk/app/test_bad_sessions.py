@@ -2,7 +2,6 @@
 
 import asyncio
 import sys
-import warnings
 from contextlib import asynccontextmanager, suppress
 
 import pytest
@@ -87,23 +86,8 @@ def test_a_clean_exit_after_progress_is_no_failure(ritornello_sync_client, statu
     assert client.get(created.id).phase == phase
 
 
-@pytest.mark.parametrize("answer", [None, "done"])
-async def test_a_last_attempt_without_a_verdict_is_reported_as_parked(client, caplog, answer):
+async def test_a_last_attempt_without_a_verdict_is_reported_as_parked(client):
     await client.set_policy("job", max_attempts=1)
-    await client.new("job", after=0)
-    worker = Worker(client)
-
-    @worker.handler("job")
-    async def forget(_):
-        worker.stop()
-        return answer
-
-    with warnings.catch_warnings(action="ignore", category=NoVerdictWarning):
-        await worker.run()
-    [line] = [record.message for record in caplog.records if record.levelname == "ERROR"]
-    assert "instead of a verdict" in line
-    assert "is parked: it has reached its theme's max_attempts" in line
-
     with pytest.warns(NoVerdictWarning, match="so it is parked"):
         async with await client.new("job"):
             pass

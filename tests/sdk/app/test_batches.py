@@ -105,12 +105,11 @@ def test_sessions_stay_in_batches_after_an_outage(app, define, batch, expected):
 @pytest.mark.parametrize(
     ("returned", "reason"),
     [
-        (lambda _: None, "it was left without a verdict"),
-        (lambda _: [Remove(), Remove], "it was left without a verdict"),
+        (len, "ValueError"),
         (lambda _: [Remove()], "ValueError"),
         (lambda sessions: sessions.reverse() or [Remove(), Park()], "ValueError"),
     ],
-    ids=["none", "class", "short", "reordered"],
+    ids=["number", "short", "reordered"],
 )
 def test_unclear_verdicts_fail_the_call(app, define, ritornello_server, returned, reason):
     define(lambda sessions, _: returned(sessions))

@@ -189,9 +189,13 @@ def test_hooks_see_verdicts_and_their_failed_commit_keeps_the_session(app, ritor
         for key in verdicts:
             app.client().new("a", key=key, after=0)
         running.advance(0)
-        ends = {view.key: view.history[-1].cause for view in app.client().list("a")}
-    assert seen == verdicts | {"parks": "Park", "none": "NotAVerdict"}
-    assert ends == {"later": "requested", "parks": "parked", "conflict": "failed", "none": "failed"}
+        ends = {
+            view.key: view.history[-1].cause
+            for view in app.client().list("a")
+            if view.key != "none"
+        }
+    assert seen == verdicts | {"parks": "Park", "none": Finish(b"null")}
+    assert ends == {"later": "requested", "parks": "parked", "conflict": "failed"}
 
 
 @pytest.mark.live

@@ -358,7 +358,7 @@ class CustomBaseException(BaseException):
     """Not derived from `Exception`, like some errors of test runners."""
 
 
-@pytest.mark.parametrize("how", ["cancelled", "forgotten", "raised"])
+@pytest.mark.parametrize("how", ["cancelled", "raised"])
 async def test_failures_without_an_error_count_towards_the_limit(client: Client, how: str) -> None:
     await client.set_policy(11, repeat_ms=0)
     worker = ritornello.Worker(client, options=WorkerOptions(failures_max=3))
@@ -373,15 +373,12 @@ async def test_failures_without_an_error_count_towards_the_limit(client: Client,
             raise CustomBaseException
 
     await client.new(11, key=how, after=0)
-    with warnings.catch_warnings():
-        warnings.simplefilter("ignore", NoVerdictWarning)
-        async with asyncio.timeout(60):
-            with pytest.raises(TooManyFailures):
-                await worker.run()
+    async with asyncio.timeout(60):
+        with pytest.raises(TooManyFailures):
+            await worker.run()
     causes = {one.cause for one in (await client.get((11, how))).history}
     # The worker may still acquire the session once more.
-    # After a third attempt without a verdict, the session is parked.
-    assert causes - {"shutdown", "parked"} == {"failed"}
+    assert causes - {"shutdown"} == {"failed"}
     await client.remove((11, how))
 
 

@@ -1,7 +1,6 @@
 """The synchronous client, against a real server."""
 
 import inspect
-import logging
 import os
 import signal
 import threading
@@ -16,7 +15,6 @@ from ritornello import (
     Handled,
     NoVerdictWarning,
     Remove,
-    TooManyFailures,
     Verdict,
     WorkerOptions,
 )
@@ -269,27 +267,6 @@ def _public(kind: type) -> set[str]:
 def _parameters(call: object) -> list[tuple[str, object, object]]:
     found = inspect.signature(call).parameters.values()  # type: ignore[arg-type]
     return [(one.name, one.kind, one.default) for one in found]
-
-
-def test_the_third_attempt_without_a_verdict_parks_the_session(
-    client: Client, caplog: pytest.LogCaptureFixture
-) -> None:
-    client.set_policy(THEME, repeat_ms=0)
-    created = client.new(THEME, after=0)
-    worker = Worker(client, options=WorkerOptions(failures_max=3))
-
-    @worker.handler(THEME)
-    def charge(_: Session) -> None:
-        """Return no verdict."""
-
-    with warnings.catch_warnings(), pytest.raises(TooManyFailures):
-        warnings.simplefilter("ignore", NoVerdictWarning)
-        worker.run()
-    view = client.get(created.id)
-    assert (view.phase, view.attempts) == ("parked", 3)
-    errors = [one.getMessage() for one in caplog.records if one.levelno == logging.ERROR]
-    assert len(errors) == 4  # the last one says that the worker stops
-    assert all("charge" in one for one in errors[:3])
 
 
 def test_a_client_is_closed_when_it_is_garbage_collected(sync_node: Running) -> None:

@@ -4,7 +4,6 @@ import asyncio
 import logging
 import os
 import signal
-import warnings
 from pathlib import Path
 
 import pytest
@@ -100,34 +99,6 @@ async def test_a_failed_handler_stores_the_session_by_its_policy(
     assert [(one.cause, one.reason, one.times) for one in view.history] == [
         ("failed", "ValueError", 3)
     ]
-
-
-@pytest.mark.parametrize("answer", [None, True, Remove])
-async def test_the_third_attempt_without_a_verdict_parks_the_session(
-    answer: object, client: Client, caplog: pytest.LogCaptureFixture
-) -> None:
-    await client.set_policy(THEME, repeat_ms=0)
-    created = await client.new(THEME, after=0)
-    for attempt in (1, 2, 3):  # a new worker each time, as after a restart
-        worker = Worker(client)
-
-        @worker.handler(THEME)
-        async def charge(_: Session) -> object:
-            worker.stop()  # noqa: B023 - called before the next worker exists
-            return answer
-
-        with warnings.catch_warnings():
-            warnings.simplefilter("ignore", NoVerdictWarning)
-            await worker.run()
-        [record] = [one for one in caplog.records if one.levelno == logging.ERROR]
-        assert "charge" in record.getMessage()
-        assert "return ritornello.Remove()" in record.getMessage()
-        caplog.clear()
-        view = await client.get(created.id)
-        assert view.phase == ("ready" if attempt < 3 else "parked")
-    assert sum(one.times for one in view.history if one.cause == "failed") == 2
-    assert view.history[-1].cause == "parked"
-    assert {one.reason for one in view.history} == {"it was left without a verdict"}
 
 
 @pytest.mark.parametrize(

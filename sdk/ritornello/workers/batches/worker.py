@@ -18,7 +18,7 @@ from ritornello.errors import RitornelloError
 from ritornello.runs.lines import one_line
 from ritornello.sessions.bridge import LoopBridge, ThreadBridge
 from ritornello.sessions.session import Session
-from ritornello.sessions.session_base import TOLD_TO_STOP, HeldSession, NotAVerdict
+from ritornello.sessions.session_base import TOLD_TO_STOP, HeldSession
 from ritornello.sessions.sync_session import Session as SyncSession
 from ritornello.transport.core import Core, Intake
 from ritornello.transport.kept_out import has_lost_worker
@@ -267,7 +267,7 @@ class BatchWorker:
         if batch.is_stopped and not verdicts:
             self._give_back(batch)
             return
-        self._report(batch, error, lacks_verdict=any(one not in verdicts for one in sessions))
+        self._report(batch, error)
 
         pending = len(sessions)
         answered = asyncio.Event()
@@ -296,20 +296,11 @@ class BatchWorker:
         if error is not None:
             drop_frames(error)
 
-    def _report(self, batch: Batch, error: Exception | None, *, lacks_verdict: bool) -> None:
+    def _report(self, batch: Batch, error: Exception | None) -> None:
         """Log and count the outcome of a call."""
         first = batch.sessions[0]
         failure = None if error is None else type(error).__qualname__
-        if isinstance(error, NotAVerdict) or (lacks_verdict and error is None):
-            failure = "no verdict"
-            _log.error(
-                "the handler returned %s instead of a verdict for %s: return ritornello.Remove() "
-                "when the work is done, or a list with a verdict for each session",
-                error.answer if isinstance(error, NotAVerdict) else "None",
-                batch.label,
-                extra={"code": "no_verdict"},
-            )
-        elif batch.is_overdue:
+        if batch.is_overdue:
             _log.warning(
                 "handler timed out: %s, attempt %d",
                 batch.label,

@@ -1,0 +1,123 @@
+"""Returning means done: turns what a handler has returned into its verdict.
+
+A value is the job's result. But a handler that has made a verdict without returning it, or whose
+own verdict has failed, has meant something else. Its job is not done.
+"""
+
+from collections.abc import Awaitable, Callable, Sequence
+from dataclasses import dataclass, replace
+from typing import Any
+
+from ritornello.common.interruptions import LaterBase
+from ritornello.common.log import Log
+from ritornello.common.made_verdicts import watch_verdicts
+from ritornello.common.unawaited import refuse_unawaited, refuse_unawaited_async, watch_calls
+from ritornello.sessions.session_base import HeldSession
+from ritornello.values.encoding import encode
+from ritornello.values.messages import write_message
+from ritornello.verdicts import Finish, Park, Remove, Verdict
+from ritornello.workers.postponing import store_for
+
+_log = Log("ritornello.worker")
+
+_REMOVE = Remove()
+_RESULT = "its result"
+
+
+@dataclass(frozen=True, slots=True)
+class Keeping:
+    """How the results of a handler are kept."""
+
+    keep_s: float | None = None  # None without the option `keep`
+    result_type: Any = Any
+
+
+class VerdictNotApplied(RuntimeError):
+    """A handler has returned after its own verdict had failed."""
+
+
+async def call_async(
+    handle: Callable[[Any], Awaitable[object]], keeping: Keeping, session: HeldSession
+) -> Verdict | None:
+    """Call a handler, and return its verdict: see `verdict_for`."""
+    calls = watch_calls()
+    made = watch_verdicts()
+    returned = await handle(session)
+    if calls:
+        await refuse_unawaited_async(calls)
+    return verdict_for(returned, session, made, keeping)
+
+
+def call_sync(
+    handle: Callable[[Any], object], keeping: Keeping, session: HeldSession
+) -> Verdict | None:
+    """Like `call_async`, for a `def` handler."""
+    calls = watch_calls()
+    made = watch_verdicts()
+    returned = handle(session)
+    if calls:
+        refuse_unawaited(calls)
+    return verdict_for(returned, session, made, keeping)
+
+
+def verdict_for(
+    returned: object, session: HeldSession, unused: Sequence[object], keeping: Keeping
+) -> Verdict | None:
+    """The verdict for a returned value. None if the handler has ended the session itself.
+
+    `unused` has the other verdicts that the handler has made. Raises `Park` if one of them may have
+    been meant, and `VerdictNotApplied`.
+    """
+    if returned is not None:
+        if isinstance(returned, Finish) and returned.keep is None and keeping.keep_s is not None:
+            return replace(returned, keep=keeping.keep_s)
+        if isinstance(returned, Verdict):
+            return returned
+        if isinstance(returned, LaterBase):
+            return store_for(returned, session)
+
+    if unused or session._has_tried_verdict or session._has_verdict:
+        if not session.is_held:
+            return None
+        if session._has_tried_verdict:
+            raise VerdictNotApplied(
+                "the handler has returned, but its own verdict has failed, or its transaction was "
+                "not committed. If the work is done nevertheless, return ritornello.Remove()"
+            )
+        raise _park_for_dropped(unused[-1], session)
+
+    if returned is not None:
+        return _finish_with(returned, session, keeping)
+    # Nobody can ask for such a job, and an event log would fill the memory with them.
+    if session._view.key is None and not keeping.keep_s and not session._has_published:
+        return _REMOVE
+    return Finish(b"null", keeping.keep_s)
+
+
+def _finish_with(result: object, session: HeldSession, keeping: Keeping) -> Finish | Park:
+    try:
+        if keeping.result_type is Any:
+            data = write_message(result, _RESULT)
+        else:
+            data = bytes(encode(result, keeping.result_type, _RESULT))
+    except TypeError as error:
+        return session._park_for_result(str(error))
+    session._has_result = True
+    return Finish(data, keeping.keep_s)
+
+
+def _park_for_dropped(verdict: object, session: HeldSession) -> Park:
+    name = type(verdict).__name__
+    if isinstance(verdict, Exception) and verdict.__traceback__ is not None:
+        reason = f"its handler raised a {name}, but caught it"
+    else:
+        reason = f"its handler made a {name}, but dropped it"
+    _log.error(
+        "%s is not done: %s. Return the %s. If the work is done, return ritornello.Remove() or "
+        "ritornello.Finish(result)",
+        session._log_label,
+        reason,
+        name,
+        extra={"code": "no_verdict"},
+    )
+    return Park(reason)

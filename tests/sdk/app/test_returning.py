@@ -1,0 +1,199 @@
+"""A handler that returns is done, and its value is the result."""
+
+import asyncio
+import importlib
+from dataclasses import dataclass
+from decimal import Decimal
+from unittest.mock import AsyncMock
+
+import pytest
+
+import ritornello
+import ritornello.sync
+from ritornello import Finish, Later, Remove, Store, Verdict
+from ritornello.errors import SessionNotFound
+
+pytestmark = pytest.mark.live
+
+
+@dataclass
+class Label:
+    price: Decimal
+
+
+@pytest.fixture
+def app():
+    return ritornello.sync.App()
+
+
+@pytest.fixture
+def handle_one(app, ritornello_server):
+    """Handles a new session of the theme `job`, and returns it. None if it was removed."""
+
+    def handle_one(**fields):
+        with ritornello_server.run(app) as running:
+            created = app.client().new("job", after=0, **fields)
+            running.advance(0)
+            try:
+                return app.client().get(created.id)
+            except SessionNotFound:
+                return None
+
+    return handle_one
+
+
+@pytest.mark.parametrize(
+    ("returned", "key", "keep", "kept"),
+    [
+        (None, None, None, None),
+        (None, "a", None, (b"null", 24)),
+        (None, None, "2h", (b"null", 2)),
+        (None, "a", 0, None),
+        ("sent", None, None, (b'"sent"', 24)),
+        (False, None, "2h", (b"false", 2)),
+        (Label(Decimal("1.10")), None, None, (b'{"price":"1.10"}', 24)),
+        (Finish("raw"), None, None, (b"raw", 24)),
+        (Finish("raw"), None, "2h", (b"raw", 2)),
+        (Finish("raw", keep="3h"), None, "2h", (b"raw", 3)),
+        (Remove(), "a", "2h", None),
+    ],
+    ids=repr,
+)
+def test_what_is_kept_and_for_how_many_hours(app, ritornello_server, returned, key, keep, kept):
+    app.handler("job", keep=keep)(lambda _: returned)
+    with ritornello_server.run(app) as running:
+        created = app.client().new("job", key=key, after=0)
+        running.advance(0)
+        if kept is not None:
+            result, hours = kept
+            running.advance(hours * 3600 - 600)
+            assert app.client().get(created.id).data == result
+            running.advance(1200)
+        with pytest.raises(SessionNotFound):
+            app.client().get(created.id)
+
+
+@pytest.mark.parametrize("batch", [None, 2])
+@pytest.mark.parametrize(
+    "returned",
+    [object(), Remove, ValueError("private"), float("nan"), "private" * 200_000],
+    ids=lambda value: type(value).__name__,
+)
+def test_a_result_that_cannot_be_stored_parks_the_job(app, handle_one, caplog, returned, batch):
+    app.handler("job", batch=batch)(lambda _: [returned] if batch else returned)
+    view = handle_one()
+    assert (view.phase, view.attempts) == ("parked", 1)
+    assert view.history[-1].reason.startswith("its result")
+    assert "private" not in view.history[-1].reason
+    assert [record.code for record in caplog.records] == ["result_invalid"]
+
+
+@pytest.mark.parametrize(("price", "phase"), [(Decimal(1), "done"), ("free", "parked")])
+@pytest.mark.parametrize("batch", [None, 2])
+def test_a_result_must_fit_the_annotation_without_its_verdicts(
+    app, handle_one, price, phase, batch
+):
+    def label(_session) -> "Label | Verdict | None":
+        return Label(price)
+
+    def labels(_sessions) -> list[Label | Later | Store] | Remove:
+        return [Label(price)]
+
+    app.handler("job", batch=batch)(labels if batch else label)
+    assert handle_one().phase == phase
+
+
+def test_an_annotation_may_be_only_for_type_checkers(app, handle_one):
+    @app.handler("job")
+    def count(_session) -> "Undefined":  # noqa: F821
+        return 3
+
+    assert handle_one().data == b"3"
+
+
+def test_a_returned_later_backs_off(app, handle_one):
+    app.handler("job")(lambda _: Later("1h"))
+    view = handle_one()
+    assert (view.phase, view.history[-1].cause) == ("stored", "shutdown")
+
+
+def test_verdicts_for_other_sessions_and_constants_are_not_dropped(
+    app, handle_one, tmp_path, monkeypatch
+):
+    (tmp_path / "retry_rules.py").write_text(
+        "from ritornello import *\nALL = Store(1), Park(), Finish(), Later(1)"
+    )
+    monkeypatch.syspath_prepend(tmp_path)
+
+    @app.handler("job")
+    def hold_others(_session):
+        importlib.import_module("retry_rules")
+        app.client().new("other").store("1h")
+        app.client().new("other").park()
+
+    assert handle_one() is None
+
+
+def test_a_message_begins_the_next_conversation_after_a_return(app, ritornello_server):
+    received = []
+
+    @app.handler("cart")
+    def cart(session):
+        received.extend(message.name for message in session.receive())
+
+    with ritornello_server.run(app) as running:
+        for name in ("first", "second"):
+            app.client().send(("cart", "ada"), name, start=b"")
+            running.advance(0)
+    assert received == ["first", "second"]
+
+
+def test_only_the_session_that_drops_a_verdict_is_parked_in_a_batch(app, ritornello_server):
+    @app.handler("job", batch=8, repeat_ms=0)
+    def insert(sessions):
+        for session in sessions:
+            if session.key == "3":
+                Store("1h")
+
+    with ritornello_server.run(app) as running:
+        with app.client().txn() as txn:
+            for number in range(8):
+                txn.new("job", key=str(number))
+        running.advance("1h")
+        phases = [app.client().get(("job", str(number))).phase for number in range(8)]
+    assert phases == ["done"] * 3 + ["parked"] + ["done"] * 4
+
+
+@pytest.mark.parametrize("verb", ["store", "park"])
+async def test_a_verdict_without_await_fails_the_attempt(ritornello_server, caplog, verb):
+    async with ritornello.Client(ritornello_server.url) as client:
+        worker = ritornello.Worker(client)
+
+        @worker.handler("job")
+        async def forget(session):
+            worker.stop()
+            getattr(session, verb)()
+
+        created = await client.new("job", after=0)
+        await worker.run()
+        assert (await client.get(created.id)).history[-1].cause == "failed"
+    assert f"has not awaited session.{verb}(...)" in caplog.text
+
+
+def test_the_verdicts_of_a_mocked_session_can_be_awaited():
+    session = AsyncMock(spec=ritornello.Session)
+    asyncio.run(session.store(60))
+    session.store.assert_awaited_once_with(60)
+
+
+def test_a_middleware_that_returns_nothing_fails_the_attempt(ritornello_server, caplog):
+    verdicts = []
+    with ritornello.sync.Client(ritornello_server.url) as client:
+        worker = ritornello.sync.Worker(client)
+        worker.handler("job")(lambda _: worker.stop())
+        worker.middleware(lambda session, handle: verdicts.append(handle(session)))
+        created = client.new("job", after=0)
+        worker.run()
+        assert client.get(created.id).history[-1].cause == "failed"
+    assert verdicts == [Remove()]
+    assert "a middleware must return" in caplog.text
