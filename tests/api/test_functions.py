@@ -42,7 +42,8 @@ async def test_a_run_over_http(caller: Client) -> None:
     sent = await caller.post(f"{run}/send", json={"name": "paid", "text": "1", "start": start})
     assert sent.json == {"id": sent.json["id"], "number": 0, "created": True}
     (session,) = (await caller.post("/v1/acquire?themes=ship&wait=5")).json["sessions"]
-    assert session["messages"] == [{"number": 0, "name": "paid", "data": "MQ==", "at_ms": ANY}]
+    paid = {"number": 0, "name": "paid", "data": "MQ==", "json": 1, "at_ms": ANY}
+    assert session["messages"] == [paid]
     assert [base64.b64decode(one) for one in session["chunks"]] == [b"ship it"]
 
     waits = await caller.post(f"{run}/store?seen=1", epoch=1)

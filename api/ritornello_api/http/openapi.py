@@ -327,7 +327,7 @@ def _query(route: Route) -> Iterator[Option]:
         for field in structs.fields(body_of(route)):
             # In a query, `to` can only list ids. To name sessions by key, a client needs a body.
             type_ = list[requests.SessionId] if field.name == "to" else field.type
-            if field.name not in {"data", "json"}:
+            if field.name not in {"data", "json", "start_json"}:
                 yield Option(field.name, type_, _QUERY_FIELD_TEXT)
 
 

@@ -6,9 +6,12 @@
 
 from typing import Annotated, Any, Literal
 
-from msgspec import UNSET, Meta, Struct, UnsetType, defstruct, structs
+from msgspec import UNSET, Meta, Raw, Struct, UnsetType, defstruct, structs
+
+from ritornello_runs.answers import NO_VALUE
 
 Seq = int | UnsetType
+AsJson = Annotated[Raw, Meta(description="The data, if it is JSON and not sealed. Not in msgpack.")]
 
 
 class _Numbered(Struct, kw_only=True):
@@ -126,13 +129,17 @@ class MessageView(Struct, kw_only=True):
     name: str
     data: bytes
     at_ms: int | UnsetType = UNSET  # when it arrived; absent if that was before level 6
+    json: AsJson = NO_VALUE  # only over HTTP
 
 
 PhaseName = Literal["stored", "ready", "active", "parked", "done"]
 
 
 class SessionView(Struct, kw_only=True):
-    """A session. `chunks` and `messages` are absent in lists."""
+    """A session. Lists omit its data.
+
+    Its first chunk is also in `payload`, or in `result` once the session is done.
+    """
 
     id: str
     theme: int
@@ -154,6 +161,8 @@ class SessionView(Struct, kw_only=True):
     traceparent: str | UnsetType = UNSET  # trace of the request that created the session, if known
     tracestate: str | UnsetType = UNSET
     history: list[CauseView]
+    payload: AsJson = NO_VALUE  # only over HTTP, like `result`
+    result: AsJson = NO_VALUE
     chunks: list[bytes] | UnsetType = UNSET
     messages: list[MessageView] | UnsetType = UNSET  # absent if there are no messages
     starts: list[bytes] | UnsetType = UNSET  # the kept `start` of messages; only in whole reads

@@ -7,6 +7,7 @@ from msgspec import Struct
 
 from ritornello_api.http import bodies
 from ritornello_api.http.calls import NOT_FOUND, Call, checked, number_in
+from ritornello_api.http.json_fields import with_json
 from ritornello_api.http.route import Handler
 from ritornello_api.node.gateway import AcquiredCallback
 from ritornello_api.operators.consumer_operator import handed_out
@@ -93,7 +94,7 @@ async def acquire(call: Call) -> web.Response:
     call.front.audit.log_acquired(call, "runs_acquire", handed_out(views))
     if call.media == bodies.BYTES:
         return call.session(views[0])
-    return call.answer(SessionsAnswer(sessions=views))
+    return call.answer(SessionsAnswer(sessions=[with_json(view, call.media) for view in views]))
 
 
 async def take(call: Call) -> web.Response:

@@ -5,14 +5,17 @@ from msgspec import UNSET, Struct, UnsetType
 
 from ritornello_api.http.calls import Call, number_in
 from ritornello_api.http.cursors import cursor_in, cursor_text
+from ritornello_api.http.json_fields import json_in
 from ritornello_api.node.views import answer_of
 from ritornello_api.schemas import requests
 from ritornello_api.schemas.conversions import key_of
 from ritornello_api.schemas.identifiers import key_text, session_number, session_text
 from ritornello_api.schemas.problems import Refusal, bad_request, refusal
+from ritornello_api.schemas.responses import AsJson
 from ritornello_api.sessions import parked_messages
 from ritornello_api.sessions.parked_messages import Parked
 from ritornello_api.telemetry.audit import DONE
+from ritornello_runs.answers import NO_VALUE
 from ritornello_runs.records import call_of
 from ritornello_state import Done
 from ritornello_state.parked_messages import ParkedMessage
@@ -26,7 +29,7 @@ _NO_RECIPIENT = (
 
 
 class ParkedMessageView(Struct, kw_only=True):
-    """A message that was not received before its session ended. Lists omit `data` and `start`."""
+    """A message that was not received before its session ended. Lists omit its data and `start`."""
 
     id: str
     session: str  # the id of the ended session
@@ -39,6 +42,7 @@ class ParkedMessageView(Struct, kw_only=True):
     parked_ms: int
     expires_ms: int
     data: bytes | UnsetType = UNSET
+    json: AsJson = NO_VALUE
     start: bytes | UnsetType = UNSET
 
 
@@ -90,6 +94,7 @@ async def show(call: Call) -> web.Response:
     parked = await _find(call)
     view = _view(call, parked)
     view.data = parked.message.data
+    view.json = json_in(parked.message.data, call.media)
     if parked.message.start is not None:
         view.start = parked.message.start
     return call.answer(view)
