@@ -37,7 +37,8 @@ def _later(ctx: click.Context, param: click.Parameter, text: str | None) -> date
     type=click.Choice(_SCOPES),
     default="operate",
     show_default=True,
-    help="The token's permissions. Each scope includes the previous ones.",
+    help="The token's permissions. `enqueue` only adds work. From `read` on, each scope includes "
+    "the previous ones.",
 )
 @click.option(
     "--theme",

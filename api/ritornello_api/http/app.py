@@ -205,7 +205,8 @@ class Http:
             runs = runs_in(route.run_in, parameters, query) if route.run_in else ()
             principal = self._authenticate(request, runs)
             request.principal = principal
-            principal.require(route.scope)
+            if not (route.allows_enqueue and principal.has_enqueue):
+                principal.require(route.scope)
 
         accept = request.listed("Accept")
         media = route.gives[0] if accept is None else bodies.choose_media(accept, route.gives)

@@ -279,7 +279,8 @@ def document(routes: Sequence[Route]) -> dict[str, Any]:
                     "scheme": "bearer",
                     "description": "Required if the server has a tokens file. A token has one of "
                     "the scopes read, call, operate and admin, each of which includes the "
-                    "previous ones. A token may be limited to some themes.",
+                    "previous ones. The scope enqueue only adds work, and reads nothing. A token "
+                    "may be limited to some themes.",
                 },
                 "ticket": {
                     "type": "apiKey",
@@ -343,7 +344,8 @@ def _operation(route: Route, schemas: Schemas) -> dict[str, Any]:
         "summary": summary.rstrip("."),
     }
     if route.scope is not None:
-        text += f"\n\nRequires the scope `{route.scope.name.lower()}`."
+        alternative = " or `enqueue`" if route.allows_enqueue else ""
+        text += f"\n\nRequires the scope `{route.scope.name.lower()}`{alternative}."
         operation["security"] = [{"token": []}, {"cookie": []}, {}]
         if route.method == "GET":
             operation["security"].insert(1, {"ticket": []})

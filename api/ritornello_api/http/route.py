@@ -56,6 +56,7 @@ class Route:
     problems: tuple[int, ...] = ()  # error statuses, in addition to those of all routes
     gives: tuple[str, ...] = STRUCTURED  # media types of responses, the default first
     run_in: str = ""  # accept tickets for the run whose id is in this field of the path or query
+    allows_enqueue: bool = False  # whether the scope `enqueue` will do instead of `scope`
 
     @cached_property
     def method(self) -> str:

@@ -150,7 +150,12 @@ class OidcLogin:
         # The themes of a group with a lower scope must not get the higher scope.
         scope = max(right.scope for right in rights)
         themes = _union([right.themes for right in rights if right.scope is scope])
-        return Person(name, scope, themes, expires_s, groups=groups, key=key)
+        # Nor may the themes of the higher scope get `enqueue` from a group that lacks them.
+        enqueuing = [right.themes for right in rights if right.has_enqueue]
+        has_enqueue = _union([themes, *enqueuing]) == _union(enqueuing)
+        return Person(
+            name, scope, themes, expires_s, has_enqueue=has_enqueue, groups=groups, key=key
+        )
 
 
 def _content(groups: tuple[str, ...]) -> str:

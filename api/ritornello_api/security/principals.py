@@ -14,12 +14,16 @@ from ritornello_state.parked_messages import UNRECEIVED
 
 
 class Scope(IntEnum):
-    """The rights of a client. Each scope includes the previous ones."""
+    """The rights of a client. Each scope includes the previous ones, except for `ENQUEUE`.
 
-    READ = 1  # read sessions, themes, events and the cluster's status
-    CALL = 2  # start runs and send messages to them, but only through the routes for runs
-    OPERATE = 3  # create, acquire, change and end sessions
-    ADMIN = 4  # change policies, limits and members, pause themes, transfer leadership, back up
+    Only `OPERATE` and `ADMIN` include that, so ask `Principal.has_enqueue` instead of comparing.
+    """
+
+    ENQUEUE = 1  # create stored sessions, send messages and start runs, but read nothing
+    READ = 2  # read sessions, themes, events and the cluster's status
+    CALL = 3  # start runs and send messages to them, but only through the routes for runs
+    OPERATE = 4  # create, acquire, change and end sessions
+    ADMIN = 5  # change policies, limits and members, pause themes, transfer leadership, back up
 
 
 @dataclass(frozen=True, slots=True)
@@ -68,12 +72,13 @@ class Principal:
     """A client, as identified by its token. `name` is unique, and used in logs and rate limits."""
 
     name: str
-    scope: Scope
+    scope: Scope  # the highest of its scopes
     themes: Themes | None = None  # None: all themes
     expires_s: float = float("inf")  # seconds since 1970
     # The hash of the token, with which `Tokens.renew` finds the token again. The hash is not enough
     # to log in, but it does not belong in logs.
     digest: bytes = field(default=b"", repr=False)
+    has_enqueue: bool = False  # whether `ENQUEUE` is among its scopes
 
     def may(self, scope: Scope) -> bool:
         return scope <= self.scope

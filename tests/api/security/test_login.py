@@ -35,6 +35,7 @@ GROUPS = {
     "shipping": ("operate", [1]),
     "billing": ("operate", [2, 3]),
     "audit": ("read", [4]),
+    "shop": ("enqueue", [4, 5]),
 }
 FILE = entry(PROGRAM, "worker") + "".join(
     f'[[groups]]\nname = "{name}"\nscopes = ["{scope}"]\n' + f"themes = {themes}\n" * bool(themes)
@@ -178,10 +179,27 @@ async def test_nobody_gets_a_right_that_none_of_their_groups_has(node, issuer):
             groups = dice.sample([*GROUPS, "Platform", "worker"], dice.randint(0, 3))
             theme = dice.randint(1, 5)
             rights = [GROUPS[one] for one in groups if one in GROUPS]
-            may = any(scope != "read" and theme in (themes or [theme]) for scope, themes in rights)
+            may = any(
+                scope in {"operate", "admin"} and theme in (themes or [theme])
+                for scope, themes in rights
+            )
             headers = {"X-Login": dice.choice(["", "Bearer "]) + issuer.token(groups=groups)}
             answer = await caller.post(f"/v1/themes/{theme}/sessions?hold=true", headers=headers)
             assert answer.status == (201 if may else 403), (groups, theme)
+
+
+async def test_a_group_adds_enqueue_only_if_it_covers_the_persons_themes(node, issuer):
+    for groups, theme, may_enqueue, may_read in [
+        (["shop"], 5, True, False),
+        (["shop"], 1, False, False),
+        (["audit"], 4, False, True),
+        (["shop", "audit"], 4, True, True),
+        (["shop", "staff"], 1, False, True),
+    ]:
+        async with client(node, token=issuer.token(groups=groups)) as caller:
+            created = await caller.post(f"/v1/themes/{theme}/sessions?repeat_after=0")
+            listed = await caller.get(f"/v1/themes/{theme}/sessions")
+        assert (created.status == 201, listed.status == 200) == (may_enqueue, may_read), groups
 
 
 async def test_a_person_has_a_name_of_their_own(node, issuer, caplog):

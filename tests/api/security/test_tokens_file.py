@@ -52,7 +52,7 @@ def with_line(line: str) -> str:
         (f'token = "{TOKEN}"', "is in plain text; write only its hash"),
         (
             "scopes = []",
-            'needs scopes, such as ["operate"], from read, call, operate, admin, not []',
+            'needs scopes, such as ["operate"], from enqueue, read, call, operate, admin, not []',
         ),
         ('scopes = "read"', "needs scopes"),
         ('scopes = ["read", "root"]', "not ['read', 'root']"),

@@ -18,13 +18,15 @@ from ritornello_api.schemas.conversions import session_of as id_of
 from ritornello_api.schemas.identifiers import A_NAME, session_number, theme_number
 from ritornello_api.schemas.problems import Refusal, ResultNotKept, bad_request, refusal
 from ritornello_api.schemas.responses import SessionView
-from ritornello_api.security.errors import Forbidden
+from ritornello_api.security import Forbidden, Scope
 from ritornello_cluster.history import keeper
 from ritornello_runs.answers import Gap
 from ritornello_runs.lines import utc
 from ritornello_runs.status import OpenRun
 from ritornello_state import Failure
 from ritornello_state.operations import Target
+
+NOT_READABLE = "your token cannot read its status"
 
 _OPTIONAL_MS = 1000  # the timeout of a read of the history that a request can do without
 _NO_RUN = "this is not a run of a function"
@@ -155,6 +157,8 @@ async def find_open(call: Call, target: Target) -> OpenRun:
     if run is None:
         raise not_found() if session is None else not_found(_NO_RUN)
     if isinstance(run, EndedRun):
+        if not call.principal.may(Scope.READ):
+            raise has_ended(NOT_READABLE)
         ended = run.run
         key = f", with the key {ended.key!r}" if ended.key else ""
         raise has_ended(f"{ended.summary} (run {ended.id} of {ended.function}{key})")

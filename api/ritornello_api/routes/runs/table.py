@@ -84,7 +84,14 @@ def _post(
     traced = ("traceparent", "tracestate") if handler is start_and_send.start else ()
     headers = ("Idempotency-Key", *traced)
     return _writing(
-        f"POST {path}", name, handler, scope, fields=fields, headers=headers, replies=replies
+        f"POST {path}",
+        name,
+        handler,
+        scope,
+        fields=fields,
+        headers=headers,
+        replies=replies,
+        allows_enqueue=scope is Scope.CALL,
     )
 
 

@@ -24,7 +24,7 @@ from ritornello_api.http.calls import APPLIED_INDEX, Call, number_in
 from ritornello_api.http.streams import RETRY_MS, STREAM_HEADERS, problem_frame
 from ritornello_api.schemas.identifiers import key_text, session_text
 from ritornello_api.schemas.problems import DRAINING, Refusal, bad_request, refusal
-from ritornello_api.security import Unauthenticated
+from ritornello_api.security import Scope, Unauthenticated
 from ritornello_api.sessions.recent_events import EventPosition, GoneError, RecentEvents
 from ritornello_api.telemetry.audit import Actor
 from ritornello_state import EventKind
@@ -218,6 +218,7 @@ class _Stream:
         if now_s >= self._ping_s:
             self._ping_s = now_s + self._period_s
             self._principal = self._front.tokens.renew(self._principal)
+            self._principal.require(Scope.READ)
             # Few events may match the client's filter. Send the current place anyway, so that the
             # client can reconnect there without a resync.
             await self._send(f":\nid: {self._place}\n\n".encode())

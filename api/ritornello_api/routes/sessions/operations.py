@@ -15,6 +15,7 @@ from ritornello_api.operators.long_poll import Waiter
 from ritornello_api.schemas import requests
 from ritornello_api.schemas.problems import DRAINING, Refusal, bad_request, refusal
 from ritornello_api.schemas.responses import SessionsAnswer, SessionView
+from ritornello_api.sessions.enqueuing import check_enqueuing
 from ritornello_state import Created, Done, Failure, Result
 from ritornello_state.limits import NAME_CHARS_MAX, PRIORITY_DEFAULT
 from ritornello_state.operations import Target
@@ -36,6 +37,7 @@ async def create(call: Call) -> web.Response:
     """
     theme = call.allowed_theme()
     request = await call.body(requests.New, theme=theme)
+    check_enqueuing(call.front.gateway, call.principal, request)
     call.trace((request,))
     encoded = request.encoded(call.consumer)
     _check_hold(request)
@@ -227,10 +229,6 @@ append = _change(requests.Append, "Append a chunk to a session.")
 replace = _change(requests.Replace, "Replace all chunks of a session with one.")
 store = _change(requests.Store, "Store (reschedule) a session until it is due again.")
 finish = _change(requests.Finish, "Finish a session with a result, which is retained for `keep`.")
-send = _change(
-    requests.Send,
-    "Send a message to a session.\nWith `start`, creates the session if it does not exist.",
-)
 publish = _change(
     requests.Publish, "Set a named value of an active session, which others can read or wait for."
 )
@@ -250,6 +248,17 @@ park = _change(
 unpark = _change(requests.Unpark, "Make a parked session due now.")
 
 
+async def send(call: Call) -> web.Response:
+    """Send a message to a session.
+
+    With `start`, creates the session if it does not exist.
+    """
+    target = call.target
+    request = await call.body(requests.Send)
+    check_enqueuing(call.front.gateway, call.principal, request, target)
+    return call.result(await call.operate(target, request))
+
+
 async def link(call: Call) -> web.Response:
     """Link a session to others, to retain their results and read their status.
 
@@ -266,6 +275,7 @@ async def transact(call: Call) -> web.Response:
     """Apply several operations atomically, as a transaction."""
     call.options()
     request = await call.body(requests.Txn)
+    check_enqueuing(call.front.gateway, call.principal, request)
     call.trace(operation for operation in request.operations if isinstance(operation, requests.New))
     call.principal.require_themes(*requests.themes_of(request))
     await call.authorize(*request.targets)

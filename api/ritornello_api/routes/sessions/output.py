@@ -23,6 +23,7 @@ from ritornello_api.http.streams import STREAM_HEADERS, problem_frame
 from ritornello_api.output.live_output import Followed, place_in
 from ritornello_api.output.recent import OutputPosition
 from ritornello_api.schemas.problems import Refusal
+from ritornello_api.security import Scope
 from ritornello_state.operations import Target
 
 _END_ID = re.compile(r"(.*)\.(done|parked|removed)")
@@ -67,6 +68,7 @@ async def _stream(call: Call, response: web.StreamResponse, followed: Followed) 
     try:
         while not followed.ended:
             call.principal = front.tokens.renew(call.principal)
+            call.principal.require(Scope.READ)
             followed = await _next(
                 call, followed.session_id, followed.page.place, front.settings.ping_ms
             )

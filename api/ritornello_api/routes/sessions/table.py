@@ -208,6 +208,7 @@ def _of_a_session(path: str) -> list[Route]:
                     ),
                 ),
                 problems=problems,
+                allows_enqueue=asks is requests.Send,
             )
             for verb, handler, asks, answer, problems in _VERBS
         ),
@@ -246,6 +247,7 @@ SESSION_ROUTES = (
             Reply(200, CreatedAnswer, "The session that has the key.", ("ETag", "Location", EPOCH)),
         ),
         problems=(404, 409, *WRITE_PROBLEMS, 507),
+        allows_enqueue=True,
     ),
     read_route(
         "/v1/themes/{theme}/sessions",
@@ -288,6 +290,7 @@ SESSION_ROUTES = (
         headers=("Ritornello-Consumer",),
         replies=(Reply(200, TxnAnswer, "All operations were applied."),),
         problems=_STORING,
+        allows_enqueue=True,
     ),
 )
 
@@ -345,6 +348,7 @@ CONSUMER_ROUTES = (
         Reply(101, text="The WebSocket."),
         gives=(JSON,),
         problems=(426, 503),
+        allows_enqueue=True,
     ),
 )
 
