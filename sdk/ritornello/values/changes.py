@@ -1,15 +1,18 @@
 """Finds the part of a value that cannot be written as JSON, or that changes when read back."""
 
+import re
 from collections.abc import Iterator, Mapping
 from contextlib import suppress
-from datetime import datetime
+from datetime import date, datetime, time
 from decimal import Decimal
+from enum import Enum
 from math import isfinite
 from types import NoneType
 from typing import Any
 
 import msgspec
 
+from ritornello.values.equality import has_named_zone
 from ritornello.values.kinds import (
     Kind,
     arguments_of,
@@ -24,13 +27,16 @@ from ritornello.values.kinds import (
     parts_of,
     remembered,
 )
-from ritornello.values.unions import shape_of
+from ritornello.values.unions import ambiguous_enums_in, shape_of
 from ritornello.values.writers import key_of, write
 
 _SCALARS = {NoneType, bool, int, float, str}
 _PLAIN = {*_SCALARS, list, tuple, dict}
 _NUMBERS = {float, Decimal}
 _BYTES = {bytes, bytearray, memoryview}
+_ADVICE = re.compile(r"annotate it as (\w+), or convert it first")
+_NOT_A_DATE = re.compile(r"Invalid RFC3339 encoded (date|datetime)\b")
+_PRIVATE = ". A private field of an attrs class is not written: remove the underscore from {}"
 _ABSENT = object()  # in place of a part that has not come back
 # For each part of a value: its step in the path, its type, itself, and itself after reading back.
 _Pairs = Iterator[tuple[str, Kind, Any, Any]]
@@ -54,34 +60,47 @@ def unwritable(value: Any, error: Exception) -> str:  # noqa: ANN401 - any value
 
 def not_finite(value: Any) -> str | None:  # noqa: ANN401 - any value
     """Find a number that JSON does not have, such as infinity. None if all numbers are fine."""
-    for where, part in _parts(value, "$"):
+    for where, part in _parts(value, "$", in_models=True):
         if isinstance(part, float) and not isfinite(part):
             return f"{_at(where)}JSON has no {part}"
     return None
 
 
-@remembered
-def has_exact_equality(kind: Kind) -> bool:
-    """Whether `==` compares all fields of all classes in a type. It is faster than `change`."""
-    with suppress(NameError):
-        return all(_compares_all(class_of(part)) for part in parts_of(kind) if has_fields(part))
-    return False
+def unreadable(value: Any, kind: Kind, error: Exception) -> str:  # noqa: ANN401 - any value
+    """Explain why a value's JSON cannot be read as `kind`. `error` is the reader's exception."""
+    if why := not_finite(value):
+        return why
+    text = str(error)
+    classes = {type(part) for _, part in _parts(value, "$")}
+    if wanted := _NOT_A_DATE.match(text):
+        given = datetime if wanted[1] == "date" else date
+        if given in classes:
+            return f"{text}. A {given.__name__} is not a {wanted[1]}: convert it first"
+    for owner in classes:
+        for name in _private_fields_of(owner):
+            if f"missing required field `{name}`" in text:
+                return text + _PRIVATE.format(name)
+    return text + _alias_remedy(kind)
 
 
-def _compares_all(owner: Kind) -> bool:
-    code = getattr(owner.__eq__, "__code__", None)
-    if code is None or owner.__eq__.__module__ == "pydantic.main":
-        return True
-    is_generated = code.co_filename.startswith(("<string>", "<attrs generated"))
-    return (
-        is_generated
-        and "__eq__" in vars(owner)  # an inherited one misses the new fields
-        and all(map(_is_compared, fields_of(owner)))
-    )
+def _private_fields_of(owner: type) -> list[str]:
+    names = (field.name for field in getattr(owner, "__attrs_attrs__", ()))
+    return [name for name in names if name.startswith("_")]
 
 
-def _is_compared(field: Any) -> bool:  # noqa: ANN401 - a field of a dataclass or attrs class
-    return bool(field.compare if hasattr(field, "compare") else field.eq and not field.eq_key)
+def with_advice(refusal: str, advice: str) -> str:
+    """Replace the advice to annotate a value, where that is impossible. `{}` is its type."""
+    return _ADVICE.sub(lambda found: advice.format(found[1]), refusal)
+
+
+def differing_field(first: object, second: object) -> str:
+    """The path to the first field in which two values differ. It has only declared names."""
+    if type(first) is type(second):
+        for name in fields_in(type(first)):
+            one, other = getattr(first, name, None), getattr(second, name, None)
+            if one != other:
+                return f".{name}{differing_field(one, other)}"
+    return ""
 
 
 def change(value: Any, back: Any, kind: Kind, *, may_drop_keys: bool) -> str | None:  # noqa: ANN401
@@ -97,6 +116,8 @@ def change(value: Any, back: Any, kind: Kind, *, may_drop_keys: bool) -> str | N
             kind, back, is_input = fields_in(type(back))["root"].kind, back.root, True
         pairs = _pairs(value, back, kind)
         if pairs is None:
+            if lost := _loss_despite_equality(value, back, enums):
+                return _at(where) + lost
             is_kept = _is_same(value, back) or (is_input and _is_up_to_the_class(value, back))
             return None if is_kept else _difference(value, back, kind, where)
 
@@ -113,7 +134,22 @@ def change(value: Any, back: Any, kind: Kind, *, may_drop_keys: bool) -> str | N
 
     if _is_plainly_kept(value, back):
         return None
+    enums = ambiguous_enums_in(kind)
     return search(value, back, kind, "$", is_input=False)
+
+
+def _loss_despite_equality(value: object, back: object, ambiguous_enums: set[type]) -> str | None:
+    if type(value) in ambiguous_enums and type(back) is not type(value):
+        return (
+            f"{_name(value)} comes back as {_name(back)}: JSON cannot tell these members of the "
+            "union apart. Pass the member's `value`, or keep only the enum in the union"
+        )
+    if isinstance(value, time) and has_named_zone(value):
+        return (
+            "time comes back without its zone, which has no UTC offset without a date: pass the "
+            "zone's name separately, or use a datetime"
+        )
+    return None
 
 
 def _is_plainly_kept(value: object, back: object) -> bool:
@@ -154,6 +190,8 @@ def _difference(value: object, back: object, kind: Kind, where: str) -> str | No
         old = f"this {old}"
         new = "another one"
         why = "its value changes when it is read back"
+        if not isinstance(value, datetime):
+            why += ". If a validator or `__post_init__` changes it, make that code idempotent"
     elif type(value) in classes:
         why = "JSON cannot tell these members of the union apart"
     else:
@@ -162,14 +200,16 @@ def _difference(value: object, back: object, kind: Kind, where: str) -> str | No
 
 
 def _remedy(owner: type, step: str) -> str:
-    """What to change in a Pydantic field that is not written, or not found again."""
+    """What to change in a field that is not written, or not found again."""
+    if step[1:] in _private_fields_of(owner):
+        return _PRIVATE.format(step[1:])
     field = getattr(owner, "model_fields", {}).get(step[1:])
     if field is not None and field.exclude:
         return f". {step[1:]} has `exclude=True`: remove that, or leave the field at its default"
-    return alias_remedy(owner) if field is not None and field.serialization_alias else ""
+    return _alias_remedy(owner) if field is not None and field.serialization_alias else ""
 
 
-def alias_remedy(kind: Kind) -> str:
+def _alias_remedy(kind: Kind) -> str:
     """What to change if a model in a type writes a key that it does not read. Otherwise empty."""
     with suppress(NameError):
         for model in filter(is_model, parts_of(kind)):
@@ -301,6 +341,8 @@ def _pairs_of_dicts(value: dict[Any, Any], back: dict[Any, Any], kind: Kind) -> 
                 continue
             key_back = in_order.get(key, str(key))
             yield f", key {key!r}", (*arguments_of(member), Any)[0], key, key_back
+        elif type(key) is not str and isinstance(key, Enum | time) and in_order.get(key) == key:
+            yield f", key {key!r}", Any, key, in_order[key]  # it may be equal, but not the same
         yield _item(key), _kind_of_key(member, key), part, back.get(key_back)
 
 
@@ -347,18 +389,18 @@ def _pairs_of_object_and_dict(value: Any, back: dict[str, Any], kind: Kind) -> _
     return _pairs_of_dicts({key: getattr(value, name) for name, key in keys.items()}, back, kind)
 
 
-def _parts(value: Any, where: str) -> Iterator[tuple[str, Any]]:  # noqa: ANN401
+def _parts(value: Any, where: str, *, in_models: bool = False) -> Iterator[tuple[str, Any]]:  # noqa: ANN401
     """Yield the path and value of each part, the innermost first, and then of the whole value."""
     if isinstance(value, dict):
         for key, member in value.items():
-            yield from _parts(key, where)
-            yield from _parts(member, where + _item(key))
+            yield from _parts(key, where, in_models=in_models)
+            yield from _parts(member, where + _item(key), in_models=in_models)
     elif isinstance(value, list | tuple | set | frozenset):
         for number, member in enumerate(value):
-            yield from _parts(member, f"{where}[{number}]")
-    elif not hasattr(value, "model_dump"):  # Pydantic can write types that msgspec cannot
+            yield from _parts(member, f"{where}[{number}]", in_models=in_models)
+    elif in_models or not hasattr(value, "model_dump"):  # Pydantic writes more types than msgspec
         for name in field_names(value):
-            yield from _parts(getattr(value, name, None), f"{where}.{name}")
+            yield from _parts(getattr(value, name, None), f"{where}.{name}", in_models=in_models)
     yield where, value
 
 

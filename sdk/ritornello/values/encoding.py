@@ -19,13 +19,8 @@ from weakref import WeakKeyDictionary
 
 import msgspec
 
-from ritornello.values.changes import (
-    alias_remedy,
-    change,
-    has_exact_equality,
-    not_finite,
-    unwritable,
-)
+from ritornello.values.changes import change, unreadable, unwritable
+from ritornello.values.equality import equality_for
 from ritornello.values.exact_readers import reader_in_runs
 from ritornello.values.readers import fault_of
 from ritornello.values.unions import ambiguity_in
@@ -100,10 +95,10 @@ def _check_read_back(
     try:
         back = reader_in_runs(kind).decode(encoded)
     except Exception as error:
-        why = _run_search(not_finite, value) or f"{error}{alias_remedy(kind)}"
+        why = _run_search(unreadable, value, kind, error)
         raise NotKept(f"{what}: {why}", encoded) from error
     try:
-        if has_exact_equality(kind) and back == value:
+        if equality_for(kind)(value, back):
             return
     except Exception:  # noqa: BLE001, S110 - a user's class may raise anything
         pass

@@ -1,6 +1,5 @@
 """Writes and reads the data of messages, which can come from any program."""
 
-import re
 from codecs import BOM_UTF8
 from contextlib import suppress
 from dataclasses import is_dataclass
@@ -9,7 +8,7 @@ from typing import Any
 import msgspec
 
 from ritornello.runs.values import BARE_WORD, DEPTH_MAX, is_too_deep
-from ritornello.values.changes import field_names
+from ritornello.values.changes import field_names, with_advice
 from ritornello.values.decimals import Parse, parse_keeping_amounts
 from ritornello.values.encoding import NotKept, encode
 from ritornello.values.unset import UNSET_MARK
@@ -31,10 +30,8 @@ def write_message(data: object, what: str) -> bytes:
             encode(_without_objects(data, what), Any, what)
         except NotKept as remaining:
             # A message has no annotation that its sender could change.
-            text = re.sub(
-                r"annotate it as (\w+)", r"put it into a dataclass field of type \1", str(remaining)
-            )
-            raise NotKept(text) from None
+            advice = "put it into a dataclass field of type {}, or convert it first"
+            raise NotKept(with_advice(str(remaining), advice)) from None
     if is_too_deep(encoded):
         raise NotKept(too_deep(what))
     return encoded
@@ -47,9 +44,24 @@ def _without_objects(data: object, what: str) -> object:
     if isinstance(data, list | tuple):
         return [_without_objects(value, what) for value in data]
     if is_dataclass(data) or hasattr(data, "model_dump") or field_names(data):
-        encode(data, type(data), what)
+        _check_object(data, what)
         return None
     return data
+
+
+def _check_object(data: object, what: str) -> None:
+    owner = type(data)
+    try:
+        encode(data, owner, what)
+    except NotKept as error:
+        variables = ", ".join(one.__name__ for one in getattr(owner, "__parameters__", ()))
+        if not variables:
+            raise
+        advice = (
+            f"the class {owner.__name__} leaves its type variable {variables} open. Use a subclass "
+            f"that sets it, such as `class Saved({owner.__name__}[{{}}])`"
+        )
+        raise NotKept(with_advice(str(error), advice)) from None
 
 
 def bare_word_in(data: bytes) -> bytes | None:

@@ -4,6 +4,8 @@ Two classes are distinct if their tags differ, or if each requires a key that th
 """
 
 from collections.abc import Collection, Iterable, Mapping
+from contextlib import suppress
+from enum import Enum
 from itertools import combinations
 from typing import Any, Literal, NamedTuple
 
@@ -114,6 +116,25 @@ def best_shapes(shapes: list[Shape], keys: Collection[str]) -> list[Shape]:
     complete = [shape for shape in shapes if shape.is_complete(keys)] or shapes
     known = {key for shape in complete for key in shape.keys if key in keys}
     return [shape for shape in complete if known <= shape.keys]
+
+
+@remembered
+def ambiguous_enums_in(kind: Kind) -> set[type]:
+    """The enums whose members can equal another member of their union, as in `Color | str`."""
+    enums: set[type] = set()
+    with suppress(NameError):
+        for part in parts_of(kind):
+            classes = {owner for member in members_of(part) for owner in _classes_of(member)}
+            for base in (str, int | float):
+                alike = [owner for owner in classes if is_subclass(owner, base)]
+                if len(alike) > 1:
+                    enums.update(owner for owner in alike if issubclass(owner, Enum))
+    return enums
+
+
+def _classes_of(member: Kind) -> list[Kind]:
+    is_literal = class_of(member) is Literal
+    return [*map(type, arguments_of(member))] if is_literal else [class_of(member)]
 
 
 @remembered

@@ -1,14 +1,21 @@
 """Writes values as JSON."""
 
+from collections import deque
+from pathlib import PurePath
 from typing import Any
 
 import msgspec
 
-from ritornello.values.kinds import Kind, is_model
+from ritornello.values.kinds import Kind, is_model, is_subclass
+
+_SUBSTITUTES = {dict: "a dict", deque: "a list", str: "a plain str", PurePath: "a str"}
 
 
 def no_data(kind: Kind) -> str:
-    return f"values of type {getattr(kind, '__name__', kind)} cannot be stored; use a dataclass"
+    fitting = (name for base, name in _SUBSTITUTES.items() if is_subclass(kind, base))
+    is_secret = hasattr(kind, "get_secret_value")
+    substitute = "the secret's name" if is_secret else next(fitting, "a dataclass")
+    return f"values of type {getattr(kind, '__name__', kind)} cannot be stored; use {substitute}"
 
 
 def dump(value: Any) -> Any:  # noqa: ANN401 - a hook of msgspec

@@ -549,6 +549,14 @@ async def test_a_step_is_not_repeated_if_its_result_cannot_be_recorded(app: rito
     assert charged == [1]
 
 
+async def test_a_lambda_is_not_told_to_annotate_its_result(app: ritornello.App) -> None:
+    @app.function
+    async def pay() -> None:
+        await app.step(lambda: Label("untold"))
+
+    assert "no annotation, so write app.step(function, *args)" in await why_parked(app, pay)
+
+
 async def test_wrong_arguments_are_refused_at_once(app: ritornello.App) -> None:
     @app.function
     async def ship(order: Order, count: int = 1) -> None: ...

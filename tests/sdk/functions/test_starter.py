@@ -1,5 +1,10 @@
 """Starts with `options`. tests/sdk/typing checks their types."""
 
+from dataclasses import dataclass, field
+from datetime import time
+from uuid import UUID, uuid4
+from zoneinfo import ZoneInfo
+
 import pytest
 
 import ritornello
@@ -9,6 +14,7 @@ from ritornello.errors import KeyConflict
 from ritornello.testing import LocalServer
 from ritornello.testing.ports import free_ports
 from tests.sdk.functions.working import RunToEnd
+from tests.sdk.values.generator import Color
 
 pytestmark = [pytest.mark.live, pytest.mark.usefixtures("shown")]
 
@@ -102,6 +108,47 @@ async def test_a_repeated_start_with_other_arguments_is_refused(ritornello_serve
         ]
     assert same == 1
     assert 'pass on_conflict="return_existing"' in other
+
+
+@dataclass
+class Order:
+    cents: int
+    id: UUID = field(default_factory=uuid4)
+
+
+def test_the_refusal_names_the_field_that_differs(ritornello_server):
+    app = ritornello.sync.App()
+
+    @app.function
+    def pay(currency: str, order: Order) -> None: ...
+
+    with ritornello_server.run(app):
+        pay.start("EUR", Order(1), key="a")
+        with pytest.raises(KeyConflict, match=r"other arguments: order\.id differs\. Use"):
+            pay.start("EUR", Order(1), key="a")
+
+
+async def test_an_open_run_can_change_to_the_values_that_arrived(run_to_end, monkeypatch):
+    app, started = ritornello.App(), []
+    # 0.11.0 has recorded the start without this check.
+    monkeypatch.setattr("ritornello.values.changes._loss_despite_equality", lambda *_: None)
+
+    @app.function
+    async def paint(color: Color | str, at: time) -> str:
+        return f"{color} {at}"
+
+    @app.function
+    async def parent() -> str:
+        if started:
+            run = await paint.start("red", time(9))
+        else:
+            run = await paint.start(Color.RED, time(9, tzinfo=ZoneInfo("Europe/Berlin")))
+        started.append(run)
+        await app.sleep("1h")
+        return await run.result()
+
+    assert await run_to_end(app, parent) == "red 09:00:00"
+    assert len(started) > 1
 
 
 def test_each_run_of_start_many_is_compared_but_no_start_in_a_step(ritornello_server):

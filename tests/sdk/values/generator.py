@@ -3,13 +3,14 @@
 import dataclasses
 import math
 from collections.abc import Callable
-from datetime import UTC, date, datetime
+from datetime import UTC, date, datetime, time
 from decimal import Decimal
-from enum import Enum
+from enum import Enum, IntEnum, StrEnum
 from itertools import count
 from random import Random
 from typing import Annotated, Any, Literal, NamedTuple, NewType, TypedDict
 from uuid import UUID
+from zoneinfo import ZoneInfo
 
 import attrs
 import pydantic
@@ -19,6 +20,14 @@ from typing_extensions import TypeAliasType
 class Speed(Enum):
     SLOW = "slow"
     FAST = "fast"
+
+
+class Color(StrEnum):
+    RED = "red"
+
+
+class Level(IntEnum):
+    LOW = 1
 
 
 class Typed(NamedTuple):
@@ -36,7 +45,9 @@ LEAVES: list[tuple[Any, list[Any]]] = [
     (date, [date(2030, 1, 31)]),
     (datetime, [datetime(2030, 1, 31, 9, tzinfo=UTC)]),
     (UUID, [UUID(int=7)]),
+    (time, [time(9), time(9, tzinfo=UTC)]),
     (Speed, [*Speed]),
+    (Color, [*Color]),
     (Any, [None, "a", [1, {"b": True}]]),
 ]
 # Values that their types allow, but JSON does not keep.
@@ -44,12 +55,16 @@ LOSSY: list[tuple[Any, list[Any]]] = [
     (float, [math.inf, math.nan]),
     (Any, [Decimal(1), date.min, b"abc", {1: 2}, {3}, math.inf]),
     (str | date, [date.min]),
+    (time, [time(9, tzinfo=ZoneInfo("Europe/Berlin"))]),
+    (Color | str, [Color.RED]),
+    (Level | int, [Level.LOW]),
 ]
 STYLES = ["dataclass", "model", "pydantic dataclass", "attrs", "typed dict", "named tuple"]
 
 
 class Generator:
-    def __init__(self, seed: int) -> None:
+    def __init__(self, seed: int, lossy_share: float = 0.04) -> None:
+        self._lossy_share = lossy_share
         self._random = Random(seed)
         self._numbers = count()
         self.is_doubtful = False  # whether a type or its values may be refused
@@ -61,7 +76,7 @@ class Generator:
         return self._random.choice(forms)(depth - 1, in_pydantic=in_pydantic)
 
     def _leaf(self) -> Typed:
-        is_lossy = self._random.random() < 0.04
+        is_lossy = self._random.random() < self._lossy_share
         self.is_doubtful |= is_lossy
         kind, values = self._random.choice(LOSSY if is_lossy else LEAVES)
         return Typed(kind, lambda: self._random.choice(values))
@@ -149,4 +164,6 @@ def described(value: Any) -> Any:
         return type(value), [*map(described, value)]
     if isinstance(value, datetime):  # each library has its own class for UTC
         return datetime, value.isoformat()
+    if isinstance(value, time):
+        return time, value.isoformat(), value.tzinfo is None
     return type(value), repr(value)

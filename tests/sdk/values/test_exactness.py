@@ -4,12 +4,17 @@ from __future__ import annotations
 
 import math
 import re
+from collections import Counter, OrderedDict, defaultdict
 from dataclasses import KW_ONLY, dataclass, field
-from datetime import date
+from datetime import UTC, date, datetime, time
 from decimal import Decimal
+from enum import StrEnum
+from pathlib import Path
 from typing import Annotated, Any, ClassVar, Generic, Literal, NotRequired, TypedDict, TypeVar
 from uuid import UUID
+from zoneinfo import ZoneInfo
 
+import attrs
 import msgspec
 import pydantic
 import pytest
@@ -19,6 +24,8 @@ import ritornello.sync
 from ritornello import SessionMessage
 from ritornello.values.data import InvalidPayload, PayloadType
 from ritornello.values.encoding import decode
+from ritornello.values.messages import write_message
+from tests.sdk.values.generator import Color, Level, described
 
 T = TypeVar("T")
 
@@ -92,6 +99,39 @@ class Account(pydantic.BaseModel):
     retry_count: int = pydantic.Field(0, alias="retryCount")
 
 
+class Shift(pydantic.BaseModel):
+    begins: time = time(9)
+    level: Level | int = 0
+    hours: float = 8
+
+
+@dataclass
+class Scaled:
+    cents: int
+
+    def __post_init__(self) -> None:
+        self.cents *= 100
+
+
+@attrs.define
+class Private:
+    _id: int
+
+
+@attrs.define
+class PrivateWithDefault:
+    _count: int = 0
+
+
+@dataclass
+class Page(Generic[T]):
+    first: T
+
+
+Wine = StrEnum("Wine", "RED")
+IN_BERLIN = time(9, tzinfo=ZoneInfo("Europe/Berlin"))
+
+
 @pytest.mark.parametrize(
     ("kind", "value", "why"),
     [
@@ -109,11 +149,57 @@ class Account(pydantic.BaseModel):
         (Hidden, Hidden(note="a"), "note has `exclude=True`: remove that"),
         (Renamed, Renamed(count=1), "replace `serialization_alias` with `alias`"),
         (UUID | str, UUID(int=1), "JSON cannot tell these members of the union apart"),
+        (Color | str, Color.RED, "Color comes back as text: JSON cannot tell these members"),
+        (Color | Wine, Wine.RED, "Wine comes back as Color"),
+        (Literal["red"] | Color, Color.RED, "Color comes back as text"),
+        (dict[Color | str, int], {Color.RED: 1}, "key <Color.RED: 'red'>: Color comes back as"),
+        (set[Color | str], {Color.RED}, "at $[0]: Color comes back as text"),
+        (Shift, Shift(level=Level.LOW), "at $.level: Level comes back as int"),
+        (time, IN_BERLIN, "time comes back without its zone"),
+        (Page[time], Page(IN_BERLIN), "at $.first: time comes back without its zone"),
+        (dict[time, int], {IN_BERLIN: 1}, "time comes back without its zone"),
+        (Shift, Shift(begins=IN_BERLIN), "at $.begins: time comes back without its zone"),
+        (Shift, {"begins": IN_BERLIN}, "at $.begins: time comes back without its zone"),
+        (Shift, Shift(hours=math.inf), "at $.hours: JSON has no inf"),
+        (Order, Order([], datetime.now(UTC)), "`$.day`. A datetime is not a date"),
+        (datetime, date.min, "A date is not a datetime"),
+        (Scaled, Scaled(1), "If a validator or `__post_init__` changes it"),
+        (Private, Private(1), "remove the underscore from _id"),
+        (PrivateWithDefault, PrivateWithDefault(1), "remove the underscore from _count"),
+        (pydantic.SecretStr, LOGIN.password, "SecretStr cannot be stored; use the secret's name"),
+        (Path, Path("a"), "Path cannot be stored; use a str"),
+        (Counter[str], Counter("a"), "Counter cannot be stored; use a dict"),
+        (OrderedDict, OrderedDict(), "OrderedDict cannot be stored; use a dict"),
+        (defaultdict[str, int], {}, "defaultdict cannot be stored; use a dict"),
     ],
 )
 def test_a_value_that_would_change_is_refused(kind: Any, value: object, why: str) -> None:
     with pytest.raises(TypeError, match=re.escape(why)):
         PayloadType(kind, "ship").write(value)
+
+
+@pytest.mark.parametrize(
+    ("kind", "value", "expected"),
+    [
+        (Color | str, "red", "red"),
+        (Color | int | None, Color.RED, Color.RED),
+        (Color | Wine, Color.RED, Color.RED),
+        (str, Color.RED, "red"),
+        (dict[str, Any], {Color.RED: Level.LOW}, {"red": 1}),
+        (dict[str, int], Counter("aa"), {"a": 2}),
+        (Shift, Shift(begins=time(9, tzinfo=UTC), level=1), Shift(begins="09:00Z", level=1)),
+    ],
+)
+def test_a_value_that_resembles_a_refused_one_arrives(kind: Any, value: Any, expected: Any) -> None:
+    assert described(arrived(kind, value)) == described(expected)
+
+
+def test_the_refusal_of_a_generic_class_names_its_type_variable() -> None:
+    class Saved(Page[date]): ...
+
+    with pytest.raises(TypeError, match=r"type variable T .* `class Saved\(Page\[date\]\)`"):
+        write_message(Page[date](date.min), "data")
+    assert write_message(Saved(date.min), "data") == b'{"first":"0001-01-01"}'
 
 
 @pytest.mark.parametrize(

@@ -35,8 +35,17 @@ def cost_of(payload: PayloadType, value: object) -> int:
 
 @pytest.mark.parametrize("seed", range(200))
 def test_a_value_arrives_unchanged_or_is_refused(seed: int) -> None:
-    generator = Generator(seed)
-    kind, make = generator.typed(depth=1 + seed % 4)
+    check_values(Generator(seed), depth=1 + seed % 4)
+
+
+@pytest.mark.parametrize("seed", range(150))
+def test_a_small_lossy_value_arrives_unchanged_or_is_refused(seed: int) -> None:
+    """In a large type, the refusal of one part would hide the loss of another."""
+    check_values(Generator(seed, lossy_share=0.5), depth=1)
+
+
+def check_values(generator: Generator, depth: int) -> None:
+    kind, make = generator.typed(depth)
     for _ in range(4):
         value = make()
         try:

@@ -4,6 +4,7 @@ The answer to a start lacks the arguments, so they must be read. A start is refu
 known to differ.
 """
 
+from contextlib import suppress
 from inspect import BoundArguments
 from typing import Literal, get_args
 
@@ -15,6 +16,7 @@ from ritornello.models import SessionView
 from ritornello.runs.records import Call, call_of
 from ritornello.sessions.client import Client
 from ritornello.transport.rest import Ask
+from ritornello.values.changes import differing_field
 
 StartConflict = Literal["compare", "return_existing"]
 
@@ -30,10 +32,10 @@ async def refuse_other_arguments(
     """Raise `KeyConflict` if the run in `view` has other arguments than `call`."""
     opener = Unsealer(definition.access.backend.secrets, definition.name)
     first = await first_call(client, opener, view)
-    if first is not None and _differ(definition, first, call):
+    if first is not None and (path := _difference(definition, first, call)):
         detail = (
-            f"run {view.id} of {definition.name} has this key, and other arguments. Use another "
-            'key, or pass on_conflict="return_existing" to get that run'
+            f"run {view.id} of {definition.name} has this key, and other arguments: {path} "
+            'differs. Use another key, or pass on_conflict="return_existing" to get that run'
         )
         fields = {"detail": detail, "holder": view.id, "phase": view.phase}
         raise KeyConflict({"code": "key_conflict", "outcome": Outcome.NOT_APPLIED.value, **fields})
@@ -55,15 +57,18 @@ async def first_call(client: Client, opener: Unsealer, view: SessionView) -> Cal
     return Call(ended.function, ended.args, ended.kwargs or {})
 
 
-def _differ(definition: Definition, first: Call, second: Call) -> bool:
+def _difference(definition: Definition, first: Call, second: Call) -> str | None:
+    """The first parameter or field that is known to differ."""
     if isinstance(first.args, str) or isinstance(second.args, str):  # large, or still sealed
-        return False
+        return None
     if (first.args, first.kwargs) == (second.args, second.kwargs):
-        return False
-    try:
-        return _bound(definition, first) != _bound(definition, second)
-    except Exception:  # noqa: BLE001 - the classes of the arguments may raise anything
-        return False
+        return None
+    with suppress(Exception):  # the classes of the arguments may raise anything
+        others = _bound(definition, second).arguments
+        for name, value in _bound(definition, first).arguments.items():
+            if value is not others[name] and value != others[name]:
+                return name + differing_field(value, others[name])
+    return None
 
 
 def _bound(definition: Definition, call: Call) -> BoundArguments:

@@ -22,6 +22,7 @@ from ritornello.functions.values.final import summary_of
 from ritornello.functions.values.secrets import Kind
 from ritornello.runs.lines import one_line
 from ritornello.runs.records import NO_VALUE, Record
+from ritornello.values.changes import with_advice
 from ritornello.values.encoding import NotKept
 from ritornello.values.writers import write
 from ritornello.verdicts import Park
@@ -31,6 +32,10 @@ from ritornello.verdicts import Park
 _CROWDED_BYTES = 8 << 20
 _SMALL_BYTES = 500
 _FIRST_PAUSE_S = 0.25  # the first pause after an error of the store
+_FOR_LAMBDAS = (
+    "a lambda has no annotation, so write app.step(function, *args), or use a `def` whose result "
+    "is annotated with {}"
+)
 
 
 class Owner(Protocol):
@@ -70,7 +75,8 @@ class Results:
             value = self._definition.encode(answer, kind, f"the result of the step {record.step}")
         except NotKept as error:
             value = error.written or NO_VALUE
-            record = replace(record, lost=str(error), kind=str(kind))
+            why = with_advice(str(error), _FOR_LAMBDAS) if record.step == "<lambda>" else str(error)
+            record = replace(record, lost=why, kind=str(kind))
         return replace(record, value=value, took=took_ms)
 
     async def with_result(self, record: Record, answer: object, took_ms: int) -> Record:
