@@ -406,19 +406,24 @@ def of_state(
         )
 
 
-def of_results(name: str, size_bytes: int, left_ms: int | None, keep_ms: float) -> ClusterWarning:
-    """Report the function whose results fill the state in `left_ms`, and advise `keep_ms`."""
+def of_results(
+    name: str, size_bytes: int, left_ms: int | None, keep_ms: float, *, is_function: bool
+) -> ClusterWarning:
+    """Report the theme whose results fill the state in `left_ms`, and advise `keep_ms`."""
+    owner, work = ("function", "runs") if is_function else ("handler", "jobs")
     text = f"The results of {name} fill the cluster: they use {_size(size_bytes)}"
     if left_ms is not None:
         when = f"in about {duration(left_ms)}" if left_ms > MINUTE_MS else "now"
-        text += f". At this rate, it is too full for new runs {when}"
+        text += f". At this rate, it is too full for new {work} {when}"
     keep = f"{keep_ms // HOUR_MS:.0f}h" if keep_ms >= HOUR_MS else f"{keep_ms // SECOND_MS:.0f}s"
+    advice = f'Give the {owner} `keep="{keep}"`, or the nodes more memory.'
+    if not name.isdigit():  # the command takes only names
+        advice += f" For existing results, run `ritornello runs shorten-keep {name} {keep}`."
     return ClusterWarning(
         "state_filling",
         "bad" if left_ms is not None and left_ms < HOUR_MS else "warn",
         text,
-        f'Give the function `keep="{keep}"`, or the nodes more memory. For existing results, run '
-        f"`ritornello runs shorten-keep {name} {keep}`. That also frees their keys earlier.",
+        f"{advice} Keys then expire earlier too.",
         theme=name,
     )
 

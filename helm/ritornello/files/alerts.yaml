@@ -115,8 +115,8 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: The results of a function fill the state, so new runs may soon be refused.
-          description: "`ritornello status` names the function, and advises a shorter `keep`."
+          summary: The results of a function or handler fill the state, so new work may soon be refused.
+          description: "`ritornello status` names its theme, and advises a shorter `keep`."
           runbook: docs/operations.md#when-results-fill-the-state
       - alert: RitornelloWarning
         expr: max by (code) (ritornello_warnings{SELECTOR,code=~"(peer_)?certificate_expires|commits_slow|disk_full|disk_slow|backup_failed|backup_old|login_failing"}) > 0

@@ -20,7 +20,8 @@ SHIP, MAIL = 7, 8
 class Load:
     """Ends a run of `ship` and of `mail` every ten minutes, which fills the state in 15 hours."""
 
-    def __init__(self, keep_ms: int, theme: int = SHIP) -> None:
+    def __init__(self, keep_ms: int, theme: int = SHIP, *, is_handler: bool = False) -> None:
+        self.is_handler = is_handler
         self.driver, self.forecast = Driver(), Forecast()
         self.keep_ms, self.theme, self.refused = keep_ms, theme, 0
         self.driver.succeed(op.SetLimits((("state_bytes", MIB),)))
@@ -28,7 +29,8 @@ class Load:
     def run(self, hours: int) -> list[ClusterWarning | None]:
         driver, keep_ms, found = self.driver, self.keep_ms, []
         new = (SHIP, "ship", 0, keep_ms, b"%d" % keep_ms), (MAIL, "mail", 0, DAY_MS, b"")
-        driver.succeed(op.Declare(b"worker", new=new))
+        if not self.is_handler:
+            driver.succeed(op.Declare(b"worker", new=new))
         for _ in range(6 * hours):
             self._end(self.theme, bytes(9200), keep_ms)
             self._end(MAIL, b"", DAY_MS)
@@ -75,8 +77,24 @@ def test_the_warning_returns_soon_after_a_snapshot() -> None:
 
 
 @pytest.mark.slow
-def test_results_that_expire_in_time_get_no_warning() -> None:
-    assert not any(Load(12 * HOUR_MS).run(30))
+@pytest.mark.parametrize("is_handler", [False, True])
+def test_results_that_expire_in_time_get_no_warning(is_handler: bool) -> None:
+    assert not any(Load(12 * HOUR_MS, is_handler=is_handler).run(30))
+
+
+def test_it_names_the_theme_of_a_handler_and_advises_its_keep() -> None:
+    load = Load(DAY_MS, is_handler=True)
+    assert not any(load.run(2))
+    warning = load.run(3)[-1]
+    assert warning.theme == str(SHIP)
+    assert warning.text.endswith("too full for new jobs in about 12 h")
+    load.run(11)
+    assert not load.refused
+    load.run(2)
+    assert load.refused
+
+    (keep,) = re.findall(r'Give the handler `keep="(\w+)"`', warning.help)
+    assert not any(Load(duration_ms(keep), is_handler=True).run(16))
 
 
 @pytest.mark.parametrize("hours", slow_except([5, 17, 23], 17))
