@@ -33,6 +33,7 @@ _OPTION_GROUPS = {
         "max_active",
         "max_active_per_group",
         "max_starts_per_minute",
+        "max_starts_per_minute_per_group",
         "take_turns",
         "in_order",
     ),

@@ -17,6 +17,7 @@ _REPEAT_MAX_MS = LIMIT_RANGES["repeat_after_ms"].default
 _REPEAT_MS = 10 * SECOND_MS
 _MINUTE_US = 60_000_000
 _BURST_US = 250_000  # a few times the interval between Ticks
+_TICK_US = 100_000  # the usual interval between Ticks
 
 
 class Backoff(IntEnum):
@@ -112,6 +113,13 @@ class Policy:
         "How long a session stays parked before it is removed; 0: no limit.",
         since=9,
     )
+    max_starts_per_minute_per_group: int = bounded(
+        0,
+        0,
+        1_000_000,
+        "Rate limit per group: its sessions that Acquire delivers per minute; 0: no limit.",
+        since=PARKING_LEVEL,
+    )
 
     def delay_ms(self, session_id: int, attempts: int, level: int = LEVEL) -> int:
         """The delay until a session is due again after `attempts` attempts."""
@@ -127,16 +135,6 @@ class Policy:
             spread_ms = delay_ms * self.jitter_permille // 1000
             delay_ms += _mix(session_id, attempts) % (2 * spread_ms + 1) - spread_ms
         return min(delay_ms, _REPEAT_MAX_MS)
-
-    @property
-    def start_us(self) -> int:
-        """The time between two starts, rounded up to stay within the limit."""
-        return -(-_MINUTE_US // self.max_starts_per_minute)
-
-    @property
-    def burst_us(self) -> int:
-        """How far a theme may be ahead of its pace. Needed because time moves in Ticks."""
-        return max(_BURST_US - self.start_us, 0)
 
 
 class Defaults(NamedTuple):
@@ -157,6 +155,25 @@ NAMED_POLICY = Policy(backoff=int(Backoff.EXPONENTIAL))
 def ranges_at(level: int) -> dict[str, Range]:
     """The settings of a policy that a cluster of this level has."""
     return {name: allowed for name, allowed in POLICY_RANGES.items() if allowed.since <= level}
+
+
+def interval_us(per_minute: int) -> int:
+    """The time between two starts under a rate limit, rounded up to stay within the limit."""
+    return -(-_MINUTE_US // per_minute)
+
+
+def burst_us(per_minute: int, level: int) -> int:
+    """How far starts may be ahead of their pace. Needed because time moves in Ticks.
+
+    With at most one Tick, no second exceeds its share by more than a tenth, plus one start.
+    """
+    ahead_us = max(_BURST_US - interval_us(per_minute), 0)
+    return min(ahead_us, _TICK_US) if level >= PARKING_LEVEL else ahead_us
+
+
+def starts_at_once(per_minute: int) -> int:
+    """An upper bound for the starts that a rate limit allows between two Ticks, at any level."""
+    return max(_BURST_US // interval_us(per_minute), 1)
 
 
 def _mix(session_id: int, attempts: int) -> int:

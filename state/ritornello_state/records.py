@@ -32,7 +32,7 @@ from ritornello_state.limits import (
     WORKER_OVERHEAD_BYTES,
 )
 from ritornello_state.operations import GROUP_PAUSES, SHUTDOWNS, Cause
-from ritornello_state.policy import DEFAULT_POLICY, Defaults, Policy
+from ritornello_state.policy import DEFAULT_POLICY, Defaults, Policy, starts_at_once
 from ritornello_state.results import Result, weight
 from ritornello_state.size_accounting import SizeDiscounts
 from ritornello_state.transitions import ACTIVE, DONE, NOTHING, READY, STORED, WAITING, Phase
@@ -60,7 +60,8 @@ TURN: Final = 18
 INBOX: Final = 19
 START: Final = 20
 SUPERSEDED: Final = 21
-CHECK: Final = 22
+PACE: Final = 22
+CHECK: Final = 23
 
 NEVER: Final = -1
 # The due time of a result that has expired, and stays only for a parent. No Tick reaches it.
@@ -251,12 +252,16 @@ class Theme(Record):
 
         if policy.max_active:
             count = min(count, policy.max_active - self.counts[ACTIVE])
-        if policy.max_active_per_group and (self.grouped.size or self.packed_groups.size):
-            count = min(count, policy.max_active_per_group * len(self.ready))
+        if self.grouped.size or self.packed_groups.size:
+            if policy.max_active_per_group:
+                count = min(count, policy.max_active_per_group * len(self.ready))
+            if policy.max_starts_per_minute_per_group:
+                per_group = starts_at_once(policy.max_starts_per_minute_per_group)
+                count = min(count, per_group * len(self.ready))
         if policy.in_order:
             count = min(count, len(self.ready))
         if policy.max_starts_per_minute:
-            count = min(count, policy.burst_us // policy.start_us + 1)
+            count = min(count, starts_at_once(policy.max_starts_per_minute))
         return count
 
     @property
@@ -700,6 +705,28 @@ class Turn(Record):
         self.name = name
         self.at_ms = at_ms
         self.number = number  # the value of `Tables.turn`
+
+
+class Pace(Record):
+    """Like `Theme.started_us`, for a group with a rate limit. A new start is a new record.
+
+    It stays until that time, also if the group has no sessions, and no longer.
+    """
+
+    __slots__ = ("name", "started_us", "theme_id", "throttled_until_ms")
+    kind = PACE
+
+    def __init__(self, theme_id: int, name: str, started_us: int) -> None:
+        super().__init__()
+        self.theme_id = theme_id
+        self.name = name
+        self.started_us = started_us
+        self.throttled_until_ms = 0  # as for a theme; derived, and not stored
+
+    @property
+    def wake_ms(self) -> int:
+        """When the group may start a session again, or else when the record is dropped."""
+        return self.throttled_until_ms or -(-self.started_us // 1000)  # rounded up
 
 
 class ThemeName(Record):

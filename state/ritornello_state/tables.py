@@ -34,6 +34,7 @@ from ritornello_state.indexes.expiries import Expiries
 from ritornello_state.indexes.fingerprints import Fingerprints
 from ritornello_state.indexes.leases import LeaseCalendar
 from ritornello_state.indexes.links import Links
+from ritornello_state.indexes.paces import PaceTimers
 from ritornello_state.indexes.packed_sessions import PackedSessions
 from ritornello_state.indexes.starts import Starts
 from ritornello_state.indexes.superseded import SupersededResults
@@ -58,7 +59,14 @@ from ritornello_state.old_levels import (
 )
 from ritornello_state.operations import Cause
 from ritornello_state.parked_messages import UNRECEIVED, Discarded, ParkedMessage
-from ritornello_state.policy import DEFAULT_POLICY, NAMED_POLICY, POLICY_RANGES, Policy
+from ritornello_state.policy import (
+    DEFAULT_POLICY,
+    NAMED_POLICY,
+    POLICY_RANGES,
+    Policy,
+    burst_us,
+    interval_us,
+)
 from ritornello_state.records import (
     HELD_MS,
     ID_BITS,
@@ -74,6 +82,7 @@ from ritornello_state.records import (
     Function,
     Inbox,
     Message,
+    Pace,
     Parent,
     Pulse,
     Receipt,
@@ -111,10 +120,10 @@ _REMOVED: Final = EventKind.REMOVED
 _THEME_BITS: Final = 32
 _UNSTARTED_BYTES: Final = UNSTARTED.encode()
 _PART_SESSIONS: Final = 1024
-_ATTACHED: Final = (Value, Parent, SessionLink, Deletion, Turn, Inbox, Start, Superseded)
+_ATTACHED: Final = (Value, Parent, SessionLink, Deletion, Turn, Inbox, Start, Superseded, Pace)
 _NO_VALUES: Final[Mapping[str, Value]] = {}
 
-Attached = Value | Parent | SessionLink | Deletion | Turn | Inbox | Start | Superseded
+Attached = Value | Parent | SessionLink | Deletion | Turn | Inbox | Start | Superseded | Pace
 
 
 class Tables:
@@ -151,6 +160,7 @@ class Tables:
         "now_ms",
         "open_count",
         "overflowing",
+        "pace_timers",
         "packed",
         "packed_keys",
         "pulses",
@@ -233,6 +243,7 @@ class Tables:
 
         self.due_index = DueIndex()
         self.throttled = OrderedInts()  # throttled_until_ms << 32 | theme id
+        self.pace_timers = PaceTimers()
         self.expiring = OrderedInts()  # expiry of the first parked session << 32 | theme id
         self.leases = LeaseCalendar(self.unpacked.get, self.consumers.get)
         self.expiries = Expiries()  # the keys of receipts, by their time of expiry
@@ -851,6 +862,12 @@ class Tables:
             self.discounts.count_deletion(1)
         elif isinstance(record, Turn):
             self.themes[record.theme_id].groups.set_turn(record.name, record)
+        elif isinstance(record, Pace):
+            theme = self.themes[record.theme_id]
+            per_minute = theme.policy.max_starts_per_minute_per_group
+            record.throttled_until_ms = self._throttled_until_ms(record.started_us, per_minute)
+            theme.groups.set_pace(record.name, record)
+            self.pace_timers.add(record)
         elif isinstance(record, Inbox):
             self.inboxes.put(record.session_id, record)
             self.size_bytes += record.size_bytes
@@ -883,6 +900,9 @@ class Tables:
             self.discounts.count_deletion(-1)
         elif isinstance(record, Turn):
             self.themes[record.theme_id].groups.set_turn(record.name, None)
+        elif isinstance(record, Pace):
+            self.themes[record.theme_id].groups.set_pace(record.name, None)
+            self.pace_timers.remove(record)
         elif isinstance(record, Inbox):
             self.inboxes.pop(record.session_id)
             self.size_bytes -= record.size_bytes
@@ -1079,6 +1099,9 @@ class Tables:
         if policy.max_starts_per_minute != previous.max_starts_per_minute:
             theme.started_us = 0
             self.throttle(theme)
+        if policy.max_starts_per_minute_per_group != previous.max_starts_per_minute_per_group:
+            for pace in list(theme.groups.paces.values()):
+                self.discard(pace)
 
     def _unfinished_with_group(self, theme: Theme) -> list[tuple[str, int]]:
         """The group's name and the id of each open session of a theme that has a group."""
@@ -1107,8 +1130,20 @@ class Tables:
 
     def count_start(self, theme: Theme) -> None:
         """Update the pace of a theme that has handed out a session."""
-        theme.started_us = max(theme.started_us, self.now_ms * 1000) + theme.policy.start_us
+        cost_us = interval_us(theme.policy.max_starts_per_minute)
+        theme.started_us = max(theme.started_us, self.now_ms * 1000) + cost_us
         self.throttle(theme)
+
+    def move_pace(self, theme: Theme, group: str, by_us: int) -> None:
+        """Charge a group for a start, or refund one if `by_us` is negative."""
+        now_us = self.now_ms * 1000
+        started_us = now_us + by_us
+        last = theme.groups.paces.get(group)
+        if last is not None:
+            started_us = last.started_us + by_us
+            self.discard(last)
+        if started_us > now_us:
+            self.add(Pace(theme.theme_id, group, started_us))
 
     def throttle(self, theme: Theme) -> None:
         """Compute how long a theme must wait before its pace allows another start."""
@@ -1117,24 +1152,45 @@ class Tables:
             theme.throttled_until_ms = 0
 
         if theme.started_us:
-            until_ms = -(-(theme.started_us - theme.policy.burst_us) // 1000)  # rounded up
-            if until_ms > self.now_ms:
+            until_ms = self._throttled_until_ms(
+                theme.started_us, theme.policy.max_starts_per_minute
+            )
+            if until_ms:
                 theme.throttled_until_ms = until_ms
                 self.throttled.add(until_ms << _THEME_BITS | theme.theme_id)
 
+    def _throttled_until_ms(self, started_us: int, per_minute: int) -> int:
+        """When a pace allows the next start; 0: now."""
+        until_ms = -(-(started_us - burst_us(per_minute, self.level)) // 1000)  # rounded up
+        return until_ms if until_ms > self.now_ms else 0
+
     def end_throttling(self) -> None:
-        """Let Acquire use throttled themes again if their pace now allows another start."""
+        """Let Acquire use throttled themes and groups again if their pace now allows a start."""
         end = self.now_ms << _THEME_BITS | THEME_MAX
         for place in self.throttled.pop_until(end, len(self.throttled)):
             theme = self.themes[place & THEME_MAX]
             theme.throttled_until_ms = 0
             self.awake.add(theme)
 
+        # These are not paged, because a loaded state derives from its clock who is throttled.
+        for pace in self.pace_timers.due(self.now_ms):
+            if pace.throttled_until_ms:
+                self.awake.add(self.themes[pace.theme_id])
+            if pace.started_us <= self.now_ms * 1000:
+                self.discard(pace)
+            else:
+                self._detach(pace)
+                self.attach(pace)
+
     @property
     def next_start_ms(self) -> int | None:
-        """When the next throttled theme may start a session again, or None."""
+        """When `end_throttling` next has work, or None."""
         first = self.throttled.first()
-        return None if first is None else first >> _THEME_BITS
+        of_groups_ms = self.pace_timers.next_ms
+        if first is None:
+            return of_groups_ms
+        of_themes_ms = first >> _THEME_BITS
+        return of_themes_ms if of_groups_ms is None else min(of_themes_ms, of_groups_ms)
 
     def check_consumer(self, consumer_id: bytes) -> None:
         """Raise `Refused` if `open_consumer` would create an invalid consumer or exceed a limit."""
@@ -1460,6 +1516,7 @@ class Tables:
             records.INBOX: list(self.inboxes.values()),
             records.START: [start for starts in self.starts.values() for start in starts.records],
             records.SUPERSEDED: list(self.superseded.by_id.values()),
+            records.PACE: list(chain.from_iterable(self.pace_timers.by_time.values())),
         }
         return [by_kind.get(kind, ()) for kind in range(records.CHECK)]
 
@@ -1477,6 +1534,7 @@ class Tables:
         parts += [*self.deletions.packed.parts, *self.packed_keys.buckets.values()]
         parts += [*self.starts.parts, *self.superseded.by_id.parts]
         parts += [*self.superseded.by_key.parts, *self.superseded.evictable.parts]
+        parts += self.pace_timers.by_time.values()
 
         for theme in self.themes.values():
             if theme.population > _PART_SESSIONS:
@@ -1486,7 +1544,7 @@ class Tables:
                 parts += [*theme.parked.parts, *theme.groups.turns.parts]
                 parts += theme.packed_groups.parts
                 parts += () if theme.groups.ranks is None else theme.groups.ranks.parts
-            parts += [theme, *theme.grouped.parts]
+            parts += [*theme.groups.paces.parts, theme, *theme.grouped.parts]
             theme.grouped = ShardedDict()  # groups refer to their theme
 
         sessions = list(self.unpacked.values())

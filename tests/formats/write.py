@@ -55,6 +55,7 @@ from tests.support.archives import pack
 
 CHATS = 12  # the theme of the sessions with inboxes
 SUSPECTS = 13  # the theme of the session that is handed back
+_PACED = 20
 _DECLARATION = b'{"parameters":[],"attempts":3,"keep_ms":600000}'
 
 
@@ -146,6 +147,9 @@ async def live(directory: Path) -> None:
         await _converse(node)
         await _hand_back(node)
         await _park_message(node)
+        await node.submit(SetPolicy(_PACED, (("max_starts_per_minute_per_group", 1),)))
+        await node.submit(New(_PACED, group="customer", repeat_after_ms=0))
+        await node.submit(Acquire((_PACED,)))
         index = node.machine.applied_index
         while node.status().checkpoint_index < index:  # noqa: ASYNC110 - there is no event
             await asyncio.sleep(0.01)

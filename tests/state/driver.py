@@ -186,6 +186,7 @@ def contents(machine: StateMachine) -> dict[tuple[int, object], object]:
 PARKED_ID, STORED_ID, READY_ID, ACTIVE_ID, CONSUMED_ID, REMOVED_ID = 1, 2, 3, 4, 5, 6
 WAITING_ID, DONE_ID = 11, 12
 RICH_THEME, PAUSED_THEME = 7, 8
+PACED_THEME = 10
 RICH_KEYS = {PARKED_ID: b"parked", STORED_ID: b"stored", READY_ID: b"ready", ACTIVE_ID: b"active"}
 RICH_NOW_MS = 1_000_000
 RICH_CONSUMER = b"consumer-1"
@@ -261,6 +262,12 @@ def rich_batches(level: int = LEVEL) -> list[bytes]:
     driver.apply(
         Finish(renewed, driver.epoch(renewed), b"result", 3_600_000),
         Send(renewed, "again", start=b""),
+    )
+    driver.raise_level(15)
+    driver.apply(
+        SetPolicy(PACED_THEME, (("max_starts_per_minute_per_group", 1),)),
+        New(PACED_THEME, repeat_after_ms=0, group="ann"),
+        Acquire((PACED_THEME,)),
     )
     return driver.batches
 

@@ -131,7 +131,7 @@ from ritornello_state.operations import (
     WithoutMessages,
 )
 from ritornello_state.parked_messages import UNRECEIVED, ParkedMessage
-from ritornello_state.policy import POLICY_RANGES, Backoff, Policy
+from ritornello_state.policy import POLICY_RANGES, Backoff, Policy, interval_us
 from ritornello_state.records import (
     CANCEL,
     ERROR,
@@ -342,6 +342,7 @@ class ModelTheme:
     defaults: dict[str, int] = field(default_factory=dict)
     manual: set[str] = field(default_factory=set)  # only while there are defaults
     turns: dict[str, tuple[int, int]] = field(default_factory=dict)  # time and number, by group
+    paces_us: dict[str, int] = field(default_factory=dict)  # when a group has paid for its starts
 
 
 @dataclass
@@ -498,7 +499,7 @@ class Model:
             return None
         if self.next_start_ms(theme) > self.now_ms:
             return None
-        paused = self.paused_groups(theme_id)
+        paused = {*self.paused_groups(theme_id), *self.throttled_groups(theme)}
         first: dict[str, ModelSession] = {}  # of each group that may be served, in their order
         for one in self.ready_ids(theme_id):
             group = self.state.sessions[one].group
@@ -553,7 +554,9 @@ class Model:
         ready = [self.state.sessions[session_id] for session_id in self.ready_ids(absent.theme)]
         offered = [session for session in ready if not session.group]
 
-        for group in {session.group for session in ready} - {"", *self.paused_groups(absent.theme)}:
+        throttled = self.throttled_groups(self.state.themes[absent.theme])
+        held_back = {*self.paused_groups(absent.theme), *throttled}
+        for group in {session.group for session in ready} - {"", *held_back}:
             members = [other for other in others if other.group == group]
             active = [member.phase for member in members].count(Phase.ACTIVE)
             queue = [session for session in ready if session.group == group]
@@ -621,13 +624,27 @@ class Model:
 
         Each earlier start sets an earliest time for the next one. The latest of these times counts.
         """
+        per_minute = theme.policy.max_starts_per_minute
         costs_us = [cost_us for _, cost_us in theme.starts]
         since = [
-            start_ms * 1000 + sum(costs_us[position:]) - theme.policy.burst_us
+            start_ms * 1000 + sum(costs_us[position:]) - self.burst_us(per_minute)
             for position, (start_ms, _) in enumerate(theme.starts)
             if start_ms is not None
         ]
         return ceil(max(since, default=0) / 1000)
+
+    def burst_us(self, per_minute: int) -> int:
+        ahead_us = max(250_000 - interval_us(per_minute), 0)
+        return ahead_us if self.level < PARKING_LEVEL else min(ahead_us, 100_000)
+
+    def throttled_groups(self, theme: ModelTheme) -> dict[str, int]:
+        """The groups that are too far ahead of their pace, with the time of their next start."""
+        per_minute = theme.policy.max_starts_per_minute_per_group
+        starts_ms = {
+            name: ceil((at_us - self.burst_us(per_minute)) / 1000)
+            for name, at_us in theme.paces_us.items()
+        }
+        return {name: at_ms for name, at_ms in starts_ms.items() if at_ms > self.now_ms}
 
     def can_serve(self, theme_id: int) -> bool:
         return self.next_id(theme_id) is not None
@@ -893,6 +910,8 @@ class Model:
             busy = {one.group for one in self.of_theme(theme_id, Phase.READY, Phase.ACTIVE)}
             busy |= self.paused_groups(theme_id)
             theme.turns = {name: one for name, one in theme.turns.items() if name in busy}
+            now_us = self.now_ms * 1000
+            theme.paces_us = {name: at for name, at in theme.paces_us.items() if at > now_us}
             is_default = theme.policy == self.first_policy(theme_id) and not theme.paused
             is_default = is_default and not theme.defaults
             if is_default and not self.of_theme(theme_id) and theme_id not in self.overlooked:
@@ -1820,9 +1839,13 @@ class Model:
         theme = self.state.themes[session.theme]
         if theme.turns.get(session.group, (None,))[0] == session.updated_ms:
             del theme.turns[session.group]
+        paid_us = (self.now_ms - session.updated_ms) * 1000
         if theme.starts:
-            unpaid_us = theme.policy.start_us - (self.now_ms - session.updated_ms) * 1000
+            unpaid_us = interval_us(theme.policy.max_starts_per_minute) - paid_us
             theme.starts.append((None, -max(unpaid_us, 0)))
+        if session.group in theme.paces_us:
+            unpaid_us = interval_us(theme.policy.max_starts_per_minute_per_group) - paid_us
+            theme.paces_us[session.group] -= max(unpaid_us, 0)
 
     def _keeps_place(self, session: ModelSession, cause: int, pause_ms: int | None) -> bool:
         interruptions = [(Cause.SHUTDOWN, None), (Cause.SHUTDOWN, 0)]
@@ -1934,10 +1957,17 @@ class Model:
                     theme.served = state.turn
                     if theme.policy.take_turns and session.group:
                         theme.turns[session.group] = self.now_ms, state.turn
-                    if theme.policy.max_starts_per_minute:
-                        theme.starts.append((self.now_ms, theme.policy.start_us))
+                    self._count_start(theme, session.group)
                     served = True
         return tuple(acquired)
+
+    def _count_start(self, theme: ModelTheme, group: str) -> None:
+        policy = theme.policy
+        if policy.max_starts_per_minute:
+            theme.starts.append((self.now_ms, interval_us(policy.max_starts_per_minute)))
+        if policy.max_starts_per_minute_per_group and group:
+            since_us = max(theme.paces_us.get(group, 0), self.now_ms * 1000)
+            theme.paces_us[group] = since_us + interval_us(policy.max_starts_per_minute_per_group)
 
     def do_AcquireSession(self, operation: AcquireSession) -> Result:  # noqa: N802
         session = self._find_allowed(operation, None, Act.ACQUIRE_SESSION, operation.if_revision)
@@ -2021,6 +2051,7 @@ class Model:
         later += [] if self.level >= LINKS_LEVEL else ["in_order"]
         later += [] if self.level >= DECLARATIONS_LEVEL else ["history"]
         later += [] if self.level >= TURNS_LEVEL else ["take_turns", "keep_parked_ms"]
+        later += [] if self.level >= PARKING_LEVEL else ["max_starts_per_minute_per_group"]
         return {name: one for name, one in POLICY_RANGES.items() if name not in later}
 
     def do_SetPolicy(self, operation: SetPolicy) -> Result:  # noqa: N802
@@ -2064,6 +2095,8 @@ class Model:
         theme = self.state.themes[theme_id]
         if policy.max_starts_per_minute != theme.policy.max_starts_per_minute:
             theme.starts = []
+        if policy.max_starts_per_minute_per_group != theme.policy.max_starts_per_minute_per_group:
+            theme.paces_us = {}
         theme.policy = policy
         self.state.events.append((EventKind.POLICY_CHANGED, 0, theme_id, None, 0))
 

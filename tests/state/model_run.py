@@ -711,6 +711,9 @@ class Run:
         ]
         starts_ms = map(model.next_start_ms, model.state.themes.values())
         times += [one for one in starts_ms if one > model.now_ms]
+        for theme in model.state.themes.values():
+            times += model.throttled_groups(theme).values()
+            times += [-(-at_us // 1000) for at_us in theme.paces_us.values()]
         times += [expires_ms for expires_ms, *_ in model.parked_expiries()]
         times += [model.now_ms] if model.ended_links() else []
         next_wake_ms = self.machine.next_wake_ms

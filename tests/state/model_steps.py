@@ -174,6 +174,7 @@ _POLICIES: dict[str, tuple[int, ...]] = {
     "max_active_per_group": (1, 1, 2),
     # The first value allows one start in 20 s, which is longer than most runs.
     "max_starts_per_minute": (3, 60, 300, 600),
+    "max_starts_per_minute_per_group": (3, 60, 300, 600),
     "in_order": (1,),
     "history": (1, 2, 3, 3, 4),
     "take_turns": (1,),
@@ -183,6 +184,7 @@ _POLICIES: dict[str, tuple[int, ...]] = {
 _SHARING: tuple[str, ...] = (
     "max_active_per_group",
     "max_starts_per_minute",
+    "max_starts_per_minute_per_group",
     "in_order",
     "in_order",
 )

@@ -21,6 +21,7 @@ from ritornello_state.records import (
     FUNCTION,
     HELD_MS,
     INBOX,
+    PACE,
     PULSE,
     SCHEDULE_KEY,
     START,
@@ -113,6 +114,7 @@ class DeclaringModel(Model):
             found |= {(DECLARATION, (theme, h, *one)) for h, one in function.declarations.items()}
         for theme_id, its in self.state.themes.items():
             found |= {(TURN, (theme_id, name, *turn)) for name, turn in its.turns.items()}
+            found |= {(PACE, (theme_id, name, at_us)) for name, at_us in its.paces_us.items()}
         for worker_id, one in self.workers.items():
             declared = tuple(sorted(one.declared.items()))
             found.add((WORKER, (worker_id, *one.about, one.started_ms, declared)))

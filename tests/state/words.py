@@ -72,6 +72,7 @@ from ritornello_state.records import (
     MESSAGE,
     META,
     NAME,
+    PACE,
     PARENT,
     PULSE,
     RECEIPT,
@@ -125,6 +126,7 @@ _KIND_NAMES = {
     INBOX: "inbox",
     START: "start",
     SUPERSEDED: "superseded",
+    PACE: "pace",
 }
 
 

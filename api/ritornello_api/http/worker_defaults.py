@@ -26,6 +26,7 @@ _LIMITS = (
     "max_attempts",
     "max_sessions",
     "max_starts_per_minute",
+    "max_starts_per_minute_per_group",
     "take_turns",
 )
 

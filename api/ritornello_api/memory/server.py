@@ -93,7 +93,10 @@ class MemoryServer:
                 case Phase.READY if session.theme.throttled_until_ms:
                     due_times_ms.append(session.theme.throttled_until_ms)
                 case Phase.READY if not session.theme.groups.is_paused(session.group):
-                    return self.now_ms
+                    until_ms = session.theme.groups.throttled_until_ms(session.group)
+                    if not until_ms:
+                        return self.now_ms
+                    due_times_ms.append(until_ms)
                 case Phase.STORED | Phase.WAITING:
                     is_due = session.due_ms <= self.now_ms
                     is_ignored = session.key == besides.encode()

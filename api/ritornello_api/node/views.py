@@ -107,7 +107,7 @@ def _held_back(session: Session) -> str | UnsetType:
         return "paused"
     if theme.overflows:
         return "state_bytes"
-    if not is_group_free(session):
+    if not is_group_free(session) or theme.groups.throttled_until_ms(session.group):
         return "group"
     if not theme.has_room:
         return "max_active"

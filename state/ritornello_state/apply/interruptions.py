@@ -7,7 +7,7 @@ From level 14 on, a holder that has not started a session can *hand it back*, wi
 
 * It counts neither as an attempt nor against `RETURNS_MAX`.
 * The session gets its exact due time back, also after a delay.
-* The theme's rate limit gets its start back, and the session's group its turn.
+* The rate limits get their start back, and the session's group its turn.
 * The entry in the history lasts only until the next one.
 
 Epoch and revision still rise, for fencing. The marker is a reason and not a cause, so that older
@@ -19,7 +19,7 @@ from typing import Final
 from ritornello_state.limits import RETURNS_MAX
 from ritornello_state.old_levels import TIES_LEVEL
 from ritornello_state.operations import Cause
-from ritornello_state.policy import DEFAULT_POLICY
+from ritornello_state.policy import DEFAULT_POLICY, interval_us
 from ritornello_state.records import ID_MASK, PRIORITY_SHIFT, HistoryEntry, Session
 from ritornello_state.tables import Tables
 
@@ -109,9 +109,14 @@ def refund_delivery(tables: Tables, session: Session) -> None:
         tables.discard(turn)
 
     # The time since the delivery has already paid back a part. More would exceed the rate limit.
+    paid_us = (tables.now_ms - delivered_ms) * 1000
     if theme.started_us:
-        unpaid_us = theme.policy.start_us - (tables.now_ms - delivered_ms) * 1000
+        unpaid_us = interval_us(theme.policy.max_starts_per_minute) - paid_us
         tables.change_tracker.will_change(theme)
         theme.started_us = max(theme.started_us - max(unpaid_us, 0), 0)
         tables.throttle(theme)
+        tables.awake.add(theme)
+    if session.group in theme.groups.paces:
+        unpaid_us = interval_us(theme.policy.max_starts_per_minute_per_group) - paid_us
+        tables.move_pace(theme, session.group, -max(unpaid_us, 0))
         tables.awake.add(theme)

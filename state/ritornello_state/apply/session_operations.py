@@ -63,6 +63,7 @@ from ritornello_state.operations import (
     Remove,
     Replace,
 )
+from ritornello_state.policy import interval_us
 from ritornello_state.records import HELD_MS, SCHEDULE_KEY, Session, Theme
 from ritornello_state.results import Acquired, Created, Done, Dropped, Stored
 from ritornello_state.tables import Tables
@@ -367,6 +368,9 @@ class SessionOperations:
             self._tables.count_turn(theme, session.group)
         if theme.policy.max_starts_per_minute:
             self._tables.count_start(theme)
+        if theme.policy.max_starts_per_minute_per_group and session.group:
+            cost_us = interval_us(theme.policy.max_starts_per_minute_per_group)
+            self._tables.move_pace(theme, session.group, cost_us)
 
     def acquire_session(self, operation: tuple[Any, ...]) -> Acquired:
         _, target, consumer_id, if_revision = operation

@@ -39,7 +39,7 @@ RESULTS_VERSION: Final = 10  # the same records, but results count as less
 INBOXES_VERSION: Final = 11  # adds inboxes
 STARTS_VERSION: Final = 12  # adds the starts of messages, and superseded results
 OVERFLOW_VERSION: Final = 13  # adds `OVERFLOWS`
-PARKING_VERSION: Final = 14  # the same records, but some results are parked messages
+PARKING_VERSION: Final = 14  # adds the paces of groups; some results are parked messages
 # The first level that writes each of the later versions.
 LEVEL_BY_VERSION: Final = {
     FUNCTIONS_VERSION: FUNCTIONS_LEVEL,
@@ -131,6 +131,7 @@ FIELDS: Final[dict[int, tuple[str, ...]]] = {
     records.INBOX: ("session_id", "first_unseen", "start_number", "start"),
     records.START: ("session_id", "first_number", "last_number", "data"),
     records.SUPERSEDED: ("session_id", "key"),
+    records.PACE: ("theme_id", "name", "started_us"),
     records.CHECK: ("digest", "applied_index"),
 }
 
@@ -144,6 +145,7 @@ _PAIRS: Final = (
     records.DELETION,
     records.TURN,
     records.START,
+    records.PACE,
 )
 KEYS: Final = {kind: names[: 2 if kind in _PAIRS else 1] for kind, names in FIELDS.items()}
 Identity = int | bytes | str | tuple[str, int] | tuple[int, int] | tuple[int, str]

@@ -8,6 +8,8 @@ active sessions.
 A group is paused while one of its stored sessions says so (`Session.pauses_group`). So the pause
 needs no timer: it ends when that session is due.
 
+A group that is ahead of its `Pace` is *throttled*: it offers no session until a Tick ends that.
+
 With the policy `in_order`, the unfinished sessions of each group stand in a *line*, by id. Only the
 first one gets into the theme's queue, and only while no session of its group is active. Other
 themes have no line. So a change of this setting takes time for each session that has a group.
@@ -18,7 +20,7 @@ in the theme's queue has a group. So the theme's queue still tells how long sess
 pointer that goes round the groups would need no records, but new groups or urgent sessions could
 keep it from coming back.
 
-Only the turns are stored. The rest is rebuilt from the sessions, their group names and the policy.
+Only turns and paces are stored. The rest is rebuilt from the sessions, their groups and the policy.
 """
 
 from collections.abc import Iterable
@@ -28,7 +30,7 @@ from ritornello_state.containers.ordered_ints import OrderedInts
 from ritornello_state.containers.sharded_dict import ShardedDict
 
 if TYPE_CHECKING:
-    from ritornello_state.records import Turn
+    from ritornello_state.records import Pace, Turn
 
 _ID_BITS: Final = 64  # the same as `records.ID_BITS`
 _ID_MASK: Final = (1 << _ID_BITS) - 1
@@ -50,7 +52,17 @@ class _Group:
 class GroupQueues:
     """The groups of a theme that are paused, or have ready or active sessions."""
 
-    __slots__ = ("_active", "_bound", "_ready", "by_name", "line", "places", "ranks", "turns")
+    __slots__ = (
+        "_active",
+        "_bound",
+        "_ready",
+        "by_name",
+        "line",
+        "paces",
+        "places",
+        "ranks",
+        "turns",
+    )
 
     def __init__(self, ready: OrderedInts, bound: int) -> None:
         """`ready` is the theme's queue. `bound` is the limit for each group; 0: no limit."""
@@ -66,6 +78,7 @@ class GroupQueues:
         self.ranks: OrderedInts | None = None
         # The last turn of each group. It is dropped at the end of the batch that forgets the group.
         self.turns: ShardedDict[str, Turn] = ShardedDict()
+        self.paces: ShardedDict[str, Pace] = ShardedDict()  # also of groups without sessions
 
     def add(self, name: str, place: int) -> None:
         """Move a ready session from the theme's queue to its group's queue."""
@@ -135,6 +148,16 @@ class GroupQueues:
             self.turns.put(name, turn)
         self._update_queue(name, self._open(name))
 
+    def set_pace(self, name: str, pace: "Pace | None") -> None:
+        """Set the pace of a group, or forget it."""
+        if pace is None:
+            self.paces.pop(name)
+        else:
+            self.paces.put(name, pace)
+        group = self.by_name.get(name)
+        if group is not None:
+            self._update_queue(name, group)
+
     def enter_line(self, name: str, session_id: int) -> None:
         """Add an unfinished session to the line, if there is one."""
         if self.line is not None:
@@ -158,6 +181,11 @@ class GroupQueues:
     def is_paused(self, name: str) -> bool:
         group = self.by_name.get(name)
         return group is not None and group.pauses > 0
+
+    def throttled_until_ms(self, name: str) -> int:
+        """When a group's pace allows its next start; 0: now."""
+        pace = self.paces.get(name)
+        return 0 if pace is None else pace.throttled_until_ms
 
     def queues(self) -> Iterable[OrderedInts]:
         return [group.queue for group in self.by_name.values()]
@@ -183,6 +211,8 @@ class GroupQueues:
             # With `in_order`, only the group's oldest session may start, and only if it is ready.
             first = None if group.active else self.places.get(_first(self.line, name))
         if group.pauses or 0 < self._bound <= group.active:
+            first = None
+        if self.paces.size and self.throttled_until_ms(name):
             first = None
 
         if first != group.queued:

@@ -7,7 +7,7 @@ from ritornello_state.errors import DamagedStateError
 _KINDS = (
     *("META", "theme", "consumer", "window", "answers", "receipt", "session", "message"),
     *("name", "group", "value", "parent", "link", "function", "declaration", "worker", "pulse"),
-    *("deletion", "turn", "inbox", "start", "superseded", "CHECK"),
+    *("deletion", "turn", "inbox", "start", "superseded", "pace", "CHECK"),
 )
 
 

@@ -89,6 +89,7 @@ class Loader:
             records.INBOX: _inbox,
             records.START: _start,
             records.SUPERSEDED: _superseded,
+            records.PACE: _pace,
         }
 
     def feed(self, items: Iterable[layout.Item]) -> None:
@@ -508,3 +509,15 @@ def _superseded(tables: Tables, fields: tuple[Any, ...]) -> records.Superseded:
     superseded = tables.as_superseded(done, key)
     tables.attach(superseded)
     return superseded
+
+
+def _pace(tables: Tables, fields: tuple[Any, ...]) -> records.Pace:
+    theme_id, name, started_us = fields
+    theme = tables.themes[theme_id]
+    require(theme.policy.max_starts_per_minute_per_group > 0, "its theme has no rate per group")
+    require(type(name) is str and name not in theme.groups.paces, "duplicate, or an invalid name")
+    require(checked_int(started_us, _STARTED_MAX_US) > tables.now_ms * 1000, "it has expired")
+
+    pace = records.Pace(theme_id, name, started_us)
+    tables.attach(pace)
+    return pace

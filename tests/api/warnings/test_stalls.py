@@ -124,6 +124,7 @@ SETTINGS: dict[str, dict[str, object]] = {
     "max_sessions": {"max_sessions": 30},
     "max_active_per_group": {"max_active_per_group": 1},
     "max_starts_per_minute": {"max_starts_per_minute": 1},
+    "max_starts_per_minute_per_group": {"max_starts_per_minute_per_group": 1},
     "in_order": {"in_order": 1},
     "history": {"history": "full"},
     "take_turns": {"take_turns": 1},

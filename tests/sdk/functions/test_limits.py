@@ -118,6 +118,20 @@ async def test_a_test_advances_its_clock_for_a_pace(ritornello_server: LocalServ
     assert times_ms[-1] - times_ms[0] == pytest.approx(60_000, abs=1000)
 
 
+async def test_each_group_has_its_own_rate(ritornello_server: LocalServer) -> None:
+    app = ritornello.App()
+
+    @app.function(max_starts_per_minute_per_group=2)
+    async def ship(_customer: str) -> int:
+        return ritornello_server.clock.now_ms
+
+    async with ritornello_server.run(app):
+        begun_ms = ritornello_server.clock.now_ms
+        runs = await ship.start_many([("ann",)] * 3 + [("bob",)] * 2, group=lambda name: name)
+        waits_s = [round((await run.result() - begun_ms) / 1000) for run in runs]
+    assert waits_s == [0, 30, 60, 0, 30]
+
+
 async def test_a_worker_does_not_start_without_its_limits(
     app: ritornello.App, monkeypatch: pytest.MonkeyPatch
 ) -> None:

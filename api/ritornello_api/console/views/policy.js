@@ -22,6 +22,7 @@ const TITLES = {
   max_sessions: "Maximum sessions",
   max_active_per_group: "Concurrency per group",
   max_starts_per_minute: "Starts per minute",
+  max_starts_per_minute_per_group: "Starts per minute per group",
   in_order: "FIFO per group (0 or 1)",
   take_turns: "Fair scheduling (0 or 1)",
   keep_parked_ms: "Remove parked sessions after",

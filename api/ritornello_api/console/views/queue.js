@@ -24,6 +24,11 @@ export function Queue({ theme, group, heldBack }) {
   }
   if (heldBack === "group") {
     const most = policy.max_active_per_group;
+    const rate = policy.max_starts_per_minute_per_group;
+    if (rate) {
+      return html`Its group <b>${group}</b> is busy, paused or at its rate limit: the policy of
+        ${" "}${link} allows ${count(rate, "start")} per minute in each group.`;
+    }
     if (policy.in_order) {
       return html`It is waiting for earlier work in its group <b>${group}</b>: the policy of
         ${" "}${link} is FIFO per group.`;

@@ -130,6 +130,13 @@ CREATE TABLE session_values (
     PRIMARY KEY (session_id, name)
 ) WITHOUT ROWID;
 
+CREATE TABLE paces (
+    theme_id INTEGER,
+    name TEXT,
+    started_us INTEGER NOT NULL,
+    PRIMARY KEY (theme_id, name)
+) WITHOUT ROWID;
+
 CREATE TABLE parents (
     session_id INTEGER PRIMARY KEY,
     generation INTEGER NOT NULL
