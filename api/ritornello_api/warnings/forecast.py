@@ -59,13 +59,16 @@ class Forecast:
             return
         self._updated_ms = now_ms
 
-        earlier, self._samples = self._samples, {}
+        earlier = self._samples
+        self._samples = {}  # this forgets the themes that are gone
         trends = {}
         for theme, last in _take_samples(state, now_ms):
-            samples = self._samples[theme] = earlier.get(theme) or deque(maxlen=_SAMPLES)
+            samples = earlier.get(theme) or deque(maxlen=_SAMPLES)
             if samples and last.finished_bytes < samples[-1].finished_bytes:
                 samples.clear()  # after a snapshot, the state counts from 0 again
             samples.append(last)
+            self._samples[theme] = samples
+
             if last.kept_bytes:
                 first = samples[0]
                 span_ms = max(now_ms - first.time_ms, _SPAN_MIN_MS)

@@ -50,10 +50,10 @@ def batch_handler_for(
             if arguments := call.prepare():
                 with call.in_hooks():
                     calls = watch_calls()
-                    made = watch_verdicts()
+                    made_verdicts = watch_verdicts()
                     returned = await call.definition.call(*arguments)
                     await refuse_unawaited_async(calls)
-                    call.note(returned, made)
+                    call.note(returned, made_verdicts)
 
     # `frames.stack_of_thread` knows this function by its name.
     def handle_sync(batch: Batch) -> None:
@@ -62,10 +62,10 @@ def batch_handler_for(
             if arguments := call.prepare():
                 with call.in_hooks():
                     calls = watch_calls()
-                    made = watch_verdicts()
+                    made_verdicts = watch_verdicts()
                     returned = call.definition.call(*arguments)
                     refuse_unawaited(calls)
-                    call.note(returned, made)
+                    call.note(returned, made_verdicts)
 
     if parts.test_environment is not None:
         batching = batching._replace(linger_s=min(batching.linger_s, _TEST_LINGER_S))
@@ -153,7 +153,7 @@ class _Call:
         for session in self._sessions:
             session._core_held.explain = explain
 
-    def note(self, returned: object, made: list[object]) -> None:
+    def note(self, returned: object, made_verdicts: list[object]) -> None:
         """Assign a verdict to each session. Raises ValueError, and the errors of `verdict_for`."""
         sessions = self._sessions
         if returned is None or isinstance(returned, Verdict | LaterBase):
@@ -173,10 +173,10 @@ class _Call:
             )
 
         # A dropped verdict raises `Park`, so the batch is split until its session is alone.
-        used = set(map(id, returned)) if made else ()
-        unused = [verdict for verdict in made if id(verdict) not in used]
+        used = set(map(id, returned)) if made_verdicts else ()
+        unused = [verdict for verdict in made_verdicts if id(verdict) not in used]
         for session, answer in zip(sessions, returned, strict=True):
-            if session.is_held:  # or else it was lost, or the handler has ended it
+            if session.is_held:  # The others were lost, or the handler has ended them.
                 verdict = verdict_for(answer, session, unused, self.definition.keeping)
                 if verdict is not None:
                     session.verdict = verdict

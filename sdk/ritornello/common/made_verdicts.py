@@ -11,23 +11,23 @@ _MAKER_DEPTH = 3  # `note_made`, two frames of the constructor, and then its cal
 
 def watch_verdicts() -> list[object]:
     """Call this before a handler, in its context. The list gets its unused verdicts."""
-    made: list[object] = []
-    _made.set(made)
-    return made
+    verdicts: list[object] = []
+    _made.set(verdicts)
+    return verdicts
 
 
 def note_made(verdict: object) -> None:
     """Remember a verdict or a `Later`, if a handler makes it."""
-    made = _made.get()
+    verdicts = _made.get()
     # Only functions have this flag. A module that the handler imports may define constants.
-    if made is not None and sys._getframe(_MAKER_DEPTH).f_code.co_flags & CO_OPTIMIZED:
-        made.append(verdict)
+    if verdicts is not None and sys._getframe(_MAKER_DEPTH).f_code.co_flags & CO_OPTIMIZED:
+        verdicts.append(verdict)
 
 
 def note_used(verdict: object) -> None:
     """Forget a verdict, because a session has got it."""
-    if made := _made.get():
-        for position, unused in enumerate(made):
+    if verdicts := _made.get():
+        for position, unused in enumerate(verdicts):
             if unused is verdict:  # an equal verdict may have been dropped
-                del made[position]
+                del verdicts[position]
                 return

@@ -41,11 +41,11 @@ async def call_async(
 ) -> Verdict | None:
     """Call a handler, and return its verdict: see `verdict_for`."""
     calls = watch_calls()
-    made = watch_verdicts()
+    made_verdicts = watch_verdicts()
     returned = await handle(session)
     if calls:
         await refuse_unawaited_async(calls)
-    return verdict_for(returned, session, made, keeping)
+    return verdict_for(returned, session, made_verdicts, keeping)
 
 
 def call_sync(
@@ -53,11 +53,11 @@ def call_sync(
 ) -> Verdict | None:
     """Like `call_async`, for a `def` handler."""
     calls = watch_calls()
-    made = watch_verdicts()
+    made_verdicts = watch_verdicts()
     returned = handle(session)
     if calls:
         refuse_unawaited(calls)
-    return verdict_for(returned, session, made, keeping)
+    return verdict_for(returned, session, made_verdicts, keeping)
 
 
 def verdict_for(
