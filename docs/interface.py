@@ -42,6 +42,7 @@ _MADE_BY_THE_CLIENT = {
     "Function",
     "FunctionWorker",
     "HeldSession",
+    "Job",
     "Opening",
     "Run",
     "RunningApp",

@@ -28,9 +28,9 @@ from ritornello.functions.backend.routes import Routes
 from ritornello.functions.backend.testing import run_backend_of
 from ritornello.functions.calling.actions import change_runs, query_for
 from ritornello.functions.calling.function import Function
+from ritornello.functions.calling.job import Job, as_step, check_value_name, step_for, until_ms_of
 from ritornello.functions.calling.lists import RunFilter, RunSummary, checked_queries, list_runs
 from ritornello.functions.calling.results import Ends, results_of
-from ritornello.functions.calling.run import Run, as_step, check_value_name, step_for, until_ms_of
 from ritornello.functions.core.interruptions import Cancelled
 from ritornello.functions.definition import Definition
 from ritornello.functions.event_loop.loop import WatchedLoop
@@ -63,6 +63,7 @@ from ritornello.workers.sigterm import sigterm
 
 P = ParamSpec("P")
 R = TypeVar("R")
+J = TypeVar("J", bound=Job[Any])
 
 
 class App(AppBase):
@@ -194,10 +195,10 @@ class App(AppBase):
 
     async def as_completed(
         self,
-        runs: Iterable[Run[R]],
+        runs: Iterable[J],
         timeout: Seconds | None = None,
-    ) -> AsyncIterator[Run[R]]:
-        """Yield each run as soon as it has ended. The runs can belong to different functions.
+    ) -> AsyncIterator[J]:
+        """Yield each run or job as soon as it has ended. They can belong to different themes.
 
         A yielded run's `result` method returns or raises immediately. Raises `DeadlineExceeded` if
         not all runs end within `timeout`.
@@ -207,9 +208,9 @@ class App(AppBase):
             yield run
 
     def results(
-        self, runs: Iterable[Run[R]], timeout: Seconds | None = None
+        self, runs: Iterable[Job[R]], timeout: Seconds | None = None
     ) -> Coroutine[Any, Any, list[R | RunParked | SessionNotFound]]:
-        """Wait until all runs have ended, and return the result of each, in the order of `runs`.
+        """Wait until all runs or jobs have ended, and return the result of each, in their order.
 
         If a run is parked or no longer exists, its entry is the error that `Run.result` would
         raise. Raises `DeadlineExceeded` if not all runs end within `timeout`. In a function, this

@@ -27,6 +27,14 @@ S = TypeVar("S", bound=HeldSession)
 T = TypeVar("T")
 
 
+def trace_for(parts: AppParts, given: Trace | None) -> Trace | None:
+    """The trace for a new session: the given one, or else that of the options or of a hook."""
+    trace = given or (parts.options.trace and parts.options.trace())
+    for hooks in parts.hooks:
+        trace = trace or hooks._trace_for_new_session()
+    return trace
+
+
 class _AppCalls(Calls):
     def __init__(self, parts: AppParts, on_write: Callable[[], None]) -> None:
         super().__init__(parts.options)
@@ -34,10 +42,7 @@ class _AppCalls(Calls):
         self._on_write = on_write
 
     def trace(self, given: Trace | None) -> Trace | None:
-        trace = super().trace(given)
-        for hooks in self._parts.hooks:
-            trace = trace or hooks._trace_for_new_session()
-        return trace
+        return trace_for(self._parts, given)
 
     def once(self, fields: Fields, key: str | None, timeout: Seconds | None) -> Request:
         self._on_write()
@@ -56,10 +61,9 @@ def _enqueues(fields: Fields) -> bool:
 class AppClientBase(ClientBase[S]):
     """Uses the current connections of an app, and shows the guard each write."""
 
-    def __init__(self, parts: AppParts, writer: str = "app.client()") -> None:
-        """`writer` is what the guard's warnings call this client."""
+    def __init__(self, parts: AppParts) -> None:
         self._parts = parts
-        self._on_write = partial(_on_write, parts, writer)
+        self._on_write = partial(_on_write, parts)
         self._access = parts.sync if self._blocks else parts.aio
         self._calls = _AppCalls(parts, self._on_write)
 
@@ -99,6 +103,6 @@ class AppClient(AppClientBase[Session], Client):
 set_type_of_answer(Client.new, Created)  # a step cannot return a held session
 
 
-def _on_write(parts: AppParts, writer: str) -> None:
-    on_client_write(writer)
+def _on_write(parts: AppParts) -> None:
+    on_client_write()
     check_write(parts)

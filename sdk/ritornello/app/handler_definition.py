@@ -2,6 +2,7 @@
 
 import inspect
 from collections.abc import Callable, Mapping
+from contextlib import suppress
 from functools import cached_property
 from typing import Any, Literal, get_args
 
@@ -10,9 +11,13 @@ from ritornello.app.payloads import result_type_of, with_payload
 from ritornello.common.origins import Origin
 from ritornello.common.times import duration_of
 from ritornello.fields import Seconds, Theme, theme_of
+from ritornello.functions.backend.access import Access
+from ritornello.functions.job_definition import JobDefinition
 from ritornello.functions.options import choice_of, defaults_of, refuse_unknown
 from ritornello.models import PolicyChanges
-from ritornello.values.data import PayloadType
+from ritornello.values.changes import differing_field
+from ritornello.values.class_marks import split_mark
+from ritornello.values.data import InvalidPayload, PayloadType
 from ritornello.workers.batches.collector import Batching
 from ritornello.workers.returning import Keeping
 
@@ -35,12 +40,15 @@ _ALTERNATIVES = {
 }
 
 
-class HandlerDefinition:
+class HandlerDefinition(JobDefinition):
     """The handler of one theme, with its checked options."""
+
+    noun = "job"
 
     def __init__(
         self,
         call: Callable[..., Any],
+        access: Access,
         theme: Theme,
         timeout_s: float | None,
         defaults: Mapping[str, int | str],
@@ -51,6 +59,7 @@ class HandlerDefinition:
     ) -> None:
         self._annotated = call
         self.call = call
+        self.access = access
         if payload_type is not None and batching is None:
             self.call = with_payload(call, payload_type)
         self.payload_type = payload_type
@@ -66,7 +75,6 @@ class HandlerDefinition:
         self.is_async = inspect.iscoroutinefunction(call)
         self.package = str(getattr(call, "__module__", "")).partition(".")[0]
         self.origin = Origin(call)
-        self.successor: HandlerDefinition | None = None
 
     @cached_property
     def keeping(self) -> Keeping:
@@ -75,11 +83,28 @@ class HandlerDefinition:
         return Keeping(self._keep_s, result_type)
 
     @property
-    def newest(self) -> "HandlerDefinition":
-        definition = self
-        while definition.successor is not None:
-            definition = definition.successor
-        return definition
+    def result_type(self) -> Any:  # noqa: ANN401 - any type
+        return self.keeping.result_type
+
+    @property
+    def missing(self) -> str:
+        return (
+            "has left no record. It was cancelled or removed, its result has expired, or it had no "
+            "key, result or published value. To keep a record of each job that is done, set keep= "
+            f'in @app.handler("{self.name}")'
+        )
+
+    def difference(self, first: bytes, second: bytes) -> str | None:
+        if first == second or self.payload_type is None:
+            return None
+        with suppress(Exception):  # the payload's class may raise anything
+            try:
+                old = self.payload_type.read(split_mark(first)[1])
+            except InvalidPayload:  # another producer has written it
+                return "its type"
+            if old != (new := self.payload_type.read(second)):
+                return "payload" + differing_field(old, new)
+        return None
 
     def replace(self, before: "HandlerDefinition", *, has_worker: bool) -> None:
         """Replace an earlier definition of the same handler, as a repeated notebook cell does."""

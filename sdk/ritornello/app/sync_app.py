@@ -21,7 +21,7 @@ from ritornello.functions.attempts.attempt import Attempt
 from ritornello.functions.backend.testing import run_backend_of
 from ritornello.functions.calling.results import Ends, results_of
 from ritornello.functions.calling.styles import check_style, operation
-from ritornello.functions.calling.sync_functions import Function, Run
+from ritornello.functions.calling.sync_functions import Function, Job
 from ritornello.functions.definition import Definition
 from ritornello.functions.execution.blocking import ThreadActivation
 from ritornello.functions.execution.context import current
@@ -43,6 +43,7 @@ from ritornello.workers.sync_worker import Handle, Worker
 
 P = ParamSpec("P")
 R = TypeVar("R")
+J = TypeVar("J", bound=Job[Any])
 
 
 class AppClient(AppClientBase[Session], Client):
@@ -104,10 +105,8 @@ class App(AppBase):
     async def _pause(self, seconds: float) -> None:
         time.sleep(seconds)  # noqa: ASYNC251 - this style blocks on purpose
 
-    def as_completed(
-        self, runs: Iterable[Run[R]], timeout: Seconds | None = None
-    ) -> Iterator[Run[R]]:
-        """Yield each run as soon as it has ended. The runs can belong to different functions.
+    def as_completed(self, runs: Iterable[J], timeout: Seconds | None = None) -> Iterator[J]:
+        """Yield each run or job as soon as it has ended. They can belong to different themes.
 
         A yielded run's `result` method returns or raises immediately. Raises `DeadlineExceeded` if
         not all runs end within `timeout`.
@@ -118,9 +117,9 @@ class App(AppBase):
             yield ended
 
     def results(
-        self, runs: Iterable[Run[R]], timeout: Seconds | None = None
+        self, runs: Iterable[Job[R]], timeout: Seconds | None = None
     ) -> list[R | RunParked | SessionNotFound]:
-        """Wait until all runs have ended, and return the result of each, in the order of `runs`.
+        """Wait until all runs or jobs have ended, and return the result of each, in their order.
 
         If a run is parked or no longer exists, its entry is the error that `Run.result` would
         raise. Raises `DeadlineExceeded` if not all runs end within `timeout`. In a function, this

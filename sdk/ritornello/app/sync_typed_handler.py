@@ -1,63 +1,72 @@
 """Handlers with a payload, without an event loop."""
 
-from collections.abc import Sequence
-from typing import Literal, TypeVar
+from collections.abc import Callable, Coroutine, Sequence
+from typing import Any, Concatenate, Generic, ParamSpec, TypeVar, cast, overload
 
-from ritornello.app.typed_handler import TypedHandlerBase
-from ritornello.fields import Seconds
-from ritornello.models import Created, Trace
-from ritornello.sessions.bridge import run
+from ritornello.app.typed_handler import R, TypedHandlerBase
+from ritornello.app.typed_handler import TypedHandler as LoopHandler
+from ritornello.functions.calling.job import Job as LoopJob
+from ritornello.functions.calling.styles import operation
+from ritornello.functions.calling.sync_functions import Job
+from ritornello.models import Created
 from ritornello.sessions.sync_session import Session
+from ritornello.values.encoding import set_type_of_answer
 from ritornello.verdicts import Verdict
 
+A = ParamSpec("A")
 T = TypeVar("T")
 
 
-class TypedHandler(TypedHandlerBase[T]):
-    """A handler whose second parameter is a payload. `App.handler` returns it."""
+@overload
+def blocking(
+    method: Callable[Concatenate[LoopHandler[T, R], A], Coroutine[Any, Any, LoopJob[R]]],
+) -> Callable[Concatenate["TypedHandler[T, R]", A], Job[R]]: ...
+
+
+@overload
+def blocking(
+    method: Callable[Concatenate[LoopHandler[T, R], A], Coroutine[Any, Any, list[LoopJob[R]]]],
+) -> Callable[Concatenate["TypedHandler[T, R]", A], list[Job[R]]]: ...
+
+
+def blocking(method: Callable[..., Coroutine[Any, Any, Any]]) -> Any:
+    """Like `operation`. For type checkers, returned jobs have the blocking type `Job`."""
+    return operation(method)
+
+
+class TypedHandler(TypedHandlerBase[T], Generic[T, R]):
+    """A handler whose second parameter is a payload. `App.handler` returns it.
+
+    Its type arguments are those of the payload and, optionally, of the result.
+    """
 
     _is_async = False
+    _job_class = Job
 
-    def __call__(self, session: Session, payload: T, /) -> Verdict | None:
+    def __call__(self, session: Session, payload: T, /) -> R | Verdict:
         """Call the handler like any other function, for example in a test."""
-        verdict: Verdict | None = self._call(session, payload)
-        return verdict
+        returned: R | Verdict = self._call(session, payload)
+        return returned
 
-    def new(
-        self,
-        payload: T,
-        /,
-        *,
-        key: str | None = None,
-        after: Seconds = 0,
-        priority: int | None = None,
-        on_conflict: Literal["reject", "return_existing"] = "reject",
-        trace: Trace | None = None,
-        group: str | None = None,
-        idempotency_key: str | None = None,
-        timeout: Seconds | None = None,
-    ) -> Created:
-        """Enqueue a job: create a session with this payload, due now or at `after`.
+    @property
+    def aio(self) -> "LoopHandler[T, R]":
+        """This handler for producers with an event loop: `await ship.aio.new(order)`."""
+        return cast("LoopHandler[T, R]", self._in_style(is_async=True))
 
-        Raises TypeError if the payload does not fit the handler's annotation. `Client.new` explains
-        the other arguments. In a durable function, call this only inside a step.
-        """
-        return run(
-            self._create(
-                payload,
-                after,
-                on_conflict,
-                key=key,
-                priority=priority,
-                trace=trace,
-                group=group,
-                idempotency_key=idempotency_key,
-                timeout=timeout,
-            )
-        )
+    @property
+    def sync(self) -> "TypedHandler[T, R]":
+        """This handler for producers without an event loop: `ship.sync.new(order)`."""
+        return cast("TypedHandler[T, R]", self._in_style(is_async=False))
+
+    new = blocking(LoopHandler[T, R].new)
+    new_many = blocking(LoopHandler[T, R].new_many)
+    get = blocking(LoopHandler[T, R].get)
 
 
-class TypedBatchHandler(TypedHandler[T]):
+set_type_of_answer(vars(TypedHandler)["new"], Created)  # as a step records it
+
+
+class TypedBatchHandler(TypedHandler[T, Any]):
     """A `TypedHandler` with the option `batch`. Its `new` still takes one payload."""
 
     _is_batch = True

@@ -1,41 +1,63 @@
 """Handlers with a payload, which can create their own sessions."""
 
-from collections.abc import Callable, Coroutine, Sequence
-from typing import TYPE_CHECKING, Any, ClassVar, Literal, TypeVar, cast
+from collections.abc import Callable, Coroutine, Iterable, Mapping, Sequence
+from types import GenericAlias
+from typing import TYPE_CHECKING, Any, ClassVar, Generic, Literal, TypeVar, cast, get_args
 
-from ritornello.app.client import AppClient
+from ritornello import fields as build
+from ritornello.app.client import trace_for
+from ritornello.app.handler_definition import HandlerDefinition
 from ritornello.app.parts import AppParts
-from ritornello.common.unawaited import awaited
-from ritornello.fields import OnConflict, Seconds, Theme
+from ritornello.common.times import seconds_of
+from ritornello.fields import Seconds, Theme
+from ritornello.functions.calling.creation import First, Start
+from ritornello.functions.calling.job import (
+    CallerBase,
+    Job,
+    as_step,
+    if_missing,
+    must_await,
+)
+from ritornello.functions.calling.repeats import StartConflict, check_on_conflict
+from ritornello.functions.execution.context import current, refuse
 from ritornello.models import Created, Trace
 from ritornello.sessions.calls import TakesPayload
 from ritornello.sessions.session import Session
 from ritornello.sessions.session_base import HeldSession
 from ritornello.values.data import PayloadType
-from ritornello.values.encoding import name_of
-from ritornello.verdicts import Verdict
-
-if TYPE_CHECKING:
-    import ritornello.sync
+from ritornello.values.encoding import name_of, set_type_of_answer
+from ritornello.values.writers import MakesHandles
+from ritornello.verdicts import Park, Verdict
 
 T = TypeVar("T")
+
+if TYPE_CHECKING:
+    import typing_extensions
+
+    import ritornello.sync
+
+    R = typing_extensions.TypeVar("R", default=Any)  # so `TypedHandler[Order]` is a valid type
+else:
+    R = TypeVar("R")
+
+JobConflict = Literal["compare", "return_existing", "reject"]
+_CONFLICTS = get_args(JobConflict)
 
 # The class of each style, by `is_async` and `is_batch`. Subclasses add themselves, to avoid a
 # circular import.
 KINDS: dict[tuple[bool, bool], type["TypedHandlerBase[Any]"]] = {}
 
 
-class _BlockingClient(AppClient):
-    """Its coroutines block their thread, and need no event loop."""
-
-    _blocks = True
-
-
-class TypedHandlerBase(TakesPayload[T]):
+class TypedHandlerBase(CallerBase, MakesHandles, TakesPayload[T]):
     """The base of handlers with a payload, with and without an event loop."""
 
     _is_async: ClassVar[bool]
     _is_batch: ClassVar[bool] = False
+    _definition: HandlerDefinition  # type: ignore[mutable-override]  # it is never replaced
+    _job_class: ClassVar[Any]
+
+    # Before Python 3.13, `Generic` would insist on the result's type.
+    __class_getitem__ = classmethod(GenericAlias)  # type: ignore[var-annotated]
 
     def __init_subclass__(cls) -> None:
         super().__init_subclass__()
@@ -45,61 +67,99 @@ class TypedHandlerBase(TakesPayload[T]):
         self,
         parts: AppParts,
         call: Callable[..., Any],
+        definition: HandlerDefinition,
         themes: Sequence[Theme],
         payload_type: PayloadType,
     ) -> None:
         """`App.handler` makes it."""
+        super().__init__(parts.aio if self._is_async else parts.sync, definition)
         self.__name__ = name_of(call)
         self.__doc__ = call.__doc__
         self.__wrapped__ = call
         self._payload_type = payload_type
         self._parts = parts
         self._themes = themes
-        client_class = AppClient if self._is_async else _BlockingClient
-        self._client = client_class(parts, writer=f"{self.__name__}.new()")
 
     def __repr__(self) -> str:
         return f"<TypedHandler {self.__name__}>"
 
-    @property
-    def aio(self) -> "TypedHandler[T]":
-        """This handler for producers with an event loop: `await ship.aio.new(order)`."""
-        return cast("TypedHandler[T]", self._in_style(is_async=True))
-
-    @property
-    def sync(self) -> "ritornello.sync.TypedHandler[T]":
-        """This handler for producers without an event loop: `ship.sync.new(order)`."""
-        return cast("ritornello.sync.TypedHandler[T]", self._in_style(is_async=False))
-
-    def _in_style(self, *, is_async: bool) -> "TypedHandlerBase[T]":
+    def _in_style(self, *, is_async: bool) -> Any:  # noqa: ANN401 - `aio` and `sync` have the types
         kind = KINDS[is_async, self._is_batch]
-        return kind(self._parts, self.__wrapped__, self._themes, self._payload_type)
+        return kind(
+            self._parts, self.__wrapped__, self._definition, self._themes, self._payload_type
+        )
 
-    def _theme_and_data(self, payload: T, on_conflict: OnConflict) -> tuple[Theme, bytes]:
-        """Check the arguments for a new session, and encode its payload."""
+    def _job(self, id: str, key: str | None, **answer: Any) -> Any:  # noqa: ANN401 - of either style
+        return self._job_class(self._access, self._definition, id, key, **answer)
+
+    def _handle_for(self, answer: object, kwargs: Mapping[str, Any]) -> object:
+        if not isinstance(answer, Created):
+            return answer
+        key = kwargs.get("key")
+        return self._job(answer.id, key, created=answer.created, revision=answer.revision)
+
+    def _check_theme(self) -> None:
         if len(self._themes) > 1:
             raise TypeError(
                 f"{self.__name__} handles several themes, so name one: "
                 f"client.new({self._themes[0]!r}, payload, after=0)"
             )
+
+    def _check_options(self, on_conflict: str) -> None:
+        self._check_theme()
         if on_conflict == "bring_forward":
             raise ValueError(
                 "bring_forward would append a second payload, which the handler never gets: use "
                 'on_conflict="return_existing", or send a message'
             )
+        if on_conflict not in _CONFLICTS:
+            raise ValueError(f"on_conflict is {on_conflict!r}; use one of {', '.join(_CONFLICTS)}")
+
+    def _theme_and_data(self, payload: T, on_conflict: str) -> tuple[Theme, bytes]:
+        """Check the arguments for a new session, and encode its payload."""
+        self._check_options(on_conflict)
         return self._themes[0], self._payload_type.write(payload)
 
-    def _create(
+    def _start_with(
         self,
-        payload: T,
         after: Seconds | None,
-        on_conflict: OnConflict,
-        **options: Any,  # noqa: ANN401
-    ) -> Coroutine[Any, Any, Created]:
-        theme, data = self._theme_and_data(payload, on_conflict)
-        # With None, the client would hold the session, and no worker would get it.
-        after = 0 if after is None else after
-        return self._client.new(theme, data, after=after, on_conflict=on_conflict, **options)
+        priority: int | None,
+        on_conflict: JobConflict,
+        trace: Trace | None,
+        timeout: Seconds | None,
+        *,
+        is_one: bool,
+        idempotency_key: str | None = None,
+    ) -> Start:
+        """Check the options of `new` or `new_many`."""
+        self._check_options(on_conflict)
+        if (task := current.get()) is not None:
+            run = task.activation
+            if run.definition.is_sealed or run.run_backend.seal is not None:
+                self._refuse_child("would store values of a sealed run in clear")
+            if idempotency_key is not None or on_conflict == "reject":
+                self._refuse_child('takes neither idempotency_key nor on_conflict="reject"')
+
+        after_s = seconds_of(after, "after", self._definition.now_ms / 1000) if after else 0.0
+        return Start(
+            self._access,
+            self._definition,
+            after_s,
+            priority,
+            on_conflict,
+            is_one=is_one,
+            trace=trace_for(self._parts, trace),
+            idempotency_key=idempotency_key,
+            timeout=timeout,
+        )
+
+    def _refuse_child(self, why: str) -> None:
+        name = self.__name__
+        refuse(
+            Park(
+                f"between steps, {name}.new {why}. If you mean that, use app.step({name}.new, ...)"
+            )
+        )
 
     def _call(self, session: object, payload: T) -> Any:  # noqa: ANN401 - a verdict or a coroutine
         self._mark_payload(session)
@@ -116,17 +176,31 @@ class TypedHandlerBase(TakesPayload[T]):
             session._payload_type = self._payload_type
 
 
-class TypedHandler(TypedHandlerBase[T]):
-    """A handler whose second parameter is a payload. `App.handler` returns it."""
+class TypedHandler(TypedHandlerBase[T], Generic[T, R]):
+    """A handler whose second parameter is a payload. `App.handler` returns it.
+
+    Its type arguments are those of the payload and, optionally, of the result.
+    """
 
     _is_async = True
+    _job_class = Job
 
-    def __call__(self, session: Session, payload: T, /) -> Coroutine[Any, Any, Verdict | None]:
+    def __call__(self, session: Session, payload: T, /) -> Coroutine[Any, Any, R | Verdict]:
         """Call the handler like any other function, for example in a test."""
-        coroutine: Coroutine[Any, Any, Verdict | None] = self._call(session, payload)
+        coroutine: Coroutine[Any, Any, R | Verdict] = self._call(session, payload)
         return coroutine
 
-    @awaited
+    @property
+    def aio(self) -> "TypedHandler[T, R]":
+        """This handler for producers with an event loop: `await ship.aio.new(order)`."""
+        return cast("TypedHandler[T, R]", self._in_style(is_async=True))
+
+    @property
+    def sync(self) -> "ritornello.sync.TypedHandler[T, R]":
+        """This handler for producers without an event loop: `ship.sync.new(order)`."""
+        return cast("ritornello.sync.TypedHandler[T, R]", self._in_style(is_async=False))
+
+    @must_await
     async def new(
         self,
         payload: T,
@@ -135,31 +209,94 @@ class TypedHandler(TypedHandlerBase[T]):
         key: str | None = None,
         after: Seconds = 0,
         priority: int | None = None,
-        on_conflict: Literal["reject", "return_existing"] = "reject",
+        on_conflict: JobConflict = "compare",
         trace: Trace | None = None,
         group: str | None = None,
         idempotency_key: str | None = None,
         timeout: Seconds | None = None,
-    ) -> Created:
+    ) -> Job[R]:
         """Enqueue a job: create a session with this payload, due now or at `after`.
 
+        If a job with this `key` is open, or is still kept, returns that job. Its `created` is then
+        False. If it is open with another payload, raises `KeyConflict` instead, unless you pass
+        `on_conflict="return_existing"`. With `"reject"`, any taken key raises that error.
+
         Raises TypeError if the payload does not fit the handler's annotation. `Client.new` explains
-        the other arguments. In a durable function, call this only inside a step.
+        the other arguments. Between the steps of a durable function, this starts a child.
         """
-        return await self._create(
-            payload,
+        start = self._start_with(
             after,
+            priority,
             on_conflict,
-            key=key,
-            priority=priority,
-            trace=trace,
-            group=group,
+            trace,
+            timeout,
+            is_one=True,
             idempotency_key=idempotency_key,
-            timeout=timeout,
         )
+        first = First(key, self._payload_type.write(payload), group)
+        jobs: list[Job[R]] = await start.runs([first], (key, payload), {}, self._job)
+        return jobs[0]
+
+    @must_await
+    async def new_many(
+        self,
+        payloads: Mapping[str, T] | Iterable[T],
+        /,
+        *,
+        after: Seconds = 0,
+        priority: int | None = None,
+        on_conflict: StartConflict = "compare",
+        group: str | Callable[[T], str | None] | None = None,
+        timeout: Seconds | None = None,
+    ) -> list[Job[R]]:
+        """Enqueue any number of jobs, and return them in the order of `payloads`.
+
+        Pass a list of payloads, or a dict from keys to payloads. `group` can be a function that
+        gets a payload, and returns its group. The other arguments are the same as in `new`, but
+        `timeout` is for each request.
+
+        All payloads are checked first. After any other error, some jobs may exist. With keys, it is
+        safe to repeat the call.
+        """
+        if isinstance(payloads, str | bytes):
+            raise TypeError(
+                "new_many takes a list of payloads, or a dict of them: use `new` for one"
+            )
+        check_on_conflict(on_conflict)
+        start = self._start_with(after, priority, on_conflict, None, timeout, is_one=False)
+
+        keyed: tuple[tuple[str | None, T], ...]
+        if isinstance(payloads, Mapping):
+            keyed = tuple((build.key_of(key), payload) for key, payload in payloads.items())
+        else:
+            keyed = tuple((None, payload) for payload in payloads)
+        write = self._payload_type.write
+        firsts = [
+            First(key, write(payload), group(payload) if callable(group) else group)
+            for key, payload in keyed
+        ]
+        return await start.runs(firsts, (keyed,), {}, self._job)
+
+    @must_await
+    async def get(self, key: str) -> Job[R]:
+        """Find a job that is open or kept. Raises `RunNotFound` if no job has this key."""
+        self._check_theme()
+        definition = self._definition
+
+        async def find() -> str:
+            why = f"there is no job {key} of {definition.name}{self._parts.outbox_hint()}"
+            with if_missing(f"{why}. If there was one, it {definition.missing}"):
+                return (await self._access.client.get((definition.theme, key))).id
+
+        id = await as_step(self._access, f"{definition.name}.get", find, (key,))
+        job: Job[R] = self._job(id, key)
+        return job
 
 
-class TypedBatchHandler(TypedHandler[T]):
+set_type_of_answer(TypedHandler.new, Created)  # as a step records it
+
+
+class TypedBatchHandler(TypedHandler[T, Any]):
     """A `TypedHandler` with the option `batch`. Its `new` still takes one payload."""
 
     _is_batch = True

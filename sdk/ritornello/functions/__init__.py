@@ -6,6 +6,7 @@ it: how they are defined, called, executed and replayed. docs/design.md lists th
 
 from ritornello.functions.backend.large_values import Cleaned
 from ritornello.functions.calling.function import Function
+from ritornello.functions.calling.job import Job
 from ritornello.functions.calling.lists import RunFilter, RunSummary
 from ritornello.functions.calling.run import Run
 from ritornello.functions.calling.starter import Starter
@@ -24,6 +25,7 @@ __all__ = [
     "Function",
     "GivenUp",
     "Hooks",
+    "Job",
     "Later",
     "Message",
     "Run",

@@ -20,8 +20,8 @@ from ritornello.functions.backend.access import Access
 from ritornello.functions.backend.cluster import ClusterBackend
 from ritornello.functions.backend.interface import RunBackend
 from ritornello.functions.backend.unsealing import Unsealer
+from ritornello.functions.calling.job import as_step
 from ritornello.functions.calling.parents import enqueuer
-from ritornello.functions.calling.run import as_step
 from ritornello.functions.core.ending import last_end
 from ritornello.functions.core.interruptions import Later
 from ritornello.functions.core.retry_budget import RetryBudget

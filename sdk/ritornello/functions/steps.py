@@ -18,6 +18,7 @@ from ritornello.functions.options import attempts_of, number_of, refuse_unknown,
 from ritornello.functions.values.arguments import arguments_of, captured_by
 from ritornello.models import Milliseconds
 from ritornello.values.encoding import name_of
+from ritornello.values.writers import MakesHandles
 from ritornello.verdicts import Park
 
 P = ParamSpec("P")
@@ -64,6 +65,11 @@ def _check_name(name: object) -> None:
         raise ValueError("the name of a step must not be empty")
 
 
+async def _as_handle(step: Awaitable[object], owner: MakesHandles, work: partial[Any]) -> object:
+    """`app.step(ship.new, order)` records plain data, and returns a job."""
+    return owner._handle_for(await step, work.keywords)
+
+
 class StepBase:
     """The base of `App.step`, with and without an event loop."""
 
@@ -75,7 +81,9 @@ class StepBase:
     def _do(self, task: Task, work: partial[Any]) -> Coroutine[Any, Any, Any]:
         """Number a step that a function calls, and return the coroutine that does it."""
         args = arguments_of(work.args, work.keywords, task.activation.known, captured_by(work.func))
-        return do(step_of(task, name_of(work.func), args, work, name=self._name, tries=self._tries))
+        step = do(step_of(task, name_of(work.func), args, work, name=self._name, tries=self._tries))
+        owner = getattr(work.func, "__self__", None)
+        return _as_handle(step, owner, work) if isinstance(owner, MakesHandles) else step
 
     def options(
         self,

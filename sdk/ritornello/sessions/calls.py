@@ -205,11 +205,7 @@ class Operations(LazyBase):
 
     async def _commit(self) -> tuple[Created | Stored | int, ...]:
         await self._check_cluster()
-        self._check_open()
-        self._is_committed = True
-        self._is_used = True
-
-        request = self._request()
+        request = self._close()
         consumers = {held.consumer for held in request.held}
         if len(consumers) > 1:
             raise ValueError("one client or worker must hold all sessions of a transaction")
@@ -233,6 +229,13 @@ class Operations(LazyBase):
         for session in dict.fromkeys(self._sessions):
             session._keep_up(self._fields)
         return self.results
+
+    def _close(self) -> Request:
+        """End the collection. The caller must send the returned request."""
+        self._check_open()
+        self._is_committed = True
+        self._is_used = True
+        return self._request()
 
     def _check_open(self) -> None:
         if self._is_committed:

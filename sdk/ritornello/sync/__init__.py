@@ -13,7 +13,7 @@ Threads can share clients and sessions.
 
 from ritornello.app.sync_app import App, FunctionWorker
 from ritornello.app.sync_typed_handler import TypedBatchHandler, TypedHandler
-from ritornello.functions.calling.sync_functions import Function, Run, Starter
+from ritornello.functions.calling.sync_functions import Function, Job, Run, Starter
 from ritornello.functions.sync_steps import Step
 from ritornello.sessions.sync_client import Client, Txn
 from ritornello.sessions.sync_session import Session
@@ -26,6 +26,7 @@ __all__ = [
     "FunctionWorker",
     "Handle",
     "Handler",
+    "Job",
     "Middleware",
     "Run",
     "Session",

@@ -28,7 +28,7 @@ from ritornello.values.kinds import (
     remembered,
 )
 from ritornello.values.unions import ambiguous_enums_in, shape_of
-from ritornello.values.writers import key_of, write
+from ritornello.values.writers import as_data, key_of, write
 
 _SCALARS = {NoneType, bool, int, float, str}
 _PLAIN = {*_SCALARS, list, tuple, dict}
@@ -112,6 +112,7 @@ def change(value: Any, back: Any, kind: Kind, *, may_drop_keys: bool) -> str | N
 
     def search(value: Any, back: Any, kind: Kind, where: str, *, is_input: bool) -> str | None:  # noqa: ANN401
         """`is_input` says that the value is within a dict from which a class is created."""
+        value = as_data(value)
         if getattr(back, "__pydantic_root_model__", False) and type(value) is not type(back):
             kind, back, is_input = fields_in(type(back))["root"].kind, back.root, True
         pairs = _pairs(value, back, kind)

@@ -1,6 +1,7 @@
 """Writes values as JSON."""
 
 from collections import deque
+from collections.abc import Mapping
 from pathlib import PurePath
 from typing import Any
 
@@ -11,6 +12,25 @@ from ritornello.values.kinds import Kind, is_model, is_subclass
 _SUBSTITUTES = {dict: "a dict", deque: "a list", str: "a plain str", PurePath: "a str"}
 
 
+class Handle:
+    """An object with a connection, which is stored as plain data."""
+
+    def _as_data(self) -> object:
+        """What is stored in its place. None if it cannot be stored."""
+
+
+class MakesHandles:
+    """An object with methods that return a `Handle`."""
+
+    def _handle_for(self, answer: object, kwargs: Mapping[str, Any]) -> object:
+        """Rebuild what a method has returned, from its stored data and its keyword arguments."""
+        raise NotImplementedError
+
+
+def as_data(value: object) -> object:
+    return (value._as_data() or value) if isinstance(value, Handle) else value
+
+
 def no_data(kind: Kind) -> str:
     fitting = (name for base, name in _SUBSTITUTES.items() if is_subclass(kind, base))
     is_secret = hasattr(kind, "get_secret_value")
@@ -19,6 +39,8 @@ def no_data(kind: Kind) -> str:
 
 
 def dump(value: Any) -> Any:  # noqa: ANN401 - a hook of msgspec
+    if (data := as_data(value)) is not value:
+        return data
     is_mock = hasattr(type(value), "assert_called")  # it has every method, and records each call
     if not is_mock and hasattr(value, "model_dump"):  # Pydantic
         # `round_trip` leaves out computed fields.

@@ -241,7 +241,7 @@ async def test_a_missing_worker_is_logged_once(
     @app.function
     async def ship() -> None: ...
 
-    monkeypatch.setattr("ritornello.functions.calling.run.WAIT_S", 0.01)
+    monkeypatch.setattr("ritornello.functions.calling.job.WAIT_S", 0.01)
     for key in ("order-1", "order-2"):
         with pytest.raises(DeadlineExceeded):
             await (await ship.start(key=key)).result(timeout=0.1)
@@ -252,8 +252,8 @@ async def test_a_run_behind_another_waits_for_its_group(app, monkeypatch, caplog
     @app.function(in_order=True)
     async def ship() -> None: ...
 
-    monkeypatch.setattr("ritornello.functions.calling.run.WAIT_S", 0.01)
-    monkeypatch.setattr("ritornello.functions.calling.run._LATE_S", 60)
+    monkeypatch.setattr("ritornello.functions.calling.job.WAIT_S", 0.01)
+    monkeypatch.setattr("ritornello.functions.calling.job.LATE_S", 60)
     await (await app._opened()).set_policy("ship", in_order=1)  # as a worker would
     await ship.start(group="ann", after="1h")
     behind = await ship.start(group="ann")
@@ -271,7 +271,7 @@ async def test_a_run_says_that_its_function_is_paused(app, monkeypatch, caplog):
     @app.function
     async def ship() -> None: ...
 
-    monkeypatch.setattr("ritornello.functions.calling.run.WAIT_S", 0.01)
+    monkeypatch.setattr("ritornello.functions.calling.job.WAIT_S", 0.01)
     await (await app._opened()).pause_theme("ship")
     run = await ship.start()
     status = await run.status()

@@ -6,7 +6,7 @@ This file is never run.
 from collections.abc import AsyncIterator, Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from datetime import datetime, timedelta
-from typing import Literal, TypedDict, assert_type
+from typing import Any, Literal, TypedDict, assert_type
 from uuid import UUID
 
 import ritornello
@@ -291,12 +291,32 @@ async def payloads(app: ritornello.App, sync_app: ritornello.sync.App, txn: rito
     assert_type(send, ritornello.TypedHandler[Parcel])
     assert_type(wrapped, ritornello.sync.TypedHandler[Parcel])
     assert_type(plain(sync_app.client().take("id")), Remove)
-    assert_type(await send.new(Parcel("a"), key="a", after="1h"), Created)
-    assert_type(send.sync.new(Parcel("a")), Created)
-    assert_type(file.new({"text": "a"}), Created)
-    assert_type(await file.aio.new({"text": "a"}), Created)
+    assert_type(await send.new(Parcel("a"), key="a", after="1h"), ritornello.Job[Any])
+    assert_type(send.sync.new(Parcel("a")), ritornello.sync.Job[Any])
+    assert_type(file.new({"text": "a"}), ritornello.sync.Job[Any])
+    assert_type(await file.aio.new({"text": "a"}), ritornello.Job[Any])
     txn.new(send, Parcel("a"))
     txn.new(file, Note(text="a"))
+
+
+async def jobs(app: ritornello.App) -> None:
+    @app.handler("labels")
+    async def label(_session: Session, _parcel: Parcel) -> str | Verdict:
+        return "label"
+
+    @app.sync.handler("weights")
+    def weigh(_session: ritornello.sync.Session, _parcel: Parcel) -> int:
+        return 1
+
+    short: ritornello.TypedHandler[Parcel] = label
+    assert_type(label, ritornello.TypedHandler[Parcel, str])
+    assert_type(await (await short.new(Parcel("a"))).result(), Any)
+    assert_type(await (await label.get("a")).result(), str)
+    assert_type(label.sync.new(Parcel("a"), key="a").result(), str)
+    assert_type(weigh.new_many({"a": Parcel("a")}), list[ritornello.sync.Job[int]])
+    assert_type(await weigh.aio.new_many([Parcel("a")]), list[ritornello.Job[int]])
+    async for job in app.as_completed(await label.new_many([Parcel("a")])):
+        assert_type(job, ritornello.Job[str])
 
 
 async def batches(app: ritornello.App, txn: ritornello.Txn, session: Session) -> None:
@@ -310,9 +330,9 @@ async def batches(app: ritornello.App, txn: ritornello.Txn, session: Session) ->
 
     assert_type(insert, ritornello.TypedBatchHandler[Parcel])
     assert_type(file, ritornello.sync.TypedBatchHandler[Note])
-    assert_type(await insert.new(Parcel("a")), Created)
-    assert_type(insert.sync.new(Parcel("a")), Created)
-    assert_type(file.new({"text": "a"}), Created)
+    assert_type(await insert.new(Parcel("a")), ritornello.Job[Any])
+    assert_type(insert.sync.new(Parcel("a")), ritornello.sync.Job[Any])
+    assert_type(file.new({"text": "a"}), ritornello.sync.Job[Any])
     txn.new(insert, Parcel("a"))
     await insert([session], [Parcel("a")])
     file([], [{"text": "a"}])

@@ -1,8 +1,11 @@
-"""Starts runs. In a function, that is a step, and the runs are children of the function's run."""
+"""Starts jobs. In a function, that is a step, and the jobs are children of the function's run."""
 
+from collections import deque
 from collections.abc import Callable, Iterable, Mapping, Sequence
+from concurrent.futures import Future
 from dataclasses import dataclass
-from typing import Any, NamedTuple, TypeVar
+from functools import partial
+from typing import Any, Literal, NamedTuple, TypeVar, cast
 
 from msgspec.structs import replace
 
@@ -13,6 +16,7 @@ from ritornello.errors import (
     Forbidden,
     KeyConflict,
     LimitExceeded,
+    RitornelloError,
     SessionNotFound,
     TxnAborted,
 )
@@ -20,9 +24,9 @@ from ritornello.fields import Seconds, Target
 from ritornello.functions.backend.access import Access
 from ritornello.functions.backend.interface import RunBackend
 from ritornello.functions.backend.other_runs import read_all
+from ritornello.functions.calling.job import JobBase, step_for
 from ritornello.functions.calling.parents import with_parent
 from ritornello.functions.calling.repeats import StartConflict, refuse_other_arguments
-from ritornello.functions.calling.run import RunBase, step_for
 from ritornello.functions.calling.stray_starts import check_start
 from ritornello.functions.core.ending import last_end
 from ritornello.functions.core.interruptions import Later
@@ -37,28 +41,37 @@ from ritornello.functions.execution.leaks import (
 from ritornello.functions.execution.operations import do
 from ritornello.functions.execution.own_thread import refuse_elsewhere
 from ritornello.functions.hooks import carried_by
+from ritornello.functions.job_definition import JobDefinition
 from ritornello.limits import pages_of
-from ritornello.models import Created
+from ritornello.models import Created, Trace
 from ritornello.runs.records import SCHEDULE, WAITS_FOR_KEY, Call
-from ritornello.sessions.client import Client
+from ritornello.sessions.calls import created_of
+from ritornello.sessions.client import Client, Txn
+from ritornello.transport.frames import Message
+from ritornello.transport.requests import Request
 
 # By default, a transaction has up to 128 operations. One of them links the runs to their parent.
 _PAGE_RUNS = 127
 _PAGE_BYTES = 1 << 20
+_PAGES_IN_FLIGHT = 16
+_READS_IN_FLIGHT = 4_096
 _LISTED_MAX = 20_000  # more ids are recorded as ranges
 # The pause between two tries of a start whose key a cancelled run has
 _KEY_PAUSE_MIN_S = 0.25
 _KEY_PAUSE_MAX_S = 60.0
 
-R = TypeVar("R", bound=RunBase)
+R = TypeVar("R", bound=JobBase)
 
 
 class First(NamedTuple):
-    """What a new run begins with."""
+    """What a new job begins with."""
 
     key: str | None
-    call: Call
+    call: Call | bytes  # for a handler, its payload
     group: str | None
+
+
+Page = list[tuple[First, bytes]]  # each with its first chunk
 
 
 def check_key(definition: Definition, key: str | None) -> None:
@@ -84,15 +97,23 @@ def delay_of(definition: Definition, after: Seconds) -> float:
 
 @dataclass(eq=False)
 class Start:
-    """One call of `start` or `start_many`."""
+    """One call of `start`, `start_many`, `new` or `new_many`."""
 
     _access: Access
-    _definition: Definition
+    _definition: JobDefinition
     _after_s: float
     _priority: int | None
-    _on_conflict: StartConflict
+    _on_conflict: StartConflict | Literal["reject"]
     is_one: bool
-    _parent: str = ""  # the id of the run that the new runs are linked to
+    trace: Trace | None = None
+    idempotency_key: str | None = None  # only for one job without a parent
+    timeout: Seconds | None = None  # of each request
+    _parent: str = ""  # the id of the run that the new jobs are linked to
+
+    @property
+    def _function(self) -> Definition | None:
+        """The definition, unless it is that of a handler. Only functions have seals."""
+        return self._definition if isinstance(self._definition, Definition) else None
 
     async def runs(
         self,
@@ -101,16 +122,15 @@ class Start:
         kwargs: Mapping[str, Any],
         make: Callable[..., R],
     ) -> list[R]:
-        """Start the runs. A function recognises the step by `args` and `kwargs`."""
+        """Start the jobs. A function recognises the step by `args` and `kwargs`."""
         task = current.get()
         if task is None:
-            firsts = [
-                First(key, with_parent(call, self._access), group) for key, call, group in firsts
-            ]
             return await self._without_parent(firsts, make)
-        refuse_plain_caller(self._definition)
+        function = self._function
+        if function is not None:
+            refuse_plain_caller(function)
 
-        def keys_of(step_key: str) -> tuple[Definition, list[str]]:
+        def keys_of(step_key: str) -> tuple[JobDefinition, list[str]]:
             keys = (
                 [step_key]
                 if self.is_one
@@ -122,7 +142,8 @@ class Start:
 
         async def start() -> Any:  # noqa: ANN401 - an id, or a list of them
             work: Work = step.work
-            await hand_back_before(self._definition)
+            if function is not None:
+                await hand_back_before(function)
             try:
                 outcomes = await self._create_children(task, firsts, keys_of(work.key)[1])
             except KeyConflict as error:
@@ -131,23 +152,20 @@ class Start:
                 raise Later(_key_pause_s(task.activation.run_backend), WAITS_FOR_KEY) from None
 
             # With a generated key, only an earlier attempt can have created the run.
-            existed = [
-                id
-                for first, (id, is_created) in zip(firsts, outcomes, strict=True)
-                if first.key and not is_created
-            ]
+            pairs = [*zip(firsts, outcomes, strict=True)]
+            existed = [job.id for first, job in pairs if first.key and not job.created]
             work.record = replace(work.record, existed=tuple(_pack_ids(existed)))
 
             started = task.activation.children.started
             repeats = [
-                (id, first.call)
-                for first, (id, is_created) in zip(firsts, outcomes, strict=True)
-                if first.key and (not is_created or make(id, first.key) in started)
+                (job.id, first.call)
+                for first, job in pairs
+                if first.key and (not job.created or make(job.id, first.key) in started)
             ]
             await self._compare(repeats)
-            return outcomes[0][0] if self.is_one else _pack_ids([id for id, _ in outcomes])
+            return outcomes[0].id if self.is_one else _pack_ids([job.id for job in outcomes])
 
-        name = "start" if self.is_one else "start_many"
+        name = ("new" if function is None else "start") + ("" if self.is_one else "_many")
         step = step_for(task, self._access, f"{self._definition.name}.{name}", start, args, kwargs)
         step.work.starts = keys_of
         step.is_repeatable = True
@@ -160,7 +178,7 @@ class Start:
         follows = task.activation.definition.cancels_children and not is_clean_up
         family = {"parent": self._parent, "outlives": outlives, "follows": follows}
         if self._parent:
-            firsts = [first._replace(call=replace(first.call, **family)) for first in firsts]
+            firsts = _with_calls(firsts, partial(replace, **family))
         try:
             value = await do(step)
         finally:
@@ -178,7 +196,7 @@ class Start:
 
     async def _create_children(
         self, task: Task, firsts: list[First], keys: list[str]
-    ) -> list[tuple[str, bool]]:
+    ) -> list[Created]:
         """Like `_create`, but takes over the children that an interrupted attempt has started."""
         unrecorded = task.activation.children.unrecorded
         chosen_keys = dict.fromkeys(first.key for first in firsts if first.key)
@@ -186,37 +204,51 @@ class Start:
         pairs = zip(firsts, keys, strict=True)
         missing = [first._replace(key=key) for first, key in pairs if key not in found]
         new = iter(await self._create(missing))
-        return [(found[key], True) if key in found else next(new) for key in keys]
+        return [
+            Created(id=found[key], epoch=0, revision=0, created=True) if key in found else next(new)
+            for key in keys
+        ]
 
     async def _without_parent(self, firsts: list[First], make: Callable[..., R]) -> list[R]:
         if any(first.key is None for first in firsts):  # a replay finds only runs with a key
             refuse_elsewhere()
         check_start(self._access.backend, self._definition)
+        if self._function is not None:
+            firsts = _with_calls(firsts, partial(with_parent, access=self._access))
 
         # A step that is repeated may pass a new id or time, and that is no mistake.
         compares = current_step.get() is None
         compared: set[str] = set()
-        if compares and len(firsts) > 1:  # a conflict must start none of the other runs
+        if compares and len(firsts) > 1:  # a conflict must start none of the other jobs
             theme = self._definition.theme
             compared = await self._compare([((theme, key), call) for key, call, _ in firsts if key])
 
-        outcomes = [*zip(firsts, await self._create(firsts), strict=True)]
-        if compares:
-            existing = ((id, first.call) for first, (id, is_new) in outcomes if not is_new)
+        pairs = [*zip(firsts, await self._create(firsts), strict=True)]
+        existing = [(job.id, first.call) for first, job in pairs if not job.created]
+        if compares and existing:
             await self._compare([(id, call) for id, call in existing if id not in compared])
-        return [make(id, first.key, created=is_created) for first, (id, is_created) in outcomes]
+        return [
+            make(job.id, first.key, created=job.created, revision=job.revision)
+            for first, job in pairs
+        ]
 
-    async def _compare(self, repeats: Sequence[tuple[Target, Call]]) -> set[str]:
-        """Raise `KeyConflict` if a run has other arguments than its call. Returns the runs' ids."""
-        is_task = self._definition.for_run is not None  # its key is made from its arguments
-        if self._on_conflict == "return_existing" or is_task:
+    async def _compare(self, repeats: Sequence[tuple[Target, Call | bytes]]) -> set[str]:
+        """Raise `KeyConflict` if a job has other input than its call. Returns the jobs' ids."""
+        function = self._function
+        is_task = function is not None and function.for_run is not None
+        if self._on_conflict != "compare" or is_task:  # a task's key is made from its arguments
             return set()
+
         client = self._access.client
-        views = await read_all([(client, target) for target, _ in repeats])
-        for view, (_, call) in zip(views, repeats, strict=True):
-            if view is not None:
-                await refuse_other_arguments(self._definition, view, call, client)
-        return {view.id for view in views if view is not None}
+        ids: set[str] = set()
+        for start in range(0, len(repeats), _READS_IN_FLIGHT):
+            page = repeats[start : start + _READS_IN_FLIGHT]
+            views = await read_all([(client, target) for target, _ in page])
+            for view, (_, call) in zip(views, page, strict=True):
+                if view is not None:
+                    await refuse_other_arguments(self._definition, view, call, client)
+                    ids.add(view.id)
+        return ids
 
     def _adopt(self, task: Task, runs: list[R], *, is_clean_up: bool) -> None:
         """Note new runs as children of the current one, so that its cancellation reaches them."""
@@ -227,66 +259,110 @@ class Start:
             run.created = run.created and run not in started
             started.setdefault(run, self._definition if run.created and not is_clean_up else None)
 
-    async def _create(self, firsts: list[First]) -> list[tuple[str, bool]]:
-        """Returns the id of each run, and whether this call or its parent has created the run."""
+    async def _create(self, firsts: list[First]) -> list[Created]:
+        """A job also counts as `created` if an earlier attempt of its parent has created it."""
         client = self._access.client
-        large = self._access.large_of(self._definition.name)
-        context = carried_by(self._definition.hooks) if self._definition.hooks else None
-        if context:
-            firsts = [first._replace(call=first.call.with_context(context)) for first in firsts]
+        chunks = await self._chunks_of(firsts)
+        if self.is_one and chunks and not self._parent:
+            return [await self._create_one(client, *chunks[0])]
 
-        outcomes: list[tuple[str, bool]] = []
-        refuse_plain_receiver(self._definition)
-        seal = self._definition.seal
-        chunks = [(first, await large.chunk_of(first.call, seal)) for first in firsts]
-
-        for page in pages_of(chunks, lambda pair: len(pair[1]), _PAGE_RUNS, _PAGE_BYTES):
-            if self._parent:
-                try:
-                    outcomes += await self._commit(client, page)
-                    continue
-                except (BadRequest, Forbidden, LimitExceeded, TxnAborted) as error:
-                    if isinstance(getattr(error, "cause", None), SessionNotFound):
-                        raise  # the parent is cancelled
+        pages = deque(pages_of(chunks, lambda pair: len(pair[1]), _PAGE_RUNS, _PAGE_BYTES))
+        outcomes: list[Created] = []
+        while pages and self._parent:
+            try:
+                outcomes += await self._commit(client, pages[0])
+                pages.popleft()
+            except (BadRequest, Forbidden, LimitExceeded, TxnAborted) as error:
+                if isinstance(getattr(error, "cause", None), SessionNotFound):
+                    raise  # the parent is cancelled
                 # Try again without the link. If that fails too, its error names the real cause.
                 self._parent = ""
 
-            if self.is_one:
-                ((first, chunk),) = page
-                options = self._options_for(first)
-                fields = build.new(
-                    self._definition.theme, chunk, trace=client._current_trace(), **options
-                )
-                answer = await client._once(fields, None)
-                outcomes.append((answer.id, answer.created))
-            else:
-                outcomes += await self._commit(client, page)
+        if self.is_one and pages:
+            return [await self._create_one(client, *chunks[0])]
+        # A retry could change the order of concurrent pages, which a group may rely on.
+        if len(pages) > 1 and not any(first.group for first in firsts):
+            return outcomes + await self._commit_concurrently(client, pages)
+        for page in pages:
+            outcomes += await self._commit(client, page)
         return outcomes
 
-    async def _commit(
-        self, client: Client, page: list[tuple[First, bytes]]
-    ) -> list[tuple[str, bool]]:
-        txn = client.txn()
+    async def _chunks_of(self, firsts: list[First]) -> Page:
+        function = self._function
+        if function is None:
+            return [(first, cast("bytes", first.call)) for first in firsts]
+
+        if function.hooks and (context := carried_by(function.hooks)):
+            firsts = _with_calls(firsts, lambda call: call.with_context(context))
+        refuse_plain_receiver(function)
+        large = self._access.large_of(function.name)
+        seal = function.seal
+        return [(first, await large.chunk_of(cast("Call", first.call), seal)) for first in firsts]
+
+    async def _create_one(self, client: Client, first: First, chunk: bytes) -> Created:
+        trace = self.trace or client._current_trace()
+        fields = build.new(self._definition.theme, chunk, trace=trace, **self._options_for(first))
+        return await client._created(fields, self.idempotency_key, self.timeout)
+
+    def _txn_for(self, client: Client, page: Page) -> Txn:
+        txn = client.txn(timeout=self.timeout)
         for first, chunk in page:
-            txn.new(self._definition.theme, chunk, **self._options_for(first))
+            txn.new(self._definition.theme, chunk, trace=self.trace, **self._options_for(first))
+        return txn
+
+    async def _commit(self, client: Client, page: Page) -> list[Created]:
+        txn = self._txn_for(client, page)
         if self._parent:
             txn._link(self._parent)
         try:
             answers = [answer for answer in await txn.commit() if isinstance(answer, Created)]
         except TxnAborted as error:
-            if isinstance(error.cause, KeyConflict):
-                raise error.cause from None
-            raise
-        return [(answer.id, answer.created or answer.id in txn._own) for answer in answers]
+            raise _cause_of(error) from None
+        return [replace(job, created=True) if job.id in txn._own else job for job in answers]
+
+    async def _commit_concurrently(self, client: Client, pages: deque[Page]) -> list[Created]:
+        outcomes: list[Created] = []
+        sent: deque[tuple[Request, Future[Message | RitornelloError]]] = deque()
+        try:
+            while pages or sent:
+                while pages and len(sent) < _PAGES_IN_FLIGHT:
+                    request = self._txn_for(client, pages.popleft())._close()
+                    sent.append((request, client._core.submit(request)))
+
+                request, future = sent[0]
+                answer = await client._bridge.wait(future)
+                sent.popleft()
+                if isinstance(answer, RitornelloError):
+                    raise _cause_of(answer)
+                outcomes += map(created_of, request.results)
+        finally:
+            for request, _ in sent:
+                client._core.cancel(request)
+        return outcomes
 
     def _options_for(self, first: First) -> dict[str, Any]:
+        rejects = first.key is None or self._on_conflict == "reject"
         return {
             "key": first.key,
             "after": self._after_s,
             "priority": self._priority,
             "group": first.group,
-            "on_conflict": "reject" if first.key is None else "return_existing",
+            "on_conflict": "reject" if rejects else "return_existing",
         }
+
+
+def _with_calls(firsts: list[First], change: Callable[[Call], Call]) -> list[First]:
+    """Change the calls of runs. The payloads of handlers stay as they are."""
+    return [
+        First(key, call if isinstance(call, bytes) else change(call), group)
+        for key, call, group in firsts
+    ]
+
+
+def _cause_of(error: RitornelloError) -> RitornelloError:
+    """A taken key has the same error in a transaction as in a single start."""
+    cause = error.cause if isinstance(error, TxnAborted) else None
+    return cause if isinstance(cause, KeyConflict) else error
 
 
 def _key_pause_s(run_backend: RunBackend) -> float:

@@ -8,17 +8,15 @@ from ritornello.functions.backend.access import Access
 from ritornello.functions.backend.routes import Routes
 from ritornello.functions.calling.actions import change_runs
 from ritornello.functions.calling.creation import First, Start, check_group, check_key, delay_of
-from ritornello.functions.calling.lists import RunFilter, RunSummary, list_runs
-from ritornello.functions.calling.repeats import StartConflict, check_on_conflict
-from ritornello.functions.calling.run import (
-    CallerBase,
-    Run,
+from ritornello.functions.calling.job import (
     as_step,
     if_missing,
     must_await,
-    poster,
     run_not_found,
 )
+from ritornello.functions.calling.lists import RunFilter, RunSummary, list_runs
+from ritornello.functions.calling.repeats import StartConflict, check_on_conflict
+from ritornello.functions.calling.run import Run, SenderBase, poster
 from ritornello.functions.calling.starter import StartBase, Starter
 from ritornello.functions.definition import Definition
 from ritornello.functions.execution.context import current
@@ -35,7 +33,7 @@ R = TypeVar("R")
 KINDS: dict[bool, type["FunctionBase"]] = {}
 
 
-class FunctionBase(CallerBase):
+class FunctionBase(SenderBase):
     """The base of durable functions, with and without an event loop."""
 
     def __init__(self, access: Access, definition: Definition) -> None:
@@ -82,8 +80,8 @@ class Function(FunctionBase, StartBase[P, Coroutine[Any, Any, Run[R]]], Generic[
         function = KINDS[False](self._access.backend.sync, self._definition)
         return cast("ritornello.sync.Function[P, R]", function)
 
-    def _run(self, id: str, key: str | None, *, created: bool = False) -> Run[R]:
-        return Run(self._access, self._definition, id, key, created=created)
+    def _run(self, id: str, key: str | None, **answer: Any) -> Run[R]:  # noqa: ANN401
+        return Run(self._access, self._definition, id, key, **answer)
 
     def options(
         self,

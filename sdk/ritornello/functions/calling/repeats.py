@@ -1,22 +1,19 @@
-"""Refuses a start whose key belongs to a run with other arguments.
+"""Refuses a start whose key belongs to a job with other arguments, or another payload.
 
 The answer to a start lacks the arguments, so they must be read. A start is refused only if they are
 known to differ.
 """
 
-from contextlib import suppress
-from inspect import BoundArguments
 from typing import Literal, get_args
 
 from ritornello.errors import KeyConflict, Outcome, SessionNotFound
 from ritornello.functions.backend.routes import Answer, path_of
 from ritornello.functions.backend.unsealing import Unsealer
-from ritornello.functions.definition import Definition
+from ritornello.functions.job_definition import JobDefinition
 from ritornello.models import SessionView
 from ritornello.runs.records import Call, call_of
 from ritornello.sessions.client import Client
 from ritornello.transport.rest import Ask
-from ritornello.values.changes import differing_field
 
 StartConflict = Literal["compare", "return_existing"]
 
@@ -27,15 +24,22 @@ def check_on_conflict(on_conflict: StartConflict) -> None:
 
 
 async def refuse_other_arguments(
-    definition: Definition, view: SessionView, call: Call, client: Client
+    definition: JobDefinition, view: SessionView, call: Call | bytes, client: Client
 ) -> None:
-    """Raise `KeyConflict` if the run in `view` has other arguments than `call`."""
-    opener = Unsealer(definition.access.backend.secrets, definition.name)
-    first = await first_call(client, opener, view)
-    if first is not None and (path := _difference(definition, first, call)):
+    """Raise `KeyConflict` if the job in `view` has other input than this call or payload."""
+    first: Call | bytes | None
+    if isinstance(call, bytes):
+        first = view.chunks[0] if view.chunks and view.phase != "done" else None
+    else:
+        opener = Unsealer(definition.access.backend.secrets, definition.name)
+        first = await first_call(client, opener, view)
+
+    if first is not None and (path := definition.difference(first, call)):
+        noun = definition.noun
+        other = "another payload" if isinstance(call, bytes) else "other arguments"
         detail = (
-            f"run {view.id} of {definition.name} has this key, and other arguments: {path} "
-            'differs. Use another key, or pass on_conflict="return_existing" to get that run'
+            f"{noun} {view.id} of {definition.name} has this key, and {other}: {path} differs. "
+            f'Use another key, or pass on_conflict="return_existing" to get that {noun}'
         )
         fields = {"detail": detail, "holder": view.id, "phase": view.phase}
         raise KeyConflict({"code": "key_conflict", "outcome": Outcome.NOT_APPLIED.value, **fields})
@@ -55,24 +59,3 @@ async def first_call(client: Client, opener: Unsealer, view: SessionView) -> Cal
     if not isinstance(ended.args, list) or ended.restarted:
         return None
     return Call(ended.function, ended.args, ended.kwargs or {})
-
-
-def _difference(definition: Definition, first: Call, second: Call) -> str | None:
-    """The first parameter or field that is known to differ."""
-    if isinstance(first.args, str) or isinstance(second.args, str):  # large, or still sealed
-        return None
-    if (first.args, first.kwargs) == (second.args, second.kwargs):
-        return None
-    with suppress(Exception):  # the classes of the arguments may raise anything
-        others = _bound(definition, second).arguments
-        for name, value in _bound(definition, first).arguments.items():
-            if value is not others[name] and value != others[name]:
-                return name + differing_field(value, others[name])
-    return None
-
-
-def _bound(definition: Definition, call: Call) -> BoundArguments:
-    args, kwargs = definition.arguments(call)
-    bound = definition.signature.bind(*args, **kwargs)
-    bound.apply_defaults()
-    return bound

@@ -17,7 +17,7 @@ from ritornello.errors import DeadlineExceeded, RitornelloError, RunParked, Sess
 from ritornello.fields import Seconds
 from ritornello.functions.backend.access import AppBackend, OtherRun, state_of
 from ritornello.functions.backend.testing import VirtualTimeTest
-from ritornello.functions.calling.run import WAIT_S, RunBase, advance_until, until_ms_of
+from ritornello.functions.calling.job import WAIT_S, JobBase, advance_until, until_ms_of
 from ritornello.functions.core.journal import Diverged, is_same_cluster
 from ritornello.functions.execution.awaited import Next, Page, cluster_of_all
 from ritornello.functions.execution.context import Task, current
@@ -28,7 +28,7 @@ from ritornello.functions.values.final import error_of
 from ritornello.runs.records import Raised
 from ritornello.transport.frames import Message
 
-R = TypeVar("R", bound=RunBase)
+R = TypeVar("R", bound=JobBase)
 
 _ASKED_MAX = 512  # maximum number of requests in flight, to leave room for others
 _ENDED = frozenset(("done", "parked"))
@@ -164,7 +164,7 @@ class Ends(Generic[R]):
 
 
 async def results_of(
-    backend: AppBackend, runs: Sequence[RunBase], timeout: Seconds | None
+    backend: AppBackend, runs: Sequence[JobBase], timeout: Seconds | None
 ) -> list[Any]:
     """Wait until all runs have ended. Returns the result or error of each."""
     task = current.get()
@@ -180,7 +180,7 @@ async def results_of(
     return [outcomes[run] for run in runs]
 
 
-async def _results_in(task: Task, runs: Sequence[RunBase], timeout: Seconds | None) -> list[Any]:
+async def _results_in(task: Task, runs: Sequence[JobBase], timeout: Seconds | None) -> list[Any]:
     """Wait in a function. The last page comes first, because its runs tend to end last."""
     activation = task.activation
     until_ms = until_ms_of(task, timeout)

@@ -7,9 +7,10 @@ from ritornello import fields as build
 from ritornello.fields import Seconds
 from ritornello.functions.backend.access import Access
 from ritornello.functions.calling.creation import First, Start, check_group, check_key, delay_of
+from ritornello.functions.calling.job import CallerBase, must_await
 from ritornello.functions.calling.parents import with_parent
 from ritornello.functions.calling.repeats import StartConflict, check_on_conflict
-from ritornello.functions.calling.run import CallerBase, Run, RunBase, must_await
+from ritornello.functions.calling.run import Run, RunBase
 from ritornello.functions.definition import Definition
 from ritornello.functions.execution.leaks import refuse_plain_receiver
 from ritornello.functions.hooks import carried_by
@@ -43,6 +44,8 @@ class Startable(Protocol[P]):
 
 class StarterBase(CallerBase, Generic[P]):
     """The base of starters, with and without an event loop."""
+
+    _definition: Definition  # type: ignore[mutable-override]  # it is never replaced
 
     def __init__(
         self,

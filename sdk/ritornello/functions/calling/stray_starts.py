@@ -4,15 +4,17 @@ from ritornello.common.warning_classes import UsageWarning
 from ritornello.functions.backend.access import AppBackend
 from ritornello.functions.definition import Definition
 from ritornello.functions.execution.operations import calling_line
+from ritornello.functions.job_definition import JobDefinition
 from ritornello.functions.log import kit_urls, test_urls, warn_once
 
 
-def check_start(backend: AppBackend, definition: Definition) -> None:
-    """Call this before a run without a parent is started."""
+def check_start(backend: AppBackend, definition: JobDefinition) -> None:
+    """Call this before a job without a parent is started."""
     _check_cluster(backend, f"starts {definition.name} at")
-    if definition.for_run is None:  # a task chooses its outbox itself
+    is_task = isinstance(definition, Definition) and definition.for_run is not None
+    if not is_task:  # a task chooses its outbox itself
         backend.refuse_in_transaction(
-            f"a run of {definition.name}", f"start_on_commit({definition.name}, ...)"
+            f"a {definition.noun} of {definition.name}", f"start_on_commit({definition.name}, ...)"
         )
 
 

@@ -4,7 +4,7 @@ from collections.abc import Callable, Coroutine
 from functools import wraps
 from typing import Any, Concatenate, ParamSpec, TypeVar
 
-from ritornello.functions.calling.run import CallerBase
+from ritornello.functions.calling.job import CallerBase
 from ritornello.functions.execution.context import Task, current, refuse
 from ritornello.sessions.bridge import run
 from ritornello.verdicts import Park

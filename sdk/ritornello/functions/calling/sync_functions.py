@@ -1,4 +1,4 @@
-"""Durable functions and their runs, without an event loop."""
+"""Durable functions, runs and jobs, without an event loop."""
 
 from collections.abc import Callable, Coroutine
 from typing import Any, Concatenate, Generic, ParamSpec, TypeVar, overload
@@ -6,6 +6,8 @@ from typing import Any, Concatenate, Generic, ParamSpec, TypeVar, overload
 from ritornello.fields import Seconds
 from ritornello.functions.calling.function import KINDS, FunctionBase
 from ritornello.functions.calling.function import Function as LoopFunction
+from ritornello.functions.calling.job import Job as LoopJob
+from ritornello.functions.calling.job import JobBase
 from ritornello.functions.calling.repeats import StartConflict
 from ritornello.functions.calling.run import Run as LoopRun
 from ritornello.functions.calling.run import RunBase
@@ -25,8 +27,8 @@ T = TypeVar("T")
 # class.
 @overload
 def blocking(
-    method: Callable[Concatenate[LoopRun[R], A], Coroutine[Any, Any, R]],
-) -> Callable[Concatenate["Run[R]", A], R]: ...
+    method: Callable[Concatenate[LoopJob[R], A], Coroutine[Any, Any, R]],
+) -> Callable[Concatenate["Job[R]", A], R]: ...
 
 
 @overload
@@ -52,13 +54,19 @@ def blocking(method: Callable[..., Coroutine[Any, Any, Any]]) -> Any:
     return operation(method)
 
 
-class Run(RunBase, Generic[R]):
-    """A run of a function, with its `id` and `key`."""
+class Job(JobBase, Generic[R]):
+    """A session of a handler, or a run of a function, with its `id` and `key`."""
 
-    result = blocking(LoopRun[R].result)
-    value = operation(LoopRun.value)
+    result = blocking(LoopJob[R].result)
+    value = operation(LoopJob.value)
+    follow = blocking_methods.iterating(LoopJob.follow)
+    unpark = operation(LoopJob.unpark)
+
+
+class Run(RunBase, Job[R], Generic[R]):
+    """A run of a function: a `Job` with a journal."""
+
     send = operation(LoopRun.send)
-    follow = blocking_methods.iterating(LoopRun.follow)
     cancel = operation(LoopRun.cancel)
     status = operation(LoopRun.status)
     steps = operation(LoopRun.steps)
@@ -101,8 +109,8 @@ class Function(FunctionBase, StartBase[P, Run[R]], Generic[P, R]):
         """This function for callers without an event loop: `ship.sync.start(order)`."""
         return self
 
-    def _run(self, id: str, key: str | None, *, created: bool = False) -> Run[R]:
-        return Run(self._access, self._definition, id, key, created=created)
+    def _run(self, id: str, key: str | None, **answer: Any) -> Run[R]:  # noqa: ANN401
+        return Run(self._access, self._definition, id, key, **answer)
 
     def options(
         self,

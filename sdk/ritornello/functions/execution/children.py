@@ -16,8 +16,8 @@ from ritornello.functions.backend.interface import RunBackend
 from ritornello.functions.core.event_scheduler import EventScheduler
 from ritornello.functions.core.journal import is_same_cluster
 from ritornello.functions.core.waits import Poll, State, Wait
-from ritornello.functions.definition import Definition
 from ritornello.functions.execution.unrecorded_children import PAGE, UnrecordedChildren, link_all
+from ritornello.functions.job_definition import JobDefinition
 from ritornello.functions.values.final import raised_of
 from ritornello.models import SessionMessage
 from ritornello.runs.records import ENDED, Alarm, Record
@@ -72,7 +72,7 @@ class Children:
         self._scheduler = scheduler
 
         # Runs that the function has started. A run without a definition is not cancelled with it.
-        self.started: dict[OtherRun, Definition | None] = {}
+        self.started: dict[OtherRun, JobDefinition | None] = {}
         self.unrecorded = UnrecordedChildren(run_backend, access)
         self._passed_on: set[OtherRun] = set()
         self.ended: dict[OtherRun, Linked] = {}  # runs that `as_completed` has just returned
@@ -206,7 +206,7 @@ class Children:
 
     async def cancel(self, to_cancel: list[Wait]) -> None:
         """Cancel the runs that the function has created, and those of steps without a record."""
-        by_function: dict[Definition, list[str]] = {}
+        by_function: dict[JobDefinition, list[str]] = {}
         for run, definition in self.started.items():
             if definition is not None and run not in self._passed_on:
                 self._passed_on.add(run)

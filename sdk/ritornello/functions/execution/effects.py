@@ -124,13 +124,13 @@ def _on_statement(sql: object) -> None:
         _on_effect("writes to a database")
 
 
-def on_client_write(writer: str) -> None:
+def on_client_write() -> None:
     """Call this before the client of an app writes. Parks a run whose replays would repeat it."""
     run = _calling_run()
     if run is None or not run.definition.access.backend.has_guard:
         return
 
-    action = f"writes with {writer}"
+    action = "writes with app.client()"
     is_replayed = run.has_operations or run.journal.has_steps_or_waits
     if not is_replayed or _is_repeatable(map(module_of, callers())):
         _on_effect(action, _line_of_write)

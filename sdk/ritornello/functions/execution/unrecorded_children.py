@@ -18,7 +18,7 @@ from ritornello.functions.backend.access import Access
 from ritornello.functions.backend.interface import RunBackend
 from ritornello.functions.backend.other_runs import children_to_cancel, list_children
 from ritornello.functions.backend.routes import Routes
-from ritornello.functions.definition import Definition
+from ritornello.functions.job_definition import JobDefinition
 from ritornello.functions.log import log
 from ritornello.models import Cause
 from ritornello.runs.records import WAITS_FOR_KEY, decoded
@@ -60,7 +60,7 @@ class UnrecordedChildren:
         _, records = decoded(self._run_backend.view.chunks)
         return {id for record in records for id in all_started_by(record)}
 
-    async def find(self, definition: Definition, keys: Collection[str]) -> dict[str, str]:
+    async def find(self, definition: JobDefinition, keys: Collection[str]) -> dict[str, str]:
         """The ids of the children that an interrupted attempt has started with these keys."""
         history = self._run_backend.view.history
         if not keys or not history or _is_wait(history[-1]):

@@ -323,24 +323,24 @@ async def test_new_outside_a_step_parks_the_run_before_a_replay_repeats_it(
     async def remind():
         with suppress(ValueError):
             if style == "async":
-                await mail.new("ann")
+                await app.client().new("mail", '"ann"', after=0)
             elif style == "task":
-                await asyncio.gather(mail.new("ann"))
+                await asyncio.gather(app.client().new("mail", '"ann"', after=0))
             else:
-                await asyncio.to_thread(mail.sync.new, "ann")
+                await asyncio.to_thread(app.sync.client().new, "mail", '"ann"', after=0)
         await app.sleep("1d")
         await app.sleep("1d")
 
     @app.sync.function
     def remind_sync():
         with suppress(Exception):
-            mail.sync.new("ann")
+            app.sync.client().new("mail", '"ann"', after=0)
         app.sync.sleep("1d")
         app.sync.sleep("1d")
 
     async with ritornello_server.run(app):
         run = await (remind_sync.aio if style == "sync" else remind).start()
-        with pytest.raises(RunParked, match=r"writes with mail.new\(\) outside of a step"):
+        with pytest.raises(RunParked, match=r"writes with app.client\(\) outside of a step"):
             await run.result()
     assert mails == ["ann"]
 

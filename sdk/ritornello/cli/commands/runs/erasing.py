@@ -8,7 +8,7 @@ from ritornello.cli.commands.runs.bulk import change_many, is_many, of_many
 from ritornello.cli.global_options import utf8
 from ritornello.cli.routes import tell, with_routes
 from ritornello.functions.backend.routes import Routes
-from ritornello.functions.calling.run import run_not_found
+from ritornello.functions.calling.job import run_not_found
 
 _STAYS = (
     'not included: backups, large values, and plain sessions. See "What stays" in docs/erasure.md'

@@ -1,0 +1,257 @@
+"""The jobs of handlers: their results, their keys, and their place in durable functions."""
+
+import asyncio
+from dataclasses import dataclass
+from typing import get_args
+
+import pytest
+
+import ritornello.sync
+from ritornello import Created, Finish, Park
+from ritornello.errors import (
+    DeadlineExceeded,
+    KeyConflict,
+    RunNotFound,
+    RunParked,
+    TxnAborted,
+    WrongPhase,
+)
+
+pytestmark = pytest.mark.live
+
+
+@dataclass
+class Order:
+    address: str
+    count: int = 1
+
+
+@dataclass
+class Label:
+    text: str
+
+
+@pytest.fixture
+def app():
+    return ritornello.sync.App()
+
+
+@pytest.fixture
+def shipped():
+    return []
+
+
+@pytest.fixture
+def ship(app, shipped):
+    @app.handler("orders")
+    def ship(_session, order: Order) -> Label | ritornello.Verdict:
+        if not order.address:
+            return Park("no address")
+        shipped.append(order.address)
+        return Label(order.address)
+
+    return ship
+
+
+# Results
+
+
+async def test_a_job_has_a_typed_result_in_both_styles(app, ship, ritornello_server):
+    async with ritornello_server.run(app.aio):
+        job = await ship.aio.new(Order("a"), key="k")
+        assert isinstance(job, ritornello.Job)
+        assert (job.key, job.created, job.epoch) == ("k", True, 0)
+        assert await job.result() == Label("a")
+
+        found = await asyncio.to_thread(ship.get, "k")
+        assert isinstance(found, ritornello.sync.Job)
+        assert (found, found.created) == (job, False)
+        assert await asyncio.to_thread(found.result) == Label("a")
+        with pytest.raises(RunNotFound, match="there is no job other of orders"):
+            await ship.aio.get("other")
+
+
+@pytest.mark.parametrize(
+    ("data", "result"),
+    [("text", b"text"), (b"\xff", b"\xff"), (b"", None), ({"$bytes": 1}, b'{"$bytes":1}')],
+)
+def test_finish_takes_any_bytes(app, ritornello_server, data, result):
+    finish = app.handler("a")(lambda _session, _payload: Finish(data))
+
+    @app.function
+    def parent() -> bool:
+        return finish.new(1).result() == result
+
+    with ritornello_server.run(app):
+        assert finish.new(1).result() == result
+        assert parent.start().result()
+
+
+def test_result_does_not_guess_for_a_job_without_a_record(app, ritornello_server):
+    log = app.handler("events")(lambda _session, _event: None)
+    with ritornello_server.run(app), pytest.raises(RunNotFound, match=r"no record.*keep="):
+        log.new(1).result()
+
+
+def test_a_parked_job_raises_until_it_is_unparked(app, ritornello_server):
+    verdicts = [Finish([1]), Park("the printer is broken")]
+    stick = app.handler("labels")(lambda _session, _payload: verdicts.pop())
+
+    with ritornello_server.run(app):
+        job = stick.new(1, after="1h")
+        with pytest.raises(DeadlineExceeded, match="did not end within 1m: it is stored"):
+            job.result("1m")
+        with pytest.raises(RunParked, match="of labels> is parked: the printer is broken"):
+            job.result()
+        job.unpark()
+        assert job.result() == [1]
+        with pytest.raises(WrongPhase):
+            job.unpark()
+
+
+def test_a_run_is_a_job_and_a_handler_needs_only_its_payload_type():
+    assert issubclass(ritornello.Run, ritornello.Job)
+    assert issubclass(ritornello.sync.Run, ritornello.sync.Job)
+    assert get_args(ritornello.TypedHandler[Order]) == (Order,)
+    assert get_args(ritornello.sync.TypedHandler[Order, Label]) == (Order, Label)
+
+
+# Keys
+
+
+def test_a_key_deduplicates_unless_the_payload_differs(app, ship, shipped, ritornello_server):
+    with ritornello_server.run(app):
+        first = app.client().new("orders", '{ "address": "a" }', key="k", after="1h")
+        job = ship.new(Order("a"), key="k")
+        assert (job.id, job.created) == (first.id, False)
+
+        with pytest.raises(
+            KeyConflict, match=r"another payload: payload\.address differs"
+        ) as raised:
+            ship.new(Order("b"), key="k")
+        assert raised.value.holder == job.id
+        with pytest.raises(KeyConflict, match="another payload"):
+            ship.new_many({"k": Order("b")})
+        with pytest.raises(KeyConflict):
+            ship.new(Order("a"), key="k", on_conflict="reject")
+        with pytest.raises(TxnAborted), app.client().txn() as txn:
+            txn.new(ship, Order("a"), key="k")
+        assert ship.new(Order("b"), key="k", on_conflict="return_existing") == job
+
+        job.result()
+        assert ship.new(Order("a"), key="k").result() == Label("a")
+    assert shipped == ["a"]
+
+
+def test_an_idempotency_key_creates_one_job(app, ship, ritornello_server):
+    with ritornello_server.run(app):
+        assert len({ship.new(Order("a"), idempotency_key="once") for _ in range(2)}) == 1
+
+
+# Many jobs
+
+
+@pytest.mark.parametrize("group", [None, lambda order: order.address[-1]])
+async def test_new_many_enqueues_more_than_its_transactions_hold(ritornello_server, group):
+    app = ritornello.App(ritornello_server.url)
+
+    @app.handler("orders")
+    async def ship(_session, _order: Order): ...
+
+    orders = {f"k{number}": Order(str(number)) for number in range(2_500)}
+    await ship.new(orders["k2000"], key="k2000")
+    jobs = await ship.new_many(orders, group=group, priority=3)
+
+    assert [job.key for job in jobs] == [*orders]
+    assert [job.key for job in jobs if not job.created] == ["k2000"]
+    stored = {view.id: view.key async for view in app.client().list("orders")}
+    assert stored == {job.id: job.key for job in jobs}
+    last = await app.client().get(jobs[-1].id)
+    assert (last.json(Order), last.priority, last.group) == ([Order("2499")], 3, "9" * bool(group))
+
+    assert len(await asyncio.to_thread(ship.sync.new_many, iter(orders.values()))) == len(orders)
+    assert await ship.new_many([]) == []
+
+
+def test_new_many_checks_all_payloads_first_and_reports_a_refusal(app, ship, ritornello_server):
+    with ritornello_server.run(app):
+        with pytest.raises(TypeError, match="the payload of ship"):
+            ship.new_many([Order("a")] * 300 + [7], after="1h")
+        with pytest.raises(TypeError, match="use `new` for one"):
+            ship.new_many("abc")
+        assert app.client().theme("orders").stored == 0
+
+        app.client().set_policy("orders", max_sessions=200)
+        with pytest.raises(DeadlineExceeded, match="max_sessions"):
+            ship.new_many([Order("a")] * 300, after="1h", timeout=1)
+
+
+# In durable functions
+
+
+def test_a_function_starts_each_child_once_and_gets_all_results(
+    app, ship, shipped, ritornello_server
+):
+    @app.function
+    def ship_all(addresses: list[str]) -> list[str]:
+        first = ship.new(Order("first"))
+        app.sleep("2d")  # longer than the handler keeps results
+        results = app.results([first, *ship.new_many(map(Order, addresses))])
+        return [getattr(result, "text", type(result).__name__) for result in results]
+
+    addresses = [str(number) for number in range(130)]
+    with ritornello_server.run(app) as running:
+        running.kill()
+        assert ship_all.start(["", *addresses]).result() == ["first", "RunParked", *addresses]
+    assert sorted(shipped) == sorted(["first", *addresses])
+
+
+async def test_an_async_function_waits_for_its_children(app, ship, ritornello_server):
+    @app.aio.function
+    async def ship_all() -> list[Label]:
+        jobs = await ship.aio.new_many({"a": Order("a"), "b": Order("b")})
+        return [await job.result() async for job in app.aio.as_completed(jobs)]
+
+    async with ritornello_server.run(app.aio) as running:
+        running.kill()
+        labels = await (await ship_all.start()).result()
+    assert sorted(label.text for label in labels) == ["a", "b"]
+
+
+def test_a_step_records_a_job_as_created(app, ship, shipped, ritornello_server):
+    def enqueue() -> list[Created]:
+        return [ship.new(Order("b"))]
+
+    @app.function(keep_steps=True)
+    def parent() -> Label:
+        job = app.step(ship.new, Order("a"), key="k")
+        assert isinstance(app.step(enqueue)[0], Created)
+        assert (job.key, job.created) == ("k", True)
+        return job.result()
+
+    with ritornello_server.run(app) as running:
+        running.kill()
+        run = parent.start()
+        assert run.result() == Label("a")
+        step = run.steps()[0]
+        assert step.name == "new"
+        assert step.value == {"id": ship.get("k").id, "epoch": 0, "revision": 1, "created": True}
+    assert sorted(shipped) == ["a", "b"]
+
+
+@pytest.mark.parametrize(
+    ("sealed", "options"),
+    [(True, {}), (False, {"on_conflict": "reject"}), (False, {"idempotency_key": "k"})],
+)
+def test_a_child_that_cannot_keep_its_promise_is_refused(ritornello_server, sealed, options):
+    app = ritornello.sync.App(secrets="0123456789abcdef" * 4)
+    mail = app.handler("mail")(lambda _session, _to: Park("it was started"))
+
+    @app.function(sealed=sealed)
+    def parent() -> None:
+        mail.new("ann", **options)
+
+    with ritornello_server.run(app):
+        with pytest.raises(RunParked, match=r"between steps.*use app\.step"):
+            parent.start().result()
+        assert not [*app.client().list("mail")]
