@@ -36,7 +36,7 @@ _CONFLICTS = get_args(OnConflict)
 _TRACEPARENT = re.compile("[0-9a-f]{2}-[0-9a-f]{32}-[0-9a-f]{16}-[0-9a-f]{2}")
 _WITH_UNIT = re.compile(r"\s*[0-9.].*[a-zA-Z]\s*")
 _CAUSES = get_args(StoreCause)
-_PRIORITY_MAX = 65_535
+PRIORITY_MAX = 65_535
 _COUNTER_MAX = 2**63 - 1
 
 
@@ -185,7 +185,7 @@ def new(
     if key is not None:
         fields["key"] = key_of(key)
     if priority is not None:
-        fields["priority"] = number_of(priority, "priority", _PRIORITY_MAX)
+        fields["priority"] = number_of(priority, "priority", PRIORITY_MAX)
     if after is not None:
         fields["repeat_after"] = seconds_of(after, "after")
 

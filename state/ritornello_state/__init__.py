@@ -56,7 +56,17 @@ from ritornello_state.loading.loader import Loader, load
 from ritornello_state.operations import Cause, OnConflict, Operation
 from ritornello_state.policy import Backoff, Policy
 from ritornello_state.records import HistoryEntry, Session, Theme
-from ritornello_state.results import Acquired, Created, Done, Dropped, Linked, Result, Sent, Stored
+from ritornello_state.results import (
+    Acquired,
+    Cancelled,
+    Created,
+    Done,
+    Dropped,
+    Linked,
+    Result,
+    Sent,
+    Stored,
+)
 from ritornello_state.state_machine import Applied, StateMachine
 from ritornello_state.transitions import TRANSITIONS, Act, Actor, Phase, Transition
 
@@ -71,6 +81,7 @@ __all__ = [
     "Actor",
     "Applied",
     "Backoff",
+    "Cancelled",
     "Capture",
     "Cause",
     "Created",

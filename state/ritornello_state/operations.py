@@ -150,6 +150,7 @@ class Store(Operation):
     Without `repeat_after_ms`, the theme's policy determines the due time, but an active session
     with the cause `SHUTDOWN` is due at once. The reaper uses the cause `STALE`, with the epoch
     whose lease has expired. The causes in `GROUP_PAUSES` need an epoch and `repeat_after_ms`.
+    From level 15 on, a producer's `repeat_after_ms` = 0 leaves a due session in its place.
     """
 
     target: Target
@@ -597,6 +598,31 @@ class Received(Operation):
 
     numbers: tuple[int, ...]
     operation: Operation
+
+
+@_operation(code=47, since=15, ends=True)
+class Cancel(Operation):
+    """Remove a session that is not done, and record it as cancelled. Returns `Cancelled`.
+
+    An active session only gets the message `CANCEL`, and is removed when it would be stored or
+    parked. Its holder can still finish it. With `force` = 1, it is removed at once. A run is
+    refused without `force`, because it would skip its cleanup.
+    """
+
+    target: Target
+    force: int = 0
+    if_revision: int | None = None
+
+
+@_operation(code=48, since=15)
+class SetPriority(Operation):
+    """Change the priority of a session that is not done.
+
+    Returns the revision, which stays the same, because a holder counts on it.
+    """
+
+    target: Target
+    priority: int
 
 
 OPERATIONS = tuple(OPERATION_BY_CODE.values())

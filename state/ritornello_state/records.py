@@ -69,7 +69,7 @@ HELD_MS: Final = 2 * TIME_MAX_MS
 NOTICE: Final = "ritornello.ended"  # the name of the message that tells a parent about a child
 # The data of a signed `CANCEL` message: this prefix, then the sender's name.
 CANCELLED_BY: Final = b"cancelled by "
-CANCEL: Final = "ritornello.cancel"  # the name of the message that asks a run to undo its steps
+CANCEL: Final = "ritornello.cancel"  # the name of the message that asks a job or a run to stop
 # The key of the session that runs a function at its scheduled times.
 SCHEDULE_KEY: Final = b"schedule"
 # A shutdown whose reason begins like this is a *hand-back*: see `interruptions`.
@@ -408,6 +408,7 @@ class Session(Record):
         "chunks",
         "size_bytes",
         "phase",
+        "priority",
         "epoch",
         "revision",
         "attempts",

@@ -55,6 +55,14 @@ class Linked(NamedTuple):
     value: str
 
 
+class Cancelled(NamedTuple):
+    """Result of Cancel."""
+
+    session_id: int
+    ended: bool  # False: the session stays active until its holder gives it up
+    dropped_messages: int
+
+
 class Done(NamedTuple):
     """Result of Txn and RemoveMany: the results of their operations, in order."""
 
@@ -68,6 +76,7 @@ Result = (
     | Acquired
     | Sent
     | Linked
+    | Cancelled
     | Dropped
     | Done
     | tuple[Acquired, ...]
@@ -91,13 +100,16 @@ def weight(results: tuple[Result, ...]) -> int:
     return count
 
 
-_NAMED: Final[dict[int, type[Created | Stored | Acquired | Sent | Linked | Dropped]]] = {
+_NAMED: Final[
+    dict[int, type[Created | Stored | Acquired | Sent | Linked | Dropped | Cancelled]]
+] = {
     1: Created,
     2: Stored,
     3: Acquired,
     7: Sent,
     8: Linked,
     9: Dropped,
+    10: Cancelled,
 }
 _TAG: Final[dict[type, int]] = {result_type: tag for tag, result_type in _NAMED.items()}
 _DONE = 4

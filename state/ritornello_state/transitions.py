@@ -60,6 +60,8 @@ class Act(StrEnum):
     LINK = "Link"
     PUBLISH = "Publish"
     RESET_FAILURES = "ResetFailures"
+    CANCEL = "Cancel"
+    SET_PRIORITY = "SetPriority"
     REAP = "Reap"  # the reaper's Store, cause `stale`
     TICK = "Tick"
 
@@ -172,6 +174,21 @@ TRANSITIONS: Final[tuple[Transition, ...]] = (
     Transition(ACTIVE, Act.LINK, _PRODUCER, ACTIVE),
     Transition(PARKED, Act.LINK, _PRODUCER, PARKED),
     Transition(WAITING, Act.LINK, _PRODUCER, WAITING),
+    Transition(STORED, Act.CANCEL, _PRODUCER, NOTHING),
+    Transition(READY, Act.CANCEL, _PRODUCER, NOTHING),
+    Transition(WAITING, Act.CANCEL, _PRODUCER, NOTHING),
+    Transition(PARKED, Act.CANCEL, _PRODUCER, NOTHING),
+    Transition(ACTIVE, Act.CANCEL, _PRODUCER, NOTHING, "force"),
+    Transition(ACTIVE, Act.CANCEL, _PRODUCER, ACTIVE, "its holder is asked to stop"),
+    Transition(ACTIVE, Act.STORE, _OPERATOR, NOTHING, "cancelled"),
+    Transition(ACTIVE, Act.PARK, _OPERATOR, NOTHING, "cancelled"),
+    Transition(ACTIVE, Act.AWAIT, _OPERATOR, NOTHING, "cancelled"),
+    Transition(ACTIVE, Act.REAP, _CLUSTER, NOTHING, "stale, cancelled"),
+    Transition(STORED, Act.SET_PRIORITY, _PRODUCER, STORED),
+    Transition(READY, Act.SET_PRIORITY, _PRODUCER, READY),
+    Transition(WAITING, Act.SET_PRIORITY, _PRODUCER, WAITING),
+    Transition(PARKED, Act.SET_PRIORITY, _PRODUCER, PARKED),
+    Transition(ACTIVE, Act.SET_PRIORITY, _PRODUCER, ACTIVE),
 )
 
 

@@ -10,6 +10,7 @@ from ritornello import App, Client, Finish
 from tests.api.servers import Running
 from tests.browser.expecting import expect
 from tests.sdk.functions.working import working
+from tests.support.waiting import until
 
 if TYPE_CHECKING:
     from playwright.async_api import Page
@@ -107,3 +108,27 @@ async def test_an_active_session_is_changed_after_a_question(
             await expect(page.locator(".why")).to_contain_text("The worker ")
             await confirm(page, verb, "takes the session from its worker")
         assert [view.phase async for view in client.list("import")] == ["stored", "parked"]
+
+
+async def test_a_job_gets_a_priority_and_is_cancelled(
+    page: "Page", running: Running, client: Client
+) -> None:
+    await client.set_policy("import", history="summary")
+    session = await client.new("import", key="big")
+    await page.goto(f"{running.url}/#/themes/import/keys/big")
+
+    await page.get_by_role("button", name="Set priority…").click()
+    dialog = page.get_by_role("dialog")
+    await dialog.get_by_label("Priority").fill("high")
+    await expect(dialog.get_by_role("button", name="Set priority")).to_be_disabled()
+    await dialog.get_by_label("Priority").fill(" 7")
+    await dialog.get_by_role("button", name="Set priority").click()
+    await expect(dialog).to_be_hidden()
+    assert (await client.get(session.id)).priority == 7
+
+    await confirm(page, "Cancel the job", "never runs again")
+    await expect(page.locator(".why")).to_contain_text("Its worker was asked to stop")
+    await until(lambda: session.is_cancelled)
+    await session.remove()
+    await expect(page.get_by_text("The history has no result")).to_be_visible()
+    await expect(page.locator(".why")).to_contain_text("Cancelled")

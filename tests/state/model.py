@@ -77,6 +77,7 @@ from ritornello_state.old_levels import (
     LINKS_LEVEL,
     OVERFLOW_LEVEL,
     RESULTS_LEVEL,
+    TRACEBACKS_LEVEL,
     TURNS_LEVEL,
     VERDICTS_LEVEL,
 )
@@ -88,6 +89,7 @@ from ritornello_state.operations import (
     Await,
     Barrier,
     Behind,
+    Cancel,
     Cause,
     Claim,
     Declare,
@@ -120,6 +122,7 @@ from ritornello_state.operations import (
     SetDefaults,
     SetLimits,
     SetPolicy,
+    SetPriority,
     SetValues,
     Signed,
     Store,
@@ -143,6 +146,7 @@ from ritornello_state.records import (
 )
 from ritornello_state.results import (
     Acquired,
+    Cancelled,
     Created,
     Done,
     Dropped,
@@ -181,6 +185,8 @@ IN_TXN = (
     SetValues,
     ResetFailures,
     Handled,
+    Cancel,
+    SetPriority,
     Received,
 )
 OF_LEVEL_7 = (Declare, Renew, Leave, ForgetFunction, DeleteHistory, Abandon)
@@ -1056,7 +1062,7 @@ class Model:
         ends = isinstance(
             operation.operation, Remove | Store | Park | Finish | Await | Handled | Received
         )
-        ends = ends or isinstance(operation.operation, Leave | ForgetFunction | Abandon)
+        ends = ends or isinstance(operation.operation, Leave | ForgetFunction | Abandon | Cancel)
         if not ends or not self._is_known(operation.operation):
             if is_full:
                 _raise_exceeded("receipts", len(self.receipts) + 1, limits.receipts)
@@ -1240,6 +1246,47 @@ class Model:
             counts = self._close_inbox(session, Act.REMOVE, self.handled)
         revision = self._remove(session, Act.REMOVE)
         return Dropped(revision, *counts) if any(counts) else revision
+
+    def do_Cancel(self, operation: Cancel) -> Result:  # noqa: N802
+        if operation.force not in (0, 1):
+            raise Fail(MALFORMED)
+        session = self._find_allowed(operation, None, Act.CANCEL, operation.if_revision)
+        if self.is_run(session) and not operation.force:
+            raise Fail(MALFORMED)
+
+        if session.phase is Phase.ACTIVE and not operation.force:
+            if not session.cancels:
+                data = f"cancelled by {self.signed_by}".encode() if self.signed_by else b""
+                self._accept(session, CANCEL, data, None)
+            self._move(Phase.ACTIVE, Act.CANCEL, session)
+            return Cancelled(session.session_id, ended=False, dropped_messages=0)
+
+        dropped = 0
+        if self._is_cancelled_job(session):
+            self._end_cancelled(session, Act.CANCEL)
+        else:
+            self._forget_key_if_used(session, session.epoch)
+            session.start, session.starts = None, []
+            seen = None if self.is_run(session) else 0
+            dropped, _ = self._drop_messages(session, Act.REMOVE, seen)
+            self._remove(session, Act.CANCEL)
+        return Cancelled(session.session_id, ended=True, dropped_messages=dropped)
+
+    def _is_cancelled_job(self, session: ModelSession) -> bool:
+        return self.level >= PARKING_LEVEL and bool(session.cancels) and not self.is_run(session)
+
+    def _end_cancelled(self, session: ModelSession, act: Act) -> Stored:
+        self._forget_key_if_used(session, session.epoch)
+        self._close_inbox(session, Act.REMOVE, 0)
+        return Stored(session.session_id, self._remove(session, act), self.now_ms, parked=False)
+
+    def do_SetPriority(self, operation: SetPriority) -> Result:  # noqa: N802
+        if not 0 <= operation.priority <= 65_535:
+            raise Fail(MALFORMED)
+        session = self._find_allowed(operation, None, Act.SET_PRIORITY, None)
+        session.priority = operation.priority
+        self._move(self.phase(session), Act.SET_PRIORITY, session)
+        return session.revision
 
     def do_RemoveMany(self, operation: RemoveMany) -> Result:  # noqa: N802
         if not 0 < len(operation.session_ids) == len(operation.epochs) <= 1024:
@@ -1529,7 +1576,7 @@ class Model:
         self._forget_key_if_used(session, operation.epoch)
         self._renew_if_active(session)
         session.values = new.values
-        if list(values) != [ERROR] or self.level < VERDICTS_LEVEL:
+        if list(values) != [ERROR] or self.level < TRACEBACKS_LEVEL:
             self._emit(EventKind.PUBLISHED, session)
         self._notify(session, of_value=True)
         return session
@@ -1674,6 +1721,8 @@ class Model:
         if store.repeat_after_ms is not None:
             self._check_repeat(store.repeat_after_ms)
         held = self._find_allowed(store, store.epoch, Act.AWAIT, store.if_revision)
+        if self._is_cancelled_job(held):
+            return self._end_cancelled(held, Act.AWAIT)
         if held.messages and handled <= min(held.messages) < (held.first_unseen or 0):
             raise Fail(MALFORMED)
         stored = self._await(waits, store.reason, store.if_revision)
@@ -1695,6 +1744,8 @@ class Model:
             repeat_after_ms = self.limits.repeat_after_ms
         self._check_repeat(repeat_after_ms)
         session = self._find_allowed(operation, operation.epoch, Act.AWAIT, if_revision)
+        if self._is_cancelled_job(session):
+            return self._end_cancelled(session, Act.AWAIT)
         has_unseen = self._has_unseen(session, operation.seen)
         self._forget_key_if_used(session, operation.epoch)
         self._revise(session)
@@ -1783,6 +1834,8 @@ class Model:
         self, session: ModelSession, act: Act, repeat_after_ms: int | None, cause: int, reason: str
     ) -> Stored:
         source = self.phase(session)
+        if source is Phase.ACTIVE and self._is_cancelled_job(session):
+            return self._end_cancelled(session, act)
         policy = self.state.themes[session.theme].policy
         parks = False
         was_unconfirmed = source is Phase.ACTIVE and self._drop_unconfirmed(session)
@@ -1821,6 +1874,8 @@ class Model:
         elif keeps_place and not parks:
             session.due_ms = self.kept_due_ms(session)
             self.cases["kept place"] += session.due_ms < self.now_ms
+        elif source is not Phase.ACTIVE and not repeat_after_ms and self.level >= PARKING_LEVEL:
+            session.due_ms = min(session.due_ms, self.now_ms)
         else:
             session.due_ms = self.now_ms + repeat_after_ms
         if source is Phase.ACTIVE:
@@ -1881,6 +1936,8 @@ class Model:
     def do_Park(self, operation: Park) -> Result:  # noqa: N802
         _check_limit("reason_chars", len(operation.reason), self.limits.reason_chars)
         session = self._find_allowed(operation, operation.epoch, Act.PARK, operation.if_revision)
+        if self._is_cancelled_job(session):
+            return self._end_cancelled(session, Act.PARK).revision
         self._forget_key_if_used(session, operation.epoch)
         self._renew_if_active(session)
         self._revise(session)
@@ -2135,6 +2192,8 @@ class Model:
         | Store
         | Park
         | Unpark
+        | Cancel
+        | SetPriority
         | Touch
         | Claim
         | AcquireSession
@@ -2325,6 +2384,8 @@ ALLOWED_WITHOUT_EPOCH: dict[Act, tuple[Phase, ...]] = {
     Act.ACQUIRE_SESSION: NOT_ACTIVE,
     Act.SEND: (*NOT_ACTIVE, Phase.PARKED, Phase.ACTIVE),
     Act.LINK: (*NOT_ACTIVE, Phase.PARKED, Phase.ACTIVE),
+    Act.CANCEL: (*NOT_ACTIVE, Phase.PARKED, Phase.ACTIVE),
+    Act.SET_PRIORITY: (*NOT_ACTIVE, Phase.PARKED, Phase.ACTIVE),
     Act.PUBLISH: (),
     Act.RESET_FAILURES: (),
     Act.FINISH: (),

@@ -234,6 +234,8 @@ _WEIGHTS: dict[type[Operation] | type[Raw], float] = {
     op.Signed: 3,
     op.Handled: 5,
     op.Received: 2,
+    op.Cancel: 4,
+    op.SetPriority: 4,
     op.WithoutMessages: 2,
     op.Abandon: 3,
     op.RemoveMany: 2,
@@ -242,7 +244,7 @@ _WEIGHTS: dict[type[Operation] | type[Raw], float] = {
 
 _ON_SESSION = (
     *(Append, Replace, Remove, Store, AcquireSession, Touch, Claim, Park, Unpark),
-    *(Finish, Send, Await, Link, Publish, SetValues, ResetFailures),
+    *(Finish, Send, Await, Link, Publish, SetValues, ResetFailures, op.Cancel, op.SetPriority),
 )
 
 # The operations that usually succeed in each phase, so that most attempts have an effect.
@@ -779,6 +781,10 @@ class Writer:
                 return Park(target, epoch, self._reason(), revision)
             case "Unpark":
                 return Unpark(target, revision)
+            case "Cancel":
+                return op.Cancel(target, self.mostly(0, 30, 1, 1, 1, 2), revision)
+            case "SetPriority":
+                return op.SetPriority(target, random.choice((0, 1, 128, 200, 2**16)))
             case "New" if session is not None and session.key is not None:
                 return replace(self._new(), theme=session.theme, key=session.key)
             case "Finish":

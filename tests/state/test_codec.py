@@ -79,6 +79,7 @@ from ritornello_state.operations import (
     Await,
     Barrier,
     Behind,
+    Cancel,
     Claim,
     Declare,
     DeleteHistory,
@@ -109,6 +110,7 @@ from ritornello_state.operations import (
     SetDefaults,
     SetLimits,
     SetPolicy,
+    SetPriority,
     SetValues,
     ShortenKeep,
     Signed,
@@ -121,7 +123,7 @@ from ritornello_state.operations import (
     field_names,
     shapes,
 )
-from ritornello_state.results import Dropped, Linked, pack_result, unpack_result
+from ritornello_state.results import Cancelled, Dropped, Linked, pack_result, unpack_result
 from tests.state.driver import Driver, replay, rich_batches
 
 GOLDEN = Path(__file__).parent / "golden"
@@ -230,6 +232,11 @@ OPERATION_SAMPLES: dict[str, Operation] = {
     "Signed": Signed("anna", Remove(1, 2)),
     "ShortenKeep": ShortenKeep((1, 2), 3_600_000),
     "Handled": Handled(3, Remove(1, 2)),
+    "Cancel-absent": Cancel(1),
+    "Cancel-present": Cancel(1, 1, 3),
+    "Cancel-by-key": Cancel(KEY),
+    "SetPriority": SetPriority(1, 0),
+    "SetPriority-by-key": SetPriority(KEY, 7),
     "Received": Received((0, 2), Remove(1, 2)),
     "WithoutMessages": WithoutMessages(AcquireSession(1)),
     "RemoveMany": RemoveMany((1, 2), (3, 4)),
@@ -258,6 +265,7 @@ RESULT_SAMPLES: dict[str, Result] = {
     "Sent": Sent(1, 0, created=True),
     "Sent-existing": Sent(2**48 - 1, 300, created=False),
     "Linked": Linked(1, (2, 0), "url"),
+    "Cancelled": Cancelled(1, ended=True, dropped_messages=2),
     "Dropped": Dropped(3, 2),
     "Dropped-resent": Dropped(3, 0, 2),
     "several-none": (),

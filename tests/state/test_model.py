@@ -12,6 +12,7 @@ from ritornello_state import operations as op
 from ritornello_state.levels import LOWEST_LEVEL
 from ritornello_state.operations import (
     Acquire,
+    AcquireSession,
     Append,
     Await,
     Finish,
@@ -77,6 +78,8 @@ def test_runs_reach_every_operation_failure_and_transition() -> None:
 
     coverage = run.coverage
     coverage.add(_cancelled_run())
+    coverage.add(_steered_jobs())
+    coverage.add(_rare_ends())
     for number in (9, 21, 30, 40):
         coverage.add(play(f"everything {number}", STEPS_A_RUN, level=LOWEST_LEVEL))
     for number in (0, 12, 13):
@@ -104,6 +107,43 @@ def _cancelled_run() -> Coverage:
         [Acquire((1,)), Store(1, 3, 300)],
     ):
         run.do(step)
+    return run.coverage
+
+
+def _rare_ends() -> Coverage:
+    """Ends with messages, which few seeds reach."""
+    run = Run(level=14)
+    call = b'{"function":"n"}'
+    for step in _batches(
+        [NameTheme(1, "n"), NameTheme(1, "other"), New(1, b"run", call)],
+        [Send((1, b"run"), "late", start=call), op.Handled(0, op.Remove(1, 1))],
+        RaiseLevel(),
+        [New(2), Send(3, "parked"), op.Handled(0, op.Remove(3, 1)), op.Erase((3,), 1000)],
+        [AcquireSession(2), Send(2, CANCEL), op.Received((0, 1), Finish(2, 2, b"undone", 1000))],
+        [New(2, b"k"), Await(5, 3, 0), Append(5, None, b"waits"), op.Link(5, (2,))],
+        [New(2, b"k", on_conflict=OnConflict.BRING_FORWARD), AcquireSession(5)],
+        [Send(5, "received"), op.Handled(1, Store(5, 4)), AcquireSession(5)],
+        [Send((2, b"k"), "late", start=b"next"), New(3, data=bytes(2**20))],
+        [SetLimits((("state_bytes", 2**20),)), Txn((Append(5, 5, b"more"), op.Remove(5, 5)))],
+    ):
+        run.do(step)
+    return run.coverage
+
+
+def _steered_jobs() -> Coverage:
+    """A job in each phase gets a priority, and is cancelled."""
+    run = Run()
+    ids = range(1, 10)
+    for step in _batches(
+        [New(1)] * len(ids),
+        [Store(1, 1, 300), Store(2, 1, 0), Await(3, 1, 0), op.Park(4, 1)],
+        [op.SetPriority(session_id, 7) for session_id in ids],
+        [op.Cancel(session_id) for session_id in ids],
+        [op.Cancel(5, force=1), Store(6, 1), op.Park(7, 1), Await(8, 1, 0)],
+        [Tick(100_000), Store(9, 1, cause=Cause.STALE)],
+    ):
+        run.do(step)
+    assert run.model.state.sessions == {}
     return run.coverage
 
 

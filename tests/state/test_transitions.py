@@ -12,6 +12,7 @@ from ritornello_state.operations import (
     AcquireSession,
     Append,
     Await,
+    Cancel,
     Claim,
     Finish,
     Link,
@@ -24,6 +25,7 @@ from ritornello_state.operations import (
     ResetFailures,
     Send,
     SetPolicy,
+    SetPriority,
     Store,
     Tick,
     Touch,
@@ -68,6 +70,7 @@ def session_in(phase: Phase) -> Driver:
 
 def with_epoch(epoch: int | None) -> dict[Act, tuple[tuple[Operation, ...], ...]]:
     """Attempts of each operation that has an epoch. The last operation of each is the attempt."""
+    cancel = () if epoch is None else (Cancel(1),)
     return {
         Act.APPEND: ((Append(1, epoch, b"more"),),),
         Act.REPLACE: ((Replace(1, epoch, b"other"),),),
@@ -75,15 +78,20 @@ def with_epoch(epoch: int | None) -> dict[Act, tuple[tuple[Operation, ...], ...]
         Act.STORE: (
             (Store(1, epoch, DELAY_MS),),
             (Store(1, epoch, 0),),
+            (*cancel, Store(1, epoch, 0)),
             (LAST_ATTEMPT, Store(1, epoch, cause=Cause.FAILED)),
         ),
         Act.TOUCH: ((Touch(1, epoch),),),
         Act.PUBLISH: ((Publish(1, epoch, "name"),),),
         Act.RESET_FAILURES: ((ResetFailures(1, epoch),),),
         Act.CLAIM: ((Claim(1, epoch, b"consumer"),),),
-        Act.PARK: ((Park(1, epoch),),),
+        Act.PARK: ((Park(1, epoch),), (*cancel, Park(1, epoch))),
         Act.FINISH: ((Finish(1, epoch, b"", DELAY_MS),), (Finish(1, epoch),)),
-        Act.AWAIT: ((Await(1, epoch, 0, DELAY_MS),), (Await(1, epoch, 0, 0),)),
+        Act.AWAIT: (
+            (Await(1, epoch, 0, DELAY_MS),),
+            (Await(1, epoch, 0, 0),),
+            (*cancel, Await(1, epoch, 0)),
+        ),
     }
 
 
@@ -101,12 +109,15 @@ ATTEMPTS: dict[Actor, dict[Act, tuple[tuple[Operation, ...], ...]]] = {
         Act.UNPARK: ((Unpark(1),),),
         Act.SEND: ((Send(1, "name"),), (*BECOMES_RUN, Send(1, CANCEL))),
         Act.LINK: ((Link(1, (1,)),),),
+        Act.CANCEL: ((Cancel(1),), (Cancel(1, force=1),)),
+        Act.SET_PRIORITY: ((SetPriority(1, 0),),),
     },
     CLUSTER: {
         Act.TICK: ((Tick(DELAY_MS),), (PARKED_EXPIRE, Tick(DELAY_MS))),
         Act.REAP: (
             (LEASE_ENDS, Store(1, 1, DELAY_MS, Cause.STALE)),
             (LEASE_ENDS, Store(1, 1, 0, Cause.STALE)),
+            (Cancel(1), LEASE_ENDS, Store(1, 1, 0, Cause.STALE)),
             (LAST_ATTEMPT, LEASE_ENDS, Store(1, 1, cause=Cause.STALE)),
         ),
     },

@@ -85,6 +85,7 @@ from ritornello_state.records import (
     WINDOW,
     WORKER,
 )
+from ritornello_state.results import Cancelled
 
 # The start time of a scenario. It is not 0, so that confusing times and durations fails a test.
 START_MS = 1_700_000_000_000
@@ -289,6 +290,7 @@ _WORD_TO_FIELD: dict[str, Callable[[str], object]] = {
     "if_revision": to_int,
     "keep_ms": to_duration_ms,
     "key": _to_bytes,
+    "force": to_int,
     "name": _to_text,
     "notify": to_int,
     "now_ms": lambda word: START_MS + to_duration_ms(word),
@@ -511,6 +513,10 @@ def result_lines(asked: Operation | None, result: Result) -> list[str]:
         case Sent(session_id, number, created):
             begun = ", which began with it" if created else ""
             return [f"message {number} of s{session_id}{begun}"]
+        case Cancelled(session_id, ended, dropped_messages):
+            if ended:
+                return [f"cancelled s{session_id} dropped_messages={dropped_messages}"]
+            return [f"asked s{session_id} to stop"]
         case Dropped(revision, dropped_messages):
             resent = f" resent_messages={result.resent_messages}" if result.resent_messages else ""
             return [f"revision={revision} dropped_messages={dropped_messages}{resent}"]

@@ -201,6 +201,7 @@ _EXAMPLES: dict[Any, Any] = {
     responses.RevisionAnswer: responses.RevisionAnswer(revision=6),
     responses.StoredAnswer: _STORED,
     responses.SentAnswer: responses.SentAnswer(id="1a", number=0, created=False),
+    responses.CancelledAnswer: responses.CancelledAnswer(id="1a", removed=True),
     responses.LinkedAnswer: responses.LinkedAnswer(
         linked=[
             responses.LinkedView(

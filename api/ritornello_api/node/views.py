@@ -11,6 +11,7 @@ from ritornello_api.schemas.identifiers import key_text, session_text
 from ritornello_api.schemas.responses import (
     AcquiredAnswer,
     Answer,
+    CancelledAnswer,
     CauseView,
     CreatedAnswer,
     DoneAnswer,
@@ -23,7 +24,17 @@ from ritornello_api.schemas.responses import (
     SessionView,
     StoredAnswer,
 )
-from ritornello_state import Acquired, Created, Dropped, Phase, Result, Sent, Stored, records
+from ritornello_state import (
+    Acquired,
+    Cancelled,
+    Created,
+    Dropped,
+    Phase,
+    Result,
+    Sent,
+    Stored,
+    records,
+)
 from ritornello_state.operations import CAUSE_NAMES
 from ritornello_state.records import NEVER
 from ritornello_state.transitions import ACTIVE, DONE, PARKED, READY
@@ -80,6 +91,13 @@ def answer_of(result: Result, seq: Seq = UNSET) -> Answer:
                 id=session_text(result.session_id),
                 number=result.number,
                 created=result.created,
+            )
+        case Cancelled():
+            return CancelledAnswer(
+                seq=seq,
+                id=session_text(result.session_id),
+                removed=result.ended,
+                dropped_messages=result.dropped_messages or UNSET,
             )
         case None:
             return DoneAnswer(seq=seq)

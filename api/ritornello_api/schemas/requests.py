@@ -568,6 +568,37 @@ class Unpark(Targeted, tag="unpark", kw_only=True):
         return target, self.if_revision
 
 
+class Cancel(Targeted, tag="cancel", kw_only=True):
+    """Cancel a job. The holder of an active one is only asked to stop, unless `force` is set."""
+
+    becomes: ClassVar[type[Operation]] = op.Cancel
+    force: bool = False
+    if_revision: Revision | None = None
+
+    def fields_on(self, target: Target, _consumer: bytes | None) -> Fields:
+        return target, int(self.force), self.if_revision
+
+
+class BringForward(Targeted, tag="bring_forward", kw_only=True):
+    """Make a stored session due now. One that is already due keeps its place."""
+
+    becomes: ClassVar[type[Operation]] = op.Store
+    if_revision: Revision | None = None
+
+    def fields_on(self, target: Target, _consumer: bytes | None) -> Fields:
+        return target, None, 0, Cause.REQUESTED, "", self.if_revision
+
+
+class SetPriority(Targeted, tag="set_priority", kw_only=True):
+    """Change the priority of a session that is not done."""
+
+    becomes: ClassVar[type[Operation]] = op.SetPriority
+    priority: Priority
+
+    def fields_on(self, target: Target, _consumer: bytes | None) -> Fields:
+        return target, self.priority
+
+
 class Take(Targeted, tag="take", kw_only=True):
     """Acquire one stored session, due or not."""
 
@@ -601,6 +632,8 @@ TxnRequest = (
     | Touch
     | Park
     | Unpark
+    | Cancel
+    | SetPriority
     | Take
     | Link
     | Publish

@@ -47,6 +47,14 @@ class StoredAnswer(_Numbered, kw_only=True):
     parked: bool
 
 
+class CancelledAnswer(_Numbered, kw_only=True):
+    """Response to Cancel. Unless the job is `removed`, its holder was asked to stop."""
+
+    id: str
+    removed: bool
+    dropped_messages: int | UnsetType = UNSET
+
+
 class SentAnswer(_Numbered, kw_only=True):
     """Response to Send: the message's number, from 0, and whether Send created the session."""
 
@@ -184,7 +192,15 @@ class SessionsAnswer(_Numbered, kw_only=True):
 
 # The OpenAPI document has one structure with the fields of all results, because generated clients
 # could not tell the results apart.
-_RESULTS = (CreatedAnswer, RevisionAnswer, StoredAnswer, SentAnswer, AcquiredAnswer, LinkedAnswer)
+_RESULTS = (
+    CreatedAnswer,
+    RevisionAnswer,
+    StoredAnswer,
+    SentAnswer,
+    AcquiredAnswer,
+    LinkedAnswer,
+    CancelledAnswer,
+)
 _FIELDS = {
     field.name: field.type | UnsetType for kind in _RESULTS for field in structs.fields(kind)
 }

@@ -20,7 +20,11 @@ Act = tuple[str, dict[str, Any]]  # an act's name and details
 _PROGRESS = (requests.Publish, requests.ResetFailures)  # what a worker reports about a run
 
 # Only operators send these for a parked session: it has no holder, and producers do not change it.
-_ON_PARKED = {requests.Unpark: "sessions_unpark", requests.Remove: "sessions_remove"}
+_ON_PARKED = {
+    requests.Unpark: "sessions_unpark",
+    requests.Remove: "sessions_remove",
+    requests.Cancel: "sessions_cancel",
+}
 # A repair also wakes the run, or parks it again. These operations (`_MOVES`) then get no line of
 # their own in the audit log.
 _REPAIRS = frozenset(
@@ -38,7 +42,9 @@ def is_cancellation(request: requests.Request) -> bool:
 
 
 def may_cancel(gateway: Gateway, operation: requests.Request, target: Target | None) -> bool:
-    """Whether an operation asks a run to undo its steps, or removes it."""
+    """Whether an operation cancels a job, asks a run to undo its steps, or removes a run."""
+    if isinstance(operation, requests.Cancel):
+        return True
     if isinstance(operation, requests.Remove):
         run_target = target or operation.target
         if (session := gateway.outline(run_target)) is not None:
@@ -119,14 +125,14 @@ def _is_work(operation: requests.Request) -> bool:
         if b'"forget"' in data or b'"rewind"' in data or b"\\u00" in data:
             record = record_of(data)
             return record.rewind is None and record.forget is None
-    return not isinstance(operation, requests.Take | requests.Send | requests.New)
+    return not isinstance(operation, requests.Take | requests.Send | requests.New | requests.Cancel)
 
 
 def _acts(gateway: Gateway, session: Outline, operation: requests.Request) -> Iterator[Act]:
     match operation:
         case requests.Remove() if session.phase is Phase.DONE:
             yield "runs_delete", {}
-        case requests.Remove():
+        case requests.Remove() | requests.Cancel():
             yield "runs_cancel", {"undo": False}
         case requests.Send() if operation.name == CANCEL:
             yield "runs_cancel", {"undo": True}

@@ -201,6 +201,10 @@ class Held:
     next_message: int = 0  # messages with lower numbers came with the session, or were pushed
     on_mail: Callable[[], None] | None = None  # called when `has_mail` is set
 
+    is_run: bool = False  # a run reads its cancellation as a message
+    is_cancelled: bool = False
+    is_told_to_cancel: bool = False  # the program knows it, so its work may be incomplete
+
     is_resumed: bool = True  # whether the current connection holds the session
     loss: LeaseLost | None = None  # why the session ended, if not by a verdict
     # Becomes `loss`, unless it turns out that a transaction has ended the session.

@@ -105,7 +105,7 @@ class Inboxes:
 
         session_id = session.session_id
         inbox = tables.inboxes.get(session_id)
-        if inbox is None and not self._is_run(session):
+        if inbox is None and not self.is_run(session):
             inbox = Inbox(session_id, tables.next_message(session_id))
             tables.add(inbox)
 
@@ -149,8 +149,8 @@ class Inboxes:
         # In other phases, the next holder gets the message before it can end the session.
         may_end_first = session.phase is ACTIVE or session.phase is PARKED
         if self._tables.level >= VERDICTS_LEVEL:
-            return may_end_first or self._is_run(session)  # a run may be past its last wait
-        if self._tables.level < INBOXES_LEVEL or not may_end_first or self._is_run(session):
+            return may_end_first or self.is_run(session)  # a run may be past its last wait
+        if self._tables.level < INBOXES_LEVEL or not may_end_first or self.is_run(session):
             return False
         inbox = self._tables.inboxes.get(session.session_id)
         return inbox is None or inbox.start is None
@@ -161,7 +161,7 @@ class Inboxes:
         A holder counts on the revision, and so do the repairs of runs.
         """
         is_idle = self._tables.level >= PARKING_LEVEL and session.phase is not ACTIVE
-        return is_idle and not self._is_run(session)
+        return is_idle and not self.is_run(session)
 
     def keeps_result(self, theme_id: int, start: bytes) -> bool:
         """Whether a result stays under its id when a message with this `start` takes its key."""
@@ -175,7 +175,7 @@ class Inboxes:
         tables = self._tables
         session_id = session.session_id
         messages = tables.messages.get(session_id)
-        if messages and tables.level >= VERDICTS_LEVEL and not self._is_run(session):
+        if messages and tables.level >= VERDICTS_LEVEL and not self.is_run(session):
             if tables.level < PARKING_LEVEL:
                 tables.drop_starts(session_id)
             elif session_id not in tables.inboxes:  # its messages are from below level 12
@@ -226,7 +226,7 @@ class Inboxes:
         if not unseen:
             return
 
-        is_run = self._is_run(session)
+        is_run = self.is_run(session)
         if is_run and self._tables.level >= VERDICTS_LEVEL:
             return  # the function has returned, so another turn would receive nothing
         if is_run or self._start_of(unseen[0]) is None:
@@ -241,7 +241,7 @@ class Inboxes:
         if may_resend and level >= PARKING_LEVEL:
             return
         messages = self._messages_from(session, 0)
-        if messages and self._is_run(session):
+        if messages and self.is_run(session):
             numbers = tuple([message.number for message in messages])
             chunks = tuple(session.chunks)
             self.removed_runs.append(
@@ -294,7 +294,7 @@ class Inboxes:
         is_certain = True
         if self.received is not None:
             seen = 0
-        elif seen is None and self._is_run(session):
+        elif seen is None and self.is_run(session):
             seen = 0
             is_certain = False
         elif seen is None:
@@ -326,7 +326,7 @@ class Inboxes:
 
     def wakes_for_cancel(self, session: Session) -> bool:
         """Whether a cancellation makes a session due, although it waits for no message."""
-        return self._tables.level >= PARKING_LEVEL and self._is_run(session)
+        return self._tables.level >= PARKING_LEVEL and self.is_run(session)
 
     def mark_unseen(self, session: Session, number: int) -> None:
         """Record that the holder of a run did not get this message with the run."""
@@ -371,7 +371,7 @@ class Inboxes:
     ) -> list[Message]:
         """The messages that the end of a session is known not to cover."""
         # A run can have an inbox from before its function was declared.
-        is_run = self._is_run(session)
+        is_run = self.is_run(session)
         if self._tables.level < VERDICTS_LEVEL:
             if is_run or inbox is None:
                 return []
@@ -391,7 +391,7 @@ class Inboxes:
         messages = self._tables.messages_of(session)
         if messages and self._tables.level >= VERDICTS_LEVEL:
             number = max(number, self._handled(session.session_id))
-            if self._is_run(session):
+            if self.is_run(session):
                 messages = [other for other in messages if not other.name.startswith(_OWN_PREFIX)]
         return [
             message for message in messages if message.number >= number and not message.is_notice
@@ -403,7 +403,7 @@ class Inboxes:
             self._tables.discard(earlier)
         self._tables.add(inbox)
 
-    def _is_run(self, session: Session) -> bool:
+    def is_run(self, session: Session) -> bool:
         return bool(session.chunks) and self._is_call(session.theme.theme_id, session.chunks[0])
 
     def _is_call(self, theme_id: int, data: bytes) -> bool:

@@ -57,7 +57,7 @@ from ritornello_state.records import (
     ThemeName,
     Value,
 )
-from ritornello_state.results import Acquired
+from ritornello_state.results import Acquired, Stored
 from ritornello_state.tables import Tables
 from ritornello_state.transitions import (
     ACTIVE,
@@ -76,6 +76,7 @@ from ritornello_state.transitions import (
 _NEW: Final = RULES[Act.NEW]
 _REMOVE: Final = RULES[Act.REMOVE]
 _SEND: Final = RULES[Act.SEND]
+_STORE: Final = RULES[Act.STORE]
 _CREATED: Final = EventKind.CREATED
 _ACQUIRED: Final = EventKind.ACQUIRED
 _STORED: Final = EventKind.STORED
@@ -281,7 +282,10 @@ class Lifecycle:
         self.revise(session)
         self._tables.leave(session)
         session.phase = phase
-        session.due_ms = self._tables.now_ms + after_ms
+        due_ms = self._tables.now_ms + after_ms
+        if rule is _STORE and not after_ms and self._tables.level >= PARKING_LEVEL:
+            due_ms = min(due_ms, session.due_ms)  # a due session keeps its place in the queue
+        session.due_ms = due_ms
         if self._tables.is_handed_back(session):
             if after_ms:  # it is postponed, so it must not return to its place
                 self._set_history(session, session.history[:-1])
@@ -385,6 +389,25 @@ class Lifecycle:
         if self._tables.unused:
             self._tables.mark_used(session, epoch)
         return self.end(session)
+
+    def is_cancelled_job(self, session: Session) -> bool:
+        """Whether a session must not be delivered again. A cancelled run is, for its cleanup."""
+        if self._tables.level < PARKING_LEVEL or not self.has_mail(session):
+            return False
+        return bool(self.inboxes.cancellations(session)) and not self.inboxes.is_run(session)
+
+    def end_cancelled(self, session: Session) -> Stored:
+        """Remove a cancelled job instead of storing it. Later messages are sent again."""
+        self.inboxes.close(session, None, is_verdict=False, may_resend=True)
+        revision = self.remove_as_cancelled(session)
+        self.settle_messages()
+        return Stored(session.session_id, revision, self._tables.now_ms, parked=False)
+
+    def remove_as_cancelled(self, session: Session) -> int:
+        if self._tables.unused:
+            self._tables.mark_used(session, session.epoch)
+        # With an epoch, the history would record that the holder has completed the work.
+        return self.remove(session, None, is_abandoned=False)
 
     def _delete_details(self, done: Session) -> None:
         """Delete a removed result's details from the history, unless the theme keeps them."""

@@ -158,6 +158,8 @@ class MessageOperations:
         if repeat_after_ms is not None:
             self._lifecycle.check_repeat_ms(repeat_after_ms)
         session = self._lifecycle.find(target, epoch, _AWAIT, None)
+        if self._lifecycle.is_cancelled_job(session):
+            return self._lifecycle.end_cancelled(session)
         return self._await(session, seen, repeat_after_ms, "")
 
     def store_handled(self, operation: tuple[Any, ...]) -> Stored:
@@ -170,6 +172,8 @@ class MessageOperations:
         if repeat_after_ms is not None:
             self._lifecycle.check_repeat_ms(repeat_after_ms)
         session = self._lifecycle.find(target, epoch, _AWAIT, if_revision)
+        if self._lifecycle.is_cancelled_job(session):
+            return self._lifecycle.end_cancelled(session)
 
         self._inboxes.delete_handled(session, handled)
         stored = self._await(session, handled, repeat_after_ms, reason)

@@ -564,6 +564,8 @@ class SessionOperations:
     ) -> Stored:
         """Take a session from its holder, and store it, or park it after too many failures."""
         tables = self._tables
+        if self._lifecycle.is_cancelled_job(session):
+            return self._lifecycle.end_cancelled(session)
         if tables.is_hand_back(cause, reason):
             return self._hand_back(session, repeat_after_ms or 0, reason)
 
@@ -623,6 +625,8 @@ class SessionOperations:
         _, target, epoch, reason, if_revision = operation
         self._lifecycle.check_reason(reason)
         session = self._lifecycle.find(target, epoch, _PARK, if_revision)
+        if self._lifecycle.is_cancelled_job(session):
+            return self._lifecycle.end_cancelled(session).revision
 
         self._lifecycle.renew(session)
         if self._tables.unused:

@@ -27,6 +27,8 @@ LOGGED = {
     op.Append: ("active", "append", {"text": '{"n":1,"step":"a"}'}, "append"),
     op.Replace: ("active", "replace", {"text": CALL}, "replace"),
     op.Remove: ("active", "remove", {}, "cancel"),
+    op.Cancel: ("ready", "cancel", {"force": True}, "cancel"),
+    op.SetPriority: ("ready", "set_priority", {"priority": 1}, "set_priority"),
     op.Store: ("active", "store", {}, "store"),
     op.Await: ("active", "store", {"seen": 0}, "store"),
     op.Handled: ("active", "store", {"handled": 0}, "store"),

@@ -69,6 +69,8 @@ async def test_over_a_websocket_a_caller_only_reads(guarded: Running) -> None:
         "resume": {"sessions": [held]},
         "take": {"id": "1"},
         "unpark": {"id": "1"},
+        "cancel": {"id": "1"},
+        "set_priority": {"id": "1", "priority": 0},
         "heartbeat": {},
         "set_values": {**held, "values": {}},
         "reset_failures": held,

@@ -169,6 +169,17 @@ def test_a_held_session_is_not_changed(shell: Shell, client: Client, theme: int)
         session.remove()
 
 
+def test_a_job_is_brought_forward_prioritized_and_cancelled(shell, client, theme) -> None:
+    job = client.new(theme, key="k", after="1h")
+    assert shell("sessions", "bring-forward", job.id).status == 0
+    assert shell("sessions", "set-priority", job.id, "3").status == 0
+    with client.acquire(theme, wait=50) as session:
+        assert session.priority == 3
+        assert "asked to stop" in shell("sessions", "cancel", f"{theme}/k").errors
+        session.store(0)
+    assert shell("sessions", "cancel", job.id).status == 3
+
+
 @pytest.mark.parametrize("was_active", [False, True])
 @pytest.mark.parametrize(
     ("words", "phases"),

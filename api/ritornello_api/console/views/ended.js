@@ -12,7 +12,7 @@ import { count, titleOf } from "../app/words.js";
 // The history has the phases of runs. Any session that ends while it is active has "returned".
 const ENDINGS = {
   returned: "Ended",
-  cancelled: "Removed",
+  cancelled: "Cancelled",
   failed: "Expired while parked",
 };
 

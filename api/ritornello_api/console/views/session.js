@@ -37,11 +37,15 @@ import { Queue } from "./queue.js";
 import { Example } from "./reasons.js";
 import { Run, pauseFor } from "./run.js";
 
+const PRIORITY_MAX = 65_535;
 const TAKEN = "This takes the session from its worker, whose code may keep running, but can no longer save progress.";
 
 // A change of an active session needs its holder's epoch.
 /** @param {Api.SessionView} session */
 const heldEpoch = (session) => (session.phase === "active" ? session.epoch : undefined);
+
+/** @param {Api.SessionView} session */
+const isCancelled = (session) => session.messages?.some((message) => message.name === "ritornello.cancel");
 
 // `where` and `whereRun` are the paths of the session, and of the run that it may be.
 async function load(where, whereRun, isPlain) {
@@ -134,11 +138,21 @@ function Found({ session, isRun, reload }) {
 function Remove({ session, isRun, reload }) {
   const name = titleOf(session);
   const undo = " The run skips its undo steps. To run them, choose Show the run, and cancel it.";
-  const query = { epoch: heldEpoch(session) };
+  const isHeld = session.phase === "active";
+  const cancel = (force) => change("POST", path`v1/sessions/${session.id}/cancel`, { json: { force } });
+  const remove = () => (isHeld ? cancel(true) : change("DELETE", path`v1/sessions/${session.id}`));
   return html`<${Final}>
+    ${
+      isHeld &&
+      !isRun &&
+      !isCancelled(session) &&
+      html`<${Confirm} kind="danger" question=${`Cancel ${name}?`} verb="Cancel the job"
+      text="Its handler is asked to stop. The job keeps its key until then, and never runs again."
+      act=${() => cancel(false).finally(reload)} done=${`${name} is cancelled`}>Cancel the job…<//>`
+    }
     <${Confirm} kind="danger" question=${`Remove ${name}?`} verb="Remove"
-      text=${`${session.phase === "active" ? `${TAKEN} ` : ""}Its data is deleted. This cannot be undone.${isRun && session.phase !== "done" ? undo : ""}`}
-      act=${() => change("DELETE", path`v1/sessions/${session.id}`, { query }).finally(reload)}
+      text=${`${isHeld ? `${TAKEN} ` : ""}Its data is deleted. This cannot be undone.${isRun && session.phase !== "done" ? undo : ""}`}
+      act=${() => remove().finally(reload)}
       done=${`${name} was removed`}>Remove…<//>
   <//>`;
 }
@@ -163,7 +177,7 @@ function Why({ session }) {
         : isLater(last)
           ? html`Its handler has postponed it. It continues ${due}.`
           : html`${times ? "Retries" : "Due"} ${due}${times ? `, after ${count(times, "failure")}` : ""}.`,
-    active: () => html`${session.worker ? html`The worker <b>${session.worker}</b>` : "A worker"} is working on it. The last progress was <${Time}
+    active: () => isCancelled(session) ? "Cancelled. Its worker was asked to stop, and still holds it." : html`${session.worker ? html`The worker <b>${session.worker}</b>` : "A worker"} is working on it. The last progress was <${Time}
         ms=${session.updated_ms} />. If the worker
       stops responding, another one gets it <${Time} ms=${session.deadline_ms} />.`,
     done: () => html`Finished <${Time} ms=${session.updated_ms} />.`,
@@ -241,6 +255,8 @@ function Actions({ session, isRun, reload }) {
       done=${`${name} is due now`} after=${reload}>Take from its worker…<//>`
     }
     ${isInPlay && html`<${Park} session=${session} reload=${reload} />`}
+    ${phase !== "done" && html`<button type="button" onClick=${() => setDialog("priority")}>Set priority…</button>`}
+    ${dialog === "priority" && html`<${Priority} session=${session} close=${close} />`}
     ${dialog === "later" && html`<${Later} session=${session} close=${close} />`}
     ${
       dialog === "send" &&
@@ -268,7 +284,7 @@ function Park({ session, reload }) {
 function BringForward({ session, reload }) {
   const name = titleOf(session);
   const action = {
-    act: () => change("POST", path`v1/sessions/${session.id}/store`, { json: { repeat_after: 0 } }),
+    act: () => change("POST", path`v1/sessions/${session.id}/bring_forward`),
     done: `${name} is due now`,
     after: reload,
   };
@@ -293,6 +309,22 @@ function Later({ session, close }) {
       <input autofocus value=${text} onInput=${(event) => setText(event.target.value)} />
     <//>
     ${ms !== null && html`<p class="note">${exact(now() + ms)}</p>`}
+  <//>`;
+}
+
+/** @param {{ session: Api.SessionView, close: () => void }} props */
+function Priority({ session, close }) {
+  const [text, setText] = useState(String(session.priority));
+  const priority = Number(text);
+  const isValid = /^\d+$/.test(text.trim()) && priority <= PRIORITY_MAX;
+  const button = html`<${Act} kind="primary" disabled=${!isValid} after=${close}
+    act=${() => change("POST", path`v1/sessions/${session.id}/set_priority`, { json: { priority } })}
+    done=${`${titleOf(session)} has priority ${priority}`}>Set priority<//>`;
+  return html`<${Dialog} title=${`Set the priority of ${titleOf(session)}`} close=${close} buttons=${button}>
+    <${Field} name="priority" label="Priority" mistake=${!isValid && `Write a number from 0 to ${PRIORITY_MAX}.`}>
+      <input autofocus inputmode="numeric" value=${text} onInput=${(event) => setText(event.target.value)} />
+    <//>
+    <p class="note">Lower numbers are delivered first. The default is 128.</p>
   <//>`;
 }
 

@@ -246,6 +246,15 @@ park = _change(
     requests.Park, "Park (dead-letter) an active session until it is unparked or removed."
 )
 unpark = _change(requests.Unpark, "Make a parked session due now.")
+cancel = _change(
+    requests.Cancel,
+    "Cancel a job, so that it never runs again.\n"
+    "The holder of an active job is asked to stop. With `force`, the job is removed immediately.",
+)
+bring_forward = _change(
+    requests.BringForward, "Make a stored session due now.\nOne that is due keeps its place."
+)
+set_priority = _change(requests.SetPriority, "Change the priority of a session that is not done.")
 
 
 async def send(call: Call) -> web.Response:

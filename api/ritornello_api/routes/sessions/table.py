@@ -34,6 +34,7 @@ from ritornello_api.routes.sessions import (
 )
 from ritornello_api.schemas import requests
 from ritornello_api.schemas.responses import (
+    CancelledAnswer,
     CreatedAnswer,
     HeldAnswer,
     LinkedAnswer,
@@ -103,6 +104,9 @@ _VERBS: tuple[tuple[str, Handler, type[requests.Request], Any, tuple[int, ...]],
     ("touch", operations.touch, requests.Touch, RevisionAnswer, _STORING),
     ("park", operations.park, requests.Park, RevisionAnswer, _SESSION),
     ("unpark", operations.unpark, requests.Unpark, StoredAnswer, _SESSION),
+    ("cancel", operations.cancel, requests.Cancel, CancelledAnswer, _SESSION),
+    ("bring_forward", operations.bring_forward, requests.BringForward, StoredAnswer, _SESSION),
+    ("set_priority", operations.set_priority, requests.SetPriority, RevisionAnswer, _SESSION),
 )
 
 
@@ -204,7 +208,7 @@ def _of_a_session(path: str) -> list[Route]:
                     Reply(
                         200,
                         answer,
-                        headers=() if asks in (requests.Send, requests.Link) else _REVISED,
+                        headers=_REVISED if answer in (RevisionAnswer, StoredAnswer) else (),
                     ),
                 ),
                 problems=problems,

@@ -208,7 +208,7 @@ class BatchWorker:
         begun_s = now_s()
         for arrival in arrivals:
             held = arrival.held
-            if self._owner._is_stopping or held.is_gone_at(begun_s):
+            if self._owner._is_stopping or held.is_cancelled or held.is_gone_at(begun_s):
                 held.consumer.give_back(held)
             else:
                 session = self._session_class(self._bridge, held, arrival.view)

@@ -1,0 +1,188 @@
+"""Jobs are cancelled, brought forward, and get another priority."""
+
+import asyncio
+import threading
+import time
+
+import pytest
+from aiohttp import ClientSession
+
+from ritornello import App
+from ritornello.errors import KeyConflict, RequestError, SessionNotFound, WrongPhase
+from tests.api.websocket.clients import connect
+from tests.sdk.functions.working import working
+from tests.support.waiting import until
+
+pytestmark = pytest.mark.live
+
+JOB = "ship", "a"
+
+
+@pytest.fixture
+async def app(node, client):
+    await client.set_policy("ship", history="summary")
+    app = App(node.url)
+    yield app
+    await app.client().close()
+
+
+@pytest.fixture
+async def http(node):
+    async with ClientSession(node.url) as session:
+        yield session
+
+
+async def outcome_of(http, client, job_id):
+    """How the history has recorded the end of a job."""
+    with pytest.raises(SessionNotFound):
+        await client.get(job_id, wait=50)
+    async with http.get(f"/v1/runs/{job_id}") as response:
+        return (await response.json())["phase"]
+
+
+async def test_an_async_handler_cleans_up_before_its_key_and_group_are_free(app, client, http):
+    calls = []
+    may_end = asyncio.Event()
+
+    @app.handler("ship", max_active_per_group=1)
+    async def ship(session):
+        calls.append(session.key)
+        if session.key == "a":
+            try:
+                await asyncio.Event().wait()
+            finally:
+                await session.append("cleaning up")
+                calls.append("cleanup")
+                await may_end.wait()
+
+    first = await client.new("ship", key="a", group="ann", after=0)
+    async with working(app):
+        await until(lambda: calls)
+        second = await client.new("ship", key="b", group="ann", after=0)
+        assert not await client.cancel(JOB)
+        await until(lambda: "cleanup" in calls)
+        assert not await client.cancel(JOB)  # this must not interrupt the cleanup
+
+        assert (await client.get(second.id)).held_back == "group"
+        with pytest.raises(KeyConflict, match="cancelled"):
+            await client.new("ship", key="a", after=0, on_conflict="return_existing")
+        may_end.set()
+        assert await outcome_of(http, client, first.id) == "cancelled"
+        assert (await client.get(second.id, wait=50)).phase == "done"
+    assert calls == ["a", "cleanup", "b"]
+
+
+@pytest.mark.parametrize("batch", [None, 5])
+async def test_a_def_handler_that_sees_the_cancellation_ends_as_cancelled(app, client, http, batch):
+    has_begun = threading.Event()
+
+    @app.sync.handler("ship", batch=batch)
+    def ship(delivered):
+        has_begun.set()
+        while not (delivered[0] if batch else delivered).is_cancelled:
+            time.sleep(0.01)
+
+    job = await client.new("ship", key="a", after=0)
+    async with working(app):
+        await until(has_begun.is_set)
+        await client.cancel(JOB)
+        assert await outcome_of(http, client, job.id) == "cancelled"
+
+
+async def test_a_handler_that_finishes_without_noticing_keeps_its_result(app, client):
+    has_begun = threading.Event()
+    may_end = threading.Event()
+
+    @app.sync.handler("ship")
+    def ship(_session):
+        has_begun.set()
+        may_end.wait(50)
+        return "paid"
+
+    await client.new("ship", key="a", after=0)
+    async with working(app):
+        await until(has_begun.is_set)
+        await client.cancel(JOB)
+        may_end.set()
+        assert (await client.get(JOB, wait=50)).json() == ["paid"]
+    with pytest.raises(WrongPhase, match="too late"):
+        await client.cancel(JOB, force=True)
+
+
+async def test_a_job_that_is_delivered_with_its_cancellation_is_not_begun(app, client, http):
+    calls = []
+
+    @app.handler("ship")
+    async def ship(session):
+        calls.append(session.key)
+
+    job = await client.new("ship", key="a", after=0)
+    await client.send(JOB, "ritornello.cancel")
+    async with working(app):
+        assert await outcome_of(http, client, job.id) == "cancelled"
+    assert calls == []
+
+
+@pytest.mark.usefixtures("app")
+@pytest.mark.parametrize("verb", ["store", "park"])
+async def test_a_job_never_returns_from_a_holder_that_cannot_be_told(client, http, verb):
+    job = await client.new("ship", key="a", after=0)
+    path = f"/v1/sessions/{job.id}"
+    async with http.post(f"{path}/acquire") as response:
+        epoch = (await response.json())["epoch"]
+    async with http.post(f"{path}/cancel") as response:
+        assert await response.json() == {"id": job.id, "removed": False}
+    async with http.post(f"{path}/{verb}", json={"epoch": epoch}) as response:
+        assert response.ok
+    assert await outcome_of(http, client, job.id) == "cancelled"
+
+
+@pytest.mark.usefixtures("app")
+async def test_force_takes_a_job_from_its_holder(client, http):
+    session = await client.new("ship", key="a")
+    assert await client.cancel(JOB, force=True)
+    await until(lambda: session.is_lost)
+    assert await outcome_of(http, client, session.id) == "cancelled"
+
+
+async def test_a_holder_learns_of_a_cancellation_when_it_resumes(node, client, http):
+    job = await client.new("ship", key="a", after=0)
+    async with http.post(f"/v1/sessions/{job.id}/acquire") as response:
+        epoch = (await response.json())["epoch"]
+    await client.cancel(JOB)
+
+    async with connect(node) as ws:
+        await ws.ask("resume", sessions=[{"id": job.id, "epoch": epoch}])
+        assert (await ws.push("message"))["name"] == "ritornello.cancel"
+        session = await client.resume(job.id, epoch)
+        assert session.is_cancelled
+        await session.remove()
+
+
+async def test_a_run_does_not_skip_its_cleanup_by_mistake(app, client):
+    @app.function(name="order")
+    async def order() -> None: ...
+
+    run = await order.options(key="a").start()
+    with pytest.raises(RequestError, match="would skip its cleanup"):
+        await client.cancel(run.id)
+    assert await client.cancel(run.id, force=True)
+
+
+async def test_bringing_forward_never_moves_a_job_back_and_a_priority_comes_first(client, http):
+    for key in "abc":
+        await client.new("ship", key=key, after=0)
+    await client.new("ship", key="later", after="1h")
+    due_ms = (await client.get(JOB)).due_ms
+    await client.new("clock", after=0.2)
+    await (await client.acquire("clock", wait=50)).remove()
+
+    assert (await client.bring_forward(JOB)).due_ms == due_ms
+    async with http.post("/v1/themes/ship/keys/later/bring_forward") as response:
+        assert response.ok
+    await client.set_priority(("ship", "c"), 0)
+
+    sessions = await client.acquire_many("ship", 4)
+    assert [session.key for session in sessions] == ["c", "a", "b", "later"]
+    for session in sessions:
+        await session.remove()
