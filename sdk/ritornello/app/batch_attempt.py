@@ -71,6 +71,7 @@ def batch_handler_for(
         batching = batching._replace(linger_s=min(batching.linger_s, _TEST_LINGER_S))
     return BatchHandler(
         theme=original.theme,
+        concurrency=original.concurrency,
         call=handle_async if original.is_async else handle_sync,
         is_async=original.is_async,
         batching=batching,

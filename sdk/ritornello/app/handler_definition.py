@@ -33,10 +33,6 @@ _SCHEDULE = (
 _ALTERNATIVES = {
     "cron": _SCHEDULE.format(name="cron"),
     "every": _SCHEDULE.format(name="every"),
-    "concurrency": (
-        "max_active=N limits the theme across all workers, and `ritornello run --theme THEME "
-        "--concurrency N` gives it a process of that size"
-    ),
 }
 
 
@@ -56,6 +52,7 @@ class HandlerDefinition(JobDefinition):
         payload_type: PayloadType | None = None,
         batching: Batching | None = None,
         keep_s: float | None = None,
+        concurrency: int | None = None,
     ) -> None:
         self._annotated = call
         self.call = call
@@ -64,6 +61,8 @@ class HandlerDefinition(JobDefinition):
             self.call = with_payload(call, payload_type)
         self.payload_type = payload_type
         self.batching = batching
+        self.concurrency = concurrency
+        self.call_id = id(call)  # the themes of one handler share its slots
         self.logged_conflict = ""  # between `batching` and the theme's policy
         self.theme = theme_of(theme)
         self.name = theme if isinstance(theme, str) else str(int(theme))
@@ -123,6 +122,11 @@ class HandlerDefinition(JobDefinition):
                 f"the handler of {self.name} cannot change its batch or linger while a worker "
                 "runs it: stop the worker first"
             )
+        if has_worker and self.concurrency != before.concurrency:
+            raise ValueError(
+                f"the handler of {self.name} cannot change its concurrency while a worker runs it: "
+                "stop the worker first"
+            )
         before.successor = self
 
 
@@ -147,7 +151,7 @@ def batching_of(
     if 0 < int(defaults.get("max_active", 0)) < batch:
         raise ValueError(
             f"max_active counts sessions, so no batch could reach {batch}: set max_active={batch} "
-            "for one full batch at a time, or run a single worker with --concurrency 1"
+            "for one full batch at a time, or run a single worker with concurrency=1"
         )
 
     linger_s = 0 if linger is None else duration_of(linger, "linger")
@@ -156,6 +160,15 @@ def batching_of(
     if 0 < int(defaults.get("progress_ms", 0)) <= linger_s * 1000:
         raise ValueError("linger must be shorter than progress_ms, which includes that wait")
     return Batching(batch, linger_s)
+
+
+def check_concurrency(concurrency: object) -> None:
+    """Check the option `concurrency` of `App.handler`. Raises ValueError."""
+    is_valid = type(concurrency) is int and 1 <= concurrency <= limits.COUNT_MAX
+    if concurrency is not None and not is_valid:
+        raise ValueError(
+            f"concurrency is {concurrency!r}; it must be a number from 1 to {limits.COUNT_MAX}"
+        )
 
 
 def check_errors(errors: Errors | None) -> None:
@@ -171,6 +184,6 @@ def policy_defaults_of(settings: Mapping[str, object]) -> dict[str, int | str]:
             raise TypeError(f"@app.handler has no option {name!r}: {_ALTERNATIVES[name]}")
 
     kinds = PolicyChanges.__annotations__
-    own_options = ["timeout", "keep", "errors", "payload", "batch", "linger"]
+    own_options = ["timeout", "keep", "errors", "payload", "batch", "linger", "concurrency"]
     refuse_unknown("@app.handler", settings, [*own_options, *kinds])
     return {"max_attempts": limits.HANDLER_ATTEMPTS, **defaults_of(settings)}

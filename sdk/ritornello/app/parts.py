@@ -57,9 +57,16 @@ class AppParts(AppBackend):
         return [definition for definition in self.served if isinstance(definition, Definition)]
 
     @property
+    def handler_schedules(self) -> list[Definition]:
+        """The served functions that only enqueue the scheduled jobs of handlers."""
+        names = {f"schedule.{handler.name}" for handler in self.handlers.values()}
+        return [definition for definition in self.served_functions if definition.name in names]
+
+    @property
     def noun(self) -> str:
         """What the log calls a piece of a worker's work."""
-        return "session" if self.handlers and not self.served_functions else "run"
+        has_functions = len(self.served_functions) > len(self.handler_schedules)
+        return "session" if self.handlers and not has_functions else "run"
 
     @property
     def without_secret(self) -> list[str]:

@@ -32,6 +32,7 @@ from ritornello.workers.async_worker import Worker
 from ritornello.workers.base import AnyWorker, WorkerOptions
 from ritornello.workers.batches.worker import BatchWorker
 from ritornello.workers.ctrl_c import CtrlC
+from ritornello.workers.lanes import Lane
 
 A = TypeVar("A")
 
@@ -85,6 +86,7 @@ class WorkerShell(Generic[A]):
         client = access.client
         self._client = client
         self._add_batch_workers(worker, client)
+        worker._lanes += _lanes_of(self._parts)
 
         # Declare the functions only after this wait: the cluster relies on a declared worker.
         needs = self._parts.needs if self._parts.test_environment is None else ()
@@ -184,3 +186,17 @@ class WorkerShell(Generic[A]):
         self._is_stopped = True
         if self._worker is not None:
             self._worker.stop()
+
+
+def _lanes_of(parts: AppParts) -> list[Lane]:
+    """A lane for each handler with `concurrency`, and one for the schedules of handlers."""
+    themes_by_handler: dict[tuple[int, int], list[int]] = {}
+    for work in parts.served:
+        if not isinstance(work, Definition) and work.concurrency and work.batching is None:
+            themes_by_handler.setdefault((work.call_id, work.concurrency), []).append(work.theme)
+    lanes = [Lane(themes, concurrency) for (_, concurrency), themes in themes_by_handler.items()]
+
+    # A schedule is a function, and a connection with functions cannot prefetch.
+    if schedules := [definition.theme for definition in parts.handler_schedules]:
+        lanes.append(Lane(schedules, len(schedules)))
+    return lanes

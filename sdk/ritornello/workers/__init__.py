@@ -6,6 +6,7 @@ or replay: to a worker, a durable function is one more handler.
     base                       handlers, middleware, hooks, and the limit for failures
     async_worker, sync_worker  handlers as tasks, and in threads
     mixed_worker               both at once, over one connection
+    lanes                      themes with their own slots and connection
     returning                  the verdict for what a handler has returned
     poison_isolation           keeps apart the sessions that may kill their process
     hung_threads, tracebacks   what a failed attempt leaves behind, and how it is logged

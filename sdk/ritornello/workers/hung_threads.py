@@ -29,7 +29,7 @@ class HungThreads:
     will_restart = False
 
     def __init__(self, slots: int, add_slots: Callable[[int], None]) -> None:
-        self._slots = slots
+        self.slots = slots  # of the whole worker
         self._add_slots = add_slots
         self._since_s: dict[Hashable, float] = {}  # since when each thread hangs, oldest first
         self._lock = threading.Lock()
@@ -43,7 +43,7 @@ class HungThreads:
     @property
     def limit(self) -> int:
         """The number of hung threads that block no slot."""
-        return self._slots if self.will_restart else max(_HUNG_MAX, 2 * self._slots)
+        return self.slots if self.will_restart else max(_HUNG_MAX, 2 * self.slots)
 
     @property
     def blocked(self) -> int:
@@ -72,8 +72,8 @@ class HungThreads:
                 "%d threads hang, and block %d of this worker's %d slots until they return. Set a "
                 "timeout on the calls that hang",
                 count,
-                min(blocked, self._slots),
-                self._slots,
+                min(blocked, self.slots),
+                self.slots,
                 extra={"code": "threads_hung"},
             )
 

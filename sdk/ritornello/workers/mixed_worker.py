@@ -44,9 +44,8 @@ class MixedWorker(LoopWorker):
             self._loop.call_soon_threadsafe(super().stop)
 
     @property
-    def _slot_load(self) -> tuple[int, int]:
-        active, slots = super()._slot_load
-        return active + self.threads._active, slots
+    def _in_slots(self) -> list[Held]:
+        return [*super()._in_slots, *self.threads._in_slots]
 
     @property
     def _themes(self) -> list[int]:
@@ -85,6 +84,7 @@ class _Threads(Worker):
     def __init__(self, owner: MixedWorker, client: Client, options: WorkerOptions) -> None:
         super().__init__(client, options=options)
         self._owner = owner
+        self._lanes = owner._lanes
         self._hung = owner._hung
         self._count_lock = owner._count_lock
 
@@ -109,8 +109,7 @@ class _Threads(Worker):
         """Watch the threads until `finish`, and then wait for them."""
         self._watch()
         if self._intake is not None:
-            with suppress(RitornelloError):
-                self._intake.end().result()  # after this, no session is added to the queue
+            self._close_queue(self._intake)
         self._finish()
 
     def finish(self) -> None:

@@ -133,6 +133,16 @@ def test_suspects_spread_to_an_idle_worker(run, client):
             wait_for_line(idle, "begun")
 
 
+@pytest.mark.parametrize("kind", KINDS[:1], ids=str)
+def test_isolation_overrides_the_concurrency_of_a_handler(run, client):
+    ids = [start(client, key) for key in ("first", "second")]
+    with run("--isolate", concurrency=5):
+        ended = [client.get(id, wait=50) for id in ids]
+    # A second session beside the first would have been returned.
+    causes = {entry.cause for view in ended for entry in view.history}
+    assert ([view.phase for view in ended], "shutdown" in causes) == (["done", "done"], False)
+
+
 def test_isolation_kills_work_that_blocks(run, client, kind):
     blocks = start(client, "blocks")
     quick = start(client, "quick")

@@ -35,7 +35,7 @@ def remove(_):
         (lambda app: app.handler("a", max_active="10s"), "whole number from"),
         (lambda app: app.handler("a", cron="* * * * *"), r"@app.function\(cron="),
         (lambda app: app.handler("a", every="1m"), r"@app.function\(every="),
-        (lambda app: app.handler("a", concurrency=2), "max_active=N.*--theme THEME --concurrency"),
+        (lambda app: app.handler("a", concurrency=0), "concurrency is 0; it must be a number from"),
         (lambda app: app.handler("a", errors="all"), "one of type, place, message"),
         (lambda app: app.handler("a", max_active=-1), "from 0 to"),
         (lambda app: app.handler("a", backoff="linear"), "one of fixed, exponential"),

@@ -229,6 +229,7 @@ class Runs:
 
     def _prepare(self, worker: AnyWorker) -> None:
         if self._isolation is not None:
+            worker._lanes.clear()  # all work shares the process's only slot
             _add_middleware(worker, self._isolate_async, self._isolate_sync)
         _add_middleware(worker, self._track_async, self._track_sync)
         around_batch.set(self._track_batch)

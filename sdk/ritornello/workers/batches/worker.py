@@ -67,6 +67,7 @@ class BatchHandler:
     call: Callable[[Batch], Any]  # it raises no errors
     is_async: bool
     batching: Batching
+    concurrency: int | None  # calls at a time; None: the worker's option
     timeout_s: Callable[[], float | None]  # a redefinition can change it
 
 
@@ -86,7 +87,7 @@ class BatchWorker:
 
         # The client limits its pending requests, and each session needs one for its verdict.
         fitting = max(limits.COUNT_MAX // handler.batching.size, 1)
-        self.calls_max = min(owner._options.concurrency, fitting)
+        self.calls_max = min(handler.concurrency or owner._options.concurrency, fitting)
         self.batches: set[Batch] = set()  # those whose handlers run, and are not hung
         self.given_back = 0  # sessions whose handlers did not finish when the worker stopped
         self._calls: set[asyncio.Task[None]] = set()  # until their verdicts are answered
