@@ -211,7 +211,7 @@ class _Replay(RunBackend):
         raise Interrupted(_GOES_ON)
 
     pause = read_messages = link = _interrupt
-    append = replace = give = cancel_runs = _interrupt
+    append = replace = give = cancel_runs = cancel_jobs = _interrupt
 
     def step_begins(self, step: Wait, if_slow: Callable[[Wait], None]) -> NoReturn:  # noqa: ARG002
         raise Interrupted(_GOES_ON)

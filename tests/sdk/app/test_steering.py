@@ -8,7 +8,7 @@ import pytest
 from aiohttp import ClientSession
 
 from ritornello import App
-from ritornello.errors import KeyConflict, RequestError, SessionNotFound, WrongPhase
+from ritornello.errors import KeyConflict, RequestError, RunNotFound, SessionNotFound, WrongPhase
 from tests.api.websocket.clients import connect
 from tests.sdk.functions.working import working
 from tests.support.waiting import until
@@ -186,3 +186,53 @@ async def test_bringing_forward_never_moves_a_job_back_and_a_priority_comes_firs
     assert [session.key for session in sessions] == ["c", "a", "b", "later"]
     for session in sessions:
         await session.remove()
+
+
+@pytest.mark.parametrize("is_async", [True, False])
+async def test_a_job_is_steered_through_its_handle(app, client, is_async):
+    @app.handler("ship")
+    async def ship(_session, _order: int): ...
+
+    async def call(method, *args, **options):
+        if is_async:
+            return await method(*args, **options)
+        return await asyncio.to_thread(method, *args, **options)
+
+    job = await call((ship if is_async else ship.sync).new, 1, after="1h")
+    await call(job.set_priority, 3)
+    await call(job.bring_forward)
+    view = await client.get(job.id)
+    assert (view.phase, view.priority) == ("ready", 3)
+
+    await call(job.cancel)
+    with pytest.raises(RunNotFound, match="cancelled"):
+        await call(job.result)
+
+
+@pytest.mark.parametrize("cancel_children", [True, False])
+async def test_a_cancelled_run_cancels_its_child_jobs(app, cancel_children):
+    begun = []
+    may_end = asyncio.Event()
+
+    @app.handler("ship", max_active=1)
+    async def ship(_session, order: int):
+        begun.append(order)
+        if order:
+            await may_end.wait()
+
+    @app.function(name="album", cancel_children=cancel_children)
+    async def album() -> None:
+        try:
+            await app.results(await ship.new_many({"done": 0, "active": 1, "due": 2}))
+        finally:
+            await ship.new(3, key="cleanup")
+
+    async with working(app):
+        run = await album.start()
+        await until(lambda: 1 in begun)
+        await run.cancel()
+        with pytest.raises(RunNotFound):
+            await run.result()
+        may_end.set()
+        await (await ship.get("cleanup")).result()
+    assert begun == ([0, 1, 3] if cancel_children else [0, 1, 2, 3])

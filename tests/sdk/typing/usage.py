@@ -317,6 +317,8 @@ async def jobs(app: ritornello.App) -> None:
     assert_type(await weigh.aio.new_many([Parcel("a")]), list[ritornello.Job[int]])
     async for job in app.as_completed(await label.new_many([Parcel("a")])):
         assert_type(job, ritornello.Job[str])
+        assert_type(await job.cancel(force=True), None)
+        assert_type(await job.set_priority(0), None)
 
 
 async def batches(app: ritornello.App, txn: ritornello.Txn, session: Session) -> None:

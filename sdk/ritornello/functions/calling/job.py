@@ -22,6 +22,7 @@ from ritornello.errors import (
     RunNotFound,
     RunParked,
     SessionNotFound,
+    WrongPhase,
 )
 from ritornello.fields import Seconds
 from ritornello.functions.backend.access import Access
@@ -299,6 +300,18 @@ class JobBase(CallerBase, Handle):
         )
         await do(step)
 
+    async def _steer(
+        self, name: str, change: Callable[[], Awaitable[object]], *args: object
+    ) -> None:
+        """Like `_change`. In a function, it is no error if it comes too late: retries would too."""
+        harmless = () if current.get() is None else (SessionNotFound, WrongPhase)
+
+        async def work() -> None:
+            with suppress(*harmless), if_missing(self._why_gone):
+                await change()
+
+        await self._change(name, work, *args)
+
 
 class Job(JobBase, Generic[R]):
     """A session of a handler, or a run of a function, with its `id` and `key`.
@@ -367,6 +380,32 @@ class Job(JobBase, Generic[R]):
                 await self._access.client.unpark(self.id, idempotency_key=key)
 
         await self._change("unpark", unpark)
+
+    @must_await
+    async def cancel(self, *, force: bool = False) -> None:
+        """Cancel the job, as `Client.cancel` does. Use `result` to wait for its end.
+
+        Raises `WrongPhase` if the job has returned, and keeps the result. In a function, it is not
+        an error if the job has returned or no longer exists.
+        """
+        await self._steer("cancel", partial(self._access.client.cancel, self.id, force=force))
+
+    @must_await
+    async def bring_forward(self) -> None:
+        """Make a delayed or failing job due now. One that is already due keeps its place.
+
+        Raises `WrongPhase` if the job is active, parked or done, except in a function.
+        """
+        await self._steer("bring_forward", partial(self._access.client.bring_forward, self.id))
+
+    @must_await
+    async def set_priority(self, priority: int) -> None:
+        """Change the priority. Lower numbers are delivered first, and the due time stays.
+
+        Raises `WrongPhase` if the job has returned, except in a function.
+        """
+        change = partial(self._access.client.set_priority, self.id, priority)
+        await self._steer("set_priority", change, priority)
 
 
 def run_not_found(why: str) -> RunNotFound:

@@ -61,6 +61,9 @@ class Job(JobBase, Generic[R]):
     value = operation(LoopJob.value)
     follow = blocking_methods.iterating(LoopJob.follow)
     unpark = operation(LoopJob.unpark)
+    cancel = operation(LoopJob.cancel)
+    bring_forward = operation(LoopJob.bring_forward)
+    set_priority = operation(LoopJob.set_priority)
 
 
 class Run(RunBase, Job[R], Generic[R]):

@@ -228,6 +228,9 @@ class Children:
 
         for definition, ids in by_function.items():
             client = definition.access.in_style(is_async=self._access.is_async).client
-            await self._run_backend.cancel_runs(client, ids)
+            if definition.noun == "run":
+                await self._run_backend.cancel_runs(client, ids)
+            else:
+                await self._run_backend.cancel_jobs(client, ids)
         if not self._scheduler.has_raised_cancelled:
             await self.unrecorded.cancel_forgotten()
