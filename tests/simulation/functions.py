@@ -104,7 +104,7 @@ class Program(Caller):
         super().__init__(cluster, name)
         self.runs = cluster.runs
         self.app = ritornello.App(guard=False)
-        self.app.function(name=NAME, attempts=1000, keep=0.3)(self.walk)
+        self.app.function(name=NAME, max_attempts=1000, keep=0.3)(self.walk)
         (self.definition,) = self.app._definitions  # noqa: SLF001
         play(self.main())
 

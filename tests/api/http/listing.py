@@ -11,8 +11,6 @@ async def new(
     client: ClientSession, theme: int = 7, data: bytes = b"some data", **query: str | float
 ) -> str:
     query = {"repeat_after": 3600, **query}
-    if "repeat_after" not in query:
-        query["hold"] = "true"
     async with client.post(f"/v1/themes/{theme}/sessions", data=data, params=query) as answer:
         assert answer.status == 201, await answer.text()
         found: str = (await answer.json())["id"]

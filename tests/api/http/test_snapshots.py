@@ -109,9 +109,7 @@ async def test_a_snapshot_is_consistent_under_load(
 
     async def pairs() -> None:
         for number in range(10_000):
-            both = [
-                {"op": "new", "hold": True, "theme": 7, "key": f"{number}-{one}"} for one in "ab"
-            ]
+            both = [{"op": "new", "theme": 7, "key": f"{number}-{one}"} for one in "ab"]
             fields = {"operations": [{**one, "repeat_after": 0} for one in both]}
             async with client.post("/v1/txn", json=fields) as answer:
                 assert answer.status == 200, await answer.text()

@@ -49,7 +49,7 @@ async def test_the_fields_of_a_policy_can_be_changed_one_by_one(caller: Client) 
     again = await caller.patch(POLICY, msgpack={"max_attempts": 4})
     assert again.json["policy"]["lease_ms"] == 5000
     assert (await caller.get(THEME)).json["policy"]["max_attempts"] == 4
-    session = (await caller.post(f"{THEME}/sessions", b"")).headers["Location"]
+    session = (await caller.post(f"{THEME}/sessions?hold=true", b"")).headers["Location"]
     assert (await caller.get(session)).json["lease_ms"] == 5000
 
 
@@ -131,7 +131,7 @@ async def test_a_group_has_its_own_limit(caller: Client) -> None:
     assert (await caller.get(first.headers["Location"])).json["group"] == "ann"
     acquired = await caller.post("/v1/acquire?themes=7&count=10&wait=5")
     assert [one.get("group") for one in acquired.json["sessions"]] == ["ann", None]
-    refused = await caller.post(f"{THEME}/sessions?group=ann", b"fourth")
+    refused = await caller.post(f"{THEME}/sessions?group=ann&hold=true", b"fourth")
     assert (refused.status, refused.json["limit"]) == (422, "max_active_per_group")
 
 

@@ -47,7 +47,9 @@ async def test_a_start_writes_what_python_writes_and_a_worker_finishes_it(
         found = (await waiting).json
         assert found["phase"] == "returned"
         assert found["result"] == ["1 Main", 123456789012345678901234, "card"]
-    again = await http.post(START, json={"key": "a/b ü", "args": ["other"]})
+    repeat = {"key": "a/b ü", "args": ["other"]}
+    assert (await http.post(START, json=repeat)).problem == (409, "key_conflict")
+    again = await http.post(START, json=repeat | {"on_conflict": "return_existing"})
     assert (again.status, again.json["created"], again.json["id"]) == (200, False, "1")
     assert (await http.post(f"{run}/messages/paid")).problem == (409, "run_ended")
 

@@ -77,7 +77,7 @@ class AttemptScript(ritornello.Hooks):
         given = Given(**{one: options.pop(one) for one in words if hasattr(Given, one)})
         app, say = ritornello.sync.App("http://cluster.invalid", hooks=[self]), self.output.append
         world = _World(given, say)
-        app.function(attempts=3, final=KeyError, **options)(_function(app, world, body))
+        app.function(max_attempts=3, final=KeyError, **options)(_function(app, world, body))
         (definition,) = app._definitions
         definition.pause_s = lambda _: given.pause_s
 
