@@ -7,6 +7,7 @@ notices the proxy.
 
 import asyncio
 import contextlib
+import io
 import logging
 from collections.abc import Mapping
 from dataclasses import dataclass, field
@@ -125,7 +126,7 @@ class Proxy:
             request.method,
             self._target + request.raw_path,
             headers=_forwarded(request.headers),
-            data=body,
+            data=None if body is None else io.BytesIO(body),  # aiohttp warns about large `bytes`
             allow_redirects=False,
         ) as answer:
             if answer.content_type == "text/event-stream":
