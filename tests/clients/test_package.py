@@ -25,7 +25,7 @@ def project(tmp_path_factory: pytest.TempPathFactory) -> Path:
     """A user's project with the installed package, and its compiled programs."""
     project = project_with_package(tmp_path_factory)
     blocks = [one for part in sections(SOURCES / "README.md") for one in part.blocks]
-    (project / "readme.ts").write_text("".join(one.text for one in blocks if one.language == "ts"))
+    (project / "readme.ts").write_text(next(one.text for one in blocks if one.language == "ts"))
     compile_in(project, project / "readme.ts", *(FOLDER / name for name in PROGRAMS))
     return project
 

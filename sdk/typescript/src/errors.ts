@@ -34,6 +34,25 @@ export class NoResultError extends Error {
   }
 }
 
+/** Throw this in a handler to try again later, without counting an attempt. */
+export class Later extends Error {
+  override name = "Later";
+  readonly seconds: number;
+
+  /** `after` is seconds, or a date. The delay is at least a second. */
+  constructor(after: number | Date, reason = "") {
+    super(reason ? `it continues later: ${reason}` : "it continues later");
+    const seconds = after instanceof Date ? (after.getTime() - Date.now()) / 1000 : Number(after);
+    if (!Number.isFinite(seconds)) throw new TypeError(`${after} is neither seconds nor a date`);
+    this.seconds = Math.max(seconds, 1);
+  }
+}
+
+/** Throw this in a handler to park (dead-letter) its job. The message is stored as the reason. */
+export class Park extends Error {
+  override name = "Park";
+}
+
 function whyNoResult(status: RunStatus): string {
   if (status.result_reference?.startsWith("ritornello:sealed:")) return "its result is sealed";
   if (status.result_reference) return "its result is a large value: see status.result_reference";

@@ -1,14 +1,16 @@
-// Calls durable functions. The functions themselves run on Python workers.
+// Calls durable functions, which run on Python workers, and handles jobs.
 
+import type { Handler, Session } from "./attempt.js";
 import { NoResultError, RitornelloError } from "./errors.js";
 import type { Ask, CallOptions, ChangeOptions, ClientOptions } from "./nodes.js";
 import { Nodes, pause } from "./nodes.js";
 import type * as types from "./types.js";
 import type { Answer } from "./types.js";
+import { work, type WorkOptions } from "./worker.js";
 
-export { NoResultError, type Problem, RitornelloError } from "./errors.js";
+export { Later, NoResultError, Park, type Problem, RitornelloError } from "./errors.js";
 export type * from "./types.js";
-export type { CallOptions, ChangeOptions, ClientOptions };
+export type { CallOptions, ChangeOptions, ClientOptions, Handler, Session, WorkOptions };
 
 const FIRST_POLL_MS = 3_000; // short, to report a missing worker early
 const POLL_MS = 10_000;
@@ -146,6 +148,14 @@ export class Client {
   async answer(question: string, choice: string, options: CallOptions = {}): Promise<void> {
     const path = `/v1/questions/${segment(question)}/answer`;
     await this.#nodes.call(path, { ...options, body: { choice } });
+  }
+
+  /**
+   * Handle the jobs of a theme until `signal` aborts, even through an outage.
+   * Throws if the cluster rejects the worker, for example for its token or its options.
+   */
+  work<Payload = unknown>(theme: string, handler: Handler<Payload>, options: WorkOptions = {}) {
+    return work(this.#nodes, theme, handler, options);
   }
 }
 

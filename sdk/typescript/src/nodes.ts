@@ -30,9 +30,13 @@ export interface ChangeOptions extends CallOptions {
 
 export interface Ask extends ChangeOptions {
   query?: Record<string, unknown>;
-  /** With a body, the request is a POST. */
+  /** With a body, the request is a POST by default. */
   body?: unknown;
-  method?: "DELETE";
+  method?: "DELETE" | "POST" | "PUT";
+  /** Send no idempotency key, because the request is safe to repeat without one. */
+  isKeyless?: boolean;
+  /** Ask the next node after this time, if that is sooner than usual. */
+  silenceMs?: number;
   /** How long the server may hold the request. */
   waitMs?: number;
 }
@@ -55,6 +59,7 @@ export class Nodes {
 
   async call<Result>(path: string, ask: Ask = {}): Promise<Result> {
     const { signal, waitMs = 0 } = ask;
+    const silenceMs = Math.min(ask.silenceMs ?? SILENCE_MS, SILENCE_MS);
     const endMs = performance.now() + this.#timeoutMs + waitMs;
     const request = requestOf(ask, await this.#tokenInTime(signal));
     const target = path + queryOf(ask.query ?? {});
@@ -62,7 +67,7 @@ export class Nodes {
     let outcome: Problem["outcome"] = "not_applied";
     for (let failures = 0; ; failures++) {
       const node = this.#current;
-      const limitMs = Math.min(SILENCE_MS + waitMs, endMs - performance.now());
+      const limitMs = Math.min(silenceMs + waitMs, endMs - performance.now());
       const found = await attempt(this.#urls[node] + target, request, limitMs, signal);
       if ("answer" in found) return found.answer as Result;
       const { problem } = found;
@@ -99,7 +104,7 @@ function tooLate(detail: string, outcome: Problem["outcome"]): RitornelloError {
   return new RitornelloError({ code: "deadline_exceeded", detail, outcome, retryable: true });
 }
 
-function requestOf({ body, method, idempotencyKey }: Ask, given?: string): RequestInit {
+function requestOf({ body, method, idempotencyKey, isKeyless }: Ask, given?: string): RequestInit {
   const headers = new Headers({ Accept: "application/json" });
   const token = given?.trim();
   // The error of `Headers` would show the token.
@@ -107,8 +112,13 @@ function requestOf({ body, method, idempotencyKey }: Ask, given?: string): Reque
   if (token) headers.set("Authorization", `Bearer ${token}`);
   if (body === undefined && !method) return { method: "GET", headers };
   headers.set("Content-Type", "application/json");
-  headers.set("Idempotency-Key", headerOf(idempotencyKey ?? randomKey()));
-  return { method: method ?? "POST", headers, body: JSON.stringify(body, refuseLosses) };
+  if (!isKeyless) headers.set("Idempotency-Key", headerOf(idempotencyKey ?? randomKey()));
+  return { method: method ?? "POST", headers, body: jsonOf(body) };
+}
+
+/** Throws a `TypeError` if JSON would lose a part of the value. */
+export function jsonOf(value: unknown): string {
+  return JSON.stringify(value, refuseLosses);
 }
 
 /** The bytes that curl would send. Only what no header can hold is escaped. */
@@ -144,6 +154,7 @@ async function attempt(
     clearTimeout(timer);
     signal?.removeEventListener("abort", abort);
   }
+  if (response.status === 204) return { answer: undefined };
   try {
     const answer = JSON.parse(text);
     if (response.ok) return { answer };
@@ -187,7 +198,7 @@ function queryOf(fields: Record<string, unknown>): string {
 }
 
 /** Unlike `crypto.randomUUID`, this also works on pages without TLS. */
-function randomKey(): string {
+export function randomKey(): string {
   return crypto.getRandomValues(new Uint32Array(4)).join("-");
 }
 

@@ -25,6 +25,10 @@ export type RunCounts = Answer<"runs_count">;
 export type ActionFields = Body<"runs_act">;
 export type RunChanges = Required<Answer<"runs_act">>;
 
+export type SessionView = Answer<"sessions_show">;
+/** Without `progress_ms`, because each renewal of a lease counts as progress. */
+export type Policy = Omit<Body<"themes_set_defaults">, "progress_ms">;
+
 export type RunStatus = Answer<"runs_show">;
 export type Step = Answer<"runs_steps">["steps"][number];
 export type Gap = NonNullable<Answer<"runs_show_all">["gaps"]>[number];
