@@ -50,6 +50,7 @@ REQUIRED: dict[str, dict[str, Any]] = {
     "link": {"id": "1", "to": ["1"]},
     "publish": {**HELD, "name": "a"},
     "resume": {"sessions": [HELD]},
+    "set_priority": {"id": "1", "priority": 0},
     "set_values": {"id": "1", "values": {}},
     "stay": {**HELD, "seen": 0},
     **dict.fromkeys(("finish", "park", "reset_failures", "touch"), HELD),
@@ -89,8 +90,7 @@ async def producer(guarded: Running) -> AsyncIterator[Client]:
 def others_of(kinds: Any) -> list[dict[str, Any]]:
     """A valid request of each kind that adds no work."""
     names = {op_name(kind) for kind in get_args(kinds)} - {"new", "send", "txn", "name"}
-    required = {**REQUIRED, "set_priority": {"id": "1", "priority": 0}}
-    return [{"op": name, **required.get(name, {"id": "1"})} for name in sorted(names)]
+    return [{"op": name, **REQUIRED.get(name, {"id": "1"})} for name in sorted(names)]
 
 
 async def post(caller: Client, request: dict[str, Any]) -> Any:
