@@ -151,6 +151,18 @@ async def test_the_python_client_enqueues_with_it(guarded: Running) -> None:
             await limited.send("1", "said", "hello")
 
 
+async def test_a_handler_needs_read_only_to_compare_payloads(guarded: Running) -> None:
+    app = ritornello.App(guarded.url, token=LIMITED)
+
+    @app.handler("mail")
+    async def mail(session: ritornello.Session, address: str) -> None: ...
+
+    job = await mail.new("ada", key="welcome")
+    assert (await mail.new("ada", key="welcome", on_conflict="return_existing")).id == job.id
+    with pytest.raises(Forbidden, match="scope 'read'"):
+        await mail.new("bob", key="welcome")
+
+
 async def test_starting_and_sending_reveal_nothing_of_a_run(
     guarded: Running, producer: Client
 ) -> None:
