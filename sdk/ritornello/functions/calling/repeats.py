@@ -11,7 +11,7 @@ from ritornello.functions.backend.routes import Answer, path_of
 from ritornello.functions.backend.unsealing import Unsealer
 from ritornello.functions.job_definition import JobDefinition
 from ritornello.models import SessionView
-from ritornello.runs.records import Call, call_of
+from ritornello.runs.records import CANCEL, Call, call_of
 from ritornello.sessions.client import Client
 from ritornello.transport.rest import Ask
 
@@ -34,15 +34,26 @@ async def refuse_other_arguments(
         opener = Unsealer(definition.access.backend.secrets, definition.name)
         first = await first_call(client, opener, view)
 
-    if first is not None and (path := definition.difference(first, call)):
-        noun = definition.noun
+    if first is None or not (path := definition.difference(first, call)):
+        return
+
+    noun = definition.noun
+    if any(message.name == CANCEL for message in view.messages):
+        # The key is about to be free, so callers treat this like the cluster's refusal.
+        phase = "cancelled"
+        detail = (
+            f"{noun} {view.id} is cancelled, and has the key until its cleanup has ended: start "
+            "again after that, or use another key"
+        )
+    else:
+        phase = view.phase
         other = "another payload" if isinstance(call, bytes) else "other arguments"
         detail = (
             f"{noun} {view.id} of {definition.name} has this key, and {other}: {path} differs. "
             f'Use another key, or pass on_conflict="return_existing" to get that {noun}'
         )
-        fields = {"detail": detail, "holder": view.id, "phase": view.phase}
-        raise KeyConflict({"code": "key_conflict", "outcome": Outcome.NOT_APPLIED.value, **fields})
+    fields = {"detail": detail, "holder": view.id, "phase": phase}
+    raise KeyConflict({"code": "key_conflict", "outcome": Outcome.NOT_APPLIED.value, **fields})
 
 
 async def first_call(client: Client, opener: Unsealer, view: SessionView) -> Call | None:
