@@ -1,6 +1,6 @@
 """Verdicts: the values that a handler returns to end its session."""
 
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 
 from ritornello.common.made_verdicts import note_made
 from ritornello.fields import Seconds, StoreCause, Value, data_of
@@ -43,6 +43,9 @@ class Store:
     After `Session.receive`, the session also wakes for its next message, unless the cause is
     `failed` or `shutdown`. Handlers without `receive` can ask for that with `seen`: the number of
     their last message, plus 1.
+
+    `state` replaces the session's data in the same step, so the next delivery gets it as its
+    payload. The session then waits for its next message, even without `receive`.
     """
 
     after: Seconds | None = None
@@ -50,8 +53,12 @@ class Store:
     cause: StoreCause = "requested"
     seen: int | None = None
     pause_group: bool = False
+    state: object = field(default=None, kw_only=True, repr=False, hash=False)
 
     def __post_init__(self) -> None:
+        is_plain = self.cause == "requested" and self.seen is None and not self.pause_group
+        if self.state is not None and not is_plain:
+            raise ValueError("`state` cannot be combined with `cause`, `seen` or `pause_group`")
         note_made(self)
 
 

@@ -565,6 +565,7 @@ class Handled(Operation):
 
     A Store deletes these messages, and waits for the next one like Await. It needs the cause
     `REQUESTED`. After a Remove or Finish, the other messages are sent again: see `inboxes`.
+    From level 15 on, the session's `Inbox` keeps the end of the Store's `repeat_after_ms`.
     """
 
     handled: int
@@ -623,6 +624,22 @@ class SetPriority(Operation):
 
     target: Target
     priority: int
+
+
+@_operation(code=49, since=15, ends=True)
+class Saving(Operation):
+    """Replace the data of an active session and store it, in one transaction. Returns `Stored`.
+
+    With `handled`, the Store is inside a `Handled`.
+    """
+
+    target: Target
+    epoch: int
+    data: bytes
+    handled: int | None = None
+    repeat_after_ms: int | None = None
+    reason: str = ""
+    if_revision: int | None = None
 
 
 OPERATIONS = tuple(OPERATION_BY_CODE.values())

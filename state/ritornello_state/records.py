@@ -569,11 +569,16 @@ class Message(Record):
 class Inbox(Record):
     """Marks where the unseen messages of an open session begin. A change makes a new record."""
 
-    __slots__ = ("first_unseen", "session_id", "start", "start_number")
+    __slots__ = ("first_unseen", "session_id", "start", "start_number", "timeout_at_ms")
     kind = INBOX
 
     def __init__(
-        self, session_id: int, first_unseen: int, start_number: int = 0, start: bytes | None = None
+        self,
+        session_id: int,
+        first_unseen: int,
+        start_number: int = 0,
+        start: bytes | None = None,
+        timeout_at_ms: int = 0,
     ) -> None:
         super().__init__()
         self.session_id = session_id
@@ -582,6 +587,9 @@ class Inbox(Record):
         # level 12 sets these: later levels have a `Start` for each such message.
         self.start_number = start_number
         self.start = start
+        # When the last wait for a message ends, or has ended; 0: never. Unlike the due time, it
+        # survives failures and early deliveries. An inbox with a `start` has none.
+        self.timeout_at_ms = timeout_at_ms
 
     @property
     def size_bytes(self) -> int:

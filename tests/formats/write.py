@@ -39,6 +39,7 @@ from ritornello_state.operations import (
     Received,
     Remove,
     Replace,
+    Saving,
     Send,
     SetDefaults,
     SetPolicy,
@@ -73,6 +74,8 @@ def content(machine: StateMachine) -> dict[str, Any]:
         view = msgspec.json.decode(msgspec.json.encode(view_of(session)))
         messages = machine.messages(session.session_id)
         view["messages"] = [[one.name, one.data.decode()] for one in messages]
+        if machine.has_timed_out(session.session_id):
+            view["timed_out"] = True
         themes[str(view["theme"])]["sessions"].append(view)
     return themes
 
@@ -147,6 +150,7 @@ async def live(directory: Path) -> None:
         await _converse(node)
         await _hand_back(node)
         await _park_message(node)
+        await _time_out(node)
         await node.submit(SetPolicy(_PACED, (("max_starts_per_minute_per_group", 1),)))
         await node.submit(New(_PACED, group="customer", repeat_after_ms=0))
         await node.submit(Acquire((_PACED,)))
@@ -193,6 +197,13 @@ async def _park_message(node: Node) -> None:
     for name in ("skipped", "paid"):
         await node.submit(Send(ended.session_id, name, b"data"))
     await node.submit(Received((1,), Remove(ended.session_id, ended.epoch)))
+
+
+async def _time_out(node: Node) -> None:
+    """Leave a session whose wait has timed out before a message arrived."""
+    quiet: Any = await node.submit(New(CHATS, b"timed out"))
+    await node.submit(Saving(quiet.session_id, quiet.epoch, b"state", 0, 0))
+    await node.submit(Send(quiet.session_id, "late", b"data"))
 
 
 def write(folder: Path) -> None:

@@ -118,6 +118,7 @@ from ritornello_state.operations import (
     ResetFailures,
     ResetPolicy,
     Resume,
+    Saving,
     Send,
     SetDefaults,
     SetLimits,
@@ -188,6 +189,7 @@ IN_TXN = (
     Cancel,
     SetPriority,
     Received,
+    Saving,
 )
 OF_LEVEL_7 = (Declare, Renew, Leave, ForgetFunction, DeleteHistory, Abandon)
 IN_IDEMPOTENT = (*IN_TXN, SetPolicy, SetDefaults, ResetPolicy, Pause, Resume, Txn, *OF_LEVEL_7)
@@ -271,6 +273,7 @@ class ModelSession:
     generation: int | None = None  # of its own links that count
     next_message: int = 0
     first_unseen: int | None = None  # None: it has no inbox
+    timeout_at_ms: int = 0  # from level 15 on: the end of its last wait for a message
     start: tuple[int, bytes] | None = None  # number and `start` of the first late message with one
     # From level 13 on:
     starts: list[tuple[int, int, bytes]] = field(default_factory=list)  # first and last number
@@ -940,7 +943,7 @@ class Model:
         return result
 
     def _has_epoch(self, operation: Operation) -> bool:
-        if isinstance(operation, Received):
+        if isinstance(operation, Received | Saving):
             return self._is_known(operation)
         return (
             isinstance(operation, Handled | Link) or getattr(operation, "epoch", None) is not None
@@ -1063,6 +1066,7 @@ class Model:
             operation.operation, Remove | Store | Park | Finish | Await | Handled | Received
         )
         ends = ends or isinstance(operation.operation, Leave | ForgetFunction | Abandon | Cancel)
+        ends = ends or isinstance(operation.operation, Saving)
         if not ends or not self._is_known(operation.operation):
             if is_full:
                 _raise_exceeded("receipts", len(self.receipts) + 1, limits.receipts)
@@ -1354,6 +1358,7 @@ class Model:
                 unreceived.append(self._as_parked(session, number))
 
         session.first_unseen = session.start = None
+        session.timeout_at_ms = 0
         session.starts = []
         if unreceived:
             self.state.resends.append(ModelResend(unreceived, may_send, session.priority))
@@ -1387,6 +1392,7 @@ class Model:
             self.state.losses.append((session.session_id, session.theme, len(lost)))
             self.cases[f"loss by {act}"] += 1
         session.first_unseen = session.start = None
+        session.timeout_at_ms = 0
         session.starts = []
         return len(lost), len(again) if self.level >= VERDICTS_LEVEL else 0
 
@@ -1723,7 +1729,8 @@ class Model:
         held = self._find_allowed(store, store.epoch, Act.AWAIT, store.if_revision)
         if self._is_cancelled_job(held):
             return self._end_cancelled(held, Act.AWAIT)
-        if held.messages and handled <= min(held.messages) < (held.first_unseen or 0):
+        skips_all = held.messages and handled <= min(held.messages) < (held.first_unseen or 0)
+        if skips_all and not self.has_timed_out(held):
             raise Fail(MALFORMED)
         stored = self._await(waits, store.reason, store.if_revision)
 
@@ -1733,7 +1740,35 @@ class Model:
             if session.first_unseen is None or session.first_unseen < handled:
                 session.first_unseen = handled
                 session.start = None
+        if store.repeat_after_ms is not None and self.level >= PARKING_LEVEL:
+            session.timeout_at_ms = self.now_ms + store.repeat_after_ms
+        if session.timeout_at_ms:
+            session.start = None
+            if session.first_unseen is None:
+                session.first_unseen = session.next_message
         return stored
+
+    def has_timed_out(self, session: ModelSession) -> bool:
+        arrivals_ms = [message[2] if message[2:] else 0 for message in session.messages.values()]
+        return 0 < session.timeout_at_ms <= min([self.now_ms, *arrivals_ms])
+
+    def do_Saving(self, operation: Saving) -> Result:  # noqa: N802
+        held = operation.target, operation.epoch
+        replacing = Replace(*held, operation.data, operation.if_revision)
+        verdict: Operation = Store(*held, operation.repeat_after_ms, reason=operation.reason)
+        if operation.handled is not None:
+            verdict = Handled(operation.handled, verdict)
+        if self.is_in_txn:
+            self._do(replacing)
+            return self._do(verdict)
+
+        try:
+            done = self.do_Txn(Txn((replacing, verdict)))
+        except Fail as fail:
+            failure = fail.failure
+            raise Fail(failure.cause if isinstance(failure, TxnAborted) else failure) from fail
+        assert isinstance(done, Done)
+        return done.results[1]
 
     def do_Await(self, operation: Await) -> Result:  # noqa: N802
         return self._await(operation, "", None)
@@ -1750,6 +1785,7 @@ class Model:
         self._forget_key_if_used(session, operation.epoch)
         self._revise(session)
         self._deactivate(session, Cause.REPEATED, reason)
+        session.timeout_at_ms = 0
         session.phase = Phase.STORED if has_unseen else Phase.WAITING
         session.due_ms = self.now_ms + (0 if has_unseen else repeat_after_ms)
         self._emit_stored(session)
@@ -1852,6 +1888,7 @@ class Model:
                 and self.level >= FUNCTIONS_LEVEL
             ):
                 cause = Cause.REPEATED
+                session.timeout_at_ms = 0
             elif cause != Cause.PAUSES_GROUP and 0 < policy.max_attempts <= failures:
                 if was_unconfirmed:
                     session.attempts -= 1

@@ -574,6 +574,7 @@ class Run:
             gets_all = model.level >= PARKING_LEVEL and model.is_run(modelled)
             first_unseen = None if gets_all else modelled.first_unseen
             assert machine.first_unseen(one.session_id) == first_unseen
+            assert machine.has_timed_out(one.session_id) == model.has_timed_out(modelled)
             if one.key is not None:
                 assert machine.session((one.theme.theme_id, one.key)).session_id == one.session_id
             if one.key is not None and one.phase is Phase.ACTIVE:

@@ -236,6 +236,7 @@ _WEIGHTS: dict[type[Operation] | type[Raw], float] = {
     op.Received: 2,
     op.Cancel: 4,
     op.SetPriority: 4,
+    op.Saving: 3,
     op.WithoutMessages: 2,
     op.Abandon: 3,
     op.RemoveMany: 2,
@@ -381,6 +382,8 @@ class Writer:
             numbers = range(session.next_message + late_count)
             return op.Received(tuple(number for number in numbers if self.chance(60)), verdict)
         handled = self.mostly(self._seen(session), 30, session.first_unseen, None)
+        if isinstance(verdict, Store) and self.chance(30):
+            return op.Saving(*held, b"state", handled, verdict.repeat_after_ms)
         return verdict if handled is None else op.Handled(handled, verdict)
 
     def _in_full_state(self, verdict: Operation) -> list[Asked]:
@@ -571,6 +574,8 @@ class Writer:
             case "Handled":
                 handled = self.mostly(0, 50, -1, 1, 1, 2)
                 return op.Handled(handled, self._inside((Remove, Finish, Store)))
+            case "Saving":
+                return self._saving()
             case "Received":
                 numbers = tuple(random.sample(range(-1, 3), self.mostly(0, 50, 1, 2)))
                 return op.Received(numbers, self._inside((Remove, Finish)))
@@ -662,6 +667,14 @@ class Writer:
         if self.chance(30):  # fail at the end, so that everything is undone
             operations.append(Append(MANY, None, b""))
         return Txn(tuple(operations))
+
+    def _saving(self) -> Asked:
+        writing = self._on_session(Replace)
+        if not isinstance(writing, Replace):  # the phase has suggested another one
+            return writing
+        held = writing.target, writing.epoch or 1
+        handled = self.mostly(0, 50, None, None, -1, 1, 2)
+        return op.Saving(*held, writing.data, handled, self._repeat(), "", writing.if_revision)
 
     def _make_idempotent(self) -> Idempotent:
         if self._idempotent and self.chance(40):

@@ -124,9 +124,8 @@ class DeclaringModel(Model):
             if session.lost_key:
                 found.add((SUPERSEDED, (session_id, session.lost_key)))
             if session.first_unseen is not None:
-                found.add(
-                    (INBOX, (session_id, session.first_unseen, *(session.start or (0, None))))
-                )
+                start = session.start or (session.timeout_at_ms, None)
+                found.add((INBOX, (session_id, session.first_unseen, *start)))
         return found
 
     # Workers

@@ -106,6 +106,7 @@ from ritornello_state.operations import (
     ResetFailures,
     ResetPolicy,
     Resume,
+    Saving,
     Send,
     SetDefaults,
     SetLimits,
@@ -238,6 +239,8 @@ OPERATION_SAMPLES: dict[str, Operation] = {
     "SetPriority": SetPriority(1, 0),
     "SetPriority-by-key": SetPriority(KEY, 7),
     "Received": Received((0, 2), Remove(1, 2)),
+    "Saving": Saving(1, 2, b"state", 3, 1000, "waits", 4),
+    "Saving by key": Saving((7, b"k"), 2, b""),
     "WithoutMessages": WithoutMessages(AcquireSession(1)),
     "RemoveMany": RemoveMany((1, 2), (3, 4)),
 }

@@ -82,7 +82,7 @@ def test_runs_reach_every_operation_failure_and_transition() -> None:
     coverage.add(_rare_ends())
     for number in (9, 21, 30, 40):
         coverage.add(play(f"everything {number}", STEPS_A_RUN, level=LOWEST_LEVEL))
-    for number in (0, 12, 13):
+    for number in (0, 1, 2, 12, 13):
         coverage.add(play(f"everything {number}", STEPS_A_RUN))
     assert coverage.missing() == []
 

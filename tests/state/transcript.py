@@ -36,7 +36,7 @@ incarnation=2 sequence=7 term=3`. Times count from the start of the scenario.
     messages s1        with their times       links         all, with their state
     values s1          with their times       functions     with their declarations
     deletions          from the history       losses        of messages, in the last batch
-    parked-messages    with their origins
+    parked-messages    with their origins     timed-out s1  whether its wait has timed out
 
     checkpoint         write the changes      checkpoint begin, checkpoint end: the same, but with
     restart            load them, replay      commands in between
@@ -341,6 +341,7 @@ class Runner:
             "losses": self._show_losses,
             "parked-messages": self._show_parked_messages,
             "messages": self._show_messages,
+            "timed-out": self._show_timed_out,
             "operation": self._operation,
             "queue": self._show_queue,
             "raw": self._raw,
@@ -620,6 +621,10 @@ class Runner:
     def _show_session(self, command: Command) -> list[str]:
         session = self._machine.session(to_target(_only_word(command, "session")))
         return ["no such session"] if session is None else session_lines(session)
+
+    def _show_timed_out(self, command: Command) -> list[str]:
+        session = self._machine.session(to_target(command.rest))
+        return ["yes" if session and self._machine.has_timed_out(session.session_id) else "no"]
 
     def _show_messages(self, command: Command) -> list[str]:
         session = self._machine.session(to_target(_only_word(command, "session")))

@@ -287,6 +287,7 @@ _WORD_TO_FIELD: dict[str, Callable[[str], object]] = {
     "epoch": to_int,
     "expires_after_ms": to_duration_ms,
     "group": _to_text,
+    "handled": to_int,
     "if_revision": to_int,
     "keep_ms": to_duration_ms,
     "key": _to_bytes,

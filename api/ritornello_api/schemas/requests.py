@@ -331,9 +331,14 @@ class Remove(HolderRequest, tag="remove", kw_only=True):
 
 
 class Store(HolderRequest, tag="store", kw_only=True):
-    """Store a session for `repeat_after` or, with `handled` or `seen`, until a message arrives."""
+    """Store a session for `repeat_after` or, with `handled` or `seen`, until a message arrives.
+
+    `data` or `text` replaces its chunks in the same step.
+    """
 
     epoch: Epoch | None = None
+    data: bytes = b""
+    text: str | None = None
     repeat_after: Seconds | None = None
     cause: CauseName = "requested"
     reason: Reason = ""
@@ -344,6 +349,8 @@ class Store(HolderRequest, tag="store", kw_only=True):
 
     @property
     def becomes(self) -> type[Operation]:  # type: ignore[override]
+        if self.data or self.text is not None:
+            return op.Saving
         if self.handled is not None:
             return op.Handled
         return op.Store if self.seen is None else op.Await
@@ -353,6 +360,8 @@ class Store(HolderRequest, tag="store", kw_only=True):
         return may_be_date(self.repeat_after)
 
     def fields_on(self, target: Target, _consumer: bytes | None) -> Fields:
+        if self.data or self.text is not None:
+            return self._saving_fields(target)
         if self.handled is None:
             return self._own_fields(target)
         if self.cause != "requested" or self.pause_group:
@@ -361,6 +370,18 @@ class Store(HolderRequest, tag="store", kw_only=True):
                 "messages come again"
             )
         return _inside_handled(self, op.Store, self._own_fields(target))
+
+    def _saving_fields(self, target: Target) -> Fields:
+        if self.epoch is None:
+            raise bad_request("a `store` with data needs the `epoch` that you got with the session")
+        if self.cause != "requested" or self.pause_group or self.seen is not None:
+            raise bad_request("data cannot be combined with `cause`, `pause_group` or `seen`")
+
+        chunk = chunk_of(self.data, self.text)
+        if not chunk:
+            raise bad_request("`text` is empty: leave it out to keep the session's data")
+        after_ms = optional_ms(self.repeat_after)
+        return target, self.epoch, chunk, self.handled, after_ms, self.reason, self.if_revision
 
     def _own_fields(self, target: Target) -> Fields:
         if self.pause_group and (

@@ -173,6 +173,7 @@ class SessionView(Struct, kw_only=True):
     result: AsJson = NO_VALUE
     chunks: list[bytes] | UnsetType = UNSET
     messages: list[MessageView] | UnsetType = UNSET  # absent if there are no messages
+    timed_out: bool | UnsetType = UNSET  # its wait has ended before a message; only in deliveries
     starts: list[bytes] | UnsetType = UNSET  # the kept `start` of messages; only in whole reads
     value: bytes | UnsetType = UNSET  # the value that was asked for, if the session has it
     worker: str | UnsetType = UNSET  # name of the registered worker that holds it; only in reads

@@ -83,6 +83,7 @@ class Session(HeldSession):
         *,
         cause: StoreCause = "requested",
         reason: str = "",
+        state: object = None,
         timeout: Seconds | None = None,
     ) -> Stored:
         """Verdict: reschedule the session, with the delay or due time in `after`.
@@ -91,9 +92,10 @@ class Session(HeldSession):
         `shutdown`. The history keeps the cause and the reason.
 
         After `receive`, the session waits for its next message, or until `after` if that is given.
-        To get the same messages again, use the cause `failed`.
+        To get the same messages again, use the cause `failed`. For `state`, see `Store`.
         """
-        message = await self._end(self._verdict_request(Store(after, reason, cause), timeout))
+        verdict = Store(after, reason, cause, state=state)
+        message = await self._end(self._verdict_request(verdict, timeout))
         return Stored(
             id=self.id, revision=message.revision, due_ms=message.due_ms, parked=message.parked
         )

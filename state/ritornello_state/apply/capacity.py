@@ -31,6 +31,7 @@ _OF_HOLDERS: Final = (
     *[kind.code for kind in op.OPERATIONS if "epoch" in op.field_names(kind)],
 )
 _VERDICTS: Final = tuple([code for code in _OF_HOLDERS if op.OPERATION_BY_CODE[code].ends])
+_NEW_AT_15: Final = (op.Received.code, op.Saving.code)
 _VERDICT_EVENTS: Final = (EventKind.STORED, EventKind.PARKED, EventKind.DONE, EventKind.REMOVED)
 _WITHOUT_RESULT: Final = (op.Park.code, op.Remove.code, op.Store.code)
 # These operations add no data, and a backlog may need them in order to drain.
@@ -173,8 +174,8 @@ class Capacity:
         for operation in operations:
             if type(operation) is not tuple or operation[2:3] in ((), (None,)):
                 continue
-            # At level 14, nodes that do not know `Received` must report the same failure.
-            is_known = operation[0] != op.Received.code or self._tables.level >= PARKING_LEVEL
+            # At level 14, nodes that do not know the operation must report the same failure.
+            is_known = operation[0] not in _NEW_AT_15 or self._tables.level >= PARKING_LEVEL
             if is_known and operation[0] in codes:
                 return True
         return False

@@ -181,11 +181,33 @@ class Inboxes:
             elif session_id not in tables.inboxes:  # its messages are from below level 12
                 tables.add(Inbox(session_id, 0))
             if not with_messages:
-                self._put(Inbox(session_id, max(messages[0].number, self._handled(session_id))))
+                self._mark_seen(session_id, max(messages[0].number, self._handled(session_id)))
                 return
 
         if session_id in tables.inboxes:
-            self._put(Inbox(session_id, tables.next_message(session_id)))
+            self._mark_seen(session_id, tables.next_message(session_id))
+
+    def _mark_seen(self, session_id: int, first_unseen: int) -> None:
+        inbox = self._tables.inboxes.get(session_id)
+        timeout_at_ms = 0 if inbox is None else inbox.timeout_at_ms
+        self._put(Inbox(session_id, first_unseen, timeout_at_ms=timeout_at_ms))
+
+    def set_timeout(self, session_id: int, timeout_at_ms: int) -> None:
+        """Record when the wait for a session's next message ends. 0 forgets the last wait."""
+        tables = self._tables
+        inbox = tables.inboxes.get(session_id)
+        before_ms = 0 if inbox is None else inbox.timeout_at_ms
+        if tables.level >= PARKING_LEVEL and timeout_at_ms != before_ms:
+            first_unseen = tables.next_message(session_id) if inbox is None else inbox.first_unseen
+            self._put(Inbox(session_id, first_unseen, timeout_at_ms=timeout_at_ms))
+
+    def has_timed_out(self, session_id: int) -> bool:
+        """Whether the last wait has ended before the first message. Later ones change nothing."""
+        inbox = self._tables.inboxes.get(session_id)
+        if inbox is None or not inbox.timeout_at_ms:
+            return False
+        messages = self._tables.messages.get(session_id)
+        return inbox.timeout_at_ms <= (messages[0].at_ms if messages else self._tables.now_ms)
 
     def _handled(self, session_id: int) -> int:
         """The number below which the current transaction has already handled messages."""
@@ -203,13 +225,15 @@ class Inboxes:
         if not messages:
             return
 
-        # A holder that counts wrongly would get the same messages back at once, for ever.
+        # A holder that counts wrongly would get the same messages back at once, for ever. After
+        # a timeout, it may have handled only that.
         inbox = tables.inboxes.get(session_id)
-        if inbox is not None and handled <= messages[0].number < inbox.first_unseen:
+        skips_all = inbox is not None and handled <= messages[0].number < inbox.first_unseen
+        if skips_all and not self.has_timed_out(session_id):
             raise Refused(Malformed(_COVERS_NOTHING))
 
         if inbox is None or inbox.first_unseen < handled:
-            self._put(Inbox(session_id, handled))
+            self._mark_seen(session_id, handled)
         tables.handled.append((session_id, handled))
 
     def _check_handled(self, session: Session, handled: int) -> None:

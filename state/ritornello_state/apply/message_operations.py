@@ -160,7 +160,11 @@ class MessageOperations:
         session = self._lifecycle.find(target, epoch, _AWAIT, None)
         if self._lifecycle.is_cancelled_job(session):
             return self._lifecycle.end_cancelled(session)
-        return self._await(session, seen, repeat_after_ms, "")
+
+        stored = self._await(session, seen, repeat_after_ms, "")
+        if self._tables.inboxes.size:
+            self._inboxes.set_timeout(session.session_id, 0)
+        return stored
 
     def store_handled(self, operation: tuple[Any, ...]) -> Stored:
         """Apply the Store inside a `Handled`."""
@@ -177,6 +181,8 @@ class MessageOperations:
 
         self._inboxes.delete_handled(session, handled)
         stored = self._await(session, handled, repeat_after_ms, reason)
+        timeout_at_ms = 0 if repeat_after_ms is None else self._tables.now_ms + repeat_after_ms
+        self._inboxes.set_timeout(session.session_id, timeout_at_ms)
         self._lifecycle.settle_messages()
         return stored
 

@@ -588,6 +588,8 @@ class SessionOperations:
         elif cause is Cause.REQUESTED and repeat_after_ms is not None and knows_functions:
             # The holder has chosen the time of the next attempt, so this is no failure.
             cause = Cause.REPEATED
+            if tables.inboxes.size:
+                self._inboxes.set_timeout(session.session_id, 0)
         elif cause is not Cause.PAUSES_GROUP or repeat_after_ms is None:
             # The attempt has failed. Below level 3, all attempts count as failures.
             failures = session.failures if knows_functions else attempts

@@ -249,6 +249,9 @@ def fields_of(record: records.Record) -> tuple[Any, ...]:
         case records.Message():
             untimed = (record.session_id, record.number, record.name, record.data)
             return untimed if record.at_ms == records.NEVER else (*untimed, record.at_ms)
+        case records.Inbox() if record.start is None:
+            # Without a start, the column `start_number` has the timeout.
+            return (record.session_id, record.first_unseen, record.timeout_at_ms, None)
         case records.SessionLink():
             ids = (record.session_id, record.parent_id)
             return (*ids, record.generation, record.notify, int(record.is_own))

@@ -474,14 +474,17 @@ def _turn(tables: Tables, fields: tuple[Any, ...]) -> records.Turn:
 
 
 def _inbox(tables: Tables, fields: tuple[Any, ...]) -> records.Inbox:
-    session_id, first_unseen, start_number, start = fields
+    session_id, first_unseen, number, start = fields
     require(owner_of(tables, session_id).phase is not DONE, "its session is done")
     require(session_id not in tables.inboxes, "duplicate")
     require(start is None or type(start) is bytes, "the start is not bytes")
     checked_int(first_unseen, COUNTER_MAX)
-    checked_int(start_number, COUNTER_MAX)
+    checked_int(number, COUNTER_MAX)
 
-    inbox = records.Inbox(session_id, first_unseen, start_number, start)
+    if start is None:
+        inbox = records.Inbox(session_id, first_unseen, timeout_at_ms=number)
+    else:
+        inbox = records.Inbox(session_id, first_unseen, number, start)
     tables.attach(inbox)
     return inbox
 

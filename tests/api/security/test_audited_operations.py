@@ -32,6 +32,7 @@ LOGGED = {
     op.Store: ("active", "store", {}, "store"),
     op.Await: ("active", "store", {"seen": 0}, "store"),
     op.Handled: ("active", "store", {"handled": 0}, "store"),
+    op.Saving: ("active", "store", {"text": CALL}, "store"),
     op.Received: ("active", "finish", {"received": []}, "finish"),
     op.Touch: ("active", "touch", {}, "touch"),
     op.Claim: ("active", "resume", {}, "resume"),

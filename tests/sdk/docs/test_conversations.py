@@ -25,31 +25,30 @@ async def app_of(title: str, changes: dict[str, str]) -> ritornello.App:
     return names["app"]
 
 
-async def test_a_cart_that_is_brought_forward_lasts_until_its_time_is_over(
+async def test_a_cart_that_is_brought_forward_has_not_timed_out(
     ritornello_server: LocalServer,
 ) -> None:
     app = await app_of("Hold a conversation", {})
     client, cart = app.client(), ("talk", "ada")
     async with ritornello_server.run(app) as running:
         for product in ("book", "lamp"):
-            await client.send(cart, "said", product, start="{}")
+            await client.send(cart, "said", product, start="[]")
             await running.advance("20m")
 
         await client.store(cart, after=0)  # as the console's "Bring forward" does
-        await running.advance("9m")
+        await running.advance("29m")
         quiet = await client.get(cart)
         assert quiet.attempts == 3
-        assert json.loads(quiet.data)["lines"] == ["book", "lamp"]
+        assert json.loads(quiet.data) == ["book", "lamp"]
 
         await running.advance("2m")
-        with pytest.raises(SessionNotFound):
-            await client.get(cart)
+        assert (await client.get(cart)).phase == "done"
 
 
 async def test_a_skipped_message_is_copied_once_despite_a_retry(
     ritornello_server: LocalServer,
 ) -> None:
-    saving = "    async with client.txn()"
+    saving = "    return Store(state"
     app = await app_of(
         "Dead-letter a bad message", {saving: f"    assert session.attempts > 1\n{saving}"}
     )
