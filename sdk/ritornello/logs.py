@@ -32,7 +32,7 @@ def fields() -> dict[str, str | int]:
     if attempt is None:
         handled = handled_session.get()
         names = _BATCH_NAMES if isinstance(handled, HandledBatch) else _SESSION_NAMES
-        pairs = zip(names, handled or (), strict=False)
+        pairs = zip(names, (handled or ())[:4], strict=False)
     else:
         work = current_step.get()
         step = None if work is None else work.record.name or work.record.step
@@ -46,7 +46,7 @@ def _label() -> str:
     if isinstance(handled, HandledBatch):
         return one_line(f"a batch of {handled.size} sessions of {handled.theme}")
     if handled is not None:
-        theme, id, key, _ = handled
+        theme, id, key, *_ = handled
         return one_line(f"session {key or id} of {theme}")
 
     run = fields()

@@ -76,7 +76,7 @@ class Outbox:
         *args: P.args,
         **kwargs: P.kwargs,
     ) -> None:
-        """Start a run when the transaction of this session or connection commits.
+        """Start a run, or a handler's job, when this session or connection commits.
 
         This writes a row, and does not wait for the cluster. For a key or other options, pass
         `ship.options(key="order-1")` as the function.

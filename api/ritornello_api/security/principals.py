@@ -67,6 +67,12 @@ def theme_of_steps(theme: str) -> int | None:
     return None if theme[:1].isdigit() else theme_number(f"steps.{theme}")
 
 
+def theme_of_schedule(theme: str) -> int | None:
+    """The theme of a handler's schedule. A token for the handler's theme is valid for it too."""
+    is_range = theme[:1].isdigit() and not theme.isdigit()
+    return None if is_range else theme_number(f"schedule.{theme}")
+
+
 @dataclass(frozen=True, slots=True)
 class Principal:
     """A client, as identified by its token. `name` is unique, and used in logs and rate limits."""

@@ -19,11 +19,13 @@ from ritornello.app.parts import AppParts
 from ritornello.app.worker import WorkerShell
 from ritornello.common.filters import refuse_empty, value_or_none
 from ritornello.common.times import duration_of, seconds_of
+from ritornello.common.unawaited import watched
 from ritornello.errors import RunParked, SessionNotFound
 from ritornello.fields import Seconds
 from ritornello.functions.attempts import open_questions
 from ritornello.functions.attempts.attempt import Attempt
 from ritornello.functions.backend.large_values import Cleaned
+from ritornello.functions.backend.output import publish_in, session_of_handler
 from ritornello.functions.backend.routes import Routes
 from ritornello.functions.backend.testing import run_backend_of
 from ritornello.functions.calling.actions import change_runs, query_for
@@ -52,6 +54,7 @@ from ritornello.functions.values.arguments import Arguments
 from ritornello.runs import questions
 from ritornello.runs.answers import RunAction, RunChanges, RunCounts
 from ritornello.runs.calls import NO_ACTION_BY_ARGUMENT
+from ritornello.sessions.bridge import ThreadBridge
 from ritornello.sessions.client import Client
 from ritornello.sessions.session import Session
 from ritornello.values.encoding import write_plain
@@ -139,17 +142,21 @@ class App(AppBase):
         return task.activation.awaitable(receive(task, name, timeout, type), "app.receive")
 
     def publish(self, name: str, value: Any) -> Coroutine[Any, Any, None]:  # noqa: ANN401 - any JSON
-        """Set a named value of the run, which others read or wait for with `Run.value`.
+        """Set a named value of the job, which others read or wait for with `Job.value`.
 
-        It replaces an earlier value with this name, and is kept as long as the run or its result.
-        Readers get plain JSON values. In a function, this is a step. A step can call it too.
-        Outside a run, it does nothing.
+        It replaces an earlier value with this name, and is kept as long as the job or its result.
+        Readers get plain JSON values. In a function, this is a step. A step or a handler can call
+        it too. Outside a job, it does nothing. In a batch handler, it raises RuntimeError.
         """
         check_value_name(name)
         data = write_plain(value, f"the value {name}")
         task = current.get()
         caller = task or current_step.get()
         if caller is None:
+            if (session := session_of_handler("app.publish")) is not None:
+                # An `async def` handler may call `app.sync` in a thread.
+                bridge = session._bridge if self._is_async else ThreadBridge(session._bridge.core)
+                return watched(publish_in(session, bridge, name, data), "app.publish")
             check_thread()
 
         async def publish() -> None:

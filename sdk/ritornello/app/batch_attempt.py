@@ -97,7 +97,7 @@ class _Call:
         definition = self.definition
         first = self._sessions[0]
         if len(self._sessions) == 1:
-            handled_session.set((definition.name, first.id, first.key, first.attempts))
+            handled_session.set((definition.name, first.id, first.key, first.attempts, None))
         else:
             handled_session.set(HandledBatch(definition.name, len(self._sessions)))
 

@@ -25,16 +25,6 @@ Errors = Literal["type", "place", "message"]  # how much a handler's failures re
 
 _DAY_MS = 86_400_000
 
-# Options that other job queues have, and what to use instead.
-_SCHEDULE = (
-    "only functions have schedules. In the same app, write @app.function({name}=...), and do the "
-    "work in app.step"
-)
-_ALTERNATIVES = {
-    "cron": _SCHEDULE.format(name="cron"),
-    "every": _SCHEDULE.format(name="every"),
-}
-
 
 class HandlerDefinition(JobDefinition):
     """The handler of one theme, with its checked options."""
@@ -66,6 +56,7 @@ class HandlerDefinition(JobDefinition):
         self.logged_conflict = ""  # between `batching` and the theme's policy
         self.theme = theme_of(theme)
         self.name = theme if isinstance(theme, str) else str(int(theme))
+        self.schedule_name = f"schedule.{self.name}"  # of the function for `every` or `cron`
         self.timeout_s = timeout_s
         self._keep_s = keep_s
         self.defaults = defaults  # of the theme's policy
@@ -179,11 +170,8 @@ def check_errors(errors: Errors | None) -> None:
 
 def policy_defaults_of(settings: Mapping[str, object]) -> dict[str, int | str]:
     """Check the policy settings of `App.handler`. Raises TypeError and ValueError."""
-    for name in settings:
-        if name in _ALTERNATIVES:
-            raise TypeError(f"@app.handler has no option {name!r}: {_ALTERNATIVES[name]}")
-
     kinds = PolicyChanges.__annotations__
     own_options = ["timeout", "keep", "errors", "payload", "batch", "linger", "concurrency"]
+    own_options += ["every", "cron", "zone", "missed"]
     refuse_unknown("@app.handler", settings, [*own_options, *kinds])
     return {"max_attempts": limits.HANDLER_ATTEMPTS, **defaults_of(settings)}

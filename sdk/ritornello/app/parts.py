@@ -59,7 +59,7 @@ class AppParts(AppBackend):
     @property
     def handler_schedules(self) -> list[Definition]:
         """The served functions that only enqueue the scheduled jobs of handlers."""
-        names = {f"schedule.{handler.name}" for handler in self.handlers.values()}
+        names = {handler.schedule_name for handler in self.handlers.values()}
         return [definition for definition in self.served_functions if definition.name in names]
 
     @property

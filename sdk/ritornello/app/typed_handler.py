@@ -1,7 +1,7 @@
 """Handlers with a payload, which can create their own sessions."""
 
 from collections.abc import Callable, Coroutine, Iterable, Mapping, Sequence
-from types import GenericAlias
+from types import GenericAlias, SimpleNamespace
 from typing import TYPE_CHECKING, Any, ClassVar, Generic, Literal, TypeVar, cast, get_args
 
 from ritornello import fields as build
@@ -19,6 +19,7 @@ from ritornello.functions.calling.job import (
     must_await,
 )
 from ritornello.functions.calling.repeats import StartConflict, check_on_conflict
+from ritornello.functions.calling.starter import Prepared, Startable
 from ritornello.functions.execution.context import current, refuse
 from ritornello.models import Created, Trace
 from ritornello.sessions.calls import TakesPayload
@@ -97,6 +98,35 @@ class TypedHandlerBase(CallerBase, MakesHandles, TakesPayload[T]):
             return answer
         key = kwargs.get("key")
         return self._job(answer.id, key, created=answer.created, revision=answer.revision)
+
+    def options(
+        self,
+        *,
+        key: str | None = None,
+        after: Seconds = 0,
+        priority: int | None = None,
+        group: str | None = None,
+        on_conflict: StartConflict = "compare",
+    ) -> Startable[[T]]:
+        """The options of `new`, for an outbox.
+
+        outbox.start_on_commit(db, ship.options(key="order-1"), order)
+        """
+        check_on_conflict(on_conflict)
+
+        def prepare(payload: T) -> Prepared:
+            _, data = self._theme_and_data(payload, on_conflict)
+            after_s = seconds_of(after, "after", self._definition.now_ms / 1000)
+            trace = trace_for(self._parts, None)
+            return Prepared(
+                self._definition, data, key, after_s, priority, group, on_conflict, trace
+            )
+
+        return cast("Startable[[T]]", SimpleNamespace(_prepare=prepare))
+
+    def _prepare(self, payload: T, /) -> Prepared:
+        """Check and encode a job, for an outbox."""
+        return self.options()._prepare(payload)
 
     def _check_theme(self) -> None:
         if len(self._themes) > 1:

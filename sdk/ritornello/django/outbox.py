@@ -33,14 +33,15 @@ _TEST_ADVICE = (
 
 
 def start_on_commit(function: Startable[P], /, *args: P.args, **kwargs: P.kwargs) -> None:
-    """Start a run if and only if the open transaction commits, even if this process dies.
+    """Start a run or a job if and only if the open transaction commits, even if this process dies.
 
         with transaction.atomic():
             order = Order.objects.create(...)
             start_on_commit(ship.options(key=f"order-{order.pk}"), order.pk)
 
     This writes a row, and does not wait for the cluster. Without a transaction, the row is
-    committed immediately. If several databases have an open transaction, use `Outbox`.
+    committed immediately. If several databases have an open transaction, use `Outbox`. For a job,
+    pass its handler and its payload.
     """
     alias = _alias_in_use()
     check_place()

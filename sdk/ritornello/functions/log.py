@@ -10,6 +10,7 @@ from typing import NamedTuple
 
 from ritornello.common.log import Log
 from ritornello.common.warning_classes import DeterminismWarning
+from ritornello.sessions.session_base import HeldSession
 
 log = Log("ritornello.functions")
 
@@ -21,10 +22,15 @@ class HandledBatch(NamedTuple):
     size: int
 
 
-handled_session: ContextVar[tuple[str, str, str | None, int] | HandledBatch | None] = ContextVar(
+_Handled = tuple[str, str, str | None, int, HeldSession | None]
+
+handled_session: ContextVar[_Handled | HandledBatch | None] = ContextVar(
     "ritornello_handled_session", default=None
 )
-"""In the handler of an app: the theme, id, key and attempt of its session, or its batch."""
+"""In the handler of an app: the theme, id, key and attempt of its session, or its batch.
+
+The last item is the session itself, except in a batch handler.
+"""
 
 shown: list[warnings.WarningMessage] = []
 """The warnings of the current test. The pytest plugin takes them from here."""

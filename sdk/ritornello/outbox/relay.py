@@ -48,6 +48,7 @@ from ritornello.functions.backend.large_values import LARGE_BYTES
 from ritornello.functions.backend.other_runs import read_all
 from ritornello.functions.calling.repeats import refuse_other_arguments
 from ritornello.functions.definition import Definition
+from ritornello.functions.job_definition import JobDefinition
 from ritornello.functions.values.sealing import Seal, opened_call
 from ritornello.limits import pages_of
 from ritornello.models import SessionView
@@ -81,7 +82,7 @@ _log = Log("ritornello.outbox")
 
 
 class Relay:
-    """Moves the rows of an app's functions from a table to the cluster. For one thread."""
+    """Moves the rows of an app from a table to the cluster. For one thread."""
 
     def __init__(self, app: AppBase, table: Table) -> None:
         self._app = app
@@ -133,12 +134,12 @@ class Relay:
 
     def look_for_strangers(self) -> None:
         """Warn about old rows that this app cannot start, such as those of a renamed function."""
-        functions = ["", *(definition.name for definition in self._app._definitions)]
+        functions = ["", *(definition.name for definition in self._app._parts.work)]
         function = self._table.stranger(functions, wall_ms() - _STRANDED_MS)
         if function is not None:
             _log.warning(
                 "runs of %s have waited in %s for over 10 minutes: start a worker that has this "
-                "function, or delete its rows",
+                "function or handler, or delete its rows",
                 function,
                 TABLE,
                 extra={"code": "outbox_rows_stranded"},
@@ -177,7 +178,7 @@ class Relay:
         self._paused = {name: end_s for name, end_s in self._paused.items() if end_s > now}
 
     def _due(self, count: int) -> list[Row]:
-        names = [definition.name for definition in self._app._definitions]
+        names = [definition.name for definition in self._app._parts.work]
         ready = [name for name in names if name not in self._paused]
         return self._table.due(ready, self._due_ms, count)
 
@@ -261,8 +262,10 @@ class Relay:
                     return page[:position]  # it is compared once the earlier row has its run
             elif start.compares:
                 try:
-                    call = self._opened(start)
-                    run(refuse_other_arguments(self._definition_of(row), view, call, client))
+                    definition = self._definition_of(row)
+                    is_run = isinstance(definition, Definition)
+                    call = self._opened(start) if is_run else bytes(start.call)
+                    run(refuse_other_arguments(definition, view, call, client))
                 except KeyConflict as error:
                     self._refuse(row, error)
                     return page[:position]
@@ -275,9 +278,9 @@ class Relay:
             return opened_call(self._app._parts.secrets, call) if is_sealed(call.args) else call
         return call
 
-    def _definition_of(self, row: Row) -> Definition:
+    def _definition_of(self, row: Row) -> JobDefinition:
         (definition,) = (
-            candidate for candidate in self._app._definitions if candidate.name == row.function
+            candidate for candidate in self._app._parts.work if candidate.name == row.function
         )
         return definition
 
@@ -285,7 +288,7 @@ class Relay:
         definition = self._definition_of(row)
         start = start_in(row.start)
         chunk = bytes(start.call)
-        if len(chunk) > LARGE_BYTES:
+        if len(chunk) > LARGE_BYTES and isinstance(definition, Definition):
             large = self._app._parts.sync.large_of(definition.name)
             call = msgspec.json.decode(chunk, type=Call)
             seal = None

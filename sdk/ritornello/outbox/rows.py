@@ -5,16 +5,19 @@ import re
 import time
 from collections.abc import Callable, Sequence
 from hashlib import sha256
-from typing import Any, NamedTuple, Protocol
+from typing import Any, NamedTuple, Protocol, cast
 from uuid import uuid4
 
 import msgspec
 
+from ritornello import fields as build
 from ritornello.app.base import AppBase
 from ritornello.functions.backend.large_values import ADVICE
-from ritornello.functions.calling.starter import Startable
+from ritornello.functions.calling.starter import Prepared, Startable
+from ritornello.functions.definition import Definition
 from ritornello.functions.execution.context import current, current_step
 from ritornello.models import Trace
+from ritornello.runs.records import Call
 
 TABLE = "ritornello_outbox"
 NAME = "name"  # the `uid` of the row that names the table. It has no function
@@ -30,7 +33,7 @@ class Row(NamedTuple):
     """A row as it was read. Only `error` can change. The table also has `id` and `retry_ms`."""
 
     uid: str  # unlike `id`, it is never used again
-    function: str
+    function: str  # or the theme of a handler
     lane: str  # rows with the same lane must start in the order of their ids
     created_ms: int
     # A `Start` as JSON. Format 3 only escapes the text to ASCII, and still has the number 1 or 2.
@@ -42,7 +45,7 @@ class Start(msgspec.Struct, frozen=True, omit_defaults=True):
     """How to start a run."""
 
     format: int
-    call: msgspec.Raw  # the run's first chunk
+    call: msgspec.Raw  # the first chunk: the call of a run, or the payload of a job
     key: str | None = None
     due_ms: int | None = None  # None for at once, so that the clocks of machines do not matter
     priority: int | None = None
@@ -111,33 +114,38 @@ def row_of(
     """Encode a start. Raises TypeError or ValueError if no relay of this app could start it."""
     if not hasattr(function, "_prepare"):
         raise TypeError(
-            f"start_on_commit needs a durable function, not {type(function).__name__}: pass `ship` "
-            "or `ship.options(...)`, and then its arguments"
+            f"start_on_commit needs a durable function or a handler with a payload, not "
+            f"{type(function).__name__}: pass `ship` or `ship.options(...)`, and then its arguments"
         )
 
     start = function._prepare(*args, **kwargs)
     definition = start.definition
-    if definition.newest not in app._definitions:
+    # The client checks the options only when it sends them. An outbox needs the error now.
+    build.new(
+        definition.theme,
+        b"",
+        after=start.after_s,
+        key=start.key,
+        priority=start.priority,
+        group=start.group,
+    )
+    if definition.newest not in app._parts.work:
         raise ValueError(
             f"{definition.name} belongs to another app than the outbox, so no worker would start "
             "it: define it with the outbox's app"
         )
 
-    call = msgspec.json.encode(definition.as_stored(start.call))
-    if len(call) > _CHUNK_BYTES and not definition.large.has_store:
-        raise ValueError(
-            f"the arguments of {definition.name} have {len(call):,} bytes, and the limit is "
-            f"{_CHUNK_BYTES:,}: {ADVICE}"
-        )
-
+    call = _first_chunk(start)
     due_ms = definition.now_ms + round(start.after_s * 1000) if start.after_s else None
     current_trace = app._parts.options.trace
-    trace = None if current_trace is None else current_trace()
-    format_number = _SEALED_FORMAT if definition.newest.is_sealed else _FORMAT
+    trace = start.trace or (None if current_trace is None else current_trace())
+
+    is_sealed = isinstance(definition, Definition) and definition.newest.is_sealed
+    is_task = isinstance(definition, Definition) and definition.for_run is not None
     # A task's key is made from its arguments. A repeated step may pass a new id or time.
-    may_differ = definition.for_run is not None or current_step.get() is not None
+    may_differ = is_task or current_step.get() is not None
     written = Start(
-        format_number,
+        _SEALED_FORMAT if is_sealed else _FORMAT,
         msgspec.Raw(call),
         start.key,
         due_ms,
@@ -154,6 +162,25 @@ def row_of(
     if definition.defaults.get("in_order"):
         lane = sha256(f"{definition.name}/{start.group}".encode()).hexdigest()[:32]
     return Row(uid, definition.name, lane, wall_ms(), ascii_json(written))
+
+
+def _first_chunk(start: Prepared) -> bytes:
+    """The payload of a job, or the call of a run. Raises ValueError if it is too large."""
+    definition = start.definition
+    if isinstance(definition, Definition):
+        chunk = msgspec.json.encode(definition.as_stored(cast("Call", start.call)))
+        if definition.large.has_store:
+            return chunk
+        subject, advice = f"the arguments of {definition.name} have", ADVICE
+    else:
+        chunk = cast("bytes", start.call)
+        subject, advice = f"the payload of {definition.name} has", "pass an id instead"
+
+    if len(chunk) > _CHUNK_BYTES:
+        raise ValueError(
+            f"{subject} {len(chunk):,} bytes, and the limit is {_CHUNK_BYTES:,}: {advice}"
+        )
+    return chunk
 
 
 def ascii_json(value: object) -> str:

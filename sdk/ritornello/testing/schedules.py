@@ -3,6 +3,7 @@
 import warnings
 from collections import Counter
 from collections.abc import Iterable
+from inspect import unwrap
 from typing import Any
 
 from ritornello.app.base import AppBase
@@ -16,7 +17,9 @@ _MANY = (
     "the schedule of {name} has had {count} rounds in one `advance`, which makes the test slow. "
     "Write run(app, schedules=False), or list the schedules that the test needs"
 )
-_WRONG = "schedules must be True, False, or a list of durable functions and tasks; it has {!r}"
+_WRONG = (
+    "schedules must be True, False, or a list of durable functions, handlers and tasks; it has {!r}"
+)
 
 
 def names_of(app: AppBase, *, schedules: bool | Iterable[object]) -> set[str] | None:
@@ -31,7 +34,7 @@ def names_of(app: AppBase, *, schedules: bool | Iterable[object]) -> set[str] | 
     }
     names = set()
     for function in schedules:
-        name = _name_of(function)
+        name = _name_of(function, app)
         if name not in scheduled:
             shown = getattr(function, "module_path", name)
             others = ", ".join(sorted(scheduled)) or "none"
@@ -40,9 +43,16 @@ def names_of(app: AppBase, *, schedules: bool | Iterable[object]) -> set[str] | 
     return names
 
 
-def _name_of(chosen: Any) -> str:  # noqa: ANN401 - the value is not validated yet
+def _name_of(chosen: Any, app: AppBase) -> str:  # noqa: ANN401 - the value is not validated yet
     if isinstance(chosen, FunctionBase):
         return chosen.__name__
+    handlers = [
+        handler
+        for handler in app._parts.handlers.values()
+        if unwrap(handler.call) is unwrap(chosen)
+    ]
+    if handlers:
+        return handlers[0].schedule_name
     if not hasattr(chosen, "get_backend"):  # Django may not be installed
         raise TypeError(_WRONG.format(chosen))
     backend = chosen.get_backend()

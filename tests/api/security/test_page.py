@@ -27,7 +27,8 @@ def test_the_file_on_the_page_is_valid() -> None:
         Themes.of(
             [
                 (one, one)
-                for one in map(theme_number, ("invoice", "pay", "steps.invoice", "steps.pay"))
+                for name in ("invoice", "pay")
+                for one in map(theme_number, (name, f"steps.{name}", f"schedule.{name}"))
                 if one
             ]
         ),

@@ -33,8 +33,6 @@ def remove(_):
         (lambda app: app.handler("a", repeat_ms="10"), "whole number of milliseconds"),
         (lambda app: app.handler("a", lease_ms="2d"), "from 100 to"),
         (lambda app: app.handler("a", max_active="10s"), "whole number from"),
-        (lambda app: app.handler("a", cron="* * * * *"), r"@app.function\(cron="),
-        (lambda app: app.handler("a", every="1m"), r"@app.function\(every="),
         (lambda app: app.handler("a", concurrency=0), "concurrency is 0; it must be a number from"),
         (lambda app: app.handler("a", errors="all"), "one of type, place, message"),
         (lambda app: app.handler("a", max_active=-1), "from 0 to"),

@@ -1,6 +1,8 @@
 """The jobs of handlers: their results, their keys, and their place in durable functions."""
 
 import asyncio
+import subprocess
+import sys
 from dataclasses import dataclass
 from typing import get_args
 
@@ -114,6 +116,55 @@ def test_a_run_is_a_job_and_a_handler_needs_only_its_payload_type():
     assert issubclass(ritornello.sync.Run, ritornello.sync.Job)
     assert get_args(ritornello.TypedHandler[Order]) == (Order,)
     assert get_args(ritornello.sync.TypedHandler[Order, Label]) == (Order, Label)
+
+
+# Progress
+
+
+@pytest.mark.parametrize("is_async", [False, True])
+def test_a_handler_publishes_values_and_emits_all_its_output(app, ritornello_server, is_async):
+    chunks = [f"line {number}" for number in range(50)]
+
+    def pack(_session, _order: Order):
+        app.publish("status", "packed")
+        for chunk in chunks:
+            app.emit(chunk)
+
+    async def pack_async(_session, _order: Order):
+        await app.aio.publish("status", "packing")
+        await asyncio.to_thread(app.publish, "status", "packed")
+        for chunk in chunks:
+            app.emit(chunk)
+
+    handler = (app.aio if is_async else app).handler("orders")(pack_async if is_async else pack)
+    with ritornello_server.run(app):
+        job = handler.sync.new(Order("a"))
+        assert job.result() is None
+        assert (job.value("status"), job.value("other")) == ("packed", None)
+        assert [*job.follow()] == chunks
+
+
+def test_a_forgotten_await_of_publish_fails_the_attempt(app, ritornello_server):
+    @app.aio.handler("orders", max_attempts=1)
+    async def pack(_session, _order: Order):
+        app.aio.publish("status", "packed")
+
+    with ritornello_server.run(app), pytest.raises(RunParked, match="RuntimeError"):
+        pack.sync.new(Order("a")).result()
+
+
+@pytest.mark.parametrize("count", [1, 3])
+def test_a_batch_has_no_progress(app, ritornello_server, count):
+    @app.handler("orders", batch=3)
+    def pack(_sessions, orders: list[Order]) -> list[int]:
+        with pytest.raises(RuntimeError, match=r"app\.publish does not work in a batch"):
+            app.publish("status", "packed")
+        with pytest.raises(RuntimeError, match=r"app\.emit does not work in a batch"):
+            app.emit("packed")
+        return [order.count for order in orders]
+
+    with ritornello_server.run(app):
+        assert app.results(pack.new_many([Order("a", 7)] * count)) == [7] * count
 
 
 # Keys
@@ -255,3 +306,45 @@ def test_a_child_that_cannot_keep_its_promise_is_refused(ritornello_server, seal
         with pytest.raises(RunParked, match=r"between steps.*use app\.step"):
             parent.start().result()
         assert not [*app.client().list("mail")]
+
+
+# A whole program
+
+CRASHES = """
+import os
+from dataclasses import dataclass
+
+import ritornello.sync
+
+app = ritornello.sync.App(folder="sessions")
+
+@dataclass
+class Order:
+    address: str
+
+@app.handler("orders")
+def ship(session, order: Order) -> str:
+    if "paid" not in session.chunks:
+        print("paid for a label", flush=True)
+        session.append("paid")
+        os.kill(os.getpid(), 9)
+    return f"shipped to {order.address}"
+
+with app.working():
+    print(ship.new(Order("1 Main Street"), key="order-1").result())
+"""
+
+
+@pytest.mark.slow
+def test_a_program_finds_its_job_again_after_a_crash(tmp_path):
+    (tmp_path / "ship.py").write_text(CRASHES)
+    command = [sys.executable, "ship.py"]
+    ends = [
+        subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, check=False)  # noqa: S603
+        for _ in range(3)
+    ]
+    assert [(end.returncode, end.stdout) for end in ends] == [
+        (-9, "paid for a label\n"),
+        (0, "shipped to 1 Main Street\n"),
+        (0, "shipped to 1 Main Street\n"),
+    ]

@@ -61,7 +61,7 @@ def test_a_wrong_choice_is_refused(ritornello_server: LocalServer, shop: SimpleN
     with pytest.raises(ValueError, match=r"ship has no schedule .* are: poll, report"):
         ritornello_server.run(shop.app, schedules=[shop.ship])
     for wrong in (shop.poll, "poll", ["poll"], None):
-        with pytest.raises(TypeError, match="a list of durable functions and tasks"):
+        with pytest.raises(TypeError, match="a list of durable functions, handlers and tasks"):
             ritornello_server.run(shop.app, schedules=wrong)
 
 

@@ -37,6 +37,7 @@ from ritornello import (
     Worker,
     WorkerOptions,
 )
+from ritornello.django import start_on_commit
 from ritornello.errors import KeyConflict, LeaseLost, RequestError, TxnAborted
 from ritornello.workers.async_worker import Handle
 
@@ -308,6 +309,8 @@ async def jobs(app: ritornello.App) -> None:
     def weigh(_session: ritornello.sync.Session, _parcel: Parcel) -> int:
         return 1
 
+    start_on_commit(label, Parcel("a"))
+    start_on_commit(weigh.options(key="a"), Parcel("a"))
     short: ritornello.TypedHandler[Parcel] = label
     assert_type(label, ritornello.TypedHandler[Parcel, str])
     assert_type(await (await short.new(Parcel("a"))).result(), Any)

@@ -1,4 +1,4 @@
-"""Sends the live output of a run to the cluster, without making the function wait."""
+"""Sends the progress of a job to the cluster: its published values, and its live output."""
 
 import threading
 from collections import deque
@@ -7,12 +7,14 @@ from typing import Any
 
 import msgspec
 
-from ritornello.errors import BadRequest, ClientClosed, RitornelloError
-from ritornello.functions.log import log
+from ritornello.errors import BadRequest, ClientClosed, LimitExceeded, RitornelloError
+from ritornello.functions.log import HandledBatch, handled_session, log
+from ritornello.sessions.bridge import Bridge
 from ritornello.sessions.session_base import HeldSession
 from ritornello.transport.frames import Message
 from ritornello.transport.requests import Request
 from ritornello.values.encoding import write_plain
+from ritornello.verdicts import Park
 
 CHUNK_BYTES = 64 * 1024
 _DEPTH_MAX = 64
@@ -21,6 +23,42 @@ _REQUEST_CHUNKS = 1024
 _WAITING_BYTES = 4 << 20  # if more output waits, the oldest chunks are dropped
 _OVERHEAD_BYTES = 100  # added to the size of each waiting chunk
 _TIMEOUT_S = 2.0
+
+_making = threading.Lock()
+
+
+def session_of_handler(call: str) -> HeldSession | None:
+    """The session of the calling handler, if there is one. Raises RuntimeError in a batch."""
+    handled = handled_session.get()
+    if handled is None:
+        return None
+    if isinstance(handled, HandledBatch) or handled[-1] is None:
+        raise RuntimeError(
+            f"{call} does not work in a batch handler, which has several jobs: return a list with "
+            "a result for each"
+        )
+    return handled[-1]
+
+
+async def publish_in(session: HeldSession, bridge: Bridge, name: str, data: bytes) -> None:
+    """Set a value of a session. `bridge` is async or blocking, like the caller."""
+    fields = {"op": "publish", "id": session.id, "epoch": session.epoch, "name": name, "data": data}
+    session._has_published = True
+    try:
+        await bridge.ask(Request(fields, session._deadline_s(None)))
+    except (BadRequest, LimitExceeded) as error:
+        is_too_large = isinstance(error, LimitExceeded) or error.code == "too_large"
+        if is_too_large and not error.retryable:  # another attempt would not help
+            raise Park(f"the value {name} cannot be published: {error.detail}") from error
+        raise
+
+
+def emit_from(session: HeldSession, chunk: tuple[Any, int]) -> None:
+    """Send a result of `chunk_of`, without waiting."""
+    with _making:  # a job may emit from several threads
+        emitter = session._output or Emitter(session)
+        session._output = emitter
+    emitter.emit(chunk)
 
 
 def chunk_of(value: Any) -> tuple[Any, int]:  # noqa: ANN401 - any value

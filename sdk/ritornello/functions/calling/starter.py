@@ -3,7 +3,6 @@
 from collections.abc import Callable, Mapping
 from typing import Any, Generic, NamedTuple, ParamSpec, Protocol, TypeVar, cast, overload
 
-from ritornello import fields as build
 from ritornello.fields import Seconds
 from ritornello.functions.backend.access import Access
 from ritornello.functions.calling.creation import First, Start, check_group, check_key, delay_of
@@ -14,6 +13,8 @@ from ritornello.functions.calling.run import Run, RunBase
 from ritornello.functions.definition import Definition
 from ritornello.functions.execution.leaks import refuse_plain_receiver
 from ritornello.functions.hooks import carried_by
+from ritornello.functions.job_definition import JobDefinition
+from ritornello.models import Trace
 from ritornello.runs.records import Call
 
 P = ParamSpec("P")
@@ -26,17 +27,18 @@ _OPTIONS = ("key", "after", "priority", "group", "on_conflict")
 class Prepared(NamedTuple):
     """A start that is checked, and not sent yet."""
 
-    definition: Definition
-    call: Call
+    definition: JobDefinition
+    call: Call | bytes  # for a handler, its payload
     key: str | None
     after_s: float
     priority: int | None
     group: str | None
     on_conflict: StartConflict
+    trace: Trace | None = None
 
 
 class Startable(Protocol[P]):
-    """A durable function, or the result of its `options`."""
+    """A durable function or a typed handler, or the result of its `options`."""
 
     def _prepare(self, /, *args: P.args, **kwargs: P.kwargs) -> Prepared:
         """Check and encode a start, without I/O."""
@@ -67,17 +69,8 @@ class StarterBase(CallerBase, Generic[P]):
     def _prepare(self, /, *args: P.args, **kwargs: P.kwargs) -> Prepared:
         """Check and encode a start, for an outbox."""
         prepared = self._check_and_encode(args, kwargs)
-        # The client checks the options only when it sends them. An outbox needs the error now.
-        build.new(
-            prepared.definition.theme,
-            b"",
-            key=prepared.key,
-            priority=prepared.priority,
-            after=prepared.after_s,
-            group=prepared.group,
-        )
         refuse_plain_receiver(self._definition)
-        call = with_parent(prepared.call, self._access)
+        call = with_parent(cast("Call", prepared.call), self._access)
         return prepared._replace(call=call.with_context(carried_by(self._definition.hooks)))
 
     def _check_and_encode(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Prepared:
@@ -106,7 +99,7 @@ class Starter(StarterBase[P], Generic[P, R]):
     async def start(self, /, *args: P.args, **kwargs: P.kwargs) -> Run[R]:
         """Start a run, like `Function.start`. All arguments go to the function."""
         prepared = self._check_and_encode(args, kwargs)
-        definition, call, key, after_s, priority, group, on_conflict = prepared
+        definition, call, key, after_s, priority, group, on_conflict, _ = prepared
         start = Start(self._access, definition, after_s, priority, on_conflict, is_one=True)
         (run,) = await start.runs([First(key, call, group)], (key, *args), kwargs, self._run)
         return cast("Run[R]", run)

@@ -17,6 +17,7 @@ from weakref import ref
 from ritornello.functions.execution.activation import OWN_THREAD, Activation
 from ritornello.functions.execution.context import current, current_step, within
 from ritornello.functions.execution.frames import Line, callers, module_of
+from ritornello.functions.log import handled_session
 
 _UNSET = object()
 
@@ -51,9 +52,12 @@ def refuse_elsewhere() -> None:
 
 
 def check_thread() -> None:
-    """Like `refuse_elsewhere`. While a `def` function runs, it refuses older threads too."""
+    """Like `refuse_elsewhere`. While a `def` function runs, it refuses older threads too.
+
+    The thread of a handler belongs to no function.
+    """
     refuse_elsewhere()
-    if blocking and current.get(_UNSET) is _UNSET:
+    if blocking and current.get(_UNSET) is _UNSET and handled_session.get() is None:
         raise RuntimeError(OWN_THREAD)
 
 
