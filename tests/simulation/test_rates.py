@@ -52,7 +52,7 @@ class Backlog:
 
 
 @pytest.mark.parametrize("setting", SETTINGS)
-@pytest.mark.parametrize("per_minute", slow_except([60, 170, 400, 570, 2400, 12_000], 400))
+@pytest.mark.parametrize("per_minute", slow_except([60, 170, 400, 570, 2400, 12_000], 170))
 def test_a_backlog_gets_its_rate_and_no_second_much_more(setting: str, per_minute: int) -> None:
     seconds = 5
     per_second = per_minute / 60

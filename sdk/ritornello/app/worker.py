@@ -192,7 +192,9 @@ def _lanes_of(parts: AppParts) -> list[Lane]:
     """A lane for each handler with `concurrency`, and one for the schedules of handlers."""
     themes_by_handler: dict[tuple[int, int], list[int]] = {}
     for work in parts.served:
-        if not isinstance(work, Definition) and work.concurrency and work.batching is None:
+        if isinstance(work, Definition) or work.batching is not None:
+            continue
+        if work.concurrency:
             themes_by_handler.setdefault((work.call_id, work.concurrency), []).append(work.theme)
     lanes = [Lane(themes, concurrency) for (_, concurrency), themes in themes_by_handler.items()]
 
