@@ -25,6 +25,7 @@ from ritornello_state.operations import (
     AcquireSession,
     Append,
     Await,
+    Cancel,
     Declare,
     DeleteHistory,
     Erase,
@@ -43,6 +44,7 @@ from ritornello_state.operations import (
     Send,
     SetDefaults,
     SetPolicy,
+    SetPriority,
     ShortenKeep,
     Signed,
     Store,
@@ -151,6 +153,7 @@ async def live(directory: Path) -> None:
         await _hand_back(node)
         await _park_message(node)
         await _time_out(node)
+        await _steer(node)
         await node.submit(SetPolicy(_PACED, (("max_starts_per_minute_per_group", 1),)))
         await node.submit(New(_PACED, group="customer", repeat_after_ms=0))
         await node.submit(Acquire((_PACED,)))
@@ -204,6 +207,13 @@ async def _time_out(node: Node) -> None:
     quiet: Any = await node.submit(New(CHATS, b"timed out"))
     await node.submit(Saving(quiet.session_id, quiet.epoch, b"state", 0, 0))
     await node.submit(Send(quiet.session_id, "late", b"data"))
+
+
+async def _steer(node: Node) -> None:
+    """Leave an active job with a new priority and a cancellation."""
+    job: Any = await node.submit(New(CHATS, b"cancelled"))
+    await node.submit(SetPriority(job.session_id, 7))
+    await node.submit(Idempotent(b"cancel", HOUR_MS, Cancel(job.session_id)))
 
 
 def write(folder: Path) -> None:
