@@ -40,11 +40,14 @@ async def outcome_of(http, client, job_id):
         return (await response.json())["phase"]
 
 
-async def test_an_async_handler_cleans_up_before_its_key_and_group_are_free(app, client, http):
+@pytest.mark.parametrize("concurrency", [None, 2])
+async def test_an_async_handler_cleans_up_before_its_key_and_group_are_free(
+    app, client, http, concurrency
+):
     calls = []
     may_end = asyncio.Event()
 
-    @app.handler("ship", max_active_per_group=1)
+    @app.handler("ship", max_active_per_group=1, concurrency=concurrency)
     async def ship(session):
         calls.append(session.key)
         if session.key == "a":
