@@ -1,5 +1,6 @@
 """The released manual holds for today's code, except where the changelog has an upgrade step."""
 
+from importlib.metadata import version
 from pathlib import Path
 
 import pytest
@@ -37,10 +38,11 @@ EXCEPTIONS |= dict.fromkeys(
             )
         ),
         "test_pages_can_be_followed_with_one_server[incidents]",
-        "test_pages_can_be_followed_with_one_server[django-tasks]",
     ),
     "rename `attempts` to `max_attempts`",
 )
+if not version("django").startswith("5."):  # otherwise that page is skipped
+    EXCEPTIONS["test_pages_can_be_followed_with_one_server[django-tasks]"] = "rename `attempts`"
 
 STEPS = upgrade_steps((ROOT / "CHANGELOG.md").read_text(encoding="utf-8"))
 INTERFACE = "tests/sdk/interface.txt"
