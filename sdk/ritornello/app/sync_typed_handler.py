@@ -63,7 +63,7 @@ class TypedHandler(TypedHandlerBase[T], Generic[T, R]):
     get = blocking(LoopHandler[T, R].get)
 
 
-set_type_of_answer(vars(TypedHandler)["new"], Created)  # as a step records it
+set_type_of_answer(vars(TypedHandler)["new"], Created)  # a step records its job as this type
 
 
 class TypedBatchHandler(TypedHandler[T, Any]):

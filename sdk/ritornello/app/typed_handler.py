@@ -263,9 +263,21 @@ class TypedHandler(TypedHandlerBase[T], Generic[T, R]):
             is_one=True,
             idempotency_key=idempotency_key,
         )
-        first = First(key, self._payload_type.write(payload), group)
-        jobs: list[Job[R]] = await start.runs([first], (key, payload), {}, self._job)
-        return jobs[0]
+        data = self._payload_type.write(payload)
+        first = First(key, data, group)
+        if current.get() is None:
+            answer = await start.enqueue(first, data)
+            job: Job[R] = self._job_class(
+                self._access,
+                self._definition,
+                answer.id,
+                key,
+                created=answer.created,
+                revision=answer.revision,
+            )
+        else:
+            (job,) = await start.runs([first], (key, payload), {}, self._job)
+        return job
 
     @must_await
     async def new_many(
@@ -323,7 +335,7 @@ class TypedHandler(TypedHandlerBase[T], Generic[T, R]):
         return job
 
 
-set_type_of_answer(TypedHandler.new, Created)  # as a step records it
+set_type_of_answer(TypedHandler.new, Created)  # a step records its job as this type
 
 
 class TypedBatchHandler(TypedHandler[T, Any]):

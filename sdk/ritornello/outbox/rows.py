@@ -171,10 +171,12 @@ def _first_chunk(start: Prepared) -> bytes:
         chunk = msgspec.json.encode(definition.as_stored(cast("Call", start.call)))
         if definition.large.has_store:
             return chunk
-        subject, advice = f"the arguments of {definition.name} have", ADVICE
+        subject = f"the arguments of {definition.name} have"
+        advice = ADVICE
     else:
         chunk = cast("bytes", start.call)
-        subject, advice = f"the payload of {definition.name} has", "pass an id instead"
+        subject = f"the payload of {definition.name} has"
+        advice = "pass an id instead"
 
     if len(chunk) > _CHUNK_BYTES:
         raise ValueError(

@@ -12,6 +12,7 @@ from tests.sdk.docs.pages import PAGES, Block, run_shell
 pytestmark = pytest.mark.live
 
 DJANGO_PROGRAM = """
+import threading
 from contextlib import suppress
 
 import django
@@ -28,18 +29,20 @@ django.setup()
 call_command("migrate", verbosity=0)
 
 from django.contrib.auth.models import User
-from ritornello import Finish
-from ritornello.django import app
+from ritornello.django import app, start_on_commit
+
+
+welcomed = threading.Event()
 
 
 @app.handler("welcome")
 def welcome(session, user_id: int):
     print("welcome,", User.objects.get(pk=user_id).username)
-    return Finish(keep="1d")
+    welcomed.set()
 
 
 def show(when):
-    print(when, [one.key for one in app.client().list("welcome")])
+    print(when, len([*app.client().list("welcome")]))
 
 
 app.client().set_policy("welcome", max_attempts=1)
@@ -53,16 +56,16 @@ with transaction.atomic():
     user = User.objects.create(pk=2, username="Ada")
     RECIPE
     show("before the commit")
-show("after the commit")
 
 with app.working():
-    app.client().get(("welcome", "user-2"), wait=30)
+    welcomed.wait(30)
+show("at the end")
 """
 DJANGO_OUTPUT = """
-after a rollback []
-before the commit []
-after the commit ['user-2']
+after a rollback 0
+before the commit 0
 welcome, Ada
+at the end 0
 """
 
 
@@ -71,7 +74,7 @@ def test_django_creates_the_session_only_after_a_commit(
 ) -> None:
     monkeypatch.chdir(tmp_path)
     page = (PAGES / "how-to.md").read_text(encoding="utf-8")
-    (recipe,) = re.findall(r"`(transaction\.on_commit\(.*?)`", page)
+    (recipe,) = re.findall(r"`(start_on_commit\(.*?)`", page)
     blocks = [
         Block(__name__, 0, "python", DJANGO_PROGRAM),
         Block(__name__, 0, "text", DJANGO_OUTPUT),

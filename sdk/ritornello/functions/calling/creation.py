@@ -1,7 +1,7 @@
 """Starts jobs. In a function, that is a step, and the jobs are children of the function's run."""
 
 from collections import deque
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from concurrent.futures import Future
 from dataclasses import dataclass
 from functools import partial
@@ -71,7 +71,7 @@ class First(NamedTuple):
     group: str | None
 
 
-Page = list[tuple[First, bytes]]  # each with its first chunk
+Page = list[tuple[First, bytes]]  # each job has its first chunk
 
 
 def check_key(definition: Definition, key: str | None) -> None:
@@ -107,7 +107,7 @@ class Start:
     is_one: bool
     trace: Trace | None = None
     idempotency_key: str | None = None  # only for one job without a parent
-    timeout: Seconds | None = None  # of each request
+    timeout: Seconds | None = None  # it applies to each request
     _parent: str = ""  # the id of the run that the new jobs are linked to
 
     @property
@@ -209,6 +209,16 @@ class Start:
             for key in keys
         ]
 
+    async def enqueue(self, first: First, payload: bytes) -> Created:
+        """Create one job of a handler, outside of a function. This is the producers' hot path."""
+        if first.key is None:
+            refuse_elsewhere()
+        check_start(self._access.backend, self._definition)
+        job = await self._create_one(self._access.client, first, payload)
+        if not job.created and current_step.get() is None:
+            await self._compare([(job.id, payload)])
+        return job
+
     async def _without_parent(self, firsts: list[First], make: Callable[..., R]) -> list[R]:
         if any(first.key is None for first in firsts):  # a replay finds only runs with a key
             refuse_elsewhere()
@@ -299,10 +309,10 @@ class Start:
         seal = function.seal
         return [(first, await large.chunk_of(cast("Call", first.call), seal)) for first in firsts]
 
-    async def _create_one(self, client: Client, first: First, chunk: bytes) -> Created:
+    def _create_one(self, client: Client, first: First, chunk: bytes) -> Awaitable[Created]:
         trace = self.trace or client._current_trace()
         fields = build.new(self._definition.theme, chunk, trace=trace, **self._options_for(first))
-        return await client._created(fields, self.idempotency_key, self.timeout)
+        return client._created(fields, self.idempotency_key, self.timeout)
 
     def _txn_for(self, client: Client, page: Page) -> Txn:
         txn = client.txn(timeout=self.timeout)
