@@ -14,7 +14,8 @@ key. If a worker dies, another continues from the saved progress. Durable functi
 for Python are built on sessions, and resume from their last step after a crash. Ritornello needs \
 no external database.
 
-To use sessions, read `docs/python/sessions.md` and `docs/python/how-to.md`. Other languages use \
+To use sessions, read `docs/python/sessions.md` and `docs/python/how-to.md`. A job is done when \
+its handler returns, and is retried if the handler raises an exception. Other languages use \
 the REST API (`docs/http.md`) or the WebSocket API (`docs/protocol.md`). `docs/words.md` maps \
 Ritornello's names to the usual terms.
 
