@@ -1,6 +1,6 @@
 """Packs parcels with a session handler. The chart's README runs this app on Kubernetes.
 
-A parcel's first chunk is its number of items. The handler appends a chunk for each packed item.
+A parcel's payload is its number of items. The handler appends a chunk for each packed item.
 """
 
 import time
@@ -11,10 +11,10 @@ app = ritornello.sync.App()  # the chart sets the cluster's address and the toke
 
 
 @app.handler("parcel", max_attempts=20)
-def pack(session: ritornello.sync.Session) -> ritornello.Verdict:
-    items, *packed = session.chunks
-    for number in range(len(packed), int(items)):
+def pack(session: ritornello.sync.Session, items: int) -> list[str]:
+    packed = len(session.chunks) - 1
+    for number in range(packed, items):
         time.sleep(0.1)  # the work
         # If this pod stops or dies, another one continues with the next item, in a new epoch.
-        session.append(f"item {number + 1} packed in epoch {session.epoch}\n")
-    return ritornello.Finish(b"".join(session.chunks[1:]), keep="1d")
+        session.append(f"item {number + 1} packed in epoch {session.epoch}")
+    return [chunk.decode() for chunk in session.chunks[1:]]

@@ -38,8 +38,9 @@ class DeliveryError(Exception):
     lease_ms=4_000,
     max_attempts=25,
     max_active_per_group=8,  # so that one customer cannot occupy all workers
+    keep=0,  # a delivered key leaves no record
 )
-async def deliver(session: ritornello.Session, batch: Batch) -> ritornello.Verdict:
+async def deliver(session: ritornello.Session, batch: Batch) -> ritornello.Store | None:
     """Deliver the events of a session until none is left, or one fails."""
     headers = {
         "Webhook-Session": session.id,
@@ -58,7 +59,7 @@ async def deliver(session: ritornello.Session, batch: Batch) -> ritornello.Verdi
             if events:
                 await session.replace(Batch(events))
                 await session.reset_failures()  # a key that makes progress must not be parked
-    return ritornello.Remove()
+    return None
 
 
 async def _post(http: aiohttp.ClientSession, event: Event) -> None:
