@@ -9,6 +9,7 @@ from ritornello.app.client import trace_for
 from ritornello.app.handler_definition import HandlerDefinition
 from ritornello.app.parts import AppParts
 from ritornello.common.times import seconds_of
+from ritornello.common.unawaited import coroutine_function
 from ritornello.fields import Seconds, Theme
 from ritornello.functions.calling.creation import First, Start
 from ritornello.functions.calling.job import (
@@ -230,6 +231,7 @@ class TypedHandler(TypedHandlerBase[T], Generic[T, R]):
         """This handler for producers without an event loop: `ship.sync.new(order)`."""
         return cast("ritornello.sync.TypedHandler[T, R]", self._in_style(is_async=False))
 
+    @coroutine_function
     @must_await
     async def new(
         self,
@@ -279,6 +281,7 @@ class TypedHandler(TypedHandlerBase[T], Generic[T, R]):
             (job,) = await start.runs([first], (key, payload), {}, self._job)
         return job
 
+    @coroutine_function
     @must_await
     async def new_many(
         self,

@@ -10,7 +10,10 @@ from typing import Any, ParamSpec, TypeVar
 
 P = ParamSpec("P")
 T = TypeVar("T")
+F = TypeVar("F", bound=Callable[..., Any])
 Calls = list[tuple[Coroutine[Any, Any, Any], str]]  # each with its name
+
+_TURNS_MAX = 10  # each nested task, as of `gather` or `wait_for`, begins a turn of the loop later
 
 _handler_calls: ContextVar[Calls | None] = ContextVar("ritornello_handler_calls", default=None)
 
@@ -34,7 +37,11 @@ def awaited(method: Callable[P, Coroutine[Any, Any, T]]) -> Callable[P, Coroutin
         owner = getattr(args[0], "__name__", class_name)
         return watched(method(*args, **kwargs), f"{owner}.{method.__name__}")
 
-    # Mocks and frameworks await only coroutine functions. They would drop any other call's result.
+    return coroutine_function(call)
+
+
+def coroutine_function(call: F) -> F:
+    """Decorator: mark a wrapper that returns a coroutine. Mocks and frameworks await no other."""
     if sys.version_info >= (3, 12):
         inspect.markcoroutinefunction(call)
     else:
@@ -53,9 +60,11 @@ def watch_calls() -> Calls:
 
 async def refuse_unawaited_async(calls: Calls) -> None:
     """Like `refuse_unawaited`, but first lets the tasks begin that the handler has just created."""
-    if any(_is_waiting(call) for call, _ in calls):
+    for _ in range(_TURNS_MAX):
+        if not any(_is_waiting(call) for call, _ in calls):
+            return
         await asyncio.sleep(0)
-        refuse_unawaited(calls)
+    refuse_unawaited(calls)
 
 
 def refuse_unawaited(calls: Calls) -> None:

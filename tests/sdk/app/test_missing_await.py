@@ -42,12 +42,15 @@ async def test_a_call_without_await_fails_the_attempt(ritornello_server, caplog,
     assert f"has not awaited {call}(...)" in caplog.text
 
 
-async def test_a_call_in_a_new_task_counts_as_awaited(ritornello_server):
+@pytest.mark.parametrize(
+    "wrap", [lambda call: call, lambda call: asyncio.wait_for(call, 50)], ids=["bare", "wait_for"]
+)
+async def test_a_call_in_a_new_task_counts_as_awaited(ritornello_server, wrap):
     app, tasks = ritornello.App(), []
 
     @app.handler("order", max_attempts=1)
     async def order(_session):
-        tasks.append(asyncio.create_task(app.client().new("mail", after="1h")))
+        tasks.append(asyncio.create_task(wrap(app.client().new("mail", after="1h"))))
         return ritornello.Finish(b"", keep="1h")
 
     async with ritornello_server.run(app):
@@ -67,6 +70,7 @@ def test_frameworks_can_tell_which_calls_to_await():
     def sync_mail(_session: ritornello.sync.Session, _address: str): ...
 
     assert iscoroutinefunction(mail.new)
+    assert iscoroutinefunction(mail.new_many)
     assert iscoroutinefunction(ritornello.Client.send)
     assert not iscoroutinefunction(sync_mail.new)
     assert not iscoroutinefunction(ritornello.sync.Client.send)

@@ -2,6 +2,7 @@
 
 from collections.abc import Callable, Coroutine
 from functools import wraps
+from inspect import unwrap
 from typing import Any, Concatenate, ParamSpec, TypeVar
 
 from ritornello.functions.calling.job import CallerBase
@@ -34,7 +35,7 @@ def operation(
 ) -> Callable[Concatenate[Any, P], T]:
     """Like `blocking_methods.blocking`, for a method that is recorded if a function calls it."""
 
-    @wraps(method)
+    @wraps(unwrap(method))  # `wraps` would copy a wrapper's mark as a coroutine function
     def call(self: object, /, *args: P.args, **kwargs: P.kwargs) -> T:
         if (task := current.get()) is not None:
             if not isinstance(self, CallerBase):
