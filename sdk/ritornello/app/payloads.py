@@ -10,7 +10,7 @@ from typing import Any, Union, get_args, get_origin, get_type_hints
 
 from ritornello.common.interruptions import LaterBase
 from ritornello.common.log import Log
-from ritornello.sessions.session_base import HeldSession
+from ritornello.sessions.session_base import UNREAD_PAYLOAD, HeldSession
 from ritornello.values.class_marks import split_mark
 from ritornello.values.data import InvalidPayload, PayloadType, is_structured_class
 from ritornello.values.encoding import name_of
@@ -187,12 +187,19 @@ def read_payload(session: HeldSession, payload_type: PayloadType) -> object:
     """Decode a session's payload. Raises `Park` if it is invalid."""
     session._payload_type = payload_type
     chunks = session._view.chunks
-    if len(chunks) > 1:
+    if len(chunks) > 1 and _can_tell_from_progress(session, payload_type):
         session._has_unread_payload = any(_is_payload(chunk, payload_type) for chunk in chunks[1:])
     try:
         return payload_type.read(split_mark(chunks[0])[1] if chunks else b"")
     except InvalidPayload as fault:
         raise Park(f"invalid payload: {fault}") from None
+
+
+def _can_tell_from_progress(session: HeldSession, payload_type: PayloadType) -> bool:
+    """A type that requires no field also accepts what an earlier attempt has appended."""
+    if session.epoch == 1 or any(entry.reason == UNREAD_PAYLOAD for entry in session.history):
+        return True
+    return not any(_is_payload(empty, payload_type) for empty in (b"{}", b"[]"))
 
 
 def _is_payload(chunk: bytes, payload_type: PayloadType) -> bool:

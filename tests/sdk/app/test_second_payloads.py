@@ -1,12 +1,19 @@
 """A payload that `bring_forward` has appended is read, or its session is parked."""
 
+from dataclasses import dataclass
+
 import pytest
 
 import ritornello.sync
-from ritornello import Finish, Remove
+from ritornello import Finish, Remove, Store
 from tests.sdk.apps import connections_of
 
 pytestmark = pytest.mark.live
+
+
+@dataclass
+class Settings:
+    size: int = 1
 
 
 @pytest.fixture
@@ -75,3 +82,31 @@ def test_other_chunks_need_not_be_read(app):
         return Finish(keep="1h")
 
     assert after_work(app, "501", "paid").phase == "done"
+
+
+@pytest.mark.parametrize(("kind", "payload"), [(dict, {}), (Settings, {}), (list, [])])
+def test_progress_that_is_never_read_does_not_park_a_retry(app, kind, payload):
+    @app.handler("ship", payload=kind)
+    def ship(session, _order):
+        session.append([1] if kind is list else {"tried": 1})
+        return Store(0) if session.epoch == 1 else None
+
+    assert after_work(app, payload).phase == "done"
+
+
+def test_a_retry_keeps_an_unread_payload(app):
+    @app.handler("ship")
+    def ship(session, _order: int):
+        return Store(0) if session.epoch == 1 else None
+
+    assert after_work(app, "501", "502").phase == "parked"
+
+
+def test_an_unread_dict_is_kept_even_after_an_unpark(app):
+    @app.handler("ship")
+    def ship(_session, _order: dict): ...
+
+    parked = after_work(app, {"id": 501}, {"id": 502})
+    app.client().unpark(parked.id)
+    with app.working():
+        assert app.client().get(parked.id, wait=50).phase == "parked"
