@@ -162,6 +162,22 @@ def test_prefetch_stays_on(app, client, release, kind, beside, monkeypatch, capl
     assert "prefetch is off" not in caplog.text
 
 
+def test_a_def_schedule_needs_no_shared_thread_beside_an_async_one(app, client, release):
+    SYNC.define(app, lambda _: release, name="slow")
+    ASYNC.define(app, lambda _: None, name="yearly", cron="0 0 1 1 *")
+    SYNC.define(app, lambda _: None, name="tick", every="1s")
+    enqueue(client, "slow", 1)
+    client.pause_theme("schedule.tick")
+
+    with working(app, concurrency=1):
+        try:
+            until_sync(lambda: client.theme("slow").active)
+            client.resume_theme("schedule.tick")
+            until_sync(lambda: client.theme("tick").ready)
+        finally:
+            release.set()
+
+
 def test_a_schedule_does_not_keep_a_test_from_killing_handlers(app, client, ritornello_server):
     epochs = []
 
