@@ -204,6 +204,7 @@ class Held:
     is_run: bool = False  # a run reads its cancellation as a message
     is_cancelled: bool = False
     is_told_to_cancel: bool = False  # the program knows it, so its work may be incomplete
+    is_told_to_stop: bool = False  # the same, for a task that its stopping worker has cancelled
 
     is_resumed: bool = True  # whether the current connection holds the session
     loss: LeaseLost | None = None  # why the session ended, if not by a verdict

@@ -12,10 +12,10 @@ from ritornello.common.interruptions import LaterBase
 from ritornello.common.log import Log
 from ritornello.common.made_verdicts import watch_verdicts
 from ritornello.common.unawaited import refuse_unawaited, refuse_unawaited_async, watch_calls
-from ritornello.sessions.session_base import HeldSession
+from ritornello.sessions.session_base import TOLD_TO_STOP, HeldSession
 from ritornello.values.encoding import encode
 from ritornello.values.messages import write_message
-from ritornello.verdicts import Finish, Park, Remove, Verdict
+from ritornello.verdicts import Finish, Park, Remove, Store, Verdict
 from ritornello.workers.postponing import store_for
 
 _log = Log("ritornello.worker")
@@ -76,6 +76,8 @@ def verdict_for(
         if isinstance(returned, LaterBase):
             return store_for(returned, session)
 
+    if session._core_held.is_told_to_stop and session.is_held:  # it has caught the cancellation
+        return Store(None, TOLD_TO_STOP, "shutdown")
     if unused or session._has_tried_verdict or session._has_verdict:
         if not session.is_held:
             return None

@@ -2,6 +2,7 @@
 
 import asyncio
 import importlib
+from contextlib import suppress
 from dataclasses import dataclass
 from decimal import Decimal
 from unittest.mock import AsyncMock
@@ -10,7 +11,7 @@ import pytest
 
 import ritornello
 import ritornello.sync
-from ritornello import Finish, Later, Remove, Store, Verdict
+from ritornello import Finish, Later, Remove, Store, Verdict, WorkerOptions
 from ritornello.errors import SessionNotFound
 
 pytestmark = pytest.mark.live
@@ -178,6 +179,24 @@ async def test_a_verdict_without_await_fails_the_attempt(ritornello_server, capl
         await worker.run()
         assert (await client.get(created.id)).history[-1].cause == "failed"
     assert f"has not awaited session.{verb}(...)" in caplog.text
+
+
+@pytest.mark.parametrize("batch", [None, 2])
+async def test_a_handler_that_catches_its_workers_stop_is_not_done(ritornello_server, batch):
+    app = ritornello.App(ritornello_server.url)
+
+    @app.handler("job", batch=batch)
+    async def wait(_session):
+        worker.stop()
+        with suppress(asyncio.CancelledError):
+            await asyncio.Event().wait()
+
+    worker = app.worker(options=WorkerOptions(grace_s=0))
+    async with ritornello.Client(ritornello_server.url) as client:
+        created = await client.new("job", key="a", after=0)
+        await worker.run()
+        view = await client.get(created.id)
+    assert (view.phase, view.history[-1].cause) == ("ready", "shutdown")
 
 
 def test_the_verdicts_of_a_mocked_session_can_be_awaited():

@@ -146,6 +146,8 @@ class BatchWorker:
         unfinished = [*self.batches]
         for batch in unfinished:
             batch.is_stopped = True
+            for session in batch.sessions:
+                session._core_held.is_told_to_stop = self._handler.is_async
             self.given_back += sum(session.is_held for session in batch.sessions)
         if unfinished:
             _log.warning(
