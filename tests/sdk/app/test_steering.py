@@ -239,3 +239,24 @@ async def test_a_cancelled_run_cancels_its_child_jobs(app, cancel_children):
         may_end.set()
         await (await ship.get("cleanup")).result()
     assert begun == ([0, 1, 3] if cancel_children else [0, 1, 2, 3])
+
+
+async def test_the_test_kit_follows_cancellations_and_priorities(ritornello_server):
+    app, begun = App(), []
+
+    @app.handler("ship", concurrency=1)
+    async def ship(_session, order: str):
+        begun.append(order)
+        if order == "endless":
+            await asyncio.Event().wait()
+
+    async with ritornello_server.run(app) as running:
+        endless = await ship.new("endless")
+        await until(lambda: begun)
+        _, cancelled, urgent, early = await ship.new_many(list("abcd"), after="1h")
+        await cancelled.cancel()
+        await urgent.set_priority(0)
+        await early.bring_forward()
+        await endless.cancel()
+        await running.advance("2h")
+    assert begun == ["endless", "d", "c", "a"]

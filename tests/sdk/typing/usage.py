@@ -322,6 +322,45 @@ async def jobs(app: ritornello.App) -> None:
         assert_type(job, ritornello.Job[str])
         assert_type(await job.cancel(force=True), None)
         assert_type(await job.set_priority(0), None)
+        assert_type(await job.bring_forward(), None)
+        assert_type(await job.unpark(), None)
+        assert_type(await job.value("status", timeout=0), Any)
+        assert_type(job.follow(), AsyncIterator[Any])
+
+    assert_type(await app.client().cancel(("labels", "a"), force=True), bool)
+    assert_type(await app.client().bring_forward("id"), Stored)
+    assert_type(await app.client().set_priority("id", 0), None)
+
+
+def jobs_without_a_loop(app: ritornello.sync.App) -> None:
+    @app.handler("digest", concurrency=20, keep="7d", max_starts_per_minute_per_group=300)
+    def digest(session: ritornello.sync.Session, lines: list[str]) -> Store | None:
+        assert_type(session.is_cancelled, bool)
+        assert_type(session.timed_out, bool)
+        app.publish("lines", len(lines))
+        return None if session.timed_out else Store(state=lines, after="20s")
+
+    @app.handler("cleanup", cron="30 2 * * *", zone="Europe/Berlin", missed="skip")
+    def cleanup(_session: ritornello.sync.Session, _scheduled: datetime) -> int:
+        return 0
+
+    @app.handler("poll", every="10m", repeat_ms=timedelta(seconds=1), keep_parked_ms="7d")
+    def poll(session: ritornello.sync.Session) -> None:
+        assert_type(session.store("1h", state={"page": 2}), Stored)
+
+    job = digest.get("a")
+    assert_type(job, ritornello.sync.Job[None])
+    assert_type(job.cancel(), None)
+    assert_type(job.bring_forward(), None)
+    assert_type(job.set_priority(0), None)
+    assert_type(job.unpark(), None)
+    assert_type(job.value("lines"), Any)
+    assert_type(job.follow(), Iterator[Any])
+    assert_type(cleanup.get("a").result(), int)
+
+    assert_type(app.client().cancel(job.id), bool)
+    assert_type(app.client().bring_forward(job.id), Stored)
+    assert_type(app.client().set_priority(job.id, 0), None)
 
 
 async def batches(app: ritornello.App, txn: ritornello.Txn, session: Session) -> None:
