@@ -419,13 +419,15 @@ class Link(Operation):
 
     Their results stay until the parent ends or its data is replaced. With `notify` = 1, the parent
     gets one message (a *notice*) when such a session ends or, if `value` has a name, publishes any
-    value. Sessions that do not exist are skipped.
+    value. Sessions that do not exist are skipped. `follows` = 1 marks the links to the sessions
+    that this transaction has created: the server cancels these jobs together with the parent.
     """
 
     target: Target
     to: tuple[Target, ...]
     notify: int = 0
     value: str = ""
+    follows: int = 0
 
 
 @_operation(code=31, since=6)
@@ -645,7 +647,7 @@ class Saving(Operation):
 OPERATIONS = tuple(OPERATION_BY_CODE.values())
 # Operations whose last field was added later, with the level from which that field is accepted.
 # It is encoded only if it is not empty.
-GROWN: dict[type[Operation], int] = {New: 4, Replace: 4, Send: 15}
+GROWN: dict[type[Operation], int] = {New: 4, Replace: 4, Send: 15, Link: 15}
 
 
 def field_names(operation: type[Operation]) -> tuple[str, ...]:

@@ -64,6 +64,7 @@ PACE: Final = 22
 CHECK: Final = 23
 
 NEVER: Final = -1
+FOLLOWS: Final = 2  # the stored `is_own` of a link with `follows`
 # The due time of a result that has expired, and stays only for a parent. No Tick reaches it.
 HELD_MS: Final = 2 * TIME_MAX_MS
 NOTICE: Final = "ritornello.ended"  # the name of the message that tells a parent about a child
@@ -670,7 +671,7 @@ class Parent(Record):
 class SessionLink(Record):
     """A link to the session `session_id` from one of its parents, which may no longer exist."""
 
-    __slots__ = ("generation", "is_own", "notify", "parent_id", "session_id")
+    __slots__ = ("follows", "generation", "is_own", "notify", "parent_id", "session_id")
     kind = LINK
     changeable: ClassVar[tuple[str, ...]] = ("notify",)
 
@@ -683,6 +684,7 @@ class SessionLink(Record):
         self.generation = generation
         self.notify = notify  # when the parent gets its next notice, such as `links.ON_END`
         self.is_own = is_own  # whether one transaction has created the session and the link
+        self.follows = False  # whether it is an own job that is cancelled together with the parent
 
 
 class SessionGroup(Record):

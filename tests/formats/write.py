@@ -210,8 +210,10 @@ async def _time_out(node: Node) -> None:
 
 
 async def _steer(node: Node) -> None:
-    """Leave an active job with a new priority and a cancellation."""
+    """Leave an active job with a new priority, a cancellation, and a child that follows it."""
     job: Any = await node.submit(New(CHATS, b"cancelled"))
+    link = Link(job.session_id, ((CHATS, b"child"),), follows=1)
+    await node.submit(Txn((New(CHATS, b"child", repeat_after_ms=HOUR_MS), link)))
     await node.submit(SetPriority(job.session_id, 7))
     await node.submit(Idempotent(b"cancel", HOUR_MS, Cancel(job.session_id)))
 

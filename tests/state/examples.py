@@ -109,7 +109,7 @@ VALID: tuple[Operation, ...] = (
     Await(ACTIVE_ID, 1, 0, 1000),
     Await(CONSUMED_ID, 1, 0),
     NameTheme(PAUSED_THEME, "mail"),
-    Link(STORED_ID, (ACTIVE_ID, (RICH_THEME, b"done"), REMOVED_ID), 1, "url"),
+    Link(STORED_ID, (ACTIVE_ID, (RICH_THEME, b"done"), REMOVED_ID), 1, "url", follows=1),
     Publish(CONSUMED_ID, 1, "url", b"data"),
     ResetFailures(CONSUMED_ID, 1),
     Barrier(),

@@ -239,6 +239,7 @@ Asked = Operation | Raw
 class ModelLink:
     generation: int
     is_own: bool
+    follows: bool
     on_end: bool = False
     on_value: bool = False
 
@@ -1518,7 +1519,7 @@ class Model:
             session.key = None
 
     def do_Link(self, operation: Link) -> Result:  # noqa: N802
-        if operation.notify not in (0, 1):
+        if operation.notify not in (0, 1) or operation.follows not in (0, 1):
             raise Fail(MALFORMED)
         _check_limit("link_targets", len(operation.to), LINK_TARGETS_MAX)
         _check_limit("name_chars", len(operation.value), NAME_CHARS_MAX)
@@ -1532,7 +1533,8 @@ class Model:
             parent.generation = parent.generation or parent.revision
             if parent not in self.parents(child):
                 is_own = child.session_id in self.created_in_txn
-                child.links[parent.session_id] = ModelLink(parent.generation, is_own)
+                follows = is_own and operation.follows == 1
+                child.links[parent.session_id] = ModelLink(parent.generation, is_own, follows)
             if operation.notify and child.phase is not Phase.DONE:
                 link = child.links[parent.session_id]
                 link.on_end, link.on_value = True, link.on_value or bool(operation.value)

@@ -604,7 +604,10 @@ class Run:
             (one.session_id, one.generation) for one in sessions if one.generation
         }
         assert {item.fields for item in items if item.kind == LINK} == {
-            (one.session_id, parent_id, link.generation, link.on_end + link.on_value, link.is_own)
+            (
+                *(one.session_id, parent_id, link.generation),
+                *(link.on_end + link.on_value, link.is_own + link.follows),
+            )
             for one in sessions
             for parent_id, link in one.links.items()
         }

@@ -663,7 +663,8 @@ class Writer:
         if self._sessions() and self.chance(20):  # start a child
             parent_id = self.random.choice(self._sessions()).session_id
             child_id = self.model.state.last_session_id + 1
-            operations[:0] = (self._new(), Link(parent_id, (child_id,), 1))
+            follows = child_id % 2 if self.model.level >= PARKING_LEVEL else 0
+            operations[:0] = (self._new(), Link(parent_id, (child_id,), 1, follows=follows))
         if self.chance(30):  # fail at the end, so that everything is undone
             operations.append(Append(MANY, None, b""))
         return Txn(tuple(operations))

@@ -208,6 +208,7 @@ OPERATION_SAMPLES: dict[str, Operation] = {
     "NameTheme": NameTheme(2**31, "ship"),
     "Link-absent": Link(1, ()),
     "Link-present": Link(KEY, (2, KEY), 1, "url"),
+    "Link-follows": Link(1, (2,), follows=1),
     "Publish-absent": Publish(1, None, "url"),
     "Publish-present": Publish(1, 2, "url", b"data"),
     "Publish-by-key": Publish(KEY, 2, "url"),

@@ -665,7 +665,7 @@ class Runner:
         counting = set(self._fields_of(PARENT))
         return [
             f"s{parent_id} to s{child_id}"
-            + " own" * is_own
+            + ("", " own", " own follows")[is_own]
             + ("", " notify", " notify of values")[notify]
             + ("" if (parent_id, generation) in counting else " (does not count)")
             for child_id, parent_id, generation, notify, is_own in self._fields_of(LINK)

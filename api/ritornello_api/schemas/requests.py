@@ -501,6 +501,7 @@ class Link(Targeted, tag="link", kw_only=True):
     ]
     notice: bool = False  # send this session a message when one of them ends
     value: ValueName | None = None  # read this value, not the result
+    follows: bool = False  # cancel the jobs that this transaction creates together with this run
 
     @property
     def children(self) -> tuple[Target, ...]:
@@ -519,7 +520,8 @@ class Link(Targeted, tag="link", kw_only=True):
         return max(len(self.to), 1)
 
     def fields_on(self, target: Target, _consumer: bytes | None) -> Fields:
-        return target, self.children, int(self.notice), self.value or ""
+        follows = (1,) if self.follows else ()
+        return target, self.children, int(self.notice), self.value or "", *follows
 
 
 class Publish(HolderRequest, tag="publish", kw_only=True):

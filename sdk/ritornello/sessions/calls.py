@@ -350,12 +350,17 @@ class Operations(LazyBase):
             )
         )
 
-    def _link(self, parent: str) -> None:
-        """Keep the results of all new sessions while `parent` is open."""
+    def _link(self, parent: str, *, follows: bool) -> None:
+        """Keep the results of all new sessions while `parent` is open.
+
+        With `follows`, they are jobs that the server cancels together with the parent.
+        """
         children = [
             {"theme": operation["theme"], "key": operation["key"]} for operation in self._fields
         ]
         self._fields.append({"op": "link", "id": parent, "to": children})
+        if follows:
+            self._fields[-1]["follows"] = True
 
     def append(self, session: HeldSession | Target, data: Value) -> None:
         """Add a chunk."""

@@ -205,12 +205,14 @@ class MessageOperations:
             tables.seen.append((session.session_id, seen))
         return Stored(session.session_id, session.revision, session.due_ms, parked=False)
 
-    def link(self, operation: tuple[Any, ...]) -> Linked:
+    def link(self, operation: tuple[Any, ...], follows: int = 0) -> Linked:
         _, target, to, notify, value = operation
         tables = self._tables
         links = self._links
         if notify not in (0, 1):
             raise Refused(Malformed("notify is 0 or 1"))
+        if follows not in (0, 1):
+            raise Refused(Malformed("follows is 0 or 1"))
         if len(to) > LINK_TARGETS_MAX:
             raise_exceeded("link_targets", len(to), LINK_TARGETS_MAX)
         if value:
@@ -240,10 +242,11 @@ class MessageOperations:
             occasion = ON_VALUE if value else ON_END
         for child_id in children:
             # A parked child counts as open here: it may be unparked before the answer is read.
-            self._link(parent, child_id, NO_NOTICE if tables.is_done(child_id) else occasion)
+            notice = NO_NOTICE if tables.is_done(child_id) else occasion
+            self._link(parent, child_id, notice, follows=follows == 1)
         return Linked(parent_id, ids, value)
 
-    def _link(self, parent: Parent, child_id: int, notify: int) -> None:
+    def _link(self, parent: Parent, child_id: int, notify: int, *, follows: bool) -> None:
         link = self._links.get(child_id, parent.session_id)
         if link is not None and self._links.counts(link):
             if notify > link.notify:
@@ -255,6 +258,7 @@ class MessageOperations:
         is_in_txn = self._change_tracker.undo is not None
         is_own = is_in_txn and child_id > self._lifecycle.last_before_txn
         link = SessionLink(child_id, parent.session_id, parent.generation, notify, is_own=is_own)
+        link.follows = is_own and follows
         self._tables.add(link)
 
     def publish(self, operation: tuple[Any, ...]) -> int:

@@ -254,7 +254,8 @@ def fields_of(record: records.Record) -> tuple[Any, ...]:
             return (record.session_id, record.first_unseen, record.timeout_at_ms, None)
         case records.SessionLink():
             ids = (record.session_id, record.parent_id)
-            return (*ids, record.generation, record.notify, int(record.is_own))
+            kinship = records.FOLLOWS if record.follows else int(record.is_own)
+            return (*ids, record.generation, record.notify, kinship)
         case records.Deletion():
             only_details = int(record.only_details)
             return (record.session_id, only_details, record.log_index, record.expires_ms)

@@ -391,8 +391,9 @@ def _link(tables: Tables, fields: tuple[Any, ...]) -> records.SessionLink:
         checked_int(parent_id, COUNTER_MAX),
         checked_int(generation, SEQUENCE_MAX),
         checked_int(notify, ON_VALUE),
-        is_own=bool(checked_int(is_own, 1)),
+        is_own=bool(checked_int(is_own, records.FOLLOWS)),
     )
+    link.follows = is_own == records.FOLLOWS
     tables.attach(link)
     return link
 

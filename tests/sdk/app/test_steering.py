@@ -3,6 +3,7 @@
 import asyncio
 import threading
 import time
+from contextlib import nullcontext
 
 import pytest
 from aiohttp import ClientSession
@@ -10,7 +11,7 @@ from aiohttp import ClientSession
 from ritornello import App
 from ritornello.errors import KeyConflict, RequestError, RunNotFound, SessionNotFound, WrongPhase
 from tests.api.websocket.clients import connect
-from tests.sdk.functions.working import working
+from tests.sdk.functions.working import stored_run, working
 from tests.support.waiting import until
 
 pytestmark = pytest.mark.live
@@ -260,3 +261,22 @@ async def test_the_test_kit_follows_cancellations_and_priorities(ritornello_serv
         await endless.cancel()
         await running.advance("2h")
     assert begun == ["endless", "d", "c", "a"]
+
+
+@pytest.mark.parametrize("cancel_children", [True, False])
+async def test_child_jobs_are_cancelled_before_the_cancel_returns(app, client, cancel_children):
+    @app.handler("ship")
+    async def ship(_session, _order: int): ...
+
+    @app.function(name="album", cancel_children=cancel_children)
+    async def album() -> None:
+        await app.results(await ship.new_many({"existed": 0, "new": 1}, after="1h"))
+
+    await ship.new(0, key="existed", after="1h")
+    async with stored_run(app, album) as run:
+        pass
+    await run.cancel()  # no worker is left to pass it on
+
+    assert (await client.get(("ship", "existed"))).phase == "stored"
+    with pytest.raises(SessionNotFound) if cancel_children else nullcontext():
+        await client.get(("ship", "new"))

@@ -109,6 +109,7 @@ class Start:
     idempotency_key: str | None = None  # only for one job without a parent
     timeout: Seconds | None = None  # it applies to each request
     _parent: str = ""  # the id of the run that the new jobs are linked to
+    _link_follows: bool = False  # a payload has no `follows`, so a job's link has it instead
 
     @property
     def _function(self) -> Definition | None:
@@ -176,6 +177,7 @@ class Start:
         is_clean_up = task.is_undoing() or works_for_clean_up()
         outlives = self._parent if is_clean_up else task.activation.journal.call.outlives
         follows = task.activation.definition.cancels_children and not is_clean_up
+        self._link_follows = follows and function is None
         family = {"parent": self._parent, "outlives": outlives, "follows": follows}
         if self._parent:
             firsts = _with_calls(firsts, partial(replace, **family))
@@ -323,7 +325,7 @@ class Start:
     async def _commit(self, client: Client, page: Page) -> list[Created]:
         txn = self._txn_for(client, page)
         if self._parent:
-            txn._link(self._parent)
+            txn._link(self._parent, follows=self._link_follows)
         try:
             answers = [answer for answer in await txn.commit() if isinstance(answer, Created)]
         except TxnAborted as error:
