@@ -807,7 +807,8 @@ class Follow(Targeted, tag="follow", kw_only=True):
 
 
 _OfRuns = Decline | Stay | Emit | Follow
-WebSocketRequest = TxnRequest | Acquire | Txn | Get | Resume | Credit | Name | Heartbeat | _OfRuns
+_OfConnections = Resume | Credit | Name | Heartbeat
+WebSocketRequest = TxnRequest | BringForward | Acquire | Txn | Get | _OfConnections | _OfRuns
 
 
 @dataclass(frozen=True, slots=True)

@@ -21,6 +21,7 @@ _KNOWN = frozenset(
         *("new", "append", "replace", "remove", "store", "touch", "park", "unpark", "txn"),
         *("take", "acquire", "get", "resume", "credit", "heartbeat", "finish", "send"),
         *("link", "publish", "set_values", "reset_failures", "name", "emit", "follow"),
+        *("cancel", "bring_forward", "set_priority"),
         *("policy", "pause", "transfer", "limits"),  # over HTTP
         *_PUSHES,
     }

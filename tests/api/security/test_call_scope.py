@@ -70,6 +70,7 @@ async def test_over_a_websocket_a_caller_only_reads(guarded: Running) -> None:
         "take": {"id": "1"},
         "unpark": {"id": "1"},
         "cancel": {"id": "1"},
+        "bring_forward": {"id": "1"},
         "set_priority": {"id": "1", "priority": 0},
         "heartbeat": {},
         "set_values": {**held, "values": {}},

@@ -13,7 +13,13 @@ from ritornello_api.node.gateway import AcquiredCallback
 from ritornello_api.operators.consumer_operator import handed_out
 from ritornello_api.operators.long_poll import Waiter
 from ritornello_api.schemas import requests
-from ritornello_api.schemas.problems import DRAINING, Refusal, bad_request, refusal
+from ritornello_api.schemas.problems import (
+    DRAINING,
+    Refusal,
+    bad_request,
+    check_bring_forward,
+    refusal,
+)
 from ritornello_api.schemas.responses import SessionsAnswer, SessionView
 from ritornello_api.sessions.enqueuing import check_enqueuing
 from ritornello_state import Created, Done, Failure, Result
@@ -251,10 +257,18 @@ cancel = _change(
     "Cancel a job, so that it never runs again.\n"
     "The holder of an active job is asked to stop. With `force`, the job is removed immediately.",
 )
-bring_forward = _change(
-    requests.BringForward, "Make a stored session due now.\nOne that is due keeps its place."
-)
 set_priority = _change(requests.SetPriority, "Change the priority of a session that is not done.")
+
+
+async def bring_forward(call: Call) -> web.Response:
+    """Make a stored session due now.
+
+    One that is due keeps its place.
+    """
+    target = call.target
+    request = await call.body(requests.BringForward)
+    check_bring_forward(call.front.gateway.level)
+    return call.result(await call.operate(target, request))
 
 
 async def send(call: Call) -> web.Response:
