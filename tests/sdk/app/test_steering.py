@@ -127,6 +127,7 @@ async def test_a_job_that_is_delivered_with_its_cancellation_is_not_begun(app, c
     assert calls == []
 
 
+@pytest.mark.quick
 @pytest.mark.usefixtures("app")
 @pytest.mark.parametrize("verb", ["store", "park"])
 async def test_a_job_never_returns_from_a_holder_that_cannot_be_told(client, http, verb):
@@ -263,6 +264,9 @@ async def test_the_test_kit_follows_cancellations_and_priorities(ritornello_serv
     assert begun == ["endless", "d", "c", "a"]
 
 
+
+
+@pytest.mark.quick
 @pytest.mark.parametrize("cancel_children", [True, False])
 async def test_child_jobs_are_cancelled_before_the_cancel_returns(app, client, cancel_children):
     @app.handler("ship")

@@ -58,6 +58,7 @@ async def mails_of(client: ritornello.Client) -> list[list[str]]:
     return [lines_of(job) for job in jobs]
 
 
+@pytest.mark.quick
 async def test_a_message_during_days_of_retries_joins_the_next_mail(
     ritornello_server: LocalServer,
 ) -> None:
