@@ -11,7 +11,7 @@ from aiohttp import ClientSession
 from ritornello import App
 from ritornello.errors import KeyConflict, RequestError, RunNotFound, SessionNotFound, WrongPhase
 from tests.api.websocket.clients import connect
-from tests.sdk.functions.working import stored_run, working
+from tests.sdk.functions.working import stored, stored_run, working
 from tests.support.waiting import until
 
 pytestmark = pytest.mark.live
@@ -264,6 +264,30 @@ async def test_the_test_kit_follows_cancellations_and_priorities(ritornello_serv
     assert begun == ["endless", "d", "c", "a"]
 
 
+async def test_children_that_a_cancel_has_removed_do_not_end_the_wait_for_them(app, client):
+    has_started_all = threading.Event()
+
+    @app.handler("ship")
+    async def ship(_session, _order: int): ...
+
+    @app.function(name="album")
+    async def album() -> None:
+        early = await ship.new(0)
+        await early.result()
+        late = await ship.new_many({"a": 1, "b": 2}, after="1h")
+        has_started_all.set()
+        await app.results([early, *late])
+
+    async with working(app):
+        run = await album.start()
+        await until(has_started_all.is_set)
+        await stored(app, run)
+    await client.new("clock", after=0.2)  # the cancel must come later than the early job's end
+    await (await client.acquire("clock", wait=50)).remove()
+    await run.cancel()
+    async with working(app):
+        with pytest.raises(RunNotFound):
+            await run.result()
 
 
 @pytest.mark.quick

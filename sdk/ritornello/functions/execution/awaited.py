@@ -114,7 +114,9 @@ class Page(Awaited):
         if self._watched is not None:
             self.unasked.append(self._watched)
             return None
-        return max(state.at_ms for state in self._states.values()), self._results
+        # A removal has no time without a notice. It may follow a cancel, so it counts as just now.
+        times_ms = [state.at_ms or children.notice_ms(run) for run, state in self._states.items()]
+        return max(times_ms) if all(times_ms) else 0, self._results
 
     async def _results(self) -> list[Any]:
         """A list with one value for each result, and a `Raised` for each error."""

@@ -99,6 +99,10 @@ class Children:
         self._notices[id] = notice.at_ms
         self._ask_again(self._watched.pop(id, ()))
 
+    def notice_ms(self, run: OtherRun) -> int:
+        """When the cluster has reported a run; 0 if it has not."""
+        return 0 if self.cluster_of(run._access) else self._notices.get(run.id, 0)
+
     def _ask_again(self, pairs: Iterable[tuple[Awaited, OtherRun]]) -> None:
         for awaited, run in pairs:
             awaited.unasked.append(run)
