@@ -182,6 +182,7 @@ def test_a_program_takes_over_the_folder_of_the_release_and_shares_it(
     parts = ("sdk", "api", "cluster", "state")
     unpack_commit(RELEASE, tmp_path, *parts)
     old = os.environ | {"PYTHONPATH": os.pathsep.join(str(tmp_path / one) for one in parts)}
+    Path("shop.py").write_text(SHOP.replace("repeat_ms=100", ""))  # the release has another name
     before = python(env=old)
     assert works(before, 1)
     before.communicate()
