@@ -10,6 +10,7 @@ from typing import NamedTuple
 
 from ritornello_api.node.gateway import Gateway
 from ritornello_api.node.readonly import Session
+from ritornello_api.runs.causes import is_run
 from ritornello_api.schemas.identifiers import key_text, may_be_named, session_number, theme_number
 from ritornello_runs.records import KEPT_STEPS, call_of
 from ritornello_state import Phase
@@ -23,7 +24,7 @@ _NEXT_PAGE_S = 60  # how long an index is kept for the next page of an erasure
 class Child(NamedTuple):
     id: int
     theme: int
-    is_guess: bool  # only the key suggests a child, and a user may have chosen the key
+    is_guess: bool  # only the key of a result suggests a child, and the history may know better
 
 
 class Children:
@@ -48,6 +49,13 @@ class Children:
         """The children that were read, and still have a session."""
         children = self._by_parent.get(parent, ())
         return [child for child in children if self._gateway.session_id(child.id)]
+
+    def linked_to(self, parent: int) -> list[Child]:
+        """The children that an open run has created, even jobs of handlers with a chosen key."""
+        state = self._gateway.state
+        ids = [id for id in state.linked_ids(parent) if state.is_own(id, parent)]
+        outlines = filter(None, map(self._gateway.outline, ids))
+        return [Child(id, theme, is_guess=False) for id, theme, *_ in outlines]
 
     async def read(self, oldest_parent: int) -> None:
         """Add the missing sessions. A child has a higher id than its parent."""
@@ -74,11 +82,11 @@ class Children:
         is_guess = False
         if self.are_steps(theme):
             parent = key_text(session.key or b"").partition(".")[0]
-        elif session.phase is Phase.DONE:
-            # A run that has returned no longer has its call, so only its key can name the parent.
+        elif session.phase is Phase.DONE or not is_run(session):
+            # A handler's job has no call, and neither has a result. Only a key names their parent.
             key = GENERATED_KEY.fullmatch(session.key or b"")
             parent = key[1].decode() if key else ""
-            is_guess = True
+            is_guess = session.phase is Phase.DONE
         else:
             chunk = session.chunks[0] if session.chunks else b""
             call = call_of(chunk) if b'"parent"' in chunk else None
