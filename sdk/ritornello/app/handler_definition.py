@@ -7,7 +7,7 @@ from functools import cached_property
 from typing import Any, Literal, get_args
 
 from ritornello import limits
-from ritornello.app.payloads import result_type_of, with_payload
+from ritornello.app.payloads import accepts_none, result_type_of, with_payload
 from ritornello.common.origins import Origin
 from ritornello.common.times import duration_of
 from ritornello.fields import Seconds, Theme, theme_of
@@ -70,7 +70,7 @@ class HandlerDefinition(JobDefinition):
     def keeping(self) -> Keeping:
         """The result's class may be defined after the handler, so it is read at the first use."""
         result_type = result_type_of(self._annotated, is_batch=self.batching is not None)
-        return Keeping(self._keep_s, result_type)
+        return Keeping(self._keep_s, result_type, needs_result=not accepts_none(result_type))
 
     @property
     def result_type(self) -> Any:  # noqa: ANN401 - any type
@@ -79,9 +79,9 @@ class HandlerDefinition(JobDefinition):
     @property
     def missing(self) -> str:
         return (
-            "has left no record. It was cancelled or removed, its result has expired, or it had no "
-            "key, result or published value. To keep a record of each job that is done, set keep= "
-            f'in @app.handler("{self.name}")'
+            "has left no record, but may have succeeded: a job without a key, result or published "
+            "value is not kept. Or it was cancelled or removed, or its result has expired. To keep "
+            f'a record, set keep= in @app.handler("{self.name}"), or pass key= to `new`'
         )
 
     def difference(self, first: bytes, second: bytes) -> str | None:

@@ -6,14 +6,15 @@ from collections.abc import Callable, Collection, Iterable, Sequence
 from contextlib import suppress
 from functools import partial, wraps
 from types import NoneType, SimpleNamespace, UnionType
-from typing import Any, Union, get_args, get_origin, get_type_hints
+from typing import Any, NoReturn, Union, get_args, get_origin, get_type_hints
 
 from ritornello.common.interruptions import LaterBase
 from ritornello.common.log import Log
+from ritornello.fields import Theme
 from ritornello.sessions.session_base import UNREAD_PAYLOAD, HeldSession
 from ritornello.values.class_marks import split_mark
 from ritornello.values.data import InvalidPayload, PayloadType, is_structured_class
-from ritornello.values.encoding import name_of
+from ritornello.values.encoding import encode, name_of
 from ritornello.verdicts import Park, Verdict
 
 _log = Log("ritornello.worker")
@@ -145,11 +146,35 @@ def result_type_of(call: Callable[..., Any], *, is_batch: bool) -> object:
 
     if is_batch:
         elements = [_element_of(kind, name_of(call)) for kind in kinds if _is_list(kind)]
+        if NoneType in kinds:  # it applies to each job
+            elements.append(NoneType)
         kinds = [kind for element in elements for kind in _members_of(element)]
     results = [kind for kind in kinds if kind not in get_args(Verdict) and not _is_later(kind)]
     if results in ([], [NoneType]) or Any in results or object in results:
         return Any
     return Union[*results]
+
+
+def accepts_none(result_type: object) -> bool:
+    try:
+        encode(None, result_type, "a result")
+    except TypeError:
+        return False
+    return True
+
+
+def explain_missing_new(call: Callable[..., Any], theme: Theme) -> None:
+    """A handler without a payload stays a plain function. Let its `new` say what to write."""
+
+    def refuse(*_args: object, **_kwargs: object) -> NoReturn:
+        raise TypeError(
+            f"{name_of(call)} has no payload, so it cannot enqueue jobs. Give it a second "
+            f"parameter, or write app.client().new({theme!r}, after=0)"
+        )
+
+    if inspect.isfunction(call):
+        for name in ("new", "new_many"):
+            vars(call).setdefault(name, refuse)
 
 
 def _members_of(kind: object) -> Sequence[object]:

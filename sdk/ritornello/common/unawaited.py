@@ -18,6 +18,17 @@ _TURNS_MAX = 10  # each nested task, as of `gather` or `wait_for`, begins a turn
 _handler_calls: ContextVar[Calls | None] = ContextVar("ritornello_handler_calls", default=None)
 
 
+class MissingAwait(RuntimeError):
+    """A handler has not awaited a call. The message has no data of the user."""
+
+
+def failure_reason(error: BaseException) -> str:
+    """What the cluster may store of an error: its type, because a message may contain data."""
+    if isinstance(error, MissingAwait):
+        return str(error).partition(",")[0]
+    return type(error).__qualname__
+
+
 def watched(call: Coroutine[Any, Any, T], name: str) -> Coroutine[Any, Any, T]:
     """Remember a call, if a handler makes it."""
     calls = _handler_calls.get()
@@ -31,11 +42,11 @@ def watched(call: Coroutine[Any, Any, T], name: str) -> Coroutine[Any, Any, T]:
 def awaited(method: Callable[P, Coroutine[Any, Any, T]]) -> Callable[P, Coroutine[Any, Any, T]]:
     """Decorator: a handler must `await` this method."""
     class_name = method.__qualname__.partition(".")[0].lower()
+    name = f"{class_name}.{method.__name__}"
 
     @wraps(method)
     def call(*args: P.args, **kwargs: P.kwargs) -> Coroutine[Any, Any, T]:
-        owner = getattr(args[0], "__name__", class_name)
-        return watched(method(*args, **kwargs), f"{owner}.{method.__name__}")
+        return watched(method(*args, **kwargs), name)
 
     return coroutine_function(call)
 
@@ -68,12 +79,12 @@ async def refuse_unawaited_async(calls: Calls) -> None:
 
 
 def refuse_unawaited(calls: Calls) -> None:
-    """Raise RuntimeError if one of a handler's calls has not begun."""
+    """Raise `MissingAwait` if one of a handler's calls has not begun."""
     forgotten = [(call, name) for call, name in calls if _is_waiting(call)]
     for call, _ in forgotten:
         call.close()  # prevents Python's own warning
     if forgotten:
-        raise RuntimeError(
+        raise MissingAwait(
             f"the handler has not awaited {forgotten[0][1]}(...), so that call did nothing. Add "
             "`await`. In a handler without `async`, use `.sync`, or the client of ritornello.sync"
         )

@@ -49,10 +49,12 @@ class Session(HeldSession):
         self._was_cancelled = False  # whether a lost session has cancelled the task
         self._watcher: Callable[[LeaseLost], None] | None = None
 
+    @awaited
     async def append(self, data: Value, *, timeout: Seconds | None = None) -> int:
         """Add a chunk, and renew the lease. Returns the new revision."""
         return await self._change("append", progress_of(data), timeout)
 
+    @awaited
     async def replace(self, data: Value, *, timeout: Seconds | None = None) -> int:
         """Replace all chunks with a single chunk, and renew the lease. Returns the new revision.
 
@@ -61,10 +63,12 @@ class Session(HeldSession):
         """
         return await self._change("replace", self._replacement_of(data), timeout)
 
+    @awaited
     async def touch(self, *, timeout: Seconds | None = None) -> None:
         """Report progress, and renew the lease."""
         await self._ask(self._request({"op": "touch"}, timeout))
 
+    @awaited
     async def reset_failures(self, *, timeout: Seconds | None = None) -> None:
         """Reset the failure count, because this attempt has made progress.
 
@@ -72,6 +76,7 @@ class Session(HeldSession):
         """
         await self._ask(self._request({"op": "reset_failures"}, timeout))
 
+    @awaited
     async def remove(self, *, timeout: Seconds | None = None) -> None:
         """Verdict: acknowledge the work as done, and delete the session."""
         await self._end(self._verdict_request(Remove(), timeout))

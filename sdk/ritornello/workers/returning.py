@@ -30,6 +30,7 @@ class Keeping:
 
     keep_s: float | None = None  # None without the option `keep`
     result_type: Any = Any
+    needs_result: bool = False  # None does not fit `result_type`
 
 
 class VerdictNotApplied(RuntimeError):
@@ -88,7 +89,7 @@ def verdict_for(
             )
         raise _park_for_dropped(unused[-1], session)
 
-    if returned is not None:
+    if returned is not None or keeping.needs_result:
         return _finish_with(returned, session, keeping)
     # Nobody can ask for such a job, and an event log would fill the memory with them.
     if session._view.key is None and not keeping.keep_s and not session._has_published:
@@ -115,10 +116,11 @@ def _park_for_dropped(verdict: object, session: HeldSession) -> Park:
     else:
         reason = f"its handler made a {name}, but dropped it"
     _log.error(
-        "%s is not done: %s. Return the %s. If the work is done, return ritornello.Remove() or "
+        "%s is not done: %s. %s the %s. If the work is done, return ritornello.Remove() or "
         "ritornello.Finish(result)",
         session._log_label,
         reason,
+        "Raise or return" if isinstance(verdict, Exception) else "Return",
         name,
         extra={"code": "no_verdict"},
     )

@@ -1,6 +1,7 @@
 """The jobs of handlers: their results, their keys, and their place in durable functions."""
 
 import asyncio
+import re
 import subprocess
 import sys
 from dataclasses import dataclass
@@ -91,8 +92,28 @@ def test_finish_takes_any_bytes(app, ritornello_server, data, result):
 
 def test_result_does_not_guess_for_a_job_without_a_record(app, ritornello_server):
     log = app.handler("events")(lambda _session, _event: None)
-    with ritornello_server.run(app), pytest.raises(RunNotFound, match=r"no record.*keep="):
-        log.new(1).result()
+    advice = r"no record, but may have succeeded.*keep=.*key="
+    with ritornello_server.run(app):
+        with pytest.raises(RunNotFound, match=advice):
+            log.new(1).result()
+        (error,) = app.results(log.new_many([2]))
+    assert isinstance(error, RunNotFound)
+    assert re.search(advice, str(error))
+
+
+def test_a_job_that_is_done_cannot_be_brought_forward(app, ship, ritornello_server):
+    with ritornello_server.run(app):
+        job = ship.new(Order("a"))
+        job.result()
+        with pytest.raises(WrongPhase, match="too late to bring it forward"):
+            job.bring_forward()
+
+
+@pytest.mark.parametrize("method", ["new", "new_many"])
+def test_a_handler_without_a_payload_says_how_to_enqueue(app, method):
+    tidy = app.handler("tidy")(lambda _session: None)
+    with pytest.raises(TypeError, match=r"app\.client\(\)\.new\('tidy', after=0\)"):
+        getattr(tidy, method)()
 
 
 def test_a_parked_job_raises_until_it_is_unparked(app, ritornello_server):
@@ -149,7 +170,7 @@ def test_a_forgotten_await_of_publish_fails_the_attempt(app, ritornello_server):
     async def pack(_session, _order: Order):
         app.aio.publish("status", "packed")
 
-    with ritornello_server.run(app), pytest.raises(RunParked, match="RuntimeError"):
+    with ritornello_server.run(app), pytest.raises(RunParked, match=r"awaited app\.publish"):
         pack.sync.new(Order("a")).result()
 
 

@@ -4,8 +4,12 @@ import asyncio
 from inspect import iscoroutinefunction
 
 import pytest
+from sqlalchemy import MetaData
+from sqlalchemy.ext.asyncio import create_async_engine
 
 import ritornello
+from ritornello.errors import RunParked
+from ritornello.sqlalchemy import Outbox
 
 pytestmark = pytest.mark.live
 
@@ -38,8 +42,28 @@ async def test_a_call_without_await_fails_the_attempt(ritornello_server, caplog,
     async with ritornello_server.run(app) as running:
         created = await app.client().new("order", after=0)
         await running.advance(0)
-        assert (await app.client().get(created.id)).history[-1].cause == "failed"
-    assert f"has not awaited {call}(...)" in caplog.text
+        last = (await app.client().get(created.id)).history[-1]
+    assert (last.cause, last.reason) == ("failed", f"the handler has not awaited {call}(...)")
+    assert "Add `await`" in caplog.text
+
+
+async def test_a_start_through_the_outbox_needs_await(ritornello_server, tmp_path):
+    app = ritornello.App()
+    engine, metadata = create_async_engine(f"sqlite+aiosqlite:///{tmp_path}/db"), MetaData()
+    outbox = Outbox(app, engine, metadata)
+    async with engine.begin() as connection:
+        await connection.run_sync(metadata.create_all)
+
+    @app.handler("order", max_attempts=1)
+    async def order(_session, number: int):
+        async with engine.begin() as connection:
+            outbox.astart_on_commit(connection, order, number + 1)
+
+    async with ritornello_server.run(app):
+        with pytest.raises(RunParked, match=r"has not awaited outbox\.astart_on_commit"):
+            await (await order.new(1)).result()
+    await asyncio.to_thread(outbox.close)
+    await engine.dispose()
 
 
 @pytest.mark.parametrize(
@@ -72,5 +96,8 @@ def test_frameworks_can_tell_which_calls_to_await():
     assert iscoroutinefunction(mail.new)
     assert iscoroutinefunction(mail.new_many)
     assert iscoroutinefunction(ritornello.Client.send)
+    assert iscoroutinefunction(ritornello.Session.append)
+    assert iscoroutinefunction(Outbox.astart_on_commit)
+    assert not iscoroutinefunction(ritornello.sync.Session.append)
     assert not iscoroutinefunction(sync_mail.new)
     assert not iscoroutinefunction(ritornello.sync.Client.send)

@@ -5,6 +5,7 @@ import importlib
 from contextlib import suppress
 from dataclasses import dataclass
 from decimal import Decimal
+from typing import Any
 from unittest.mock import AsyncMock
 
 import pytest
@@ -104,6 +105,36 @@ def test_a_result_must_fit_the_annotation_without_its_verdicts(
     assert handle_one().phase == phase
 
 
+@pytest.mark.parametrize(
+    ("annotation", "batch", "phase"),
+    [
+        (str, None, "parked"),
+        (Label | Verdict, None, "parked"),
+        (list[Label], 2, "parked"),
+        (str | None, None, "done"),
+        (Verdict, None, "done"),
+        (Any, None, "done"),
+        (list[Label] | None, 2, "done"),
+        (list[Verdict], 2, "done"),
+    ],
+    ids=str,
+)
+def test_none_must_fit_the_annotation_too(app, handle_one, annotation, batch, phase):
+    def forget(_session) -> annotation: ...
+
+    app.handler("job", batch=batch)(forget)
+    assert handle_one(key="a").phase == phase
+
+
+def test_the_advice_for_a_dropped_later_is_to_raise_it(app, handle_one, caplog):
+    @app.handler("job")
+    def forget(_session):
+        Later("1m")
+
+    assert handle_one().phase == "parked"
+    assert "Raise or return the Later" in caplog.text
+
+
 def test_an_annotation_may_be_only_for_type_checkers(app, handle_one):
     @app.handler("job")
     def count(_session) -> "Undefined":  # noqa: F821
@@ -165,20 +196,24 @@ def test_only_the_session_that_drops_a_verdict_is_parked_in_a_batch(app, ritorne
     assert phases == ["done"] * 3 + ["parked"] + ["done"] * 4
 
 
-@pytest.mark.parametrize("verb", ["store", "park"])
-async def test_a_verdict_without_await_fails_the_attempt(ritornello_server, caplog, verb):
+@pytest.mark.parametrize(
+    "verb", ["store", "park", "remove", "append", "replace", "touch", "reset_failures"]
+)
+async def test_a_write_without_await_fails_the_attempt(ritornello_server, verb):
+    args = ["paid"] if verb in {"append", "replace"} else []
     async with ritornello.Client(ritornello_server.url) as client:
         worker = ritornello.Worker(client)
 
         @worker.handler("job")
         async def forget(session):
             worker.stop()
-            getattr(session, verb)()
+            getattr(session, verb)(*args)
 
         created = await client.new("job", after=0)
         await worker.run()
-        assert (await client.get(created.id)).history[-1].cause == "failed"
-    assert f"has not awaited session.{verb}(...)" in caplog.text
+        last = (await client.get(created.id)).history[-1]
+    assert last.cause == "failed"
+    assert last.reason == f"the handler has not awaited session.{verb}(...)"
 
 
 @pytest.mark.parametrize("batch", [None, 2])
