@@ -28,7 +28,8 @@ class HungNode:
         self.url = ""
 
     async def answer(self, request: web.Request) -> web.Response:
-        self.requests[request.method] += 1
+        if request.path != "/v1/cluster":  # a new client first asks each node for its cluster
+            self.requests[request.method] += 1
         await self._is_over.wait()
         return web.Response()
 

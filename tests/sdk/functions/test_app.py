@@ -64,7 +64,7 @@ async def test_a_function_continues_after_hours(
 
     async with working(app):
         run = await ship.start(Order(1, "Berlin"), key="order-1", express=True)
-        assert await ship.start(Order(1, "Berlin"), key="order-1") == run
+        assert await ship.start(Order(1, "Berlin"), key="order-1", express=True) == run
         await stored(app, run)
         await until(app, run, lambda found: found is not None and found.theme_name == "ship")
         assert done == ["Berlin"]

@@ -136,16 +136,15 @@ def test_an_option_with_the_name_of_a_parameter(ritornello_server, shown):
     def mail(to, priority=0):
         return to, priority
 
-    app, unguarded = ritornello.sync.App(), ritornello.sync.App(guard=False)
-    send, quiet = app.function(mail), unguarded.function(name="quiet")(mail)
-    with ritornello_server.run(app), ritornello_server.run(unguarded):
-        run = send.start("ann", priority=1)  # warns: the parameter priority of mail keeps
-        assert run.result() == ["ann", 0]
-        send.start("ann", key="a")
-        send.start("ann", 2, priority=1)
-        send.options(priority=1).start("ann")
-        quiet.start("ann", priority=1)
-    assert_marked_lines_warn(test_an_option_with_the_name_of_a_parameter, shown)
+    app = ritornello.sync.App()
+    send = app.function(mail)
+    with ritornello_server.run(app):
+        with pytest.raises(TypeError, match="priority is both an option"):
+            send.start("ann", priority=1)
+        assert send.start("ann", key="a").result() == ["ann", 0]
+        assert send.start("ann", 2, priority=1).result() == ["ann", 2]
+        assert send.options(priority=1).start("ann").result() == ["ann", 0]
+    assert not shown
 
 
 def test_conditions(ritornello_server, shown):
