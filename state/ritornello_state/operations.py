@@ -644,6 +644,19 @@ class Saving(Operation):
     if_revision: int | None = None
 
 
+@_operation(code=50, since=15, ends=True)
+class ParkMessage(Operation):
+    """Park a message that came with an active session, and store the session. Returns `Stored`.
+
+    The Store has the cause `SHUTDOWN`, so the other messages come again at once.
+    """
+
+    target: Target
+    epoch: int
+    number: int
+    reason: str = ""
+
+
 OPERATIONS = tuple(OPERATION_BY_CODE.values())
 # Operations whose last field was added later, with the level from which that field is accepted.
 # It is encoded only if it is not empty.

@@ -1,4 +1,4 @@
-"""A *parked message* was not received before its session ended, and no session could take it.
+"""A *parked message* was invalid, or its session ended without it, and no other took it.
 
 Each is stored as a result without a key, in the theme `UNRECEIVED`. So no client can change it, it
 expires, and a full cluster evicts it like a result that has lost its key: see `superseded`. The

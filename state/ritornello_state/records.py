@@ -539,8 +539,8 @@ class Session(Record):
 class Message(Record):
     """A message to a session. Messages never change, and are dropped when the session is done.
 
-    The next number follows from the newest message. So only `Handled` may delete the newest message
-    of an open session, because it saves the next number in the session's `Inbox`.
+    The next number follows from the newest message. So only `Handled` and `ParkMessage` may delete
+    the newest message of an open session, because its `Inbox` then has the next number.
     """
 
     __slots__ = ("at_ms", "data", "name", "number", "session_id")

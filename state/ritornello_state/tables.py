@@ -778,10 +778,22 @@ class Tables:
     def next_message(self, session_id: int) -> int:
         """The number of the next message of a session."""
         messages = self.messages.get(session_id)
-        if messages:
-            return messages[-1].number + 1
         inbox = self.inboxes.get(session_id)
-        return 0 if inbox is None else inbox.first_unseen
+        first_unseen = 0 if inbox is None else inbox.first_unseen
+        return max(messages[-1].number + 1, first_unseen) if messages else first_unseen
+
+    def delete_message(self, session: Session, number: int) -> None:
+        """Drop a message below `first_unseen`. Do not call this in a transaction."""
+        self._delete_messages(session, (number,))
+
+        # No `start` may reach beyond the newest message, or a later one could inherit it.
+        starts = self.starts.get(session.session_id)
+        if starts is not None:
+            last = starts.records[-1]
+            newest = self.messages_of(session)[-1].number
+            if last.last_number > newest:
+                self.discard(last)
+                self.add(Start(session.session_id, last.first_number, newest, last.data))
 
     def forget_messages(self, session: Session, taken: frozenset[int]) -> None:
         """Drop the `taken` messages, except the newest one. Do not call this in a transaction."""

@@ -51,7 +51,7 @@ async def test_the_first_page_leads_to_a_bad_message(
         await expect(page.get_by_role("region", name="Workers")).to_contain_text("cart")
         await page.get_by_role("link", name="See why").click()
         await expect(page.get_by_text("number 0, arrived")).to_be_visible()
-        await expect(page.get_by_text("Dead-letter a bad message")).to_be_visible()
+        await expect(page.get_by_text("parks an invalid message")).to_be_visible()
 
     other = App(running.url)
 

@@ -107,6 +107,7 @@ from ritornello_state.operations import (
     OnConflict,
     Operation,
     Park,
+    ParkMessage,
     Pause,
     Publish,
     Received,
@@ -944,7 +945,7 @@ class Model:
         return result
 
     def _has_epoch(self, operation: Operation) -> bool:
-        if isinstance(operation, Received | Saving):
+        if isinstance(operation, Received | Saving | ParkMessage):
             return self._is_known(operation)
         return (
             isinstance(operation, Handled | Link) or getattr(operation, "epoch", None) is not None
@@ -1041,7 +1042,7 @@ class Model:
     def do_Signed(self, operation: Signed) -> Result:  # noqa: N802
         self.signed_by = operation.by
         try:
-            return self._do_inside(operation.operation, (*IN_IDEMPOTENT, Idempotent))
+            return self._do_inside(operation.operation, (*IN_IDEMPOTENT, ParkMessage, Idempotent))
         finally:
             self.signed_by = ""
 
@@ -1067,7 +1068,7 @@ class Model:
             operation.operation, Remove | Store | Park | Finish | Await | Handled | Received
         )
         ends = ends or isinstance(operation.operation, Leave | ForgetFunction | Abandon | Cancel)
-        ends = ends or isinstance(operation.operation, Saving)
+        ends = ends or isinstance(operation.operation, Saving | ParkMessage)
         if not ends or not self._is_known(operation.operation):
             if is_full:
                 _raise_exceeded("receipts", len(self.receipts) + 1, limits.receipts)
@@ -1078,7 +1079,7 @@ class Model:
             if not (self.level >= VERDICTS_LEVEL and any(one.ends for one in held)):
                 is_held = bool(held) or isinstance(asked, AcquireSession | Unpark | Resume)
                 self._check_share(RECEIPT_OVERHEAD_BYTES + len(key), is_held=is_held)
-        result = self._do_inside(operation.operation, IN_IDEMPOTENT)
+        result = self._do_inside(operation.operation, (*IN_IDEMPOTENT, ParkMessage))
         if is_full:
             # There is no room for a receipt.
             # Only operations that end a session get here. They are executed without a receipt.
@@ -1774,6 +1775,25 @@ class Model:
         assert isinstance(done, Done)
         return done.results[1]
 
+    def do_ParkMessage(self, operation: ParkMessage) -> Result:  # noqa: N802
+        session = self._find_allowed(operation, operation.epoch, Act.AWAIT, None)
+        number = operation.number
+        is_delivered = number in session.messages and number < (session.first_unseen or 0)
+        if not is_delivered or self.is_run(session):
+            raise Fail(MALFORMED)
+
+        held = operation.target, operation.epoch
+        stored = self._do(Store(*held, cause=Cause.SHUTDOWN, reason=operation.reason))
+        if session.session_id in self.state.sessions:
+            parked = self._as_parked(session, number)
+            self.state.resends.append(ModelResend([parked], may_send=False))
+            session.delete_messages([number])
+            session.starts = [
+                (first, min(last, max(session.messages)), data)
+                for first, last, data in session.starts
+            ]
+        return stored
+
     def do_Await(self, operation: Await) -> Result:  # noqa: N802
         return self._await(operation, "", None)
 
@@ -2232,6 +2252,7 @@ class Model:
         | Remove
         | Store
         | Park
+        | ParkMessage
         | Unpark
         | Cancel
         | SetPriority
@@ -2346,6 +2367,7 @@ class Model:
             if self.is_in_txn or not self.with_messages:
                 self.cases["holder without messages"] += 1
                 session.first_unseen = max(min(session.messages), self._handled_so_far(session))
+                session.next_message = max(max(session.messages) + 1, session.first_unseen)
         self._emit(EventKind.ACQUIRED, session)
         self._move(source, act, session)
         return Acquired(session.session_id, session.epoch, session.revision)

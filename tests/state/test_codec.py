@@ -95,6 +95,7 @@ from ritornello_state.operations import (
     NameTheme,
     New,
     Park,
+    ParkMessage,
     Pause,
     Publish,
     Received,
@@ -242,6 +243,8 @@ OPERATION_SAMPLES: dict[str, Operation] = {
     "Received": Received((0, 2), Remove(1, 2)),
     "Saving": Saving(1, 2, b"state", 3, 1000, "waits", 4),
     "Saving by key": Saving((7, b"k"), 2, b""),
+    "ParkMessage": ParkMessage(1, 2, 3, "invalid"),
+    "ParkMessage by key": ParkMessage((7, b"k"), 2, 0),
     "WithoutMessages": WithoutMessages(AcquireSession(1)),
     "RemoveMany": RemoveMany((1, 2), (3, 4)),
 }

@@ -38,7 +38,10 @@ ADDED: dict[int, tuple[type[Operation] | str, ...]] = {
     12: (op.Handled,),
     13: (op.WithoutMessages,),
     14: (op.RemoveMany,),
-    15: ("max_starts_per_minute_per_group", op.Received, op.Cancel, op.SetPriority, op.Saving),
+    15: (
+        "max_starts_per_minute_per_group",
+        *(op.Received, op.Cancel, op.SetPriority, op.Saving, op.ParkMessage),
+    ),
 }
 EXAMPLES = {type(operation): operation for operation in reversed(VALID)}
 EXAMPLES[op.Declare] = op.Declare(b"worker")  # that of VALID needs an earlier declaration

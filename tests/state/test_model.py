@@ -80,6 +80,7 @@ def test_runs_reach_every_operation_failure_and_transition() -> None:
     coverage.add(_cancelled_run())
     coverage.add(_steered_jobs())
     coverage.add(_rare_ends())
+    coverage.add(_invalid_messages(0))
     for number in (9, 21, 30, 40):
         coverage.add(play(f"everything {number}", STEPS_A_RUN, level=LOWEST_LEVEL))
     for number in (0, 1, 2, 12, 13):
@@ -95,6 +96,32 @@ def test_an_abandoning_with_received_messages_agrees_with_the_model(epoch: int |
     for step in _batches([new, *sends], [op.Received((0,), op.Abandon(1, epoch))]):
         run.do(step)
     assert run.model.state.last_session_id == 3  # the parked message, and the next session
+
+
+@pytest.mark.parametrize("number", range(4))
+def test_parking_a_message_agrees_with_the_model(number: int) -> None:
+    _invalid_messages(number)
+
+
+def _invalid_messages(number: int) -> Coverage:
+    """Of three delivered messages and a later one, the holder tries to park this one."""
+    run = Run()
+    send = Send((1, b"k"), "said", start=b"next")
+    parking = op.ParkMessage(1, 1, number, "invalid")
+    for step in _batches(
+        [send, send, send, Acquire((1,)), Txn((parking,)), op.ParkMessage(1, 2, number)],
+        [Idempotent(b"once", 1000, parking), Idempotent(b"once", 1000, parking), Store(1, 1, 0)],
+        Restart(0),
+        [AcquireSession(1), Await(1, 2, 2), AcquireSession(1), Store(1, 3, 0)],
+        [op.WithoutMessages(AcquireSession(1)), op.ParkMessage(1, 4, 1), Send(1, "no start")],
+        Restart(0),
+        [Store(1, 4, 0), AcquireSession(1), send, op.ParkMessage(1, 5, number + 1)],
+        Compare(),
+        [AcquireSession(1), op.Cancel(1), op.ParkMessage(1, 6, 0)],
+        Restart(0),
+    ):
+        run.do(step)
+    return run.coverage
 
 
 def _cancelled_run() -> Coverage:

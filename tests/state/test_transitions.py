@@ -182,9 +182,9 @@ def test_operations_with_an_epoch_need_an_active_session() -> None:
 
 
 def test_every_operation_with_an_epoch_has_a_row() -> None:
-    """Abandon uses the rows of Remove, SetValues those of Replace, and Saving adds Store's."""
+    """The exceptions use the rows of Remove, Replace and Store."""
     named = {one.__name__ for one in OPERATIONS if "epoch" in field_names(one)}
-    named -= {"Abandon", "SetValues", "Saving"}
+    named -= {"Abandon", "SetValues", "Saving", "ParkMessage"}
     assert {row.act.value for row in TRANSITIONS if row.actor is OPERATOR} == named
 
 

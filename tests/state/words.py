@@ -295,6 +295,7 @@ _WORD_TO_FIELD: dict[str, Callable[[str], object]] = {
     "name": _to_text,
     "notify": to_int,
     "now_ms": lambda word: START_MS + to_duration_ms(word),
+    "number": to_int,
     "on_conflict": _to_member(OnConflict),
     "priority": to_int,
     "proposer": _to_text,

@@ -346,9 +346,12 @@ class Store(HolderRequest, tag="store", kw_only=True):
     seen: WholeNumber | None = None  # how many of the session's messages the holder knows
     pause_group: bool = False  # hand out no session of its group until this one is due
     handled: Handled | None = None
+    park_message: WholeNumber | None = None  # the number of a message that the holder cannot read
 
     @property
     def becomes(self) -> type[Operation]:  # type: ignore[override]
+        if self.park_message is not None:
+            return op.ParkMessage
         if self.data or self.text is not None:
             return op.Saving
         if self.handled is not None:
@@ -360,6 +363,8 @@ class Store(HolderRequest, tag="store", kw_only=True):
         return may_be_date(self.repeat_after)
 
     def fields_on(self, target: Target, _consumer: bytes | None) -> Fields:
+        if self.park_message is not None:
+            return self._parking_fields(target)
         if self.data or self.text is not None:
             return self._saving_fields(target)
         if self.handled is None:
@@ -370,6 +375,14 @@ class Store(HolderRequest, tag="store", kw_only=True):
                 "messages come again"
             )
         return _inside_handled(self, op.Store, self._own_fields(target))
+
+    def _parking_fields(self, target: Target) -> Fields:
+        if self.epoch is None or self.cause != "shutdown":
+            raise bad_request("`park_message` needs `epoch` and the cause `shutdown`")
+        others = self.text, self.repeat_after, self.if_revision, self.seen, self.handled
+        if self.data or self.pause_group or any(other is not None for other in others):
+            raise bad_request("`park_message` takes only `epoch`, `cause` and `reason`")
+        return target, self.epoch, self.park_message, self.reason
 
     def _saving_fields(self, target: Target) -> Fields:
         if self.epoch is None:

@@ -31,7 +31,7 @@ _OF_HOLDERS: Final = (
     *[kind.code for kind in op.OPERATIONS if "epoch" in op.field_names(kind)],
 )
 _VERDICTS: Final = tuple([code for code in _OF_HOLDERS if op.OPERATION_BY_CODE[code].ends])
-_NEW_AT_15: Final = (op.Received.code, op.Saving.code)
+_NEW_AT_15: Final = (op.Received.code, op.Saving.code, op.ParkMessage.code)
 _VERDICT_EVENTS: Final = (EventKind.STORED, EventKind.PARKED, EventKind.DONE, EventKind.REMOVED)
 _WITHOUT_RESULT: Final = (op.Park.code, op.Remove.code, op.Store.code)
 # These operations add no data, and a backlog may need them in order to drain.

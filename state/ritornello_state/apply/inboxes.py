@@ -7,6 +7,8 @@
 2. An end always ends. Each other message is sent again, as if it had arrived just afterwards. If
    no session takes it, it is parked: see `parked_messages`.
 
+A holder can also park one message that it cannot read, with `ParkMessage`.
+
 A run gets messages while it is held. If its end does not say which it has received, all are parked,
 because sending them again could repeat their effects. A run has an `Inbox` only to mark a
 cancellation that came while it was held.
@@ -240,6 +242,20 @@ class Inboxes:
         """Raise `Refused` if `handled` includes a message that does not exist yet."""
         if not 0 <= handled <= self._tables.next_message(session.session_id):
             raise Refused(Malformed("handled is beyond the messages that there are"))
+
+    def delivered(self, session: Session, number: int) -> Message:
+        """The message with this number that came with a plain session. Raises `Refused`."""
+        inbox = self._tables.inboxes.get(session.session_id)
+        if inbox is not None and number < inbox.first_unseen and not self.is_run(session):
+            for message in self._tables.messages_of(session):
+                if message.number == number:
+                    return message
+        raise Refused(Malformed("park_message is not a message that came with a plain session"))
+
+    def take_out(self, session: Session, message: Message) -> None:
+        """Remove a message from a session that stays open, and collect it for parking."""
+        self.resends.append(self._resend_of(session, [message])._replace(is_certain=False))
+        self._tables.delete_message(session, message.number)
 
     def check_end(self, session: Session, handled: int) -> None:
         """Raise `Refused` if `handled` is invalid, or would drop a message below level 15."""

@@ -473,8 +473,9 @@ class Lifecycle:
         count = self._tables.next_message(session.session_id)
         if not 0 <= seen <= count:
             raise Refused(Malformed("seen is beyond the messages that there are"))
-        # If all messages are handled and deleted, the next holder cannot know their count.
-        return seen < count and session.session_id in self._tables.messages
+        # If the newest messages were handled or parked, the next holder cannot know the count.
+        messages = self._tables.messages_of(session)
+        return bool(messages) and seen <= messages[-1].number
 
     def settle_messages(self) -> None:
         """Delete handled messages, and send those again that ended sessions have not received.

@@ -25,7 +25,7 @@ from ritornello_state.limits import (
     SESSION_VALUES_MAX,
 )
 from ritornello_state.old_levels import LINKS_LEVEL, TRACEBACKS_LEVEL, VERDICTS_LEVEL
-from ritornello_state.operations import Cause, New, OnConflict
+from ritornello_state.operations import Cause, New, OnConflict, Store
 from ritornello_state.records import (
     CANCEL,
     CANCELLED_BY,
@@ -184,6 +184,19 @@ class MessageOperations:
         timeout_at_ms = 0 if repeat_after_ms is None else self._tables.now_ms + repeat_after_ms
         self._inboxes.set_timeout(session.session_id, timeout_at_ms)
         self._lifecycle.settle_messages()
+        return stored
+
+    def park_message(self, operation: tuple[Any, ...]) -> Stored:
+        _, target, epoch, number, reason = operation
+        session = self._lifecycle.find(target, epoch, _AWAIT, None)
+        message = self._inboxes.delivered(session, number)
+        is_cancelled = self._lifecycle.is_cancelled_job(session)
+
+        store = Store.code, target, epoch, None, int(Cause.SHUTDOWN), reason, None
+        stored = self._session_operations.store(store)
+        if not is_cancelled:  # otherwise, the session's end has settled its messages
+            self._inboxes.take_out(session, message)
+            self._lifecycle.settle_messages()
         return stored
 
     def _await(

@@ -46,7 +46,7 @@ OTHERS = {
     "its route writes the line": (op.Erase, op.DeleteHistory, op.ShortenKeep),
     "it wraps or orders other operations": (op.Txn, op.Idempotent, op.Signed, op.Behind),
     "it wraps an acquire, whose request is logged": (op.WithoutMessages,),
-    "it is for the holder": (op.Heartbeat, op.Release, op.Abandon, op.RemoveMany),
+    "it is for the holder": (op.Heartbeat, op.Release, op.Abandon, op.RemoveMany, op.ParkMessage),
     "it only keeps results longer": (op.Link,),
     "only nodes send it": (op.Tick, op.Barrier, op.ForgetProposer),
     "it changes a worker": (op.Declare, op.Renew, op.Leave),

@@ -45,24 +45,6 @@ async def test_a_cart_that_is_brought_forward_has_not_timed_out(
         assert (await client.get(cart)).phase == "done"
 
 
-async def test_a_skipped_message_is_copied_once_despite_a_retry(
-    ritornello_server: LocalServer,
-) -> None:
-    saving = "    return Store(state"
-    app = await app_of(
-        "Dead-letter a bad message", {saving: f"    assert session.attempts > 1\n{saving}"}
-    )
-    client = app.client()
-    async with ritornello_server.run(app) as running:
-        for amount in (b"\xff", b"2"):
-            await client.send(("tally", "ada"), "add", amount, start="0")
-        await running.advance("1m")
-
-        tally = await client.get(("tally", "ada"))
-        assert (tally.data, tally.messages) == (b"2", ())
-        assert len([copy async for copy in client.list("skipped")]) == 1
-
-
 @pytest.mark.needs("npm")
 def test_a_conversation_in_nodejs_outlasts_an_early_delivery(
     ritornello_server, ritornello_sync_client, tmp_path

@@ -15,7 +15,7 @@ export function Messages({ messages, isFailing }) {
     ${
       isFailing &&
       html`<p class="note">These messages are redelivered on each retry. If one of them causes the failure, let the
-        ${" "}handler catch its error inside the loop: see “Dead-letter a bad message” in the manual.</p>`
+        ${" "}handler catch its error inside the loop, or read it with message.json, which parks an invalid message.</p>`
     }
     <ol class="steps">
       ${messages.map(

@@ -1,4 +1,4 @@
-// Messages that were not received before their session or run ended.
+// Messages that were invalid, or not received before their session or run ended.
 
 import { html, useState } from "../vendor/preact.js";
 import { change, get, may, path } from "../app/api.js";

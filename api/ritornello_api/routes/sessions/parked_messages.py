@@ -29,7 +29,7 @@ _NO_RECIPIENT = (
 
 
 class ParkedMessageView(Struct, kw_only=True):
-    """A message that was not received before its session ended. Lists omit its data and `start`."""
+    """A message that was invalid, or outlived its session. Lists omit its data and `start`."""
 
     id: str
     session: str  # the id of the ended session
