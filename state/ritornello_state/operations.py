@@ -621,7 +621,7 @@ class Cancel(Operation):
 class SetPriority(Operation):
     """Change the priority of a session that is not done.
 
-    Returns the revision. That of an active session stays, because its holder counts on it.
+    Returns the revision, which stays the same, because a holder counts on it.
     """
 
     target: Target

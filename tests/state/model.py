@@ -1291,8 +1291,6 @@ class Model:
             raise Fail(MALFORMED)
         session = self._find_allowed(operation, None, Act.SET_PRIORITY, None)
         session.priority = operation.priority
-        if session.phase is not Phase.ACTIVE:
-            self._revise(session)
         self._move(self.phase(session), Act.SET_PRIORITY, session)
         return session.revision
 

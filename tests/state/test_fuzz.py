@@ -25,6 +25,7 @@ from ritornello_state.operations import (
     New,
     SetLimits,
     Txn,
+    field_names,
 )
 from tests.state.driver import (
     Driver,
@@ -149,6 +150,9 @@ def test_junk_in_a_field_is_handled(number: int) -> None:
 @pytest.mark.parametrize("number", range(len(VALID)))
 def test_a_wrong_number_of_fields_is_malformed(number: int) -> None:
     valid = plain(VALID[number])
+    names = field_names(type(VALID[number]))
+    if len(valid) == len(names):  # an empty last field is not encoded
+        valid += (getattr(VALID[number], names[-1]),)
     wrong = [valid[:length] for length in range(len(valid))] + [(*valid, junk) for junk in JUNK]
     if type(VALID[number]) in GROWN:
         wrong.remove(valid[:-1])  # the format of older clients

@@ -5,9 +5,10 @@ and each active session ready or parked after its lease has ended. The calendar 
 lease one bucket later.
 """
 
+from functools import partial
 from random import Random
 
-from hypothesis import given, settings
+from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
 from ritornello_state import (
@@ -25,7 +26,7 @@ from ritornello_state.errors import StaleTerm
 from ritornello_state.indexes.leases import BUCKET_MS
 from ritornello_state.limits import TIME_MAX_MS
 from ritornello_state.operations import Store, Tick
-from ritornello_state.records import HELD_MS
+from ritornello_state.records import CANCEL, HELD_MS
 from tests.state.model import ASLEEP, ModelTheme, ModelWindow
 from tests.state.model_run import MANY, Batch, Run
 from tests.state.model_steps import Writer
@@ -93,6 +94,11 @@ class Caretaker:
         return latest_ms
 
 
+def _is_cancelled(machine: StateMachine, session_id: int) -> bool:
+    return any(message.name == CANCEL for message in machine.messages(session_id))
+
+
+@example(seed=8, steps=7)  # a cancelled job ends with its lease
 @settings(max_examples=max(settings().max_examples // 2, 1))
 @given(seed=st.integers(0, 2**32), steps=st.integers(0, 300))
 def test_every_session_becomes_ready_or_parked_in_time(seed: int, steps: int) -> None:
@@ -103,6 +109,7 @@ def test_every_session_becomes_ready_or_parked_in_time(seed: int, steps: int) ->
     caretaker = Caretaker(run, writer.random)
     latest_ms = caretaker.latest_ms()
     done = {one.session_id for one in run.machine.sessions() if one.phase is Phase.DONE}
+    cancelled = set(filter(partial(_is_cancelled, run.machine), latest_ms))
     themes = {one.session_id: one.theme.theme_id for one in run.machine.sessions()}
     for _ in range(ROUNDS):
         waiting = caretaker.waiting()
@@ -116,7 +123,7 @@ def test_every_session_becomes_ready_or_parked_in_time(seed: int, steps: int) ->
                 expires = run.model.state.themes.get(
                     themes[session_id], ModelTheme()
                 ).policy.keep_parked_ms
-                assert session_id in done or expires
+                assert session_id in done | cancelled or expires
                 assert latest_ms[session_id] <= now_ms or session_id not in done
                 continue
             if at_ms <= now_ms:

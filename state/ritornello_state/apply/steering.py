@@ -64,10 +64,7 @@ class Steering:
             raise Refused(Malformed("priority is out of range"))
         session = self._lifecycle.find(target, None, _SET_PRIORITY, None)
 
-        if session.phase is ACTIVE:  # its holder counts on the revision
-            self._tables.change_tracker.will_change(session)
-        else:
-            self._lifecycle.revise(session)
+        self._tables.change_tracker.will_change(session)
         self._tables.leave(session)
         session.priority = priority
         self._tables.enter(session)
