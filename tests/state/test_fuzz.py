@@ -19,11 +19,14 @@ from ritornello_state.limits import LIMIT_RANGES
 from ritornello_state.operations import (
     GROWN,
     OPERATIONS,
+    AcquireSession,
     Append,
     Barrier,
     Idempotent,
     New,
+    ParkMessage,
     SetLimits,
+    Store,
     Txn,
     field_names,
 )
@@ -117,7 +120,12 @@ JUNK: tuple[Any, ...] = (
 def test_the_valid_operations_cover_every_kind_and_succeed() -> None:
     assert {type(one) for one in VALID} == set(OPERATIONS)
     for operation in VALID:
-        Driver(replay(RICH), term=9).succeed(operation)
+        driver = Driver(replay(RICH), term=9)
+        if type(operation) is ParkMessage:  # the message must have come with the session
+            driver.apply(Store(operation.target, 1, 0), AcquireSession(operation.target))
+            driver.succeed(ParkMessage(operation.target, 2, operation.number))
+        else:
+            driver.succeed(operation)
 
 
 def _with_junk(operation: Operation) -> Iterator[bytes]:
