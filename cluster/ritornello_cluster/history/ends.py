@@ -78,10 +78,7 @@ def row_of(ended: Ended, end: int) -> Row | None:
     error = ""
     if ended.history or next_call or planned_ms:
         started_ms, failures, error = _attempts_of(ended, last, due_ms)
-    error = last.error or error
-    # A message may contain personal data, so it must not outlast the details.
-    if error and ended.details != History.FULL and outcome is not FinalPhase.SKIPPED:
-        error = without_message(error, ended.chunks)
+    error = _summarised(last.error or error, ended, outcome)
 
     summary = Summary(
         end,
@@ -106,6 +103,13 @@ def row_of(ended: Ended, end: int) -> Row | None:
         ended.chunks, ended.messages, ended.values, ended.history, result_data, next_call
     )
     return Row(summary, packed(details), until_ms)
+
+
+def _summarised(error: str, ended: Ended, outcome: FinalPhase) -> str:
+    """An error's message may contain personal data, so it must not outlast the details."""
+    if error and ended.details != History.FULL and outcome is not FinalPhase.SKIPPED:
+        return without_message(error, ended.chunks)
+    return error
 
 
 def error_of(details: Details) -> str:

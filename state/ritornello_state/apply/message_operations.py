@@ -118,16 +118,21 @@ class MessageOperations:
 
         if not starts_session and self._inboxes.is_revised_by_message(session):
             self._lifecycle.revise(session)
+        number = self._add_message(session, name, data, None if starts_session else start)
+        return Sent(session.session_id, number, starts_session)
+
+    def _add_message(self, session: Session, name: str, data: bytes, start: bytes | None) -> int:
+        """Add a message that has passed all checks. Returns its number."""
         if self._inboxes.resends and self._tables.level >= VERDICTS_LEVEL:
             self._resend_first(session)
-        self._inboxes.expect_message(session, None if starts_session else start)
+        self._inboxes.expect_message(session, start)
         number = self._lifecycle.deliver(session, name, data)
         if name == CANCEL and self._inboxes.wakes_for_cancel(session):
             if session.phase is STORED:
                 self._lifecycle.reschedule(session, _SEND, STORED, 0)
             elif session.phase is ACTIVE:
                 self._inboxes.mark_unseen(session, number)
-        return Sent(session.session_id, number, starts_session)
+        return number
 
     def _resend_first(self, session: Session) -> None:
         """Put unreceived messages ahead of those of a transaction that uses their key again."""

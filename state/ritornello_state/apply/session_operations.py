@@ -571,11 +571,7 @@ class SessionOperations:
 
         was_unconfirmed = self._lifecycle.drop_unconfirmed(session)
         last_due_ms = session.due_ms
-        keeps_place = (
-            tables.level >= INTERRUPTIONS_LEVEL
-            and is_interrupted(session, cause, repeat_after_ms, tables.level)
-            and may_keep_place(lasting_history(tables, session), histories.entries_max(tables))
-        )
+        keeps_place = self._keeps_place(session, cause, repeat_after_ms)
 
         policy = session.theme.policy
         knows_functions = tables.level >= FUNCTIONS_LEVEL
@@ -609,6 +605,15 @@ class SessionOperations:
             session.due_ms = tables.now_ms + repeat_after_ms
         self._lifecycle.settle(session, rule)
         return Stored(session.session_id, session.revision, session.due_ms, parks)
+
+    def _keeps_place(self, session: Session, cause: Cause, repeat_after_ms: int | None) -> bool:
+        """Whether a session that is taken from its holder keeps its position in the queue."""
+        tables = self._tables
+        return (
+            tables.level >= INTERRUPTIONS_LEVEL
+            and is_interrupted(session, cause, repeat_after_ms, tables.level)
+            and may_keep_place(lasting_history(tables, session), histories.entries_max(tables))
+        )
 
     def _hand_back(self, session: Session, after_ms: int, reason: str) -> Stored:
         """Undo the delivery of a session that its holder has not started."""
