@@ -244,12 +244,19 @@ def test_a_new_cluster_id_is_unique_and_does_not_grow() -> None:
     assert len(new_cluster_id("x" * CLUSTER_CHARS_MAX)) <= CLUSTER_CHARS_MAX
 
 
+def _is_asked_to_stop(machine, session):
+    names = {message.name for message in machine.messages(session.session_id)}
+    return session.phase is Phase.ACTIVE and "ritornello.cancel" in names
+
+
 @given(st.integers(0, 10_000), st.integers(0, 400))
 @settings(max_examples=max(settings().max_examples // 2, 1))
 def test_any_state_is_kept(tmp_path_factory: pytest.TempPathFactory, seed: int, count: int) -> None:
     machine = StateMachine()
     for index, batch in enumerate(islice(random_batches(seed), count), 1):
         machine.apply(index, batch)
+    if any(_is_asked_to_stop(machine, one) for one in machine.sessions()):
+        release_all(machine)  # this ends cancelled jobs, and passes their messages on
     before = {
         one.session_id: (one.key, tuple(one.chunks), one.created_ms, one.epoch, one.priority)
         for one in machine.sessions()

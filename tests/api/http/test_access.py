@@ -193,7 +193,7 @@ async def test_any_client_can_read_its_permissions(guarded: Running) -> None:
         ):
             assert (await caller.get("/v1/me", headers=headers)).json == {
                 **worker,
-                "themes": [[1, 99], [200, 200]],
+                "themes": [[1, 99], [200, 200], [2447546433] * 2],  # the last is `schedule.200`
                 "expires_ms": 4_102_444_800_000,
             }
 
