@@ -1198,7 +1198,7 @@ class Tables:
     def next_start_ms(self) -> int | None:
         """When `end_throttling` next has work, or None."""
         first = self.throttled.first()
-        of_groups_ms = self.pace_timers.next_ms
+        of_groups_ms = self.pace_timers.next_ms if self.pace_timers.by_time else None
         if first is None:
             return of_groups_ms
         of_themes_ms = first >> _THEME_BITS

@@ -30,7 +30,8 @@ def test_it_prints_an_entry_and_a_token(tmp_path: Path) -> None:
     with pytest.raises(Unauthenticated, match="expired"):
         tokens.identify(ended)
     limited = next(one for one in tokens.files.value.tokens.values() if one.name == "b")
-    assert (limited.themes, limited.scope) == (Themes.of([(1, 9), (20, 20)]), Scope.OPERATE)
+    themes = Themes.of([(1, 9), (20, 20), (3159753541, 3159753541)])  # with `schedule.20`
+    assert (limited.themes, limited.scope) == (themes, Scope.OPERATE)
 
 
 @pytest.mark.parametrize(

@@ -24,8 +24,9 @@ RANGES = st.lists(st.tuples(st.integers(0, 40), st.integers(0, 40)).map(sorted).
 )
 def test_each_scope_includes_those_below(scope: Scope, allowed: set[Scope]) -> None:
     principal = Principal("one", scope)
-    assert {one for one in Scope if principal.may(one)} == allowed
-    for one in Scope:
+    ordered = (READ, CALL, OPERATE, ADMIN)  # `enqueue` stands apart
+    assert {one for one in ordered if principal.may(one)} == allowed
+    for one in ordered:
         if one in allowed:
             principal.require(one)
         else:
