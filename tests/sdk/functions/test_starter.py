@@ -69,7 +69,7 @@ async def test_a_start_is_refused_without_a_cluster() -> None:
         invite._prepare("admins", key="k")
     for name, value in {"key": "", "group": "", "priority": -1, "after": "2h"}.items():
         with pytest.raises(ValueError, match=name):
-            invite.options(**{name: value})._prepare("admins")
+            await invite.options(**{name: value}).start("admins")
 
 
 @pytest.mark.live

@@ -38,7 +38,7 @@ async def test_a_cancelled_run_holds_its_key_until_it_ends(app, ritornello_serve
         run = await hold.start(key="14C")
         await running.advance("1m")
         await run.cancel()
-        with pytest.raises(KeyConflict, match=f" {run.id} is cancelled") as caught:
+        with pytest.raises(KeyConflict, match=f"session {run.id} is cancelled") as caught:
             await hold.start(key="14C")
         assert caught.value.phase == "cancelled"
         with pytest.raises(KeyConflict):
@@ -58,7 +58,7 @@ async def test_the_command_line_refuses_the_key_of_a_cancelled_run(app, ritornel
         await run.cancel()
         shell = Shell(ritornello_server.url)
         answer = await asyncio.to_thread(shell, "runs", "start", "hold", "--key", "14C")
-    assert f"run {run.id} is cancelled" in answer.errors
+    assert f"session {run.id} is cancelled" in answer.errors
 
 
 @pytest.mark.parametrize("kills", [False, True])
