@@ -9,6 +9,7 @@ import pytest
 
 from ritornello.values.data import PayloadType
 from tests.sdk.values.generator import Generator, described
+from tests.suite.tiers import slow_except
 
 
 def calls_in(work: Callable[[], object]) -> int:
@@ -33,12 +34,12 @@ def cost_of(payload: PayloadType, value: object) -> int:
     return calls_in(lambda: payload.read(payload.write(value)))
 
 
-@pytest.mark.parametrize("seed", range(200))
+@pytest.mark.parametrize("seed", slow_except(range(200), *range(40)))
 def test_a_value_arrives_unchanged_or_is_refused(seed: int) -> None:
     check_values(Generator(seed), depth=1 + seed % 4)
 
 
-@pytest.mark.parametrize("seed", range(150))
+@pytest.mark.parametrize("seed", slow_except(range(150), *range(30)))
 def test_a_small_lossy_value_arrives_unchanged_or_is_refused(seed: int) -> None:
     """In a large type, the refusal of one part would hide the loss of another."""
     check_values(Generator(seed, lossy_share=0.5), depth=1)
