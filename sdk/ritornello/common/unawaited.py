@@ -6,7 +6,7 @@ import sys
 from collections.abc import Callable, Coroutine
 from contextvars import ContextVar
 from functools import wraps
-from typing import Any, ParamSpec, TypeVar
+from typing import Any, ParamSpec, TypeVar, cast
 
 P = ParamSpec("P")
 T = TypeVar("T")
@@ -16,6 +16,7 @@ Calls = list[tuple[Coroutine[Any, Any, Any], str]]  # each with its name
 _TURNS_MAX = 10  # each nested task, as of `gather` or `wait_for`, begins a turn of the loop later
 
 _handler_calls: ContextVar[Calls | None] = ContextVar("ritornello_handler_calls", default=None)
+_originals: dict[Callable[..., Any], Callable[..., Any]] = {}  # by their wrappers
 
 
 class MissingAwait(RuntimeError):
@@ -48,7 +49,13 @@ def awaited(method: Callable[P, Coroutine[Any, Any, T]]) -> Callable[P, Coroutin
     def call(*args: P.args, **kwargs: P.kwargs) -> Coroutine[Any, Any, T]:
         return watched(method(*args, **kwargs), name)
 
+    _originals[call] = method
     return coroutine_function(call)
+
+
+def unwatched(method: F) -> F:
+    """A method without `awaited`, for a blocking call, which cannot lack its `await`."""
+    return cast("F", _originals.get(method, method))
 
 
 def coroutine_function(call: F) -> F:

@@ -37,7 +37,7 @@ def test_the_list_of_commands_is_complete() -> None:
     subcommands = {words[1] for words in ALL if words[:1] == ("sessions",) and len(words) > 1}
     assert subcommands == {
         *("list", "count", "find", "show", "send", "store", "park", "unpark"),
-        "remove",
+        *("remove", "cancel", "bring-forward", "set-priority"),
     }
 
 
