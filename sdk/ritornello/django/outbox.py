@@ -55,7 +55,7 @@ def start_on_commit(function: Startable[P], /, *args: P.args, **kwargs: P.kwargs
 
 
 def refuse_in_atomic(work: str, instead: str) -> None:
-    """Raise RuntimeError if the program is in an `atomic` block. That of a test does not count."""
+    """Raise RuntimeError if the program is in an `atomic` block. Ignores a test's transaction."""
     for connection in connections.all(initialized_only=True):
         if connection.in_atomic_block and is_open(connection):
             raise RuntimeError(

@@ -16,7 +16,7 @@ class Handle:
     """An object with a connection, which is stored as plain data."""
 
     def _as_data(self) -> object:
-        """What is stored in its place. None if it cannot be stored."""
+        """The stored substitute. None if it cannot be stored."""
 
 
 class MakesHandles:
