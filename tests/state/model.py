@@ -1275,7 +1275,7 @@ class Model:
             session.start, session.starts = None, []
             seen = None if self.is_run(session) else 0
             dropped, _ = self._drop_messages(session, Act.REMOVE, seen)
-            self._remove(session, Act.CANCEL)
+            self._remove_as_cancelled(session, Act.CANCEL)
         return Cancelled(session.session_id, ended=True, dropped_messages=dropped)
 
     def _is_cancelled_job(self, session: ModelSession) -> bool:
@@ -1284,7 +1284,11 @@ class Model:
     def _end_cancelled(self, session: ModelSession, act: Act) -> Stored:
         self._forget_key_if_used(session, session.epoch)
         self._close_inbox(session, Act.REMOVE, 0)
-        return Stored(session.session_id, self._remove(session, act), self.now_ms, parked=False)
+        revision = self._remove_as_cancelled(session, act)
+        return Stored(session.session_id, revision, self.now_ms, parked=False)
+
+    def _remove_as_cancelled(self, session: ModelSession, act: Act) -> int:
+        return self._remove(session, act)
 
     def do_SetPriority(self, operation: SetPriority) -> Result:  # noqa: N802
         if not 0 <= operation.priority <= 65_535:

@@ -307,6 +307,10 @@ class DeclaringModel(Model):
         self._note_end(session, is_abandoned=False)
         return result
 
+    def _remove_as_cancelled(self, session: ModelSession, act: Act) -> int:
+        self._note_end(session, is_abandoned=False)
+        return super()._remove_as_cancelled(session, act)
+
     def _note_end(self, session: ModelSession, is_abandoned: bool) -> None:
         function = self.state.functions.get(session.theme)
         if function is not None and session.key == SCHEDULE_KEY:

@@ -72,7 +72,7 @@ def test_a_command_without_the_option_deletes_no_message(
 ) -> None:
     client.send((theme, "ann"), "said", "hello", start="")
     run(shell, theme, "cat")
-    assert parked(client) == [("said", b"hello")]
+    assert parked(client, theme) == [("said", b"hello")]
 
 
 def test_a_command_can_receive_messages(shell: Shell, client: Client, theme: int) -> None:
