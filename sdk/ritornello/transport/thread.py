@@ -22,7 +22,7 @@ T = TypeVar("T")
 _log = Log("ritornello")
 
 _STOP_S = 10.0
-_LAST_TURNS_S = 0.02
+_TLS_CLOSE_S = 0.02
 
 
 def new_loop() -> asyncio.AbstractEventLoop:
@@ -110,12 +110,17 @@ class CoreThread:
     """A thread that runs an event loop until it is stopped, or the loop fails."""
 
     def __init__(
-        self, name: str, last: Callable[[], Coroutine[Any, Any, None]] | None = None
+        self,
+        name: str,
+        last: Callable[[], Coroutine[Any, Any, None]] | None = None,
+        *,
+        has_tls: bool = False,
     ) -> None:
         """`last` runs at the end, even after a failure."""
         self.loop: asyncio.AbstractEventLoop
         self.mailbox: Mailbox
         self._last = last
+        self._has_tls = has_tls
         self._thread = threading.Thread(target=self._run, name=name, daemon=True)
         self._is_stopped = False
         self._waiting: set[Future[Any]] = set()
@@ -166,8 +171,8 @@ class CoreThread:
             task.cancel()
         if tasks:
             self.loop.run_until_complete(asyncio.wait(tasks))
-        # Connections need a few more iterations of the loop to close, especially with TLS.
-        self.loop.run_until_complete(asyncio.sleep(_LAST_TURNS_S))
+        # Connections need a few more iterations of the loop to close. TLS also needs an answer.
+        self.loop.run_until_complete(asyncio.sleep(_TLS_CLOSE_S if self._has_tls else 0))
 
     def _fail_waiting(self) -> None:
         """Fail the calls that the loop did not start before it stopped."""

@@ -6,14 +6,17 @@ import threading
 import time
 from concurrent.futures import CancelledError, Future
 from functools import partial
+from pathlib import Path
 
 import pytest
+import trustme
 
 import ritornello.sync
 from ritornello import Options
 from ritornello.errors import ClientClosed, DeadlineExceeded, RitornelloError
 from ritornello.testing import LocalServer
 from ritornello.transport.thread import CoreThread, run_in_thread
+from tests.api.servers import server
 
 pytestmark = pytest.mark.live
 
@@ -141,3 +144,16 @@ async def test_a_cancelled_close_logs_nothing(caplog: pytest.LogCaptureFixture) 
     await asyncio.sleep(0.01)
     gc.collect()
     assert caplog.text == ""
+
+
+@pytest.mark.parametrize("authority", [None, trustme.CA()], ids=["plain", "TLS"])
+async def test_connections_close_before_the_loop(
+    tmp_path: Path, authority: trustme.CA | None
+) -> None:
+    async with (
+        server(tmp_path, authority=authority) as node,
+        ritornello.Client(node.url, tls=node.client_ssl) as client,
+    ):
+        await client.new("ship", after=0)
+        await client.theme("ship")  # over HTTP
+    gc.collect()  # an open transport warns, which fails the test
