@@ -13,7 +13,7 @@ from ritornello.common.names import theme_number
 from ritornello.common.times import duration_of
 from ritornello.common.times import seconds_of as seconds_of  # noqa: PLC0414 - exported
 from ritornello.models import Trace
-from ritornello.runs.masking import mask_urls
+from ritornello.runs.masking import mask_credentials
 from ritornello.values.class_marks import with_mark
 from ritornello.values.data import Structured, is_structured
 from ritornello.values.messages import write_message
@@ -142,9 +142,9 @@ def progress_of(data: Value) -> bytes:
 
 
 def reason_of(reason: str | BaseException) -> str:
-    """Mask a reason's URLs, cut it to the cluster's limit, and replace invalid Unicode."""
+    """Mask a reason's credentials, cut it to the cluster's limit, and replace invalid Unicode."""
     text = str(reason) if isinstance(reason, BaseException) else reason
-    return mask_urls(text)[: limits.REASON_CHARS].encode(errors="replace").decode()
+    return mask_credentials(text)[: limits.REASON_CHARS].encode(errors="replace").decode()
 
 
 def count_of(count: int) -> int:

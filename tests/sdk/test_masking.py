@@ -1,11 +1,20 @@
-"""The passwords and query values of URLs in errors are not stored."""
+"""The credentials in the URLs and headers of errors are not stored."""
 
+import http.client
 from dataclasses import dataclass
 
+import aiohttp
+import h11
+import httpx2
 import pytest
+import requests
+from multidict import CIMultiDict, CIMultiDictProxy
+from yarl import URL
 
 from ritornello.functions.values.final import error_of, raised_of, with_shapes
-from ritornello.runs.masking import mask_urls
+from ritornello.runs.masking import mask_credentials
+
+TOKEN = "aBcD3fGh" * 3
 
 
 @pytest.mark.parametrize(
@@ -21,10 +30,20 @@ from ritornello.runs.masking import mask_urls
         ("mysql://app:12345@h/x?to=a@b", "mysql://app:***@h/x?to=***"),
         ("mysql://app:s?3@h", "mysql://app:***@h"),
         ("https://s3@h/shop.git", "https://***@h/shop.git"),
+        (f"https://h/services/T01/B02/{TOKEN}.", "https://h/services/T01/B02/***."),
+        ("https://h/webhooks/12/aB3-xY_z9Qw-Er7_tY1-uI0", "https://h/webhooks/12/***"),
+        (f"with url: /bot123:{TOKEN}/send (Caused", "with url: /bot123:***/send (Caused"),
+        (f"wss://h/v3/{'0f' * 16}?a=b", "wss://h/v3/***?a=***"),
+        ("Cookie: a=s3; b=s3\nHost: h", "Cookie: ***\nHost: h"),
+        ("['curl', '-H', 'x-api-key: s3', 'h']", "['curl', '-H', 'x-api-key: ***', 'h']"),
+        ('{"Private-Token":"s\\"3","n":1}', '{"Private-Token":"***","n":1}'),
+        ("[(b'cookie', b's3'), (b'host', b'h')]", "[(b'cookie', b'***'), (b'host', b'h')]"),
+        ("rejected Bearer eyJ0.s3-x for h", "rejected Bearer *** for h"),
+        (f"control characters. '/{TOKEN}\\n' (found", "control characters. '/***\\n' (found"),
     ],
 )
 def test_a_credential_is_masked(text, expected):
-    assert mask_urls(text) == mask_urls(expected) == expected
+    assert mask_credentials(text) == mask_credentials(expected) == expected
 
 
 @pytest.mark.parametrize(
@@ -35,10 +54,49 @@ def test_a_credential_is_masked(text, expected):
         "http://[::1]:80/anna@example.org",
         "ssh://git@h/shop.git",
         "https://h/a?empty=",
+        "https://h/orders/123e4567-e89b-12d3-a456-426614174000/report-2026-first-quarter.csv",
+        'File "/srv/shop/PaymentProcessingService.py", line 3',
+        "the Bearer token is missing; payment authorization: declined; invalid token: expired",
+        "{'Idempotency-Key': 'order-1', 'missing': ['cookie', 'milk']}",
     ],
 )
 def test_other_text_stays(text):
-    assert mask_urls(text) == text
+    assert mask_credentials(text) == text
+
+
+@pytest.mark.parametrize("name", ["Authorization", "Cookie", "X-Api-Key", "X-Auth-Token"])
+def test_headers_are_masked_as_libraries_print_them(name):
+    url = URL(f"https://h/hooks/{TOKEN}")
+    headers = {name: TOKEN}
+    request = aiohttp.RequestInfo(url, "GET", CIMultiDictProxy(CIMultiDict(headers)), url)
+    texts = [
+        repr(aiohttp.ClientResponseError(request, ())),
+        repr(httpx2.Headers(headers).raw),
+        repr(requests.Request("GET", str(url), headers).prepare().headers),
+    ]
+
+    # A key that was read from a file often ends with a line break.
+    value = f"{TOKEN}\n"
+    connection = http.client.HTTPConnection("h")
+    connection.putrequest("GET", "/")
+    for reject in (
+        lambda: requests.Request("GET", str(url), {name: value}).prepare(),
+        lambda: connection.putheader(name, value),
+        lambda: h11.Request(method="GET", target="/", headers=[(name, value)]),
+    ):
+        with pytest.raises((ValueError, h11.LocalProtocolError)) as rejected:
+            reject()
+        texts.append(str(rejected.value))
+
+    assert all(TOKEN in text for text in texts)
+    assert [text for text in map(mask_credentials, texts) if TOKEN in text] == []
+
+
+def test_a_header_in_an_attribute_is_masked():
+    error = ConnectionError()
+    vars(error).update(authorization="A-17", headers={"Authorization": "s3", "Host": "h"})
+    masked = {"Authorization": "***", "Host": "h"}
+    assert raised_of(error).vars == {"authorization": "A-17", "headers": masked}
 
 
 @dataclass

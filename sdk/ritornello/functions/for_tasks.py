@@ -41,7 +41,7 @@ from ritornello.functions.views import status_of
 from ritornello.limits import PAUSE_MAX_MS, PAUSE_MS
 from ritornello.models import SessionView
 from ritornello.runs.failures import all_failures
-from ritornello.runs.masking import mask_urls
+from ritornello.runs.masking import mask_credentials
 from ritornello.runs.records import Call
 from ritornello.sessions.bridge import run
 from ritornello.sessions.calls import session_of
@@ -69,7 +69,7 @@ __all__ = [
     "is_in_function",
     "make_queue",
     "mark_final",
-    "mask_urls",
+    "mask_credentials",
     "outside_of_run",
     "refuse_renamed",
     "step_key",

@@ -16,7 +16,7 @@ from ritornello.functions.hooks import Hooks
 from ritornello.functions.log import log
 from ritornello.models import Cause
 from ritornello.runs.lines import error_line
-from ritornello.runs.masking import mask_urls
+from ritornello.runs.masking import mask_credentials
 from ritornello.runs.records import NEEDS_DATABASE
 from ritornello.sessions.client import Client
 from ritornello.sessions.session_base import HeldSession
@@ -83,7 +83,7 @@ class Need(Hooks):
             try:
                 self._ask()
             except Exception as error:  # noqa: BLE001 - each driver has its own errors
-                why = error_line(type(error).__name__, mask_urls(str(error)))
+                why = error_line(type(error).__name__, mask_credentials(str(error)))
                 self.trouble = f"waiting for {self._name}: {why}"
             else:
                 self.trouble = ""

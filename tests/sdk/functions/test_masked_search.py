@@ -1,4 +1,4 @@
-"""Fails in each way with credentials in a URL, and searches three nodes for these."""
+"""Fails in each way with credentials in a URL and a header, and searches three nodes for these."""
 
 import asyncio
 
@@ -15,9 +15,9 @@ class Declined(Exception): ...
 
 
 @pytest.mark.timeout(240)
-async def test_no_password_or_query_value_of_an_error_reaches_a_node(tmp_path):
-    password, api_key, path = marker(), marker(), marker()
-    url = f"https://app:{password}@127.0.0.1/{path}?page=2&api_key={api_key}"
+async def test_no_credential_of_an_error_reaches_a_node(tmp_path):
+    secret, host = marker(), marker()
+    url = f"https://app:{secret}@{host}/hooks/{secret}?api_key={secret} X-Api-Key: {secret}"
     causes = asyncio.Queue()
 
     async def request(how: str) -> None:
@@ -29,7 +29,7 @@ async def test_no_password_or_query_value_of_an_error_reaches_a_node(tmp_path):
         if how == "final":
             vars(error).update(request={"urls": [url]}, output=url.encode())
             error.add_note(url)
-        raise error from OSError(f"postgresql://app:{password}@127.0.0.1/shop")
+        raise error from OSError(f"postgresql://app:{secret}@127.0.0.1/shop")
 
     async with searched_cluster(tmp_path) as nodes:
         app = App(nodes.cluster.urls)
@@ -62,6 +62,6 @@ async def test_no_password_or_query_value_of_an_error_reaches_a_node(tmp_path):
                 await asyncio.sleep(0.05)
         everything = await nodes.everything()
 
-    assert places_in(everything, password, api_key) == []
-    places = " ".join(places_in(everything, path))
+    assert places_in(everything, secret) == []
+    places = " ".join(places_in(everything, host))
     assert [one for one in ("journal", "backup", "/steps", "ended=true") if one not in places] == []

@@ -43,7 +43,7 @@ from ritornello.functions.for_tasks import (
     HeldRun,
     QueuedTask,
     mark_final,
-    mask_urls,
+    mask_credentials,
     outside_of_run,
 )
 from ritornello.sessions.bridge import run
@@ -196,7 +196,7 @@ class _Execution:
     async def _fail(self, error: BaseException, *, is_last: bool) -> None:
         kind = type(error)
         earlier = self._progress
-        trace = mask_urls("".join(format_exception(error)))[-_TRACE_CHARS:]
+        trace = mask_credentials("".join(format_exception(error)))[-_TRACE_CHARS:]
         failure = Failure(
             f"{kind.__module__}.{kind.__qualname__}",
             trace.encode(errors="backslashreplace").decode(),

@@ -13,7 +13,7 @@ from ritornello.functions.backend.interface import Hang
 from ritornello.functions.execution.frames import is_of_program, line_of, package_of
 from ritornello.functions.values.final import first_error
 from ritornello.runs.causes import with_own_place
-from ritornello.runs.masking import mask_urls
+from ritornello.runs.masking import mask_credentials
 
 _LINES_MAX = 3  # the most lines that a reason names
 _STACKS_MAX = 10  # a run may have thousands of tasks
@@ -52,7 +52,7 @@ def place_of_error(error: BaseException, package: str) -> str:
 
 def trace_to_store(trace: str, place: str, chars_max: int) -> str:
     """The masked end of a traceback, with the program's own line, as valid Unicode."""
-    end = mask_urls(trace)[-chars_max:]
+    end = mask_credentials(trace)[-chars_max:]
     # The name of a file may not be valid Unicode.
     return with_own_place(end, place).encode(errors="backslashreplace").decode()
 

@@ -16,7 +16,7 @@ from msgspec.structs import replace
 
 from ritornello.functions.values.shapes import Restorer, Shape, full_name, shape_of
 from ritornello.runs.lines import error_line
-from ritornello.runs.masking import mask_urls
+from ritornello.runs.masking import MASK, is_secret_header, mask_credentials
 from ritornello.runs.records import Raised
 
 Final = type[Exception] | tuple[type[Exception], ...]
@@ -30,7 +30,7 @@ _NO_JSON = (msgspec.MsgspecError, TypeError, ValueError, RecursionError)
 def raised_of(error: Exception) -> Raised:
     """Record an error of a step, without attributes that are too large or not JSON.
 
-    URLs are masked, in its text and in all attributes.
+    Credentials are masked, in its text and in all attributes.
     """
     return _record(error, _plain_and_masked)
 
@@ -45,7 +45,7 @@ def _record(error: Exception, to_json: Callable[[Any], Any]) -> Raised:
     size = len(msgspec.json.encode((text, args)))
     for attribute, value in _attributes(error).items():
         with suppress(*_NO_JSON):
-            plain = to_json({attribute: value})
+            plain = _plain({attribute: to_json(value)})
             size += len(msgspec.json.encode(plain))
             if size <= RECORD_BYTES:
                 attributes |= plain
@@ -205,7 +205,7 @@ def _members(kind: type) -> set[str]:
 def _text(error: Exception) -> str:
     """Return the text of an error, masked, shortened and as valid Unicode."""
     try:
-        text = mask_urls(str(error)).encode(errors="backslashreplace")
+        text = mask_credentials(str(error)).encode(errors="backslashreplace")
     except Exception:  # noqa: BLE001 - `__str__` may raise anything
         return ""
     if len(text) <= _VALUE_BYTES:
@@ -230,13 +230,17 @@ def _plain_and_masked(value: Any) -> Any:  # noqa: ANN401 - any value
 def _mask_members(value: object) -> object:
     match value:
         case str():
-            return mask_urls(value)
+            return mask_credentials(value)
         case bytes():
             text = value.decode(errors="surrogateescape")
-            return mask_urls(text).encode(errors="surrogateescape")
+            return mask_credentials(text).encode(errors="surrogateescape")
         case list() | tuple():
             return [*map(_mask_members, value)]
         case dict():
-            return {_mask_members(key): _mask_members(member) for key, member in value.items()}
+            return {_mask_members(key): _mask_entry(key, member) for key, member in value.items()}
         case _:
             return value
+
+
+def _mask_entry(key: object, value: object) -> object:
+    return MASK if isinstance(value, str) and is_secret_header(key) else _mask_members(value)
