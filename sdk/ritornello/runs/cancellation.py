@@ -9,7 +9,7 @@ from collections.abc import Iterable
 from msgspec.structs import replace
 
 from .failures import is_death, is_timeout, is_unstarted
-from .records import CANCEL, Call, Record, call_of, is_hand_back, record_of
+from .records import CANCEL, CONTINUES_LATER, Call, Record, call_of, is_hand_back, record_of
 from .repairs import Operation, waking
 from .sessions import Cause, Session
 
@@ -86,5 +86,6 @@ def _is_blank(record: Record) -> bool:
 def _is_interruption(end: Cause) -> bool:
     """Whether an attempt may have ended during a step, without a record of that."""
     if end.cause == "shutdown":
-        return not is_hand_back(end.reason) and not is_unstarted(end)
+        is_later = end.reason.startswith(CONTINUES_LATER)
+        return not (is_later or is_hand_back(end.reason) or is_unstarted(end))
     return is_death(end.cause, end.reason) or is_timeout(end.reason)

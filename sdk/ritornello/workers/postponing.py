@@ -6,7 +6,7 @@ it would delete the received messages, and reset the failure count.
 
 from ritornello.common.interruptions import LaterBase, delay_of, only_in
 from ritornello.models import UnreadableMessage
-from ritornello.runs.records import CONTINUES_LATER
+from ritornello.runs.records import continues_later
 from ritornello.sessions.session_base import HeldSession
 from ritornello.verdicts import ParkMessage, Store, Verdict
 
@@ -33,7 +33,7 @@ def store_for(error: BaseException | None, session: HeldSession) -> Store | None
         return None
 
     after_s = max(delay_of(later), _DELAY_MIN_S)
-    reason = f"{CONTINUES_LATER}: {later.reason}" if later.reason else CONTINUES_LATER
+    reason = continues_later(later.reason)
     if later.group and not session.group:
         _warn_of_no_group(session)
     return Store(after_s, reason, "shutdown", pause_group=later.group and bool(session.group))

@@ -262,14 +262,35 @@ async def test_the_count_begins_anew_after_the_run_has_failed(app, ritornello_se
     assert attempts == [1, 1]
 
 
-async def test_the_count_begins_anew_after_later(app, run_to_end):
-    bank = Bank(ConnectionError(), ritornello.Later("1h"), ConnectionError())
+@pytest.mark.parametrize("limited", ["function", "sealed function", "step"])
+@pytest.mark.parametrize("group", [False, True])
+async def test_later_keeps_the_count(ritornello_server, limited, group):
+    app = ritornello.App(secrets="A" * 43)
+    bank = Bank(*[ConnectionError(), ritornello.Later("1h", "a 429", group=group)] * 9)
+    step = app.step.options(max_attempts=3) if limited == "step" else app.step
 
-    @app.function
+    @app.function(max_attempts=3, sealed=limited == "sealed function")
     async def pay() -> int:
-        return await app.step.options(max_attempts=2)(bank.charge, 999)
+        return await step(bank.charge, 999)
 
-    assert await run_to_end(app, pay) == 999
+    async with ritornello_server.run(app) as running:
+        run = await pay.start(group="bank")
+        await running.advance("30m")
+        assert (await run.status()).phase == "sleeping"
+        with pytest.raises(RunParked):
+            await run.result()
+    assert bank.charges == 5
+
+
+async def test_a_step_that_ends_after_later_resets_the_count(app, run_to_end):
+    errors = ConnectionError(), ritornello.Later("1h")
+    first, second = Bank(*errors), Bank(*errors)
+
+    @app.function(max_attempts=2)
+    async def pay() -> int:
+        return await app.step(first.charge, 1) + await app.step(second.charge, 2)
+
+    assert await run_to_end(app, pay) == 3
 
 
 async def test_a_warning_precedes_a_step_that_a_kill_may_have_cut_off(
@@ -295,11 +316,11 @@ async def test_failures_before_later_do_not_fill_the_journal(app, ritornello_ser
 
     @app.function
     async def pay() -> int:
-        return await app.step.options(max_attempts=2)(bank.charge, 999)
+        return await app.step.options(max_attempts=20)(bank.charge, 999)
 
     async with ritornello_server.run(app) as running:
         run = await pay.start()
         await running.advance("6h")
         session = await (await app._opened()).get(run.id)
-        assert sum(b'"tried"' in chunk for chunk in session.chunks) == 4
+        assert sum(b'"tried"' in chunk for chunk in session.chunks) == 3
         assert await run.result() == 999

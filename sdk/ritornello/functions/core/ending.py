@@ -48,7 +48,15 @@ from ritornello.functions.values.final import is_final, summary_of
 from ritornello.limits import PAUSE_MS
 from ritornello.models import Cause, Policy, SessionView
 from ritornello.runs.choices import Choices
-from ritornello.runs.records import CONTINUES_LATER, HANDED_BACK, NEEDS_SECRET, in_a_row, own_reason
+from ritornello.runs.records import (
+    CONTINUES_LATER,
+    HANDED_BACK,
+    NEEDS_SECRET,
+    WAITS_FOR_KEY,
+    continues_later,
+    in_a_row,
+    own_reason,
+)
 from ritornello.runs.status import WAS_CANCELLED
 from ritornello.verdicts import Park, Remove, Store, Verdict
 
@@ -280,6 +288,8 @@ def _store_for(later: Later, run: Circumstances) -> Store:
     if run.deadline_ms is not None and run.deadline_ms > run.now_ms:
         after_s = min(after_s, (run.deadline_ms - run.now_ms) / 1000)
     pauses_group = later.group and bool(run.view.group)
+    if run.failures > 1 and later.reason != WAITS_FOR_KEY:  # a plain `Store` would reset the count
+        return Store(after_s, continues_later(later.reason), "shutdown", pause_group=pauses_group)
     default = "it has paused its group" if pauses_group else CONTINUES_LATER
     return Store(after_s, own_reason(later.reason) or default, pause_group=pauses_group)
 

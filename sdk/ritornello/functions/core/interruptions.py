@@ -23,8 +23,8 @@ class Later(LaterBase, Exception):  # the reference shows only public bases
     handler is then retried. With `group=True`, no other run or session of the same theme and group
     begins or continues until then. Those that are already executing are not interrupted.
 
-    A handler waits at least a second, and gets its messages again. Its failure count stays
-    unchanged, unless it pauses its group: that resets the count.
+    The failure count stays unchanged. A handler waits at least a second, and gets its messages
+    again.
     """
 
     def __init__(self, after: Seconds, reason: str = "", *, group: bool = False) -> None:

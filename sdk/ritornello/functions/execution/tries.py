@@ -54,7 +54,7 @@ class Tries(NamedTuple):
             except Exception as error:
                 if unreachable := hand_back_for(error):
                     raise unreachable from None
-                if is_recorded and isinstance(error, Park | Later):
+                if is_recorded and isinstance(error, Park):
                     await record_failures(0)  # when the run continues, the step begins anew
                 if self.attempts is None or isinstance(error, (Park, Later, PutOff, *final)):
                     raise

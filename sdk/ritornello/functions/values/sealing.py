@@ -18,6 +18,7 @@ from ritornello.runs.checksums import call_key
 from ritornello.runs.failures import is_builtin_reason
 from ritornello.runs.questions import ASK
 from ritornello.runs.records import (
+    CONTINUES_LATER,
     Call,
     Raised,
     Record,
@@ -117,6 +118,8 @@ def readable_reason(reason: str, error: str, earlier: Sequence[str]) -> str:
     last = error_in(reason)
     if is_builtin_reason(last) or _PLAIN_RECEIVER.fullmatch(last) or last in earlier:
         return reason
+    if reason.startswith(CONTINUES_LATER):
+        return CONTINUES_LATER
     return reason.removesuffix(last) + (only_type(error) if last == error else HIDDEN)
 
 
