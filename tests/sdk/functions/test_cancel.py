@@ -5,6 +5,7 @@ import os
 import sys
 import threading
 import time
+from contextlib import suppress
 from subprocess import PIPE, Popen
 
 import pytest
@@ -614,6 +615,119 @@ async def test_a_parked_child_causes_no_refund(ritornello_server, app, repair, w
         await ((await ship.get("1")).unpark() if repair == "unpark" else run.cancel())
         await running.advance("1h")
     assert done == (["ship"] if repair == "unpark" else ["refund"])
+
+
+async def _within(run) -> None:
+    async with asyncio.timeout(3600):
+        await run.result()
+
+
+async def _in_group(run) -> None:
+    async with asyncio.TaskGroup() as group:
+        group.create_task(run.result(timeout="1h"))
+
+
+_TIMED_WAITS = {
+    "result": lambda _, run: run.result(timeout="1h"),
+    "results": lambda app, run: app.results([run], timeout="1h"),
+    "group": lambda _, run: _in_group(run),
+    "timeout": lambda _, run: _within(run),
+    "wait_for": lambda _, run: asyncio.wait_for(run.result(), 3600),
+}
+
+
+@pytest.mark.parametrize(
+    ("wait", "is_cancelled"), [*((wait, False) for wait in _TIMED_WAITS), ("result", True)]
+)
+async def test_a_late_child_causes_no_refund(ritornello_server, app, wait, is_cancelled):
+    done = []
+
+    @app.function
+    async def ship() -> None:
+        await app.sleep("150m")
+        await app.step(done.append, "ship")
+
+    @app.function(max_attempts=3)  # enough only if each attempt waits again
+    async def order() -> None:
+        is_shipped = False
+        try:
+            await _TIMED_WAITS[wait](app, await ship.start())
+            is_shipped = True
+        finally:
+            await app.step(done.append, "thank" if is_shipped else "refund")
+
+    async with ritornello_server.run(app) as running:
+        run = await order.start()
+        await running.advance("90m")
+        assert done == []
+        if is_cancelled:
+            await run.cancel()
+        await running.advance("1d")
+    assert done == (["refund"] if is_cancelled else ["ship", "thank"])
+
+
+@pytest.mark.parametrize("kills", [False, True])
+@pytest.mark.parametrize("cancels_in", ["except", "finally"])
+async def test_a_parent_that_cancels_a_late_child_cleans_up(
+    ritornello_server, app, cancels_in, kills
+):
+    done = []
+
+    @app.function
+    async def ship() -> None:
+        await app.sleep("2h")
+        await app.step(done.append, "ship")
+
+    @app.function(max_attempts=1)
+    async def order() -> None:
+        child = await ship.start()
+        try:
+            await child.result(timeout="1h")
+        except TimeoutError:
+            if cancels_in == "except":
+                await child.cancel()
+            raise
+        finally:
+            if cancels_in == "finally":
+                await child.cancel()
+            await app.step(done.append, "refund")
+
+    async with ritornello_server.run(app) as running:
+        if kills:
+            running.kill()
+        with pytest.raises(RunParked):
+            await (await order.start()).result()
+        await running.advance("1d")
+    assert set(done) == {"refund"}
+
+
+async def test_a_cleanup_that_has_begun_after_a_timeout_is_completed(ritornello_server, app):
+    done = []
+
+    async def wait_and_refund(child) -> None:
+        try:
+            await child.result(timeout="1h")
+        finally:
+            await app.step(done.append, "refund")
+            await app.sleep("1h")
+            await app.step(done.append, "apologise")
+
+    async def catching(child) -> None:  # writes the journal that 0.11.0 did without `suppress`
+        with suppress(TimeoutError):
+            await wait_and_refund(child)
+
+    @app.function
+    async def ship() -> None:
+        await app.sleep("7d")
+
+    @app.function(max_attempts=1)
+    async def order() -> None:
+        await (wait_and_refund if done else catching)(await ship.start())
+
+    async with ritornello_server.run(app):
+        with pytest.raises(RunParked, match="DeadlineExceeded"):
+            await (await order.start()).result()
+    assert done == ["refund", "apologise"]
 
 
 async def test_a_function_that_catches_a_parked_child_cleans_up(ritornello_server, app):

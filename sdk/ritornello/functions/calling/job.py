@@ -4,6 +4,7 @@ Apps with and without an event loop use the same coroutines. When a durable func
 calls become steps of its run.
 """
 
+import sys
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Iterator, Mapping
 from contextlib import contextmanager, suppress
@@ -32,6 +33,7 @@ from ritornello.functions.core.waits import Wait
 from ritornello.functions.execution.awaited import One
 from ritornello.functions.execution.context import Task, current, refuse
 from ritornello.functions.execution.current import step_key
+from ritornello.functions.execution.left_waits import mark_handled
 from ritornello.functions.execution.operations import (
     await_runs,
     do,
@@ -305,6 +307,8 @@ class JobBase(CallerBase, Handle):
     ) -> None:
         """Like `_change`. In a function, it is no error if it comes too late: retries would too."""
         harmless = () if current.get() is None else (SessionNotFound, WrongPhase)
+        if name == "cancel":  # a cleanup that stops a late child need not wait for it
+            mark_handled(sys.exception())
 
         async def work() -> None:
             with suppress(*harmless), if_missing(self._why_gone):

@@ -12,13 +12,14 @@ from zlib import crc32
 import msgspec
 from msgspec.structs import replace
 
-from ritornello.errors import RunParked
+from ritornello.errors import DeadlineExceeded, RunParked
 from ritornello.functions.core.interruptions import Cancelled, follows
 from ritornello.functions.core.waits import (
     Branch,
 )
 from ritornello.functions.definition import Definition
 from ritornello.functions.execution.clean_ups import may_catch, works_for_clean_up
+from ritornello.functions.execution.left_waits import leaves_runs, mark_handled
 from ritornello.functions.execution.tries import Tries
 from ritornello.functions.log import log
 from ritornello.functions.values.exact import exact_checksums
@@ -42,8 +43,8 @@ _SAME_KEY = (
     "object differs. If such a value must count, let a step return it, and pass it as an argument"
 )
 _CLEAN_UP_PUT_OFF = (
-    "the cleanup has not run, because the parked run can still do its work. Unpark it, or cancel "
-    "this run. To give up at once, catch RunParked"
+    "the cleanup has not run, because the awaited run can still do its work. Let that run end, or "
+    "cancel this one. To give up at once, catch this error, and cancel the awaited run"
 )
 _UNORDERED = (
     "asyncio.as_completed got a set or an iterator of coroutines, so a replay could mix up their "
@@ -75,11 +76,12 @@ class Task(Branch):
         if threading.get_ident() != self.activation.thread:
             self.activation.refuse_thread(self.activation.program_line())
         self.has_operations = True
-        if (error := sys.exception()) is not None and follows(error, RunParked):
+        if (error := sys.exception()) is not None and leaves_runs(error):
             self._put_off_clean_up(error)
+            mark_handled(error)
 
     def _put_off_clean_up(self, error: BaseException) -> None:
-        """End the attempt instead of undoing steps for a child that somebody can still unpark."""
+        """End the attempt instead of undoing steps for a child that is late or parked."""
         activation = self.activation
         cancel_ms = activation.scheduler.cancel_ms
         is_cancelled = cancel_ms is not None and cancel_ms <= activation.clock_ms
@@ -87,8 +89,10 @@ class Task(Branch):
             return
         if not isinstance(error, Exception) or isinstance(error, activation.definition.final):
             return
-        if works_for_clean_up() and not may_catch(RunParked) and not may_catch(type(error)):
+        kinds = (RunParked,) if follows(error, RunParked) else (DeadlineExceeded, TimeoutError)
+        if works_for_clean_up() and not any(map(may_catch, (*kinds, type(error)))):
             error.add_note(_CLEAN_UP_PUT_OFF)
+            activation.scheduler.drop_timeouts()
             activation.stop(error)
 
     def count(self) -> int:

@@ -3,6 +3,7 @@
 Each gets its number when the function calls it, and begins when the function awaits it.
 """
 
+import asyncio
 import os
 from collections.abc import Callable, Coroutine
 from contextlib import suppress
@@ -38,6 +39,7 @@ from ritornello.functions.execution.frames import (
 from ritornello.functions.execution.guard.changed_ids import ChangedIds
 from ritornello.functions.execution.guard.watching import look, look_after, warn
 from ritornello.functions.execution.leaks import warn_if_plain_run
+from ritornello.functions.execution.left_waits import mark_left
 from ritornello.functions.execution.results import not_stored
 from ritornello.functions.execution.tries import ONCE, Tries
 from ritornello.functions.log import log
@@ -371,10 +373,14 @@ async def await_runs(
         wait.late = awaited.late(record)
 
     ask(activation, wait)
-    await activation.wait(wait)
-    if activation.children.has_heard_sealed:
-        warn_if_plain_run(activation, "a sealed value of another run")
-    return _result_of(activation, wait, kind, (*OF_RUNS, *activation.definition.final))
+    try:
+        await activation.wait(wait)
+        if activation.children.has_heard_sealed:
+            warn_if_plain_run(activation, "a sealed value of another run")
+        return _result_of(activation, wait, kind, (*OF_RUNS, *activation.definition.final))
+    except (DeadlineExceeded, asyncio.CancelledError) as error:  # the latter for `asyncio.timeout`
+        mark_left(error)
+        raise
 
 
 def restart(task: Task, call: Call) -> NoReturn:
