@@ -132,12 +132,12 @@ def pytest_runtest_makereport(
 
 def _add_unseen(report: "pytest.TestReport", state: str, find: Callable[[], list[str]]) -> None:
     try:
-        found = find()
+        all_lines = find()
     except Exception as error:  # noqa: BLE001 - a test's mocks must not end the whole session
-        found = [f"cannot list them: {error!r}"]
+        all_lines = [f"cannot list them: {error!r}"]
 
-    sessions = [line for line in found if line.startswith("session ")]
-    runs = [line for line in found if not line.startswith("session ")]
+    sessions = [line for line in all_lines if line.startswith("session ")]
+    runs = [line for line in all_lines if not line.startswith("session ")]
     for noun, lines in (("session", sessions), ("run", runs)):
         if len(lines) > _UNSEEN_MAX:
             lines[_UNSEEN_MAX:] = [f"and {len(lines) - _UNSEEN_MAX:,} more"]

@@ -23,7 +23,7 @@ class ParkedMessage(NamedTuple):
     name: str
     data: bytes
     sent_ms: int
-    start: bytes | None  # of consecutive messages with one `start`, only the first has it
+    start: bytes | None  # None if the previous message has the same `start`
 
 
 class Discarded(NamedTuple):

@@ -126,7 +126,7 @@ class Policy:
         delay_ms = self.repeat_ms
         if self.backoff == Backoff.EXPONENTIAL:
             cap_ms = self.repeat_cap_ms
-            # The cap shortens only a first delay that nobody has chosen.
+            # The cap may shorten the default first delay, but not one that the user has set.
             if level >= PARKING_LEVEL and delay_ms != _REPEAT_MS:
                 cap_ms = max(cap_ms, delay_ms)
             # Every possible `repeat_cap_ms` is below 2**42 ms, so a larger shift is not needed.

@@ -95,7 +95,9 @@ def end_unserved(gateway: Gateway, worker: Worker) -> Iterator[Abandon | Receive
         chunk = gateway.first_chunk(session.session_id)
         call = _call_in(chunk)
         messages = gateway.state.messages(session.session_id)
-        used = [one for one in messages if one.is_notice or one.number in call.received]
+        used = [
+            message for message in messages if message.is_notice or message.number in call.received
+        ]
         used_bytes = sum(message.size_bytes for message in used)
         is_only_call = session.data_bytes - used_bytes == len(chunk) <= REMOVED_CALL_BYTES_MAX
         if call.at and is_only_call and session.phase is Phase.READY:

@@ -68,6 +68,7 @@ def _strictest(all_defaults: list[Settings]) -> Settings:
     """The strictest value of each limit that any of these defaults has."""
     limits = {}
     for name in _LIMITS:
-        if values := [defaults[name] for defaults in all_defaults if name in defaults]:
-            limits[name] = min(filter(None, values), default=0)
+        values = [defaults[name] for defaults in all_defaults if name in defaults]
+        if values:
+            limits[name] = min(filter(None, values), default=0)  # 0 means no limit
     return limits

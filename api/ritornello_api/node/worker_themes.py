@@ -12,7 +12,7 @@ from msgspec import DecodeError, Struct, msgpack
 
 from ritornello_api.node.readonly import State, Worker
 
-Settings = dict[str, int]  # of a policy, by name
+Settings = dict[str, int]  # a policy's settings, by name
 
 
 class _Handled(Struct, tag=True):

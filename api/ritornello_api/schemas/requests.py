@@ -481,7 +481,7 @@ class Send(Targeted, tag="send", kw_only=True):
     data: bytes = b""
     text: str | None = None
     start: bytes | None = None  # first chunk of the new session
-    group: Group | None = None  # of the new session; by default, that of the key's result
+    group: Group | None = None  # the new session's group; by default, the previous result's
 
     def fields_on(self, target: Target, _consumer: bytes | None) -> Fields:
         if self.start is not None and isinstance(target, int):

@@ -108,7 +108,8 @@ def _shown_history(session: Session) -> Sequence[HistoryEntry]:
     history = session.history
     if not history or history[-1].cause != Cause.PARKED:  # a shortcut for long scans
         return history
-    return history[: shown_length([(CAUSE_NAMES[one.cause], one.reason) for one in history])]
+    ends = [(CAUSE_NAMES[entry.cause], entry.reason) for entry in history]
+    return history[: shown_length(ends)]
 
 
 def _has_reason(reason: str, sought: str) -> bool:

@@ -42,7 +42,7 @@ class ParkedMessageMeters:
         self._is_celery_queue = is_celery_queue
         self._unlogged: Counter[_Topic] = Counter()
         self._last_ids: dict[_Topic, int] = {}
-        self._quiet: set[_Topic] = set()
+        self._muted: set[_Topic] = set()
 
     def on_applied(self, applied: Applied) -> None:
         if not applied.parkings and not applied.discarded:
@@ -56,7 +56,7 @@ class ParkedMessageMeters:
             if self._matters(message):
                 event = "evicted" if is_evicted else "expired"
                 self._add((event, message.theme_id), message.session_id, 1)
-        for topic in self._unlogged.keys() - self._quiet:
+        for topic in self._unlogged.keys() - self._muted:
             self._write(topic)
 
     def on_installed(self) -> None:
@@ -82,12 +82,12 @@ class ParkedMessageMeters:
 
     def _write(self, topic: _Topic) -> None:
         if topic not in self._unlogged:
-            self._quiet.remove(topic)
+            self._muted.remove(topic)
             return
 
         event, theme = topic
         last_id = session_text(self._last_ids.pop(topic))
         label = self._gateway.theme_label(theme)
         _log.warning(_TEXTS[event], label, self._unlogged.pop(topic), last_id)
-        self._quiet.add(topic)
+        self._muted.add(topic)
         asyncio.get_running_loop().call_later(LOG_PERIOD_S, self._write, topic)

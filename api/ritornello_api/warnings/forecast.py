@@ -90,7 +90,7 @@ def _take_samples(state: State, now_ms: int) -> Iterator[tuple[int, _Sample]]:
 
 
 def _keep_ms(state: State, theme: int) -> int:
-    """Only functions declare their `keep`. That of a handler shows in its results."""
+    """Only functions declare their `keep`. A handler's `keep` is inferred from its results."""
     if function := state.functions.get(theme):
         return function.deciding.keep_ms
     for result in _newest_results(state, theme):

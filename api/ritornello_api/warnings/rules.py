@@ -137,7 +137,7 @@ def of_peer_status(member: MemberStatus, *, has_leader: bool) -> Found:
 
     free = peer_status.disk_free_bytes
     total = peer_status.disk_bytes
-    # A node that reports a shortage of space gets the warning, whatever share is free.
+    # A node that reports a shortage of space gets the warning, even above the threshold.
     if free is not None and total and (peer_status.shortage or free < _DISK_LOW * total):
         yield ClusterWarning(
             "disk_full",

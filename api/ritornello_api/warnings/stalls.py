@@ -1,4 +1,4 @@
-"""Finds stalled themes: they have work that should advance, and none has for a while.
+"""Finds stalled themes: they have work to do, but no session has advanced for a while.
 
 The rule starts from this symptom, so it needs no list of causes. `stall_causes` explains a stall.
 
@@ -34,7 +34,7 @@ _OVERTAKEN_MS = HOUR_MS
 _UNTRIED_MS = 10 * MINUTE_MS  # longer than a supervisor's backoff between restarts of a worker
 _CHECK_MS = 10 * SECOND_MS  # time between two checks, while no theme is stalled
 _WARM_UP_MS = 30 * SECOND_MS  # after a node's start, so that workers can reconnect
-_HELD_MAX = 200  # sessions to read per consumer; those that it has held longest come first
+_HELD_MAX = 200  # sessions to read per consumer, the longest held first
 _SAMPLE = 20  # sessions to read per theme: with a setback, parked, and oldest
 _TURN = 50  # consumers or themes to read before other tasks may run
 
@@ -144,8 +144,8 @@ class Stalls:
         ids = [*held_ids, *watched]
         is_waiting = theme.counts[Phase.READY] > 0
         has_blocked_groups = is_waiting and theme.oldest_due_ms is None
-        # No index has the sessions of HTTP clients without a consumer name, or those that have
-        # blocked their group since before this node's start. But stuck sessions grow old.
+        # A session is in no index if an HTTP client without a consumer name holds it, or if it has
+        # blocked its group since before this node's start. So sample the oldest sessions.
         if has_blocked_groups or theme.counts[Phase.ACTIVE] > len(held_ids):
             ids += theme.id_index.after(0, _SAMPLE)
         if is_waiting and theme.policy.in_order:

@@ -78,7 +78,7 @@ def row_of(ended: Ended, end: int) -> Row | None:
     error = ""
     if ended.history or next_call or planned_ms:
         started_ms, failures, error = _attempts_of(ended, last, due_ms)
-    error = _summarised(last.error or error, ended, outcome)
+    error = _error_for_summary(last.error or error, ended, outcome)
 
     summary = Summary(
         end,
@@ -105,7 +105,7 @@ def row_of(ended: Ended, end: int) -> Row | None:
     return Row(summary, packed(details), until_ms)
 
 
-def _summarised(error: str, ended: Ended, outcome: FinalPhase) -> str:
+def _error_for_summary(error: str, ended: Ended, outcome: FinalPhase) -> str:
     """An error's message may contain personal data, so it must not outlast the details."""
     if error and ended.details != History.FULL and outcome is not FinalPhase.SKIPPED:
         return without_message(error, ended.chunks)

@@ -435,7 +435,7 @@ class FunctionWorker(WorkerShell[App]):
             add_async_work(worker, self._parts)
         else:
             # `def` functions need threads, which only the worker of `app.sync` has.
-            worker = self._app.sync.worker(self._concurrency, self._options)._mixed()
+            worker = self._app.sync.worker(self._concurrency, self._options)._create_mixed_worker()
         await self._work(worker, handle_signals=handle_signals)
 
 

@@ -54,9 +54,10 @@ class HandlerDefinition(JobDefinition):
         self.concurrency = concurrency
         self.call_id = id(call)  # the themes of one handler share its slots
         self.logged_conflict = ""  # between `batching` and the theme's policy
+
         self.theme = theme_of(theme)
         self.name = theme if isinstance(theme, str) else str(int(theme))
-        self.schedule_name = f"schedule.{self.name}"  # of the function for `every` or `cron`
+        self.schedule_name = f"schedule.{self.name}"  # names the function behind `every` or `cron`
         self.timeout_s = timeout_s
         self._keep_s = keep_s
         self.defaults = defaults  # of the theme's policy

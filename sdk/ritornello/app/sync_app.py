@@ -207,9 +207,9 @@ class FunctionWorker(WorkerShell[App]):
             run(self._leave())
 
     async def _run_both(self, *, handle_signals: bool) -> None:
-        await self._work(self._mixed(), handle_signals=handle_signals)
+        await self._work(self._create_mixed_worker(), handle_signals=handle_signals)
 
-    def _mixed(self) -> MixedWorker:
+    def _create_mixed_worker(self) -> MixedWorker:
         """Create a worker for both kinds of functions, on the current event loop."""
         client = self._parts.aio.client
         worker = MixedWorker(client, concurrency=self._concurrency, options=self._options)

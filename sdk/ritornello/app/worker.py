@@ -58,7 +58,7 @@ class WorkerShell(Generic[A]):
         self._is_stopped = False
         self._presence: Presence | None = None
         self._watching: Future[None] | None = None
-        self._waiting: Future[None] | None = None  # for the cluster to have room for a theme
+        self._capacity_wait: Future[None] | None = None  # ends when the cluster can add a theme
         self._around: Around | None = None
         self._ctrl_c: CtrlC | None = None
         self._prepare: Callable[[AnyWorker], object] | None = None  # before `run`
@@ -111,7 +111,9 @@ class WorkerShell(Generic[A]):
         log_unserved_runs(client, self._parts)
         if without_room := await send_limits(client, self._parts.served, lambda: self._is_stopped):
             worker._held_back_themes = frozenset(work.theme for work in without_room)
-            self._waiting = client._core.run(partial(wait_for_room, client, without_room, worker))
+            self._capacity_wait = client._core.run(
+                partial(wait_for_room, client, without_room, worker)
+            )
         if has_folder:
             await warn_of_namesakes(client, definitions)
 
@@ -147,8 +149,8 @@ class WorkerShell(Generic[A]):
         self._presence = None
         if self._watching is not None:
             self._watching.cancel()
-        if self._waiting is not None:
-            self._waiting.cancel()
+        if self._capacity_wait is not None:
+            self._capacity_wait.cancel()
         if self._ctrl_c is not None:
             self._ctrl_c.end()
         try:

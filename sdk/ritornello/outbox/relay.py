@@ -264,14 +264,14 @@ class Relay:
                 try:
                     definition = self._definition_of(row)
                     is_run = isinstance(definition, Definition)
-                    call = self._opened(start) if is_run else bytes(start.call)
+                    call = self._unseal_call(start) if is_run else bytes(start.call)
                     run(refuse_other_arguments(definition, view, call, client))
                 except KeyConflict as error:
                     self._refuse(row, error)
                     return page[:position]
         return page
 
-    def _opened(self, start: Start) -> Call:
+    def _unseal_call(self, start: Start) -> Call:
         """The call of a row. It stays sealed if this program cannot open it."""
         call = msgspec.json.decode(start.call, type=Call)
         with suppress(SealBroken, SecretMissing):
@@ -356,13 +356,11 @@ class Relay:
         return _PAGE_ROWS
 
     def _refuse(self, row: Row, error: Exception) -> None:
-        """Keep a row for later, so that the others can go on."""
+        """Keep a row for later, so that it does not block the others."""
         why = text_of(error)
-        is_general = isinstance(error, RequestError) and (
-            error.retryable or not isinstance(error, BadRequest | LimitExceeded)
-        )
+        is_general = _affects_all_rows(error)
         waits_for_key = isinstance(error, KeyConflict) and error.phase == "cancelled"
-        is_general = is_general and not isinstance(error, KeyConflict)
+
         pause_ms = _KEY_PAUSE_MS if waits_for_key else _ROW_PAUSE_MS
         retry_ms = max(wall_ms(), self._due_ms) + pause_ms  # the clock can go back
         in_ascii = why.encode("ascii", "backslashreplace").decode()  # fits any character set
@@ -372,6 +370,7 @@ class Relay:
             error=error_of(in_ascii, mark_in(row.error)),
             retry_ms=None if is_general else retry_ms,
         )
+
         if is_general:
             self._paused[row.function] = now_s() + _FUNCTION_PAUSE_S
         else:
@@ -408,3 +407,10 @@ def text_of(error: Exception) -> str:
     """An error in one line."""
     lines = str(error).replace("\0", " ").splitlines()
     return f"{type(error).__name__}: {lines[0][:500]}" if lines else type(error).__name__
+
+
+def _affects_all_rows(error: Exception) -> bool:
+    """Whether the function's other rows would be refused too."""
+    if not isinstance(error, RequestError) or isinstance(error, KeyConflict):
+        return False
+    return error.retryable or not isinstance(error, BadRequest | LimitExceeded)

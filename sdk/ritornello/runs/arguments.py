@@ -16,7 +16,8 @@ def differ(first: Call, second: Call, names: Sequence[str]) -> bool:
     `names` are the parameters that can be passed by position. Defaults are unknown here, so an
     argument that one call omits makes no difference. Neither do large or sealed arguments.
     """
-    ours, theirs = _by_name(first, names), _by_name(second, names)
+    ours = _by_name(first, names)
+    theirs = _by_name(second, names)
     return any(_differ(ours[name], theirs[name]) for name in ours.keys() & theirs.keys())
 
 

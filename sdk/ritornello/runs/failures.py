@@ -59,11 +59,14 @@ def shown_length(ends: Sequence[tuple[str, str]]) -> int:
 
     These use the last entry. Parking by hand is left out if it would hide a failure.
     """
-    if ends and is_by_hand(*ends[-1]):
-        for length, (cause, reason) in reversed([*enumerate(ends, 1)]):
-            is_interruption = cause == "shutdown" and not reason.startswith(CONTINUES_LATER)
-            if not is_interruption and not is_by_hand(cause, reason):
-                return length if cause in FAILURES or cause == "parked" else len(ends)
+    if not ends or not is_by_hand(*ends[-1]):
+        return len(ends)
+
+    # Find the last attempt that was neither interrupted nor parked by hand.
+    for length, (cause, reason) in reversed([*enumerate(ends, 1)]):
+        is_interruption = cause == "shutdown" and not reason.startswith(CONTINUES_LATER)
+        if not is_interruption and not is_by_hand(cause, reason):
+            return length if cause in FAILURES or cause == "parked" else len(ends)
     return len(ends)
 
 

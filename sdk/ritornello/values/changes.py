@@ -70,12 +70,15 @@ def unreadable(value: Any, kind: Kind, error: Exception) -> str:  # noqa: ANN401
     """Explain why a value's JSON cannot be read as `kind`. `error` is the reader's exception."""
     if why := not_finite(value):
         return why
+
     text = str(error)
     classes = {type(part) for _, part in _parts(value, "$")}
-    if wanted := _NOT_A_DATE.match(text):
-        given = datetime if wanted[1] == "date" else date
-        if given in classes:
-            return f"{text}. A {given.__name__} is not a {wanted[1]}: convert it first"
+    if match := _NOT_A_DATE.match(text):
+        expected = match[1]
+        mistaken = datetime if expected == "date" else date
+        if mistaken in classes:
+            return f"{text}. A {mistaken.__name__} is not a {expected}: convert it first"
+
     for owner in classes:
         for name in _private_fields_of(owner):
             if f"missing required field `{name}`" in text:
@@ -90,16 +93,17 @@ def _private_fields_of(owner: type) -> list[str]:
 
 def with_advice(refusal: str, advice: str) -> str:
     """Replace the advice to annotate a value, where that is impossible. `{}` is its type."""
-    return _ADVICE.sub(lambda found: advice.format(found[1]), refusal)
+    return _ADVICE.sub(lambda match: advice.format(match[1]), refusal)
 
 
 def differing_field(first: object, second: object) -> str:
     """The path to the first field in which two values differ. It has only declared names."""
     if type(first) is type(second):
         for name in fields_in(type(first)):
-            one, other = getattr(first, name, None), getattr(second, name, None)
-            if one != other:
-                return f".{name}{differing_field(one, other)}"
+            first_part = getattr(first, name, None)
+            second_part = getattr(second, name, None)
+            if first_part != second_part:
+                return f".{name}{differing_field(first_part, second_part)}"
     return ""
 
 
@@ -114,7 +118,10 @@ def change(value: Any, back: Any, kind: Kind, *, may_drop_keys: bool) -> str | N
         """`is_input` says that the value is within a dict from which a class is created."""
         value = as_data(value)
         if getattr(back, "__pydantic_root_model__", False) and type(value) is not type(back):
-            kind, back, is_input = fields_in(type(back))["root"].kind, back.root, True
+            kind = fields_in(type(back))["root"].kind
+            back = back.root
+            is_input = True
+
         pairs = _pairs(value, back, kind)
         if pairs is None:
             if lost := _loss_despite_equality(value, back, enums):
@@ -128,9 +135,9 @@ def change(value: Any, back: Any, kind: Kind, *, may_drop_keys: bool) -> str | N
                 if not may_drop_keys:
                     return f"{_at(where)}{_owner(back, kind)} has no field {step!r}"
             elif not _is_plainly_kept(before, after):
-                found = search(before, after, part_kind, where + step, is_input=is_input)
-                if found is not None:
-                    return found + _remedy(type(value), step)
+                problem = search(before, after, part_kind, where + step, is_input=is_input)
+                if problem is not None:
+                    return problem + _remedy(type(value), step)
         return None
 
     if _is_plainly_kept(value, back):
@@ -164,20 +171,21 @@ def _is_plainly_kept(value: object, back: object) -> bool:
 
 def _is_up_to_the_class(value: object, back: object) -> bool:
     """Whether JSON keeps a value, so that any change is the work of the class's validators."""
-    if isinstance(value, str) and isinstance(back, bytes):  # or else it was read as Base64
+    if isinstance(value, str) and isinstance(back, bytes):  # the text may have been read as Base64
         return value.encode() == back
-    if type(back) is str and type(value) is not str:  # JSON has done that, to a key
+    if type(back) is str and type(value) is not str:  # JSON has turned a key into text
         return False
     if type(value) is int and type(back) is float:
-        return float(value) != back  # or else it was rounded
+        return float(value) != back  # if they are equal, the integer was rounded
     return type(value) in _PLAIN and not_finite(value) is None
 
 
 def _difference(value: object, back: object, kind: Kind, where: str) -> str | None:
+    """Describe how a part has changed. None if it was converted to its annotated type."""
     classes = [*map(class_of, members_of(kind))]
-    is_definite = not any(one in classes for one in (Any, object, type(value)))
+    is_definite = not any(owner in classes for owner in (Any, object, type(value)))
     is_secret = hasattr(value, "get_secret_value")
-    if is_definite and not is_secret and _is_meant(type(value), type(back)):
+    if is_definite and not is_secret and _is_intended_conversion(type(value), type(back)):
         return None
 
     old = _name(value)
@@ -228,7 +236,7 @@ def _owner(back: object, kind: Kind) -> str:
     return str(class_of(next(declared, type(back))).__name__)
 
 
-def _is_meant(old: type, new: type) -> bool:
+def _is_intended_conversion(old: type, new: type) -> bool:
     """Whether a value of one type may be passed for another."""
     if old in _BYTES or new in _BYTES:  # text would be read as Base64
         return False
@@ -265,8 +273,8 @@ def _pairs(value: Any, back: Any, kind: Kind) -> _Pairs | None:  # noqa: ANN401
         return _pairs_of_dict_and_object(value, back, kind)
     if has_fields(type(value)) and isinstance(back, dict):
         return _pairs_of_object_and_dict(value, back, kind)
-    if has_fields(type(value)) and _unspecialized(value) is _unspecialized(back):
-        # A model has validated its fields already, so none of them may be converted.
+    if has_fields(type(value)) and _generic_class_of(value) is _generic_class_of(back):
+        # A model has validated its fields already, so they must come back unconverted.
         fields = {} if is_model(type(back)) else fields_in(_member_for(back, kind))
         return (
             (
@@ -280,7 +288,7 @@ def _pairs(value: Any, back: Any, kind: Kind) -> _Pairs | None:  # noqa: ANN401
     return None
 
 
-def _unspecialized(value: object) -> type:
+def _generic_class_of(value: object) -> type:
     """The class of a value. Pydantic creates a subclass for each `Page[Item]`."""
     return getattr(value, "__pydantic_generic_metadata__", {}).get("origin") or type(value)
 
@@ -313,12 +321,15 @@ def _pairs_of_arrays(value: Any, back: Any, kind: Kind) -> _Pairs | None:  # noq
             equal = {element: element for element in back}
             back = [equal[element] for element in value]
         else:
-            value, back = sorted(value, key=write), sorted(back, key=write)
+            value = sorted(value, key=write)
+            back = sorted(back, key=write)
     if len(value) != len(back):
         return None
 
+    # A tuple has a type for each position. Other arrays repeat their only type.
     kinds = [field.kind for field in fields_in(member).values()]
-    kinds = kinds or [one for one in arguments_of(member) if one is not ...] or [Any]
+    if not kinds:
+        kinds = [argument for argument in arguments_of(member) if argument is not ...] or [Any]
     both = enumerate(zip(value, back, strict=True))
     return ((f"[{n}]", kinds[n % len(kinds)], before, after) for n, (before, after) in both)
 
@@ -333,6 +344,7 @@ def _kind_of_key(member: Kind, key: object) -> Kind:
 
 def _pairs_of_dicts(value: dict[Any, Any], back: dict[Any, Any], kind: Kind) -> _Pairs:
     member = _member_for(back, kind)
+    # A key can change too, as from 1 to "1". Then only its position identifies it.
     in_order = dict(zip(value, back, strict=True)) if len(value) == len(back) else {}
     for key, part in value.items():
         key_back = key

@@ -45,23 +45,25 @@ parse_keeping_amounts: Parse = msgspec.json.Decoder(float_hook=_float_if_equal).
 
 def with_decimals_as_text(json: bytes, kind: Kind, parse: Parse) -> bytes:
     """Quote each number that is meant for a `Decimal`, if a float would change it."""
-    return write(_quoted(parse(json), [kind])) if _FRACTION.search(json) else json
+    return write(_quote_decimals(parse(json), [kind])) if _FRACTION.search(json) else json
 
 
-def _quoted(plain: object, kinds: Iterable[Kind]) -> object:
+def _quote_decimals(plain: object, kinds: Iterable[Kind]) -> object:
     """`kinds` are the types as which this part may be read."""
     if not isinstance(plain, dict | list | Raw):
         return plain
+
     members: list[Kind] = []
     for kind in kinds:
         members += (member for member in _members_behind_roots(kind) if member not in members)
     if isinstance(plain, dict):
         owners = [member for member in members if _may_read(member, plain)]
-        return {key: _quoted(part, _kinds_at(key, owners)) for key, part in plain.items()}
+        return {key: _quote_decimals(part, _kinds_at(key, owners)) for key, part in plain.items()}
     if isinstance(plain, list):
         owners = [member for member in members if "array" in forms_of(member)]
-        return [_quoted(part, _kinds_at(n, owners)) for n, part in enumerate(plain)]
+        return [_quote_decimals(part, _kinds_at(n, owners)) for n, part in enumerate(plain)]
 
+    # This is a number that a float would change.
     classes = [*map(class_of, members)]
     if Decimal not in classes or float in classes or Any in classes:
         return plain
@@ -92,9 +94,11 @@ def _may_read(member: Kind, plain: dict[str, Any]) -> bool:
 def _kinds_at(place: str | int, owners: list[Kind]) -> Iterable[Kind]:
     """The types that some containers have for a key or an index."""
     for owner in owners:
-        arguments = [one for one in arguments_of(owner) if one is not ...]
+        arguments = [argument for argument in arguments_of(owner) if argument is not ...]
         if fields := fields_in(owner).values():
-            yield from (one.kind for n, one in enumerate(fields) if place in (n, *one.keys))
+            for position, field in enumerate(fields):
+                if place == position or place in field.keys:
+                    yield field.kind
         elif isinstance(place, int) and arguments:
             yield arguments[place % len(arguments)]
         elif is_subclass(owner, Mapping):

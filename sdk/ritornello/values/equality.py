@@ -22,7 +22,7 @@ from ritornello.values.unions import ambiguous_enums_in
 
 @remembered
 def equality_for(kind: Kind) -> Callable[[Any, Any], Any]:
-    """Return a test that a value and its copy pass only if nothing has changed."""
+    """Return a function that compares a value with its copy, and is true only if they match."""
     with suppress(NameError):
         classes = [*map(class_of, parts_of(kind))]
         if all(map(_compares_all, filter(has_fields, classes))):

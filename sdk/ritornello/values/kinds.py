@@ -38,6 +38,7 @@ class Field(NamedTuple):
 
 
 def remembered(call: Callable[[Kind], T]) -> Callable[[Kind], T]:
+    """Decorator: cache a function's result for each type."""
     cached = lru_cache(1024)(call)
 
     def look_up(kind: Kind) -> T:
@@ -97,7 +98,8 @@ def resolved(kind: Kind) -> Kind:
         return resolved(get_args(kind)[0])
 
     if type(origin or kind).__name__ == "TypeAliasType":  # from a `type` statement
-        return resolved(_bound(kind.__value__, (origin or kind).__type_params__, get_args(kind)))
+        variables = (origin or kind).__type_params__
+        return resolved(_substitute(kind.__value__, variables, get_args(kind)))
     if isinstance(kind, NewType):
         return resolved(kind.__supertype__)
     if isinstance(kind, TypeVar):
@@ -105,13 +107,13 @@ def resolved(kind: Kind) -> Kind:
     return NoneType if kind is None else kind
 
 
-def _bound(hint: Kind, variables: tuple[Kind, ...], arguments: tuple[Kind, ...]) -> Kind:
+def _substitute(hint: Kind, variables: tuple[Kind, ...], arguments: tuple[Kind, ...]) -> Kind:
     """Replace the type variables in a hint."""
-    given = dict(zip(variables, arguments, strict=False))
+    replacements = dict(zip(variables, arguments, strict=False))
     if isinstance(hint, TypeVar):
-        return given.get(hint, hint)
-    if given and _origin_of(hint) and getattr(hint, "__parameters__", ()):
-        return hint[tuple(given.get(variable, variable) for variable in hint.__parameters__)]
+        return replacements.get(hint, hint)
+    if replacements and _origin_of(hint) and getattr(hint, "__parameters__", ()):
+        return hint[tuple(replacements.get(variable, variable) for variable in hint.__parameters__)]
     return hint
 
 
@@ -145,6 +147,7 @@ def fields_in(kind: Kind) -> dict[str, Field]:
         return {}
     if is_model(owner):
         owner.model_rebuild(raise_errors=False)  # its fields may name classes from further down
+
     if is_pydantic_class(owner):
         fields += (_pydantic_field(*named) for named in owner.__pydantic_fields__.items())
     elif has_fields(owner):
@@ -171,7 +174,7 @@ def _hints_of(kind: Kind) -> dict[str, Kind]:
             for name in inherited.keys() - inspect.get_annotations(owner).keys():
                 hints[name] = inherited[name]
     variables = getattr(owner, "__parameters__", ())
-    return {name: _bound(hint, variables, arguments_of(kind)) for name, hint in hints.items()}
+    return {name: _substitute(hint, variables, arguments_of(kind)) for name, hint in hints.items()}
 
 
 def _declared_by(owner: Kind, hints: dict[str, Kind]) -> Iterator[tuple[str, str, bool]]:
@@ -206,7 +209,7 @@ def fields_of(kind: Kind) -> Any:  # noqa: ANN401 - their own descriptions
 
 def parts_of(kind: Kind, stops_at: Callable[[Kind], bool] | None = None) -> Iterator[Kind]:
     """Yield a type and each type within it once, except those within a part that it `stops_at`."""
-    parts = [resolved(kind)]  # a list, because types need not be hashable
+    parts = [resolved(kind)]  # the loop extends it; no set, because types need not be hashable
     for part in parts:
         yield part
         if class_of(part) in (Literal, type) or (stops_at is not None and stops_at(part)):

@@ -54,7 +54,9 @@ def _check_object(data: object, what: str) -> None:
     try:
         encode(data, owner, what)
     except NotKept as error:
-        variables = ", ".join(one.__name__ for one in getattr(owner, "__parameters__", ()))
+        variables = ", ".join(
+            variable.__name__ for variable in getattr(owner, "__parameters__", ())
+        )
         if not variables:
             raise
         advice = (

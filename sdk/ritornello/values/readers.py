@@ -65,6 +65,7 @@ def reader_of(kind: Kind) -> Reader:
     if _is_for_msgspec(kind):
         return _decoder(kind)
 
+    # Neither library can read the whole type, so split it, and choose a reader for each part.
     if is_union(kind):
         return _Union(kind)
     if class_of(kind) is Literal or is_subclass(kind, Enum):
@@ -110,7 +111,7 @@ def _unstorable_in(kind: Kind, seen: list[Kind]) -> str | None:
     with suppress(TypeError):  # the type is split, or has no instances
         info = msgspec.inspect.type_info(kind)
         is_custom = isinstance(info, msgspec.inspect.CustomType)
-        if is_custom and not any(isinstance(one, class_of(kind)) for one in _EXAMPLES):
+        if is_custom and not any(isinstance(example, class_of(kind)) for example in _EXAMPLES):
             return no_data(class_of(kind))
     return None
 
@@ -174,7 +175,7 @@ def _adapter_of(kind: Kind) -> Any:  # noqa: ANN401 - Pydantic's `TypeAdapter`
     return pydantic.TypeAdapter(kind)
 
 
-def _checked(create: Callable[..., Any], /, *args: Any, **kwargs: Any) -> Any:  # noqa: ANN401
+def _call_validator(create: Callable[..., Any], /, *args: Any, **kwargs: Any) -> Any:  # noqa: ANN401
     """Call a user's class. As in msgspec, two kinds of errors mean that the data is invalid."""
     try:
         return create(*args, **kwargs)
@@ -202,7 +203,7 @@ class _Pydantic:
 
     def decode(self, data: Json) -> Any:  # noqa: ANN401 - any value
         _check_syntax(data)  # Pydantic would accept NaN
-        return _checked(self._validate, bytes(data), by_name=True)
+        return _call_validator(self._validate, bytes(data), by_name=True)
 
 
 class _Choice:
@@ -212,7 +213,7 @@ class _Choice:
         self._members = members
 
     def decode(self, data: Json) -> Any:  # noqa: ANN401 - any value
-        return _checked(read_member, self._members, msgspec.json.decode(data))
+        return _call_validator(read_member, self._members, msgspec.json.decode(data))
 
 
 def read_member(members: Iterable[Any], value: Any) -> Any:  # noqa: ANN401
@@ -302,8 +303,11 @@ class _Object:
             self._create = dict
         elif is_pydantic_class(kind):
             self._create = partial(_adapter_of(kind).validate_python, by_name=True)
-        fields = fields_of(self._class)
-        self._parameters = {one.name: getattr(one, "alias", one.name) for one in fields if one.init}
+        self._parameters = {
+            field.name: getattr(field, "alias", field.name)
+            for field in fields_of(self._class)
+            if field.init
+        }
 
     @cached_property
     def _readers(self) -> dict[str, Reader]:  # found late, because a type may contain itself
@@ -316,7 +320,7 @@ class _Object:
                 values[name] = _read_part(reader, values[name], f".{name}")
             elif self._split[name].is_required:
                 raise ValidationError(f"Object missing required field `{name}`")
-        return _checked(self._create, values)
+        return _call_validator(self._create, values)
 
     def _construct(self, values: dict[str, Any]) -> object:
         parameters = self._parameters
@@ -348,7 +352,7 @@ class _Dict:
     def _read_key(reader: Reader, key: str) -> object:
         with suppress(ValidationError):
             return reader.decode(write(key))
-        return _checked(reader.decode, key.encode())  # JSON writes a number as text
+        return _call_validator(reader.decode, key.encode())  # JSON writes a number as text
 
 
 class _Array:
@@ -356,7 +360,7 @@ class _Array:
 
     def __init__(self, kind: Kind) -> None:
         owner = class_of(kind)
-        self._kinds = [one for one in arguments_of(kind) if one is not ...]
+        self._kinds = [argument for argument in arguments_of(kind) if argument is not ...]
         self._is_fixed = is_subclass(kind, tuple) and ... not in arguments_of(kind)
         outer: Any = list[Raw]
         self._create: Callable[[list[Any]], Any] = list
@@ -382,4 +386,4 @@ class _Array:
         readers = self._readers if self._is_fixed else repeat(self._readers[0])
         parts = enumerate(zip(readers, self._outer.decode(data), strict=False))
         values = [_read_part(reader, part, f"[{n}]") for n, (reader, part) in parts]
-        return _checked(self._create, values)
+        return _call_validator(self._create, values)

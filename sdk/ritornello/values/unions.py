@@ -114,8 +114,8 @@ def lookalikes_among(members: Iterable[Kind]) -> tuple[Kind, Kind] | None:
 def best_shapes(shapes: list[Shape], keys: Collection[str]) -> list[Shape]:
     """The shapes that may be meant by an object with these keys."""
     complete = [shape for shape in shapes if shape.is_complete(keys)] or shapes
-    known = {key for shape in complete for key in shape.keys if key in keys}
-    return [shape for shape in complete if known <= shape.keys]
+    declared_keys = {key for shape in complete for key in shape.keys if key in keys}
+    return [shape for shape in complete if declared_keys <= shape.keys]
 
 
 @remembered
@@ -145,6 +145,7 @@ def ambiguity_in(kind: Kind) -> str | None:
     for part in parts_of(kind):
         if not is_union(part) or Any in members_of(part) or _has_discriminator(part):
             continue
+
         objects = _members_written_as("object", part)
         if pair := lookalikes_among(filter(has_fields, objects)):
             tag = class_of(pair[0]).__name__.lower()
@@ -188,7 +189,9 @@ def _rival_branches(union: Kind) -> tuple[Kind, Kind] | None:
 
 def _rival_containers(union: Kind) -> tuple[Kind, Kind] | None:
     arrays = _members_written_as("array", union)
-    are_tagged_rows = all(is_subclass(one, msgspec.Struct) and shape_of(one).tags for one in arrays)
+    are_tagged_rows = all(
+        is_subclass(array, msgspec.Struct) and shape_of(array).tags for array in arrays
+    )
     if len(arrays) > 1 and not are_tagged_rows:
         return arrays[0], arrays[1]
     return lookalikes_among(_members_written_as("object", union))

@@ -132,9 +132,16 @@ class Capacity:
         """Whether a transaction parks, removes or stores a session each time that it takes it."""
         if self._tables.change_tracker.undo is None:
             return False
-        operations = [one for one in self.txn if type(one) is tuple and one[1:2] == (target,)]
-        takes = sum(one[0] == op.AcquireSession.code for one in operations)
-        return takes <= sum(self.has_epoch((one,), _WITHOUT_RESULT) for one in operations)
+        takes = 0
+        verdicts = 0
+        for operation in self.txn:
+            if type(operation) is not tuple or operation[1:2] != (target,):
+                continue
+            if operation[0] == op.AcquireSession.code:
+                takes += 1
+            if self.has_epoch((operation,), _WITHOUT_RESULT):
+                verdicts += 1
+        return takes <= verdicts
 
     def end_overflows(self) -> None:
         """Resume the themes that need not wait any longer. Call this after each batch."""

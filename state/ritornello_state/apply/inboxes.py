@@ -243,7 +243,7 @@ class Inboxes:
         if not 0 <= handled <= self._tables.next_message(session.session_id):
             raise Refused(Malformed("handled is beyond the messages that there are"))
 
-    def delivered(self, session: Session, number: int) -> Message:
+    def find_delivered(self, session: Session, number: int) -> Message:
         """The message with this number that came with a plain session. Raises `Refused`."""
         inbox = self._tables.inboxes.get(session.session_id)
         if inbox is not None and number < inbox.first_unseen and not self.is_run(session):

@@ -194,7 +194,7 @@ class MessageOperations:
     def park_message(self, operation: tuple[Any, ...]) -> Stored:
         _, target, epoch, number, reason = operation
         session = self._lifecycle.find(target, epoch, _AWAIT, None)
-        message = self._inboxes.delivered(session, number)
+        message = self._inboxes.find_delivered(session, number)
         is_cancelled = self._lifecycle.is_cancelled_job(session)
 
         store = Store.code, target, epoch, None, int(Cause.SHUTDOWN), reason, None

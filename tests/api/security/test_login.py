@@ -178,14 +178,14 @@ async def test_nobody_gets_a_right_that_none_of_their_groups_has(node, issuer):
         for _ in range(80):
             groups = dice.sample([*GROUPS, "Platform", "worker"], dice.randint(0, 3))
             theme = dice.randint(1, 5)
-            rights = [GROUPS[one] for one in groups if one in GROUPS]
-            may = any(
+            rights = [GROUPS[group] for group in groups if group in GROUPS]
+            is_allowed = any(
                 scope in {"operate", "admin"} and theme in (themes or [theme])
                 for scope, themes in rights
             )
             headers = {"X-Login": dice.choice(["", "Bearer "]) + issuer.token(groups=groups)}
             answer = await caller.post(f"/v1/themes/{theme}/sessions?hold=true", headers=headers)
-            assert answer.status == (201 if may else 403), (groups, theme)
+            assert answer.status == (201 if is_allowed else 403), (groups, theme)
 
 
 async def test_a_group_adds_enqueue_only_if_it_covers_the_persons_themes(node, issuer):

@@ -19,7 +19,7 @@ def client(ritornello_sync_client):
 
 
 class Shop:
-    """Jobs in their last attempt after one crash. Those of the `slow` name wait for the gate."""
+    """Jobs in their last attempt after one crash. Jobs with the `slow` name wait for the gate."""
 
     def __init__(self, kind, url, client):
         self.kind = kind

@@ -27,6 +27,9 @@ def probe(port: int, path: str) -> str:
 def wait_for(port: int, path: str, *parts: str) -> None:
     """Probe until the answer has all these parts."""
     end_s = time.monotonic() + LONG_S / 2
-    while not all(one in (found := probe(port, path)) for one in parts):
-        assert time.monotonic() < end_s, found
+    while True:
+        answer = probe(port, path)
+        if all(part in answer for part in parts):
+            return
+        assert time.monotonic() < end_s, answer
         time.sleep(0.02)

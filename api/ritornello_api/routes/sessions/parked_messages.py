@@ -121,7 +121,7 @@ async def resend(call: Call) -> web.Response:
     except Refusal as error:
         if error.problem.code != "txn_aborted":
             raise
-        if error.problem.extra["position"] == 0:
+        if error.problem.extra["position"] == 0:  # the message was deleted meanwhile
             raise _not_found() from error
         if error.problem.extra["cause"]["code"] in {"session_not_found", "wrong_phase"}:
             raise refusal("no_recipient", _NO_RECIPIENT) from error
@@ -145,7 +145,7 @@ async def delete(call: Call) -> web.Response:
 
 
 async def _find(call: Call) -> Parked:
-    """The message in the path. Those of other themes count as missing. Raises `Refusal`."""
+    """The message in the path. Raises `Refusal` if it is missing, or its theme is forbidden."""
     await call.catch_up()
     parked_id = session_number(call.parameters["id"]) or 0
     parked = parked_messages.find(call.front.gateway.state, parked_id)

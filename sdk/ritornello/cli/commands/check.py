@@ -130,13 +130,15 @@ def check(
 
 def _check_names(name: str, app: AppBase, chosen: Sequence[str]) -> None:
     """Refuse unknown names, and say which of the chosen ones are handlers."""
-    known = [definition.name for definition in app._parts.work]
+    known_names = [definition.name for definition in app._parts.work]
     for function in chosen:
-        if function not in known:
-            raise click.UsageError(f"{name} has no function {function}; it has {', '.join(known)}")
+        if function not in known_names:
+            raise click.UsageError(
+                f"{name} has no function {function}; it has {', '.join(known_names)}"
+            )
 
-    handled = [handler.name for handler in app._parts.handlers.values()]
-    if themes := ", ".join(theme for theme in handled if not chosen or theme in chosen):
+    handler_names = [handler.name for handler in app._parts.handlers.values()]
+    if themes := ", ".join(theme for theme in handler_names if not chosen or theme in chosen):
         output.note(f"handlers are not checked, because they have no replay: {themes}")
 
 

@@ -34,7 +34,10 @@ async def refuse_other_arguments(
         opener = Unsealer(definition.access.backend.secrets, definition.name)
         first = await first_call(client, opener, view)
 
-    if first is None or not (path := definition.difference(first, call)):
+    if first is None:
+        return
+    path = definition.difference(first, call)
+    if not path:
         return
 
     noun = definition.noun
@@ -62,6 +65,7 @@ async def first_call(client: Client, opener: Unsealer, view: SessionView) -> Cal
         call = call_of(opener.session(view).chunks[0]) if view.chunks else None
         return None if call is None or call.restarted else call
 
+    # The result has replaced the call, so only the run's history can still have it.
     try:
         ask = Ask("GET", path_of(view.id), is_json=True)
         ended = opener.answer(await client._rest(ask, Answer, None))

@@ -79,6 +79,7 @@ class StarterBase(CallerBase, Generic[P]):
         check_on_conflict(on_conflict)
         check_key(definition, key)
         check_group(definition, group)
+
         try:
             call = definition.call_with(args, kwargs)
         except TypeError as error:
@@ -88,6 +89,7 @@ class StarterBase(CallerBase, Generic[P]):
                         f"{error}. {_advice_for_clash(definition.name, name)}"
                     ) from None
             raise
+
         after_s = delay_of(definition, after)
         return Prepared(definition, call, key, after_s, priority, group, on_conflict)
 

@@ -10,7 +10,7 @@ from ritornello.runs.records import CANCEL, NEEDS_DATABASE
 from ritornello.verdicts import Store
 
 _UNREACHABLE_S = 5
-_UNIX_TIME_MIN_S = 10**9  # as a delay, that is over 31 years
+_UNIX_TIME_MIN_S = 10**9  # no delay is this long: over 31 years
 
 
 class Later(LaterBase, Exception):  # the reference shows only public bases

@@ -19,7 +19,7 @@ def checksum_of_lambda(call: object) -> int:
 
 
 def closure_of(call: object) -> list[object]:
-    """The values of the outer variables that a function uses. Skips those that have none."""
+    """The values of the outer variables that a function uses. Skips unset variables."""
     values = []
     for cell in getattr(call, "__closure__", None) or ():
         with suppress(ValueError):

@@ -231,6 +231,7 @@ class _Run(Stage):
         return Park("it was cancelled") if isinstance(verdict, Remove) else verdict
 
     def _check_children(self) -> None:
+        """A refund belongs to the cleanup, so it survives. Other children end with their parent."""
         for child in self.cluster.sessions.values():
             if child.creator is not self.session:
                 continue

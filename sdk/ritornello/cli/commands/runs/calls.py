@@ -156,7 +156,11 @@ def _start_sealed(
         view = run(routes.client.get(session.id))
         first = run(first_call(routes.client, Unsealer(own_secrets(), function), view))
         parameters = declaration["parameters"]
-        names = [one["name"] for one in parameters if one["kind"] in {"positional", "either"}]
+        names = [
+            parameter["name"]
+            for parameter in parameters
+            if parameter["kind"] in {"positional", "either"}
+        ]
         if first is not None and differ(first, call, names):
             raise click.ClickException(
                 f"run {session.id} has this key, and other arguments. Use another key, or pass "
