@@ -31,7 +31,7 @@ from sqlalchemy.ext.asyncio import (
 from sqlalchemy.orm import Session, SessionTransaction, scoped_session
 
 from ritornello.app.base import AppBase
-from ritornello.common.unawaited import awaited
+from ritornello.common.unawaited import handler_must_await
 from ritornello.functions.calling.starter import Startable
 from ritornello.functions.execution.current import CurrentRun
 from ritornello.functions.hooks import Hooks, NotDone
@@ -91,7 +91,7 @@ class Outbox:
         check_place()
         self._add(owner, row_of(self._app, function, args, kwargs))
 
-    @awaited
+    @handler_must_await
     async def astart_on_commit(
         self,
         session: AsyncSession | async_scoped_session[Any] | AsyncConnection,

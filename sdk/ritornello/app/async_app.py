@@ -19,7 +19,7 @@ from ritornello.app.parts import AppParts
 from ritornello.app.worker import WorkerShell
 from ritornello.common.filters import refuse_empty, value_or_none
 from ritornello.common.times import duration_of, seconds_of
-from ritornello.common.unawaited import watched
+from ritornello.common.unawaited import note_call
 from ritornello.errors import RunParked, SessionNotFound
 from ritornello.fields import Seconds
 from ritornello.functions.attempts import open_questions
@@ -156,7 +156,7 @@ class App(AppBase):
             if (session := session_of_handler("app.publish")) is not None:
                 # An `async def` handler may call `app.sync` in a thread.
                 bridge = session._bridge if self._is_async else ThreadBridge(session._bridge.core)
-                return watched(publish_in(session, bridge, name, data), "app.publish")
+                return note_call(publish_in(session, bridge, name, data), "app.publish")
             check_thread()
 
         async def publish() -> None:

@@ -30,7 +30,7 @@ def failure_reason(error: BaseException) -> str:
     return type(error).__qualname__
 
 
-def watched(call: Coroutine[Any, Any, T], name: str) -> Coroutine[Any, Any, T]:
+def note_call(call: Coroutine[Any, Any, T], name: str) -> Coroutine[Any, Any, T]:
     """Remember a call, if a handler makes it."""
     calls = _handler_calls.get()
     if calls is not None:
@@ -40,21 +40,23 @@ def watched(call: Coroutine[Any, Any, T], name: str) -> Coroutine[Any, Any, T]:
     return call
 
 
-def awaited(method: Callable[P, Coroutine[Any, Any, T]]) -> Callable[P, Coroutine[Any, Any, T]]:
-    """Decorator: a handler must `await` this method."""
+def handler_must_await(
+    method: Callable[P, Coroutine[Any, Any, T]],
+) -> Callable[P, Coroutine[Any, Any, T]]:
+    """Decorator: a handler must `await` this method. `must_await` also checks functions."""
     class_name = method.__qualname__.partition(".")[0].lower()
     name = f"{class_name}.{method.__name__}"
 
     @wraps(method)
     def call(*args: P.args, **kwargs: P.kwargs) -> Coroutine[Any, Any, T]:
-        return watched(method(*args, **kwargs), name)
+        return note_call(method(*args, **kwargs), name)
 
     _originals[call] = method
     return coroutine_function(call)
 
 
-def unwatched(method: F) -> F:
-    """A method without `awaited`, for a blocking call, which cannot lack its `await`."""
+def without_await_check(method: F) -> F:
+    """A method without `handler_must_await`, for a blocking call, which needs no `await`."""
     return cast("F", _originals.get(method, method))
 
 

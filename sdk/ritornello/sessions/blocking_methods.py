@@ -6,7 +6,7 @@ from inspect import signature, unwrap
 from types import GenericAlias
 from typing import Any, Concatenate, ParamSpec, TypeVar, get_args
 
-from ritornello.common.unawaited import unwatched
+from ritornello.common.unawaited import without_await_check
 from ritornello.sessions.bridge import run
 
 P = ParamSpec("P")
@@ -17,7 +17,7 @@ def blocking(
     method: Callable[Concatenate[Any, P], Coroutine[Any, Any, T]],
 ) -> Callable[Concatenate[Any, P], T]:
     """Convert a coroutine method to a blocking one."""
-    method = unwatched(method)
+    method = without_await_check(method)
 
     @wraps(unwrap(method))  # `wraps` would copy a wrapper's mark as a coroutine function
     def call(self: object, /, *args: P.args, **kwargs: P.kwargs) -> T:

@@ -5,7 +5,7 @@ from collections.abc import Callable, Coroutine, Generator
 from typing import Any, ClassVar, Generic, Self, TypeVar
 
 from ritornello.common.lazy import LazyBase
-from ritornello.common.unawaited import awaited
+from ritornello.common.unawaited import handler_must_await
 from ritornello.errors import LeaseLost
 from ritornello.fields import Seconds, StoreCause, Value, progress_of
 from ritornello.models import SessionView, Stored
@@ -49,12 +49,12 @@ class Session(HeldSession):
         self._was_cancelled = False  # whether a lost session has cancelled the task
         self._watcher: Callable[[LeaseLost], None] | None = None
 
-    @awaited
+    @handler_must_await
     async def append(self, data: Value, *, timeout: Seconds | None = None) -> int:
         """Add a chunk, and renew the lease. Returns the new revision."""
         return await self._change("append", progress_of(data), timeout)
 
-    @awaited
+    @handler_must_await
     async def replace(self, data: Value, *, timeout: Seconds | None = None) -> int:
         """Replace all chunks with a single chunk, and renew the lease. Returns the new revision.
 
@@ -63,12 +63,12 @@ class Session(HeldSession):
         """
         return await self._change("replace", self._replacement_of(data), timeout)
 
-    @awaited
+    @handler_must_await
     async def touch(self, *, timeout: Seconds | None = None) -> None:
         """Report progress, and renew the lease."""
         await self._ask(self._request({"op": "touch"}, timeout))
 
-    @awaited
+    @handler_must_await
     async def reset_failures(self, *, timeout: Seconds | None = None) -> None:
         """Reset the failure count, because this attempt has made progress.
 
@@ -76,12 +76,12 @@ class Session(HeldSession):
         """
         await self._ask(self._request({"op": "reset_failures"}, timeout))
 
-    @awaited
+    @handler_must_await
     async def remove(self, *, timeout: Seconds | None = None) -> None:
         """Verdict: acknowledge the work as done, and delete the session."""
         await self._end(self._verdict_request(Remove(), timeout))
 
-    @awaited
+    @handler_must_await
     async def store(
         self,
         after: Seconds | None = None,
@@ -105,7 +105,7 @@ class Session(HeldSession):
             id=self.id, revision=message.revision, due_ms=message.due_ms, parked=message.parked
         )
 
-    @awaited
+    @handler_must_await
     async def park(self, reason: str = "", *, timeout: Seconds | None = None) -> None:
         """Verdict: dead-letter the session. It keeps its data until it is unparked or removed."""
         await self._end(self._verdict_request(Park(reason), timeout))

@@ -17,7 +17,7 @@ from msgspec import Raw
 
 from ritornello import limits
 from ritornello.common.times import seconds_of
-from ritornello.common.unawaited import watched
+from ritornello.common.unawaited import note_call
 from ritornello.errors import (
     DeadlineExceeded,
     RunNotFound,
@@ -92,7 +92,7 @@ def must_await(method: Callable[P, Coroutine[Any, Any, T]]) -> Callable[P, Corou
         owner = cast("CallerBase", args[0])
         name = f"{getattr(owner, '__name__', owner._definition.noun)}.{method.__name__}"
         if task is None:
-            return watched(method(*args, **kwargs), name)
+            return note_call(method(*args, **kwargs), name)
         return owner._require_await(task, method(*args, **kwargs), name)
 
     return call
