@@ -83,3 +83,20 @@ async def test_a_message_from_elsewhere_is_an_ordinary_failure(
         await running.advance("1s")
         parked = await app.client().get(ADA)
     assert (parked.phase, len(parked.messages)) == ("parked", 1)
+
+
+async def test_the_other_sessions_of_the_batch_keep_their_messages(
+    ritornello_server: LocalServer, ritornello_sync_client: ritornello.sync.Client
+) -> None:
+    app = ritornello.App()
+    app.sync.handler("tally", batch=2)(add_batch)
+    client = ritornello_sync_client
+    client.send(("tally", "bob"), "add", "2", start="0")
+    client.send(ADA, "add", "?", start="0")  # it has the same number as Bob's message
+
+    async with ritornello_server.run(app) as running:
+        await running.advance("1m")
+        ada = client.get(ADA)
+        bob = client.get(("tally", "bob"))
+    assert (ada.data, ada.messages, ada.history[0].cause) == (b"0", (), "shutdown")
+    assert (bob.data, bob.messages, bob.history[0].cause) == (b"2", (), "failed")
