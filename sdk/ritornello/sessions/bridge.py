@@ -5,7 +5,8 @@ import contextlib
 import queue  # no `from queue import`: gevent may replace the classes after this import
 import threading
 from collections.abc import Callable, Coroutine
-from concurrent.futures import Future
+from concurrent.futures import Future, InvalidStateError
+from functools import partial
 from typing import Any, TypeVar
 
 from ritornello.errors import LeaseLost, RitornelloError
@@ -13,7 +14,7 @@ from ritornello.transport.consumer import Consumer
 from ritornello.transport.core import Core
 from ritornello.transport.frames import Message
 from ritornello.transport.mailbox import Mailbox
-from ritornello.transport.requests import Held, Request
+from ritornello.transport.requests import Done, Held, Request
 
 T = TypeVar("T")
 
@@ -151,6 +152,31 @@ class ThreadBridge:
 
 
 Bridge = LoopBridge | ThreadBridge
+
+
+class Answers:
+    """Collects the answers to many requests. A future for each would cost more than its request."""
+
+    def __init__(self, count: int) -> None:
+        self._count = count
+        self._by_position: dict[int, Message | RitornelloError] = {}
+        self._complete: Future[None] = Future()
+
+    def at(self, position: int) -> Done:
+        """The callback for one request. Any thread may call it."""
+        return partial(self._add, position)
+
+    def _add(self, position: int, answer: Message | RitornelloError) -> None:
+        self._by_position[position] = answer
+        if len(self._by_position) == self._count:
+            with contextlib.suppress(InvalidStateError):  # the caller has left
+                self._complete.set_result(None)
+
+    async def wait(self, bridge: Bridge) -> list[Message | RitornelloError]:
+        """Wait for all answers, and return them in the order of their requests."""
+        if self._count:
+            await bridge.wait(self._complete)
+        return [self._by_position[position] for position in range(self._count)]
 
 
 def _get(answer: queue.SimpleQueue[T]) -> T:

@@ -1,12 +1,16 @@
 """Counting and changing many sessions, from the command line and the client."""
 
+import json
+import logging
 import signal
 from concurrent.futures import ThreadPoolExecutor
+from urllib.request import Request, urlopen
 
 import pytest
 
 import ritornello
 from ritornello.sync import App, Client, Worker
+from ritornello.testing import LocalServer
 from tests.api.servers import Running
 from tests.sdk.cli.commands import LONG_S, Shell
 from tests.support.waiting import until_sync
@@ -156,6 +160,41 @@ def test_sessions_that_change_or_appear_meanwhile_are_skipped(
     assert due(client, backlog) == (["a"] if action == "store" else [])
     assert keys(client, backlog)[-6:-3] == ["b", "c", "later"]
     held[0].remove()  # the lease is intact
+
+
+@pytest.mark.parametrize("action", ["unpark", "remove"])
+def test_a_changed_session_spares_its_neighbours_and_each_change_is_audited(
+    client: Client, theme: int, action, monkeypatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    monkeypatch.setattr("ritornello.sessions.bulk._BATCH", 4)
+    monkeypatch.setattr("ritornello.sessions.bulk._TXN_OPERATIONS", 2)
+    caplog.set_level(logging.INFO, "ritornello_api.audit")
+    for number in range(16):
+        park(client, theme, str(number))
+    ids = [view.id for view in client.list(theme)]
+
+    def interfere(count: int) -> None:
+        if count == 4:
+            client.send(ids.pop(5), "note", "this changes the revision")
+
+    changes = client.change_sessions(action, theme, phase="parked", progress=interfere)
+    assert (changes.found, changes.count) == (16, 15)
+    assert keys(client, theme, phase="parked") == ["5"]
+    lines = [line for line in caplog.records if line.msg == f"sessions_{action}"]
+    assert sorted(vars(line)["details"]["id"] for line in lines) == sorted(ids)
+
+
+@pytest.mark.parametrize("limit", [{"receipts": 0}, {"txn_operations": 1}])
+def test_a_cluster_that_refuses_transactions_can_be_purged(
+    ritornello_server: LocalServer, ritornello_sync_client: Client, limit: dict[str, int]
+) -> None:
+    for _ in range(3):
+        ritornello_sync_client.new("ship", after=DAY_S)
+    url = f"{ritornello_server.url}/v1/cluster/limits"
+    headers = {"Content-Type": "application/json"}
+    urlopen(Request(url, json.dumps(limit).encode(), headers, method="PATCH")).close()  # noqa: S310
+
+    assert ritornello_sync_client.change_sessions("remove", "ship").count == 3
 
 
 def test_failed_selects_by_the_last_attempt(shell: Shell, client: Client, backlog: int) -> None:

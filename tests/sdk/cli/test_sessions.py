@@ -310,12 +310,12 @@ def test_ctrl_c_finishes_only_the_current_changes(
     monkeypatch.setattr("ritornello.sessions.bulk._BATCH", 10)
     change, pages = Client._ask_all, itertools.count(1)
 
-    def interrupted(self: Client, changes: Any) -> Any:
-        if next(pages) == 2:
+    def interrupted(self: Client, changes: Any, **options: Any) -> Any:
+        if changes and next(pages) == 2:
             time.sleep(0.1)  # lets the main thread begin to wait
             press()
             is_interrupted.wait(10)
-        return change(self, changes)
+        return change(self, changes, **options)
 
     monkeypatch.setattr(Client, "_ask_all", interrupted)
     result = shell("sessions", "unpark", "--parked", theme)
@@ -330,8 +330,8 @@ def test_a_count_that_may_be_too_low_is_noted(shell, client, theme, monkeypatch)
         session.park()
     change = Client._ask_all
 
-    async def without_responses(self: Client, changes: Any) -> Any:
-        responses = await change(self, changes)
+    async def without_responses(self: Client, changes: Any, **options: Any) -> Any:
+        responses = await change(self, changes, **options)
         return [DeadlineExceeded("no answer in time", outcome=Outcome.UNKNOWN) for _ in responses]
 
     monkeypatch.setattr(Client, "_ask_all", without_responses)
