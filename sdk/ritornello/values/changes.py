@@ -6,9 +6,12 @@ from contextlib import suppress
 from datetime import date, datetime, time
 from decimal import Decimal
 from enum import Enum
+from itertools import chain, repeat
 from math import isfinite
+from operator import le
 from types import NoneType
 from typing import Any
+from uuid import UUID
 
 import msgspec
 
@@ -31,6 +34,7 @@ from ritornello.values.unions import ambiguous_enums_in, shape_of
 from ritornello.values.writers import as_data, key_of, write
 
 _SCALARS = {NoneType, bool, int, float, str}
+_SIMPLE = {*_SCALARS, date, datetime, UUID}  # such a value is kept if it comes back equal
 _PLAIN = {*_SCALARS, list, tuple, dict}
 _NUMBERS = {float, Decimal}
 _BYTES = {bytes, bytearray, memoryview}
@@ -161,12 +165,26 @@ def _loss_despite_equality(value: object, back: object, ambiguous_enums: set[typ
 
 
 def _is_plainly_kept(value: object, back: object) -> bool:
-    """A quick test for the usual parts: a scalar, or a flat dict that has become an object."""
-    if type(value) is dict:
-        is_flat = _SCALARS.issuperset(map(type, value.values()))
-        attributes = getattr(back, "__dict__", None)
-        return is_flat and attributes is not None and value.items() <= attributes.items()
-    return type(value) in _SCALARS and type(value) is type(back) and value == back
+    """A quick test for the usual parts: simple values, lists, and dicts that became objects."""
+    if type(value) is list:
+        return type(back) is list and len(value) == len(back) and _are_plainly_kept(value, back)
+    if type(value) is not dict:
+        return type(value) in _SIMPLE and type(value) is type(back) and value == back
+
+    attributes: dict[str, Any] | None = getattr(back, "__dict__", None)
+    if attributes is None:
+        return False
+    if _SIMPLE.issuperset(map(type, value.values())):
+        return value.items() <= attributes.items()
+    return all(map(_is_plainly_kept, value.values(), map(attributes.get, value, repeat(_ABSENT))))
+
+
+def _are_plainly_kept(values: list[Any], backs: list[Any]) -> bool:
+    """Test the elements of a list. Flat dicts, as in a table, need no call for each."""
+    is_table = {*map(type, values)} == {dict} and all(map(hasattr, backs, repeat("__dict__")))
+    if is_table and _SIMPLE.issuperset(map(type, chain.from_iterable(map(dict.values, values)))):
+        return all(map(le, map(dict.items, values), [vars(back).items() for back in backs]))
+    return all(map(_is_plainly_kept, values, backs))
 
 
 def _is_up_to_the_class(value: object, back: object) -> bool:
