@@ -200,7 +200,6 @@ class Operations(LazyBase):
         self._fields: list[Fields] = []
         self._sessions: list[HeldSession] = []
         self.results: tuple[Created | Stored | int, ...] = ()
-        self._own: set[str] = set()  # sessions that the parent of `link` has created
         self._is_committed = False
 
     async def _commit(self) -> tuple[Created | Stored | int, ...]:
@@ -225,7 +224,6 @@ class Operations(LazyBase):
             raise
 
         self.results = tuple(map(_result, self._fields, request.results))
-        self._own = {linked.id for linked in request.results[-1].linked if linked.own}
         for session in dict.fromkeys(self._sessions):
             session._keep_up(self._fields)
         return self.results

@@ -8,6 +8,7 @@ from dataclasses import dataclass
 from typing import get_args
 
 import pytest
+from aiohttp import ClientSession
 
 import ritornello.sync
 from ritornello import Created, Finish, Park
@@ -19,6 +20,7 @@ from ritornello.errors import (
     TxnAborted,
     WrongPhase,
 )
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.live
 
@@ -245,6 +247,24 @@ async def test_new_many_enqueues_more_than_its_transactions_hold(ritornello_serv
     assert await ship.new_many([]) == []
 
 
+async def test_a_page_waits_only_for_earlier_pages_of_its_groups(ritornello_server):
+    app = ritornello.App(ritornello_server.url)
+
+    @app.handler("orders")
+    async def ship(_session, _order: Order): ...
+
+    orders = [Order(address) for address in "aba" for _ in range(127)]  # three pages
+    fault = ritornello_server.faults.withhold(3, of="txn")
+    enqueuing = asyncio.create_task(ship.new_many(orders, group=lambda order: order.address))
+    await until(lambda: fault.happened == 2)
+    async with ritornello_server.client() as client:
+        await client.new("other", after=0)  # gives a third page the time to arrive
+        assert (await client.theme("orders")).ready == 2 * 127
+
+        fault.end()
+        assert len(await enqueuing) == (await client.theme("orders")).ready == 3 * 127
+
+
 def test_new_many_checks_all_payloads_first_and_reports_a_refusal(app, ship, ritornello_server):
     with ritornello_server.run(app):
         with pytest.raises(TypeError, match="the payload of ship"):
@@ -276,6 +296,19 @@ def test_a_function_starts_each_child_once_and_gets_all_results(
         running.kill()
         assert ship_all.start(["", *addresses]).result() == ["first", "RunParked", *addresses]
     assert sorted(shipped) == sorted(["first", *addresses])
+
+
+async def test_children_are_created_once_if_their_links_are_refused(app, ship, ritornello_server):
+    @app.aio.function
+    async def ship_all() -> list[bool]:
+        orders = {str(number): Order("a") for number in range(130)}
+        return [job.created for job in await ship.aio.new_many(orders, after=60)]
+
+    async with ritornello_server.run(app.aio), ClientSession(ritornello_server.url) as http:
+        # Only the first of two pages is too large with its link.
+        await http.patch("/v1/cluster/limits", json={"txn_operations": 127}, raise_for_status=True)
+        assert await (await ship_all.start()).result() == [True] * 130
+        assert (await app.aio.client().theme("orders")).stored == 130
 
 
 async def test_an_async_function_waits_for_its_children(app, ship, ritornello_server):

@@ -74,6 +74,14 @@ class First(NamedTuple):
 Page = list[tuple[First, bytes]]  # each job has its first chunk
 
 
+class _SentPage(NamedTuple):
+    page: Page
+    groups: set[str]
+    is_linked: bool
+    request: Request
+    answer: Future[Message | RitornelloError]
+
+
 def check_key(definition: Definition, key: str | None) -> None:
     if key == SCHEDULE and definition.schedule is not None:
         raise ValueError(f"the key {SCHEDULE!r} is reserved for the schedule of {definition.name}")
@@ -278,26 +286,10 @@ class Start:
         if self.is_one and chunks and not self._parent:
             return [await self._create_one(client, *chunks[0])]
 
-        pages = deque(pages_of(chunks, lambda pair: len(pair[1]), _PAGE_RUNS, _PAGE_BYTES))
-        outcomes: list[Created] = []
-        while pages and self._parent:
-            try:
-                outcomes += await self._commit(client, pages[0])
-                pages.popleft()
-            except (BadRequest, Forbidden, LimitExceeded, TxnAborted) as error:
-                if isinstance(getattr(error, "cause", None), SessionNotFound):
-                    raise  # the parent is cancelled
-                # Try again without the link. If that fails too, its error names the real cause.
-                self._parent = ""
-
-        if self.is_one and pages:
-            return [await self._create_one(client, *chunks[0])]
-        # A retry could change the order of concurrent pages, which a group may rely on.
-        if len(pages) > 1 and not any(first.group for first in firsts):
-            return outcomes + await self._commit_concurrently(client, pages)
-        for page in pages:
-            outcomes += await self._commit(client, page)
-        return outcomes
+        pages = list(pages_of(chunks, lambda pair: len(pair[1]), _PAGE_RUNS, _PAGE_BYTES))
+        if len(pages) == 1:
+            return await self._commit(client, pages[0])
+        return await self._commit_concurrently(client, pages)
 
     async def _chunks_of(self, firsts: list[First]) -> Page:
         function = self._function
@@ -320,37 +312,62 @@ class Start:
         txn = client.txn(timeout=self.timeout)
         for first, chunk in page:
             txn.new(self._definition.theme, chunk, trace=self.trace, **self._options_for(first))
+        if self._parent:
+            txn._link(self._parent, follows=self._link_follows)
         return txn
 
     async def _commit(self, client: Client, page: Page) -> list[Created]:
-        txn = self._txn_for(client, page)
-        if self._parent:
-            txn._link(self._parent, follows=self._link_follows)
+        is_linked = bool(self._parent)
+        request = self._txn_for(client, page)._close()
         try:
-            answers = [answer for answer in await txn.commit() if isinstance(answer, Created)]
-        except TxnAborted as error:
-            raise _cause_of(error) from None
-        return [replace(job, created=True) if job.id in txn._own else job for job in answers]
+            await client._bridge.ask(request)
+        except RitornelloError as error:
+            return await self._recover(client, page, error, is_linked=is_linked)
+        return _jobs_in(request, page)
 
-    async def _commit_concurrently(self, client: Client, pages: deque[Page]) -> list[Created]:
+    async def _commit_concurrently(self, client: Client, pages: list[Page]) -> list[Created]:
         outcomes: list[Created] = []
-        sent: deque[tuple[Request, Future[Message | RitornelloError]]] = deque()
+        sent: deque[_SentPage] = deque()
         try:
-            while pages or sent:
-                while pages and len(sent) < _PAGES_IN_FLIGHT:
-                    request = self._txn_for(client, pages.popleft())._close()
-                    sent.append((request, client._core.submit(request)))
+            for page in pages:
+                is_linked = bool(self._parent)
+                txn = self._txn_for(client, page)
+                groups = {first.group for first, _ in page if first.group}
+                # A retry could change the order of concurrent pages, which a group may rely on.
+                while len(sent) == _PAGES_IN_FLIGHT or any(groups & one.groups for one in sent):
+                    outcomes += await self._finish_oldest(client, sent)
 
-                request, future = sent[0]
-                answer = await client._bridge.wait(future)
-                sent.popleft()
-                if isinstance(answer, RitornelloError):
-                    raise _cause_of(answer)
-                outcomes += map(created_of, request.results)
+                request = txn._close()
+                answer = client._core.submit(request)
+                sent.append(_SentPage(page, groups, is_linked, request, answer))
+            while sent:
+                outcomes += await self._finish_oldest(client, sent)
         finally:
-            for request, _ in sent:
-                client._core.cancel(request)
+            for unanswered in sent:
+                client._core.cancel(unanswered.request)
         return outcomes
+
+    async def _finish_oldest(self, client: Client, sent: deque[_SentPage]) -> list[Created]:
+        answer = await client._bridge.wait(sent[0].answer)
+        oldest = sent.popleft()
+        if isinstance(answer, RitornelloError):
+            return await self._recover(client, oldest.page, answer, is_linked=oldest.is_linked)
+        return _jobs_in(oldest.request, oldest.page)
+
+    async def _recover(
+        self, client: Client, page: Page, error: RitornelloError, *, is_linked: bool
+    ) -> list[Created]:
+        """Repeat a page without its link, which may have been refused. Or else raise the error."""
+        error = _cause_of(error)
+        is_refused = isinstance(error, BadRequest | Forbidden | LimitExceeded | TxnAborted)
+        is_parent_cancelled = isinstance(getattr(error, "cause", None), SessionNotFound)
+        if not is_linked or not is_refused or is_parent_cancelled:
+            raise error from error.__cause__  # hides the `TxnAborted` around a conflict
+
+        self._parent = ""  # if the page fails again, its error names the real cause
+        if self.is_one:
+            return [await self._create_one(client, *page[0])]
+        return await self._commit(client, page)
 
     def _options_for(self, first: First) -> dict[str, Any]:
         rejects = first.key is None or self._on_conflict == "reject"
@@ -369,6 +386,13 @@ def _with_calls(firsts: list[First], change: Callable[[Call], Call]) -> list[Fir
         First(key, call if isinstance(call, bytes) else change(call), group)
         for key, call, group in firsts
     ]
+
+
+def _jobs_in(request: Request, page: Page) -> list[Created]:
+    """The jobs of a committed page. Its link knows which of them their parent has created."""
+    own = {linked.id for linked in request.results[-1].linked if linked.own}
+    jobs = map(created_of, request.results[: len(page)])
+    return [replace(job, created=True) if job.id in own else job for job in jobs]
 
 
 def _cause_of(error: RitornelloError) -> RitornelloError:
