@@ -13,7 +13,9 @@ from matplotlib.lines import Line2D
 from benchmarks.chart.panels import IncompleteResults, Panel, Panels, read_panels
 
 # Okabe and Ito's colours, for colour-blind readers. The shapes differ too.
-_MARKERS = (("#d55e00", "o"), ("#0072b2", "s"), ("#009e73", "^"), ("#cc79a7", "D"), ("#000", "x"))
+_COLOURS = ("#d55e00", "#0072b2", "#009e73", "#cc79a7", "#000", "#e69f00", "#56b4e9")
+_SHAPES = "os^DxvP*<"
+_LEGEND_COLUMNS = 5
 _SETTINGS = {
     "figure.facecolor": "white",  # its own background keeps it readable on dark pages
     "figure.constrained_layout.w_pad": 0.15,
@@ -30,7 +32,8 @@ def _draw_panel(axes: Axes, panel: Panel, peers: list[str]) -> dict[str, Line2D]
     markers = {}
     for position, ratios in enumerate(panel.values()):
         for index, (peer, ratio) in enumerate(ratios.items()):
-            colour, shape = _MARKERS[peers.index(peer)]
+            number = peers.index(peer)
+            colour, shape = _COLOURS[number % len(_COLOURS)], _SHAPES[number]
             offset = (index - (len(ratios) - 1) / 2) * _OFFSET_ROWS
             (markers[peer],) = axes.plot(ratio, position + offset, shape, color=colour, ms=5.5)
 
@@ -70,7 +73,7 @@ def draw(panels: Panels) -> Figure:
         title="Ritornello's ratio to each system, on three nodes. Below 1, Ritornello is worse.",
         title_fontproperties={"weight": "bold"},
         loc="outside upper center",
-        ncols=len(markers),
+        ncols=_LEGEND_COLUMNS,
         frameon=False,
     )
     return figure

@@ -5,6 +5,8 @@ missing one is an error: a skipped system or load must not hide a loss.
 """
 
 from collections import defaultdict
+from collections.abc import Sequence
+from itertools import product
 from pathlib import Path
 
 from benchmarks.function_peers import loads as function_loads
@@ -12,8 +14,10 @@ from benchmarks.function_peers.report import LATENCY, OURS, PER_CORE, THROUGHPUT
 from benchmarks.function_peers.systems import SYSTEMS
 from benchmarks.markdown import Table, read_tables
 from benchmarks.peers.__main__ import CALLERS, PEERS
+from benchmarks.peers.peer import Peer
 from benchmarks.peers.ritornello import Ritornello
 from benchmarks.workers import loads as worker_loads
+from benchmarks.workers.quorum import Quorum
 
 Panel = dict[str, dict[str, float]]  # load -> other system -> ratio
 Panels = dict[str, Panel]  # by title
@@ -58,12 +62,20 @@ def _read_peers(tables: list[Table]) -> Panels:
 def _read_workers(tables: list[Table]) -> Panels:
     (table,) = tables
     speedups = {(row["Load"], row["System"]): row["Ritornello's speedup"] for row in table}
-    panel: Panel = defaultdict(dict)
-    for load in worker_loads.LOADS:
-        for peer in PEERS:
-            if load.is_basic and peer.module in load.peers:
-                panel[load.title][peer.name] = _number(speedups[load.title, peer.name])
-    return {"Workers and reads: throughput, and delivery latency": panel}
+    groups: dict[str, Sequence[worker_loads.Library | type[Peer]]] = {
+        "Job queues on PostgreSQL with quorum commit: throughput": [
+            library for library in worker_loads.LIBRARIES if library.servers is Quorum
+        ],
+        "Hand-written workers, and reads: throughput, and delivery latency": PEERS,
+    }
+    panels: Panels = {title: defaultdict(dict) for title in groups}
+    for (title, peers), load in product(groups.items(), worker_loads.LOADS):
+        # A loop that fetches only its concurrency is no fair match for a worker with prefetch.
+        if load.uses_app or not (load.prefetch or load.batch):
+            for peer in peers:
+                if peer.module in load.peers:
+                    panels[title][load.title][peer.name] = _number(speedups[load.title, peer.name])
+    return panels
 
 
 def _read_functions(tables: list[Table]) -> Panels:
@@ -88,7 +100,7 @@ def _read_functions(tables: list[Table]) -> Panels:
 def read_panels(directory: Path) -> Panels:
     """Read `peers.md`, `workers.md` and `functions.md`. Raises `IncompleteResults`."""
     panels: Panels = {}
-    readers = {"peers": _read_peers, "workers": _read_workers, "functions": _read_functions}
+    readers = {"workers": _read_workers, "peers": _read_peers, "functions": _read_functions}
     for name, read in readers.items():
         file = directory / f"{name}.md"
         fix = f"run `make bench BENCHMARKS={name}` with all its systems installed"

@@ -4,20 +4,18 @@ Each system has three nodes and one client process. They all run at the same tim
 turns, in short bursts. A speedup is the median ratio of bursts from the same round, with its
 standard error. Above 1, Ritornello is faster. docs/performance.md says what each system guarantees.
 
-Dramatiq, taskiq and SAQ use the same Redis as the hand-written loop, with their default options,
-and one worker process at concurrency 10. All acknowledge a job after its handler. Each write waits
-for the primary's fsync, but unlike the loop, none waits for a replica. Dramatiq reads 20 jobs
-ahead, taskiq 100, and SAQ none. Dramatiq always runs its handlers in threads.
+Against the hand-written loops for Redis and NATS, Ritornello runs a bare `Worker`. With prefetch,
+the loops appear twice: they fetch their concurrency, or as many jobs as Ritornello prefetches.
 
-In the loads with prefetch, the Redis and NATS loops appear twice: they fetch their concurrency, or
-as many jobs as Ritornello prefetches. A baseline without prefetch or batches runs a plain worker.
+Against complete libraries, Ritornello runs an `@app.handler` with a typed payload. Oban, PgQueuer
+and Procrastinate share a PostgreSQL primary with two standbys and quorum commit. Dramatiq, taskiq
+and SAQ share the Redis. Each module `on_NAME` describes the setup of one.
 
-Workers start on a full queue, and their first jobs are not timed. One that reads ahead skips 1,024
-jobs and a window. It is timed for at least 1,024 jobs and eight windows (two if handlers sleep),
-whatever `--seconds` says. Its clock runs until the server has the last acknowledgement.
+Workers start on a full queue, and are timed between two calls of their handlers. One that reads
+ahead is timed for at least eight fetches (two if handlers sleep), whatever `--seconds` says.
 
 A system is skipped if its server or client is not installed. The exit status is 1 if a job was lost
-or repeated, or if a program failed.
+or repeated, if a standby left the quorum, or if a program failed.
 """
 
 import argparse
@@ -27,6 +25,7 @@ import signal
 import subprocess
 import sys
 from contextlib import AsyncExitStack
+from functools import partial
 from importlib.metadata import version
 from importlib.util import find_spec
 from pathlib import Path
@@ -37,13 +36,13 @@ from benchmarks.machine import describe
 from benchmarks.markdown import head, row
 from benchmarks.peers.__main__ import PEERS
 from benchmarks.peers.peer import Peer
-from benchmarks.peers.redis import Redis
 from benchmarks.peers.ritornello import Ritornello
 from benchmarks.programs import SystemFailed
 from benchmarks.ratios import describe_ratios
 from benchmarks.status import FAILED_STATUS
-from benchmarks.workers.loads import LIBRARIES, LOADS, Load
+from benchmarks.workers.loads import LIBRARIES, LOADS, REMOVING, Load
 from benchmarks.workers.measuring import ROOT, System, compare
+from benchmarks.workers.quorum import Quorum
 
 HEAD = ("Load", "System", "Throughput or latency", "Ritornello's speedup")
 
@@ -76,11 +75,11 @@ def choose_builds(baseline: str | None, directory: Path) -> list[System]:
     return [ours, System("Baseline", Ritornello(directory / "baseline", baseline), baseline)]
 
 
-def _is_installed(name: str, kind: type[Peer], packages: tuple[str, ...] = ()) -> bool:
+def _is_installed(name: str, kind: type[Peer | Quorum], packages: tuple[str, ...]) -> bool:
     """Whether a system's server and client are installed. If not, print how to get them."""
     if kind.is_missing():
         fix = f"put {kind.program} on PATH"
-    elif not all(map(find_spec, _PACKAGES[kind.module] + packages)):
+    elif not all(map(find_spec, packages)):
         fix = "pip install -r benchmarks/workers/requirements.txt"
     else:
         return True
@@ -91,19 +90,21 @@ def _is_installed(name: str, kind: type[Peer], packages: tuple[str, ...] = ()) -
 def choose_peers(names: list[str], loads: list[Load], directory: Path) -> list[System]:
     wanted = {name for load in loads for name in load.peers if name in names}
     wanted_with_prefetch = {name for load in loads if load.prefetch for name in load.peers}
-    peers = {kind: kind(directory / kind.module) for kind in PEERS}
+    servers: dict[type, Peer | Quorum] = {kind: kind(directory / kind.module) for kind in PEERS}
+    servers[Quorum] = Quorum(directory / "postgres")
 
     systems = []
-    for kind, peer in peers.items():
-        if kind.module in wanted and _is_installed(kind.name, kind):
+    for kind in PEERS:
+        if kind.module in wanted and _is_installed(kind.name, kind, _PACKAGES[kind.module]):
             print(kind.name, kind.version())
-            systems.append(System(kind.name, peer))
+            system = partial(System, peer=servers[kind], client=kind.module)
+            systems.append(system(kind.name))
             if kind.module in wanted_with_prefetch:
-                systems.append(System(f"{kind.name}, equal fetch size", peer, has_equal_fetch=True))
-    for library in LIBRARIES:
-        if library.module in wanted and _is_installed(library.name, Redis, library.packages):
-            print(library.name, version(library.module))
-            systems.append(System(library.name, peers[Redis], client=library.module))
+                systems.append(system(f"{kind.name}, equal fetch size", has_equal_fetch=True))
+    for name, module, library_servers, packages in LIBRARIES:
+        if module in wanted and _is_installed(name, library_servers, packages):
+            print(name, version(packages[0]))
+            systems.append(System(name, servers[library_servers], client=module))
     return systems
 
 
@@ -120,13 +121,17 @@ async def run(options: argparse.Namespace, directory: Path) -> None:
     loads = [load for load in LOADS if load.name in options.loads]
     systems = choose_builds(options.baseline, directory)
     systems += choose_peers(options.only, loads, directory)
+    if any(REMOVING in load.peers for load in loads):
+        nodes = systems[0].peer
+        systems.append(
+            System("Ritornello, no result", nodes, client=REMOVING, has_equal_fetch=True)
+        )
     async with AsyncExitStack() as stack:
         for system in systems:
             await system.start(stack, options.loop)
         print(head(*HEAD))
         for load in loads:
-            bursts = options.bursts or load.default_bursts
-            times_s = await compare(systems, load, bursts, options.seconds)
+            times_s = await compare(systems, load, options.bursts, options.seconds)
             print_rows(load, times_s, ours=systems[0])
 
 
@@ -174,11 +179,7 @@ def parse() -> argparse.Namespace:
         default="uvloop",
         help="the event loop of all clients (default: uvloop)",
     )
-    add(
-        "--bursts",
-        type=int,
-        help="bursts of each load and system (default: 14, or 6 with prefetch or batches)",
-    )
+    add("--bursts", type=int, default=12, help="bursts of each load and system (default: 12)")
     add("--seconds", type=float, default=0.2, help="duration of a burst (default: 0.2)")
     add("--directory", type=Path, help="directory for all data, on a real disk")
 
@@ -186,8 +187,7 @@ def parse() -> argparse.Namespace:
     options.loads = options.loads or loads
     options.only = options.only or systems
     for name in ("bursts", "seconds"):
-        value = getattr(options, name)
-        if value is not None and value <= 0:
+        if getattr(options, name) <= 0:
             parser.error(f"--{name} must be above 0")
     return options
 
@@ -198,6 +198,7 @@ def main() -> int:
     try:
         with TemporaryDirectory(prefix="ritornello-bench-", dir=options.directory) as name:
             directory = Path(name).resolve()
+            directory.chmod(0o711)  # PostgreSQL may run as another user
             print(describe(directory))
             asyncio.run(run(options, directory))
     except (SystemFailed, OSError, subprocess.SubprocessError) as error:

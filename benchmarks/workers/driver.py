@@ -1,8 +1,8 @@
-"""The client process of a system: `python -m benchmarks.workers.driver SYSTEM LOOP`.
+"""The client process of a system: `python -m benchmarks.workers.driver LOOP`.
 
 It reads commands from standard input, one JSON object per line. For each, it runs a burst, and
-prints its `Timing`. The class `Client` of the module `on_SYSTEM` has the calls that the system's
-loads need; `on_ritornello` has them all.
+prints its `Timing`. A command names a client: the class `Client` of the module `on_NAME`. It has
+the calls that its loads need; `on_ritornello` and `on_app` together have them all.
 """
 
 import asyncio
@@ -12,8 +12,9 @@ import sys
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager
+from math import ceil
 from statistics import median
-from typing import TYPE_CHECKING, NamedTuple
+from typing import Any, NamedTuple
 
 import uvloop
 
@@ -21,18 +22,17 @@ from benchmarks.peers.peer import DATA
 from benchmarks.programs import SystemFailed
 from benchmarks.workers.jobs import Jobs, Settings
 
-if TYPE_CHECKING:
-    from benchmarks.workers.on_ritornello import Client
+Client = Any  # a system has only the methods that its loads need
 
 _FILL_BATCH = 500
+_BULK_JOBS = 10_000
 _IDLE_S = 0.003  # time for a worker to ask for its next job
 _REMOVAL_S = 10.0
 _POLL_S = 0.01
 
-# A window is the number of jobs that a worker reads ahead. It is full when the clock starts, so a
-# burst needs many windows. Sleeping handlers need fewer, because fetching is little of their time.
-_RAMP_UP_JOBS = 1024  # not timed, like the first window
-_TIMED_JOBS_MIN = 1024
+# A window is the number of jobs that a worker fetches at once. A burst needs many, because their
+# handlers run in clusters. Sleeping handlers need fewer, because fetching is little of their time.
+_RAMP_UP_WINDOWS = 2
 _TIMED_WINDOWS_MIN = 8
 _TIMED_WINDOWS_MIN_SLEEPING = 2
 
@@ -45,7 +45,7 @@ class Timing(NamedTuple):
 class Driver:
     """One burst of `count` jobs or requests."""
 
-    def __init__(self, client: "Client", count: int, settings: Settings, sleep_s: float) -> None:
+    def __init__(self, client: Client, count: int, settings: Settings, sleep_s: float) -> None:
         self._client = client
         self._count = count
         self._settings = settings
@@ -58,6 +58,16 @@ class Driver:
         return await self._drain(
             lambda jobs, settings: asyncio.to_thread(self._client.work_in_threads, jobs, settings)
         )
+
+    async def enqueue(self) -> Timing:
+        async def create_each(payloads: list[bytes]) -> None:
+            for payload in payloads:
+                await self._client.create(payload)
+
+        return await self._enqueue(create_each, Jobs(self._count))
+
+    async def enqueue_many(self) -> Timing:
+        return await self._enqueue(self._client.fill, Jobs(_BULK_JOBS))
 
     async def latency(self) -> Timing:
         latencies_s = []
@@ -89,19 +99,29 @@ class Driver:
         return await self._repeat(self._client.write)
 
     async def _drain(self, work: Callable[[Jobs, Settings], Awaitable[None]]) -> Timing:
-        window = self._client.window(self._settings)
-        skipped = _RAMP_UP_JOBS + window
+        """Time the steady state: the worker's start and its last window do not count."""
+        window = self._client.window(self._settings) or self._settings.concurrency
         windows_min = _TIMED_WINDOWS_MIN_SLEEPING if self._sleep_s else _TIMED_WINDOWS_MIN
-        timed = max(self._count, _TIMED_JOBS_MIN, windows_min * window)
-        jobs = Jobs(skipped + timed if window else self._count, self._sleep_s)
+        first = _RAMP_UP_WINDOWS * window
+        last = first + max(windows_min, ceil(self._count / window)) * window
+        jobs = Jobs(last + window, self._sleep_s)
         for start in range(0, jobs.count, _FILL_BATCH):
             await self._client.fill(jobs.payloads[start : start + _FILL_BATCH])
 
         await work(jobs, self._settings)
         await self._check(jobs)
-        if window:
-            return Timing(jobs.seconds_each_from_handler(skipped))
-        return Timing(jobs.seconds_each(skipped=self._settings.concurrency))
+        return Timing(jobs.seconds_each_between(first, last))
+
+    async def _enqueue(self, add: Callable[[list[bytes]], Awaitable[None]], jobs: Jobs) -> Timing:
+        begin_s = time.perf_counter()
+        await add(jobs.payloads)
+        each_s = (time.perf_counter() - begin_s) / jobs.count
+
+        stored = await self._client.count_jobs()
+        if stored != jobs.count:
+            raise SystemFailed(f"the server has {stored} of {jobs.count} enqueued jobs")
+        await self._client.discard(jobs)
+        return Timing(each_s)
 
     @asynccontextmanager
     async def _idle_worker(self) -> AsyncIterator[Jobs]:
@@ -133,21 +153,20 @@ class Driver:
         return Timing((time.perf_counter() - begin_s) / self._count)
 
 
-async def serve(system: str) -> None:
-    module = importlib.import_module(f"benchmarks.workers.on_{system}")
-    clients: dict[int, Client] = {}  # by port; they stay connected until the process ends
+async def serve() -> None:
+    clients: dict[tuple[str, int], Client] = {}  # they stay connected until the process ends
     # The loop must keep running between bursts, so that the clients respond to pings.
     while line := await asyncio.to_thread(sys.stdin.readline):
         command = json.loads(line)
-        port = command["port"]
-        if port not in clients:
-            clients[port] = module.Client()
-            await clients[port].connect(port)
+        name, port = command["client"], command["port"]
+        if (name, port) not in clients:
+            clients[name, port] = importlib.import_module(f"benchmarks.workers.on_{name}").Client()
+            await clients[name, port].connect(port)
         settings = Settings(*command["settings"])
-        driver = Driver(clients[port], command["count"], settings, command["sleep_s"])
+        driver = Driver(clients[name, port], command["count"], settings, command["sleep_s"])
         print(json.dumps(await getattr(driver, command["do"])()), flush=True)
 
 
 if __name__ == "__main__":
-    run = uvloop.run if sys.argv[2] == "uvloop" else asyncio.run
-    run(serve(sys.argv[1]))
+    run = uvloop.run if sys.argv[1] == "uvloop" else asyncio.run
+    run(serve())

@@ -19,6 +19,7 @@ class Settings(NamedTuple):
     concurrency: int = 1
     prefetch: int = 0
     batch: int = 0
+    has_result: bool = False
 
     @property
     def fetch_size(self) -> int:
@@ -87,6 +88,10 @@ class Jobs:
     async def until_handled(self) -> None:
         await self._all_handled.wait()
 
+    async def when_handled(self, stop: Callable[[], None]) -> None:
+        await self.until_handled()
+        stop()
+
     def acknowledge(self, count: int = 1) -> None:
         """Record that the worker has finished this number of jobs."""
         self.acknowledged_s.extend([time.perf_counter()] * count)
@@ -105,13 +110,10 @@ class Jobs:
         times_s = sorted(self.acknowledged_s)
         return (times_s[-1] - times_s[skipped - 1]) / (self.count - skipped)
 
-    def seconds_each_from_handler(self, skipped: int) -> float:
-        """Like `seconds_each`, for workers that may only know when their last job was removed.
-
-        The clock runs from the handler of the first job that counts to the last acknowledgement.
-        """
-        begin_s = sorted(time_s for time_s, _ in self.calls)[skipped]
-        return (max(self.acknowledged_s) - begin_s) / (self.count - skipped)
+    def seconds_each_between(self, first: int, last: int) -> float:
+        """The time per job between two calls of the handler, given by their positions."""
+        times_s = sorted(time_s for time_s, _ in self.calls)
+        return (times_s[last] - times_s[first]) / (last - first)
 
     def check(self) -> None:
         """Raise `SystemFailed` unless the handler got each payload exactly once."""

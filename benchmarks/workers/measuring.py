@@ -14,6 +14,7 @@ from benchmarks.programs import SystemFailed, ask_program, last_words, running
 from benchmarks.workers.driver import Timing
 from benchmarks.workers.jobs import Settings
 from benchmarks.workers.loads import READ_IN_C, Load
+from benchmarks.workers.quorum import Quorum
 
 ROOT = Path(__file__).parents[2]
 
@@ -27,23 +28,23 @@ _compile_once = cache(compile_load)
 class System:
     """One client process that runs all bursts of a system, and the nodes that it uses.
 
-    `client` names its module if that is not the peer's own. A hand-written loop with
-    `has_equal_fetch` fetches as many jobs as Ritornello prefetches.
+    `client` names its module. With `has_equal_fetch`, it fetches as many jobs as Ritornello
+    prefetches.
     """
 
     def __init__(
         self,
         name: str,
-        peer: Peer,
+        peer: Peer | Quorum,
         python: str = sys.executable,
         *,
-        client: str | None = None,
+        client: str = "ritornello",
         has_equal_fetch: bool = False,
     ) -> None:
         self.name = name
         self.peer = peer
         self._python = python
-        self._client = client or peer.module
+        self._client = client
         self._has_equal_fetch = has_equal_fetch
         self._log = peer.directory / f"client of {name}.log"
         self._each_s: dict[Load, float] = {}  # from the last burst, to size the next one
@@ -58,10 +59,10 @@ class System:
         return self._client in load.peers
 
     async def start(self, stack: AsyncExitStack, loop: str) -> None:
-        if not self.peer.processes:  # several systems may share the nodes
+        if not self.peer.directory.exists():  # several systems may share the nodes
             self.peer.directory.mkdir()
             await self.peer.start(stack)
-        command = [self._python, "-m", "benchmarks.workers.driver", self._client, loop]
+        command = [self._python, "-m", "benchmarks.workers.driver", loop]
         self._driver = await stack.enter_async_context(
             running(command, self._log, cwd=ROOT, stdin=PIPE, stdout=PIPE)
         )
@@ -87,11 +88,13 @@ class System:
 
     async def _ask(self, load: Load, port: int, count: int, seconds: float) -> Timing:
         prefetch = load.prefetch if self.is_ritornello or self._has_equal_fetch else 0
+        has_result = load.has_result and self.is_ritornello
         command = {
             "do": load.command,
+            "client": "app" if self.is_ritornello and load.uses_app else self._client,
             "port": port,
             "count": count,
-            "settings": Settings(load.concurrency, prefetch, load.batch),
+            "settings": Settings(load.concurrency, prefetch, load.batch, has_result),
             "sleep_s": load.sleep_s,
         }
         try:

@@ -6,8 +6,6 @@ waits for the primary's fsync, but for no replica. It does not read ahead.
 """
 
 import asyncio
-from collections.abc import Callable
-from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 
 from saq import Queue, Worker
@@ -20,7 +18,6 @@ _FUNCTION = "handle"
 
 class Client:
     async def connect(self, port: int) -> None:
-        self._loop = asyncio.get_running_loop()
         self._queue = Queue.from_url(f"redis://{HOST}:{port}")
         await self._queue.connect()
 
@@ -36,25 +33,17 @@ class Client:
         async def handle(_context: object, *, payload: str) -> None:
             await jobs.handle_async(payload.encode())
 
-        await self._run_worker(handle, jobs, settings.concurrency)
-
-    def work_in_threads(self, jobs: Jobs, settings: Settings) -> None:
-        def handle(_context: object, *, payload: str) -> None:
-            jobs.handle(payload.encode())
-
-        working = self._run_worker(handle, jobs, settings.concurrency)
-        asyncio.run_coroutine_threadsafe(working, self._loop).result()
-
-    async def _run_worker(self, handle: Callable[..., Any], jobs: Jobs, concurrency: int) -> None:
         async def count(_context: object) -> None:
             jobs.acknowledge()
             if jobs.remaining <= 0:
                 worker.event.set()
 
         worker: Any = Worker(
-            self._queue, [(_FUNCTION, handle)], concurrency=concurrency, after_process=count
+            self._queue,
+            [(_FUNCTION, handle)],
+            concurrency=settings.concurrency,
+            after_process=count,
         )
-        worker.pool = ThreadPoolExecutor(concurrency)  # the default depends on the number of cores
         worker.SIGNALS = []  # SIGTERM must end the process, not just this burst
 
         # A starting worker sweeps the queue, unless that was done in the last minute. Do it before

@@ -59,7 +59,6 @@ class Client:
                 run_startup=False,
             )
             await receiver.listen(asyncio.Event())  # returns with the last acknowledgement
-            jobs.acknowledge(jobs.count)
 
     async def count_jobs(self) -> int:
         (group,) = await self._redis.xinfo_groups(self._broker.queue_name)

@@ -4,8 +4,10 @@ import asyncio
 import re
 import subprocess
 import sys
+from contextlib import AsyncExitStack
 from importlib.util import find_spec
 from pathlib import Path
+from tempfile import TemporaryDirectory
 from urllib.parse import urlsplit
 
 import pytest
@@ -25,8 +27,10 @@ from benchmarks.programs import SystemFailed
 from benchmarks.status import MISSED_STATUS
 from benchmarks.workers import __main__ as workers
 from benchmarks.workers.jobs import Jobs, Settings, handle_fetched
+from benchmarks.workers.quorum import Quorum
 from ritornello.testing import LocalServer
 from ritornello_cluster import Node, NodeSettings
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.live
 
@@ -79,13 +83,28 @@ def test_apps_and_bare_workers_drain_a_backlog(tmp_path: Path) -> None:
 
 @pytest.mark.needs("cc")
 def test_ritornello_completes_each_kind_of_load_of_workers(tmp_path: Path) -> None:
-    kinds = ["async-10", "sync-10", "latency", "http", "read", "read-c", "write-follower"]
-    kinds += ["async-10-5ms", "sync-10-5ms", "prefetch-async-64", "prefetch-sync-10", "batch-500"]
-    tiny = ["--bursts=1", "--seconds=0.01", f"--directory={tmp_path}", "--loads", *kinds]
+    kinds = ["async-10", "sync-10", "batch-500", "latency", "http", "read-c", "write-follower"]
+    kinds += ["sync-handler-5ms", "handler-prefetch-20", "enqueue", "result"]
+    tiny = ["--bursts=1", "--seconds=0.001", f"--directory={tmp_path}", "--loads", *kinds]
     command = [sys.executable, "-m", "benchmarks.workers", "--only=ritornello", *tiny]
     done = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=False)  # noqa: S603
     assert done.returncode == 0, done.stderr
     assert len(re.findall(r"\| Ritornello \| [\d,.]+(/s| ms) ", done.stdout)) == len(kinds)
+
+
+@pytest.mark.needs("postgres")
+async def test_a_standby_that_leaves_the_quorum_fails_the_benchmark() -> None:
+    async with AsyncExitStack() as stack:
+        directory = Path(stack.enter_context(TemporaryDirectory()))
+        directory.chmod(0o711)  # noqa: ASYNC240 - PostgreSQL may run as another user
+        quorum = Quorum(directory)
+        await quorum.start(stack)
+        primary, standby, _ = quorum.servers
+        assert quorum.port() == primary.port
+
+        standby.kill()
+        with pytest.raises(SystemFailed, match="1 of 2 standbys"):
+            await until(lambda: not quorum.port())
 
 
 async def test_a_repeated_job_does_not_hide_a_lost_one() -> None:

@@ -24,7 +24,9 @@ def results(tmp_path: Path, capsys) -> Path:
     our_system = workers.System(ours.name, ours)
     for load in workers.LOADS:
         theirs = {
-            workers.System(peer.name, peer): [1] for peer in others if peer.module in load.peers
+            workers.System(peer.name, ours): [1]
+            for peer in (*others, *workers.LIBRARIES)
+            if peer.module in load.peers
         }
         workers.print_rows(load, {our_system: [2], **theirs}, our_system)
     (tmp_path / "workers.md").write_text(f"{head(*workers.HEAD)}\n{capsys.readouterr().out}")
@@ -46,13 +48,19 @@ def results(tmp_path: Path, capsys) -> Path:
 
 def test_each_loss_is_below_one_whatever_its_unit(results: Path) -> None:
     rows = [row for panel in read_panels(results).values() for row in panel.values()]
-    cells = {"peers": 54, "workers": 16, "functions": 22}
+    cells = {"peers": 54, "workers": 35, "functions": 22}
     ratios = [ratio for row in rows for ratio in row.values()]
     assert ratios == pytest.approx([0.5] * sum(cells.values()))
 
 
 @pytest.mark.parametrize(
-    ("name", "skipped"), [("peers", "NATS"), ("workers", "Sync worker"), ("functions", "Restate")]
+    ("name", "skipped"),
+    [
+        ("peers", "NATS"),
+        ("workers", "Sync worker"),
+        ("workers", "PgQueuer, reading ahead"),
+        ("functions", "Restate"),
+    ],
 )
 def test_a_skipped_system_or_load_is_an_error(results: Path, name: str, skipped: str) -> None:
     file = results / f"{name}.md"
