@@ -1,23 +1,20 @@
-"""A worker for `benchmarks.activations`, with the client of any release. Prints its CPU time."""
+"""A worker for `benchmarks.activations`. Prints its CPU time."""
 
 import asyncio
 import os
 import sys
 import time
 from collections.abc import Awaitable, Callable
-from threading import Thread
 from typing import Any
 from uuid import uuid4
 
 import uvloop
 
 import ritornello
-import ritornello.sync
 
 URL, LOAD, COUNT = sys.argv[1], sys.argv[2], int(sys.argv[3])
 NAME = f"{LOAD}-{os.getpid()}"  # a theme of its own
 app = ritornello.App(URL)
-blocking_app = ritornello.sync.App(URL)
 replies: asyncio.Queue[int] = asyncio.Queue()
 begun: list[None] = []  # one for each time that a function with messages begins from the top
 
@@ -27,30 +24,6 @@ async def echo(value: object) -> str:
 
 
 async def plain() -> None: ...
-
-
-async def steps() -> None:
-    for number in range(3):
-        await app.step(echo, number)
-
-
-async def timeouts() -> None:
-    for number in range(3):
-        async with asyncio.timeout(60):
-            await app.step(echo, number)
-
-
-async def leaves() -> object:
-    order = {"id": 7, "address": "1 Main Street", "items": ["tea", "cup"]}
-    label = await app.step(echo, order["id"])
-    await app.sleep(2)
-    await app.step(echo, label)
-    return order
-
-
-def blocking() -> None:
-    for number in range(3):
-        blocking_app.step(str, number)
 
 
 async def after_steps() -> None:
@@ -98,7 +71,7 @@ async def until(has_come: Callable[[Any], bool]) -> None:
             await asyncio.sleep(0.2)
 
 
-async def talk(function: Any) -> None:  # noqa: ANN401 - of any release
+async def talk(function: Any) -> None:  # noqa: ANN401 - of any signature
     for number in range(COUNT):
         await asyncio.sleep(0.02)  # so that the run is stored
         await function.send("0", "item", number)
@@ -112,26 +85,14 @@ async def timed(work: Awaitable[object]) -> None:
 
 
 async def main() -> None:
-    is_blocking = LOAD == "blocking"
-    call: Any = globals()[LOAD]
-    function: Any = (blocking_app if is_blocking else app).function(name=NAME, keep="5m")(call)
-    if is_blocking:
-        function.start_many([()] * COUNT)
-        threads = blocking_app.worker()
-        Thread(target=threads.run).start()
-        await timed(until(lambda theme: theme.done == COUNT))
-        threads.stop()
-        return
-    is_many = LOAD in {"plain", "steps", "timeouts", "leaves"}
-    runs = await function.start_many({str(one): () for one in range(COUNT if is_many else 1)})
+    function = app.function(name=NAME, keep="5m")(globals()[LOAD])
+    run = await function.start(key="0")
     for _ in range(COUNT if LOAD == "after_messages" else 0):
         await function.send("0", "item")
     worker = app.worker()
     working = asyncio.create_task(worker.run())
-    if is_many:
-        await timed(until(lambda theme: theme.done == COUNT))
-    elif LOAD == "conversation":
-        await timed(asyncio.gather(talk(function), runs[0].result()))
+    if LOAD == "conversation":
+        await timed(asyncio.gather(talk(function), run.result()))
         if len(begun) != 1:
             raise RuntimeError(f"the function did not stay: it had {len(begun) - 1} replays")
     elif LOAD.startswith("after"):
@@ -141,11 +102,11 @@ async def main() -> None:
         begun.clear()
         worker = app.worker()
         working = asyncio.create_task(worker.run())
-        await timed(asyncio.gather(function.send("0", "wake"), runs[0].result()))
+        await timed(asyncio.gather(function.send("0", "wake"), run.result()))
         if len(begun) != 1:
             raise RuntimeError(f"the wake-up must be one replay, but had {len(begun)}")
     else:
-        await timed(runs[0].result())
+        await timed(run.result())
     worker.stop()
     await working
 

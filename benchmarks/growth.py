@@ -25,10 +25,9 @@ from typing import Any
 
 import uvloop
 
-from benchmarks.cluster_node import settle
 from benchmarks.machine import describe
 from benchmarks.markdown import head, row
-from benchmarks.sizing import MIB, READY_MS, memory_mib
+from benchmarks.sizing import MIB, READY_MS, memory_mib, settle
 from benchmarks.status import MISSED_STATUS
 from benchmarks.turns import LoopWatch, Turn
 from ritornello_cluster import Node, NodeSettings

@@ -21,13 +21,12 @@ from uuid import uuid4
 
 import uvloop
 
-from benchmarks.cluster_node import settle
 from benchmarks.machine import describe
 from benchmarks.markdown import head, row
 from benchmarks.memory_kinds import KINDS, THEME, Kind
 from benchmarks.peers.redis import Redis, encode_command
 from benchmarks.programs import SystemFailed, first, running
-from benchmarks.sizing import MIB, READY_MS, memory_mib
+from benchmarks.sizing import MIB, READY_MS, memory_mib, settle
 from ritornello.testing.ports import free_ports
 from ritornello_api.dev import HOST
 from ritornello_cluster import Node, NodeSettings

@@ -7,6 +7,7 @@ on the same kind of disk as in production.
 """
 
 import argparse
+import asyncio
 import json
 import subprocess
 import sys
@@ -17,23 +18,53 @@ from pathlib import Path
 
 import uvloop
 
-from benchmarks.cluster_node import fill, settle
 from benchmarks.machine import describe
 from ritornello_cluster import Node, NodeSettings
+from ritornello_state import Failure, Result, encode
+from ritornello_state.limits import DAY_MS, GIB
+from ritornello_state.operations import New, SetLimits
 
 MILLION = 1_000_000
 SIZES = (200, 4096)  # bytes per session
 READY_MS = 3_600_000
 MIB = 1 << 20
 
+_THEME = 2
+_IN_FLIGHT = 2_000
+_TIMEOUT_MS = 60_000
+
+
+async def fill(node: Node, sessions: int, data: bytes) -> None:
+    """Put stored sessions into the state."""
+    await node.submit(SetLimits((("state_bytes", 16 * GIB),)))
+    encoded = encode(New(_THEME, None, data, repeat_after_ms=DAY_MS))
+    results: asyncio.Queue[Result] = asyncio.Queue()
+
+    async def check_next() -> None:
+        result = await results.get()
+        if isinstance(result, Failure):
+            raise RuntimeError(f"could not fill the node: {result.code}")  # noqa: TRY004
+
+    for number in range(sessions):
+        if number >= _IN_FLIGHT:
+            await check_next()
+        node.submit_encoded(encoded, results.put_nowait, timeout_ms=_TIMEOUT_MS)
+    for _ in range(min(sessions, _IN_FLIGHT)):
+        await check_next()
+
+
+async def settle(node: Node) -> None:
+    """Wait for a checkpoint that includes all currently applied entries."""
+    index = node.machine.applied_index
+    while node.status().checkpoint_index < index:  # noqa: ASYNC110 - there is no event for this
+        await asyncio.sleep(0.05)
+
 
 async def filled(directory: Path, sessions: int, size_bytes: int) -> dict[str, float]:
     """Fill a node, and return the time for checkpoints and the peak memory."""
     async with Node(NodeSettings(directory)) as node:
         await node.wait_until_ready(timeout_ms=READY_MS)
-        answer = await fill(node, sessions, bytes(size_bytes))
-        if answer["failures"]:
-            raise RuntimeError(f"could not fill the node: {answer['failures']}")
+        await fill(node, sessions, bytes(size_bytes))
         await settle(node)
         # Each checkpoint writes only sessions that are new or have changed. Here, sessions never
         # change, so all checkpoints together write each session once.

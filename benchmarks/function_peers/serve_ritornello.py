@@ -68,6 +68,6 @@ def ritornello(name: str, nodes: int, placements: tuple[tuple[int, int], ...] = 
                     check_at_the_leader(ports)
 
             processes = [one.process.pid for one in ordered if one.process]
-            yield Server(processes, workers, starter, after_loads=check, ports=ports)
+            yield Server(processes, workers, starter, after_loads=check)
 
     return System(f"Ritornello, {name}", f"{PEERS}.on_ritornello", serve, _workers)

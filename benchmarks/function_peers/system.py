@@ -2,7 +2,7 @@
 
 import socket
 from asyncio.subprocess import Process
-from collections.abc import Awaitable, Callable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Mapping
 from contextlib import AbstractAsyncContextManager
 from importlib.util import find_spec
 from pathlib import Path
@@ -37,7 +37,6 @@ class Server(NamedTuple):
     starter_environment: Mapping[str, str] = {}  # if the starter uses another node
     before_loads: Callable[[], Awaitable[None]] = _nothing  # the workers have been started
     after_loads: Callable[[], Awaitable[None]] = _nothing
-    ports: Sequence[int] = ()  # of the nodes of Ritornello, in the order of `processes`
 
 
 # Takes an empty directory, the round, and the limit for the open runs of all workers.

@@ -12,10 +12,8 @@ from urllib.parse import urlsplit
 
 import pytest
 
-from benchmarks import brokers, run_costs
+from benchmarks import brokers
 from benchmarks.function_peers import loads, report
-from benchmarks.function_peers.measuring import Plan, started
-from benchmarks.function_peers.serve_ritornello import ritornello
 from benchmarks.markdown import read_tables
 from benchmarks.memory import fill
 from benchmarks.memory_kinds import KINDS
@@ -71,14 +69,6 @@ def test_only_timeouts_detect_a_lost_machine(tmp_path: Path) -> None:
     assert len(times_s) == 4
     # A busy machine cannot shorten the client's wait for a pong.
     assert times_s["Lost machine, Python client at the leader"] >= 0.5
-
-
-def test_apps_and_bare_workers_drain_a_backlog(tmp_path: Path) -> None:
-    tiny = ["--pairs=1", "--sessions=50", "--concurrency=2", f"--directory={tmp_path}"]
-    command = [sys.executable, "-m", "benchmarks.handlers", *tiny]
-    done = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=False)  # noqa: S603
-    assert done.returncode in {0, MISSED_STATUS}, done.stderr
-    assert re.findall(r"\| (\w+): .*\| [\d,]+; [\d,]+ \| \d", done.stdout) == ["async", "sync"] * 2
 
 
 @pytest.mark.needs("cc")
@@ -204,15 +194,6 @@ def test_a_system_that_cannot_start_fails_the_comparison(monkeypatch, capsys) ->
     monkeypatch.setattr(sys, "argv", ["peers", f"--only={Ritornello.module}"])
     assert main() == 1
     assert "the nodes did not start" in capsys.readouterr().err
-
-
-async def test_the_costs_of_a_run_are_counted(tmp_path: Path, monkeypatch) -> None:
-    monkeypatch.chdir(ROOT)
-    monkeypatch.setattr(run_costs, "WARM_UP_S", 0.05)
-    system, plan = ritornello("1 node", 1), Plan(tmp_path, 1, 0.05, limit_s=0)
-    async with started(system, plan, 0, run_costs.AT_A_TIME) as bench:
-        (counts,) = await run_costs.measure(bench, "plain")
-    assert all(counts[one] > 0 for one in ("Commits", "Fsyncs", "Frames of clients", "Wake-ups"))
 
 
 async def test_the_benchmark_of_memory_fills_a_node(tmp_path: Path) -> None:
