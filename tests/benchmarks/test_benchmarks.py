@@ -59,6 +59,7 @@ def test_the_load_generator_completes_a_load(load: str, tmp_path: Path) -> None:
     assert burst.rate > 0
 
 
+@pytest.mark.long
 def test_only_timeouts_detect_a_lost_machine(tmp_path: Path) -> None:
     tiny = ["--kills=1", "--callers=2", f"--directory={tmp_path}"]
     command = [sys.executable, "-m", "benchmarks.failovers", *tiny]
@@ -143,26 +144,42 @@ def test_a_library_that_is_not_installed_is_skipped(tmp_path: Path, monkeypatch,
     assert "Skipping taskiq: pip install" in capsys.readouterr().err
 
 
-def test_ritornello_completes_all_loads_of_functions(tmp_path: Path) -> None:
+@pytest.mark.parametrize(
+    "names",
+    [
+        pytest.param(["plain", "steps", "start", "message", "long"], id="at concurrency 10"),
+        # Each concurrency needs new servers, and a run needs seconds to leave its worker.
+        pytest.param(
+            ["wake-up", "plain-64", "steps-64", "fan-out"], id="others", marks=pytest.mark.long
+        ),
+    ],
+)
+def test_ritornello_completes_the_loads_of_functions(names: list[str], tmp_path: Path) -> None:
     tiny = ["--rounds=1", "--seconds=0.05", "--scale=0.003", f"--directory={tmp_path}"]
+    tiny += ["--loads", *names]
     command = [sys.executable, "-m", "benchmarks.functions", "--only=Ritornello, 1 node", *tiny]
     done = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=False)  # noqa: S603
     assert done.returncode == 0, done.stderr
     figures = re.findall(r"\| [\d,.]+ (?:m?s )?(?=\|)", done.stdout)
     tables = {"plain": 2, "stepped": 3}
-    assert len(figures) == sum(tables.get(one.command, 1) for one in loads.LOADS), done.stdout
+    commands = [load.command for load in loads.LOADS if load.name in names]
+    assert len(figures) == sum(tables.get(command, 1) for command in commands), done.stdout
 
 
-def test_two_builds_are_compared_under_each_load(tmp_path: Path, monkeypatch, capsys) -> None:
+@pytest.mark.needs("cc")
+def test_two_builds_are_compared(tmp_path: Path, monkeypatch, capsys) -> None:
+    first_load = list(LOADS)[:1]  # each burst starts a cluster
+    monkeypatch.setattr(builds, "LOADS", first_load)
     monkeypatch.setattr(builds, "CALLERS", (2,))
     tiny = ["--pairs=1", "--seconds=0.05", f"--directory={tmp_path}"]
     monkeypatch.setattr(sys, "argv", ["builds", sys.executable, *tiny])
     builds.main()
     (table,) = read_tables(capsys.readouterr().out)
-    assert [row["Load"] for row in table] == list(LOADS)
+    assert [row["Load"] for row in table] == first_load
     assert all(float(row["Speedup"]) > 0 for row in table)
 
 
+@pytest.mark.long
 def test_ritornello_completes_all_loads_of_brokers(tmp_path: Path) -> None:
     tiny = ["--rounds=1", "--seconds=0.05", "--limit=0.1", f"--directory={tmp_path}"]
     command = [sys.executable, "-m", "benchmarks.brokers", "--only=Ritornello", *tiny]
