@@ -103,6 +103,23 @@ def test_result_does_not_guess_for_a_job_without_a_record(app, ritornello_server
     assert re.search(advice, str(error))
 
 
+def test_results_reads_each_result_once(ritornello_server):
+    app = ritornello.sync.App(ritornello_server.url)
+
+    @app.handler("orders")
+    def ship(_session, order: Order) -> Label | ritornello.Verdict:
+        return Label(order.address) if order.address else Park("no address")
+
+    done, parked, cancelled = ship.new_many([Order("a"), Order(""), Order("c")])
+    cancelled.cancel()
+    with app.working():
+        label, *errors = app.results([done, parked, cancelled])
+    assert (label, *map(type, errors)) == (Label("a"), RunParked, RunNotFound)
+
+    reads = ritornello_server.faults.delay(0, of="get")
+    assert (app.results([done]), reads.happened) == ([Label("a")], 1)
+
+
 def test_a_job_that_is_done_cannot_be_brought_forward(app, ship, ritornello_server):
     with ritornello_server.run(app):
         job = ship.new(Order("a"))

@@ -16,6 +16,7 @@ from ritornello.common.times import seconds_of
 from ritornello.errors import DeadlineExceeded, RitornelloError, RunParked, SessionNotFound
 from ritornello.fields import Seconds
 from ritornello.functions.backend.access import AppBackend, OtherRun, state_of
+from ritornello.functions.backend.other_runs import linked_of
 from ritornello.functions.backend.testing import VirtualTimeTest
 from ritornello.functions.calling.job import WAIT_S, JobBase, advance_until, until_ms_of
 from ritornello.functions.core.journal import Diverged, is_same_cluster
@@ -26,12 +27,11 @@ from ritornello.functions.execution.unrecorded_children import PAGE
 from ritornello.functions.values.arguments import Arguments
 from ritornello.functions.values.final import error_of
 from ritornello.runs.records import Raised
-from ritornello.transport.frames import Message
+from ritornello.transport.frames import Linked, Message
 
 R = TypeVar("R", bound=JobBase)
 
 _ASKED_MAX = 512  # maximum number of requests in flight, to leave room for others
-_ENDED = frozenset(("done", "parked"))
 
 
 class Ends(Generic[R]):
@@ -59,7 +59,8 @@ class Ends(Generic[R]):
         self._asked = 0  # requests in flight
         self._answers: deque[tuple[R, Message | RitornelloError]] = deque()
         self._answered: Future[None] = Future()
-        self._ended: deque[R] = deque()
+        self._ended: deque[tuple[R, Linked | None]] = deque()
+        self.last_result: Linked | None = None  # of the last run from `next`, if it has been read
         self._timeout = timeout
         self._awaited: Next | None = None  # used only in a function
 
@@ -115,7 +116,8 @@ class Ends(Generic[R]):
                 await self._accesses[0].client._bridge.wait(self._answered)
             while self._answers:
                 self._process_answer(*self._answers.popleft())
-        return self._ended.popleft()
+        run, self.last_result = self._ended.popleft()
+        return run
 
     def _ask(self) -> None:
         """Query as many runs as possible; after the timeout, only those that were never queried."""
@@ -138,11 +140,13 @@ class Ends(Generic[R]):
     def _process_answer(self, run: R, answer: Message | RitornelloError) -> None:
         self._asked -= 1
         if isinstance(answer, SessionNotFound):
-            self._ended.append(run)
+            self._ended.append((run, None))
         elif isinstance(answer, RitornelloError):
             raise answer
-        elif answer.session is not None and answer.session.phase in _ENDED:
-            self._ended.append(run)
+        elif answer.session is not None and answer.session.phase == "done":
+            self._ended.append((run, linked_of(run.id, answer.session)))
+        elif answer.session is not None and answer.session.phase == "parked":
+            self._ended.append((run, None))
         else:
             self._unasked.append(run)
 
@@ -173,8 +177,10 @@ async def results_of(
     ends = Ends(backend, runs, timeout)
     outcomes = {}
     while (run := await ends.next()) is not None:
+        known = ends.last_result
         try:
-            outcomes[run] = run._convert_result(await run._read_result())
+            result = await (run._read_result() if known is None else run._read_in(known))
+            outcomes[run] = run._convert_result(result)
         except (RunParked, SessionNotFound) as error:
             outcomes[run] = error
     return [outcomes[run] for run in runs]
