@@ -46,8 +46,8 @@ $(TOOLS): $(PROJECTS) $(VENV)/.created
 	$(BIN)/python -m pytest --collect-only -q > /dev/null || true  # the tests report errors
 	@touch $(PRODUCT) $@
 
-# For the tests with browsers, generated clients and Wagtail. That has a folder of its own, so that
-# other tests do not see its packages.
+# For the tests with browsers, generated clients, pyright and Wagtail. That has a folder of its own,
+# so that other tests do not see its packages.
 NODE_MODULES := $(if $(shell command -v npm || true),$(patsubst %,%/node_modules/.installed,api sdk/typescript tests/clients))
 $(EXTRAS): $(TOOLS) tests/sdk/django/wagtail.txt $(NODE_MODULES)
 	$(call install,$(VENV),-e '.[browser]' -e '.[clients]')

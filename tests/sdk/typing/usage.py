@@ -1,4 +1,4 @@
-"""Programs as users write them. mypy finds no error, and confirms the asserted types.
+"""Programs as users write them. mypy and pyright find no error, and confirm the asserted types.
 
 This file is never run.
 """
