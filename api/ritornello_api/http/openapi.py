@@ -114,7 +114,7 @@ _HEADERS: dict[str, tuple[str, Any]] = {
         requests.Epoch,
     ),
     "If-Match": ("The `ETag` or revision that the session must still have, or `*`.", str),
-    "If-None-Match": ("`ETag`s of revisions that the caller already has.", str),
+    "If-None-Match": ("`ETag`s of responses that the caller already has.", str),
     "Idempotency-Key": (
         "For a day, a retry with this key is not applied again, and gets the same response.",
         requests.IdempotencyHeader,

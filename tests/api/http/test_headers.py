@@ -91,9 +91,10 @@ async def test_each_format_and_phase_has_its_own_etag(ritornello_server, http: C
             about_it = {name for name in shown.headers if "Content-" not in name}
             assert about_it <= set(same.headers)
     assert len(tags) == 6
+    current = (await http.get(path)).headers["ETag"]
     for known in tags:
         answer = await http.get(path, headers={"If-None-Match": known})
-        assert (answer.status == 304) == (known == f'"0001-{session_id}"')
+        assert (answer.status == 304) == (known == current)
 
 
 async def test_a_list_in_a_header_may_have_several_lines(running: Running) -> None:

@@ -171,8 +171,7 @@ async def show(call: Call) -> web.Response:
     view = checked(await _read(call, target, wait_ms, part))
     if view is None:
         raise Refusal(NOT_FOUND)
-    # Messages and values do not change the ETag.
-    return call.session(view, call.request.listed("If-None-Match") if part is None else None)
+    return call.session(view, call.request.listed("If-None-Match"))
 
 
 async def values(call: Call) -> web.Response:
