@@ -68,9 +68,9 @@ def test_a_conversation_in_nodejs_outlasts_an_early_delivery(
     node("http-worker.mjs")
     quiet = client.get(ada)
     assert b"Hello" in quiet.data
-    assert quiet.due_ms == clock.now_ms + 600_000
+    assert quiet.due_ms == clock.now_ms + 1_800_000
 
-    clock.advance("10m")
+    clock.advance("30m")
     node("http-worker.mjs")
     with pytest.raises(SessionNotFound):
         client.get(ada)
