@@ -223,6 +223,21 @@ test("many runs are counted and changed", async () => {
   assert.equal((await client.countRuns(filter)).total, 0);
 });
 
+test("the addresses of two clusters are refused before any effect", async () => {
+  const asked: unknown[] = [];
+  const other = await serve(({ url }, answer) => {
+    asked.push(url);
+    answer.end(JSON.stringify({ id: "another" }));
+  });
+  const mixed = new Client({ urls: [urls, other] });
+  const start = () => mixed.start("greet", { args: ["Cy"], key: "in two clusters" });
+  const refusal = { code: "clusters_mixed", outcome: "not_applied", message: RegExp(other) };
+  await Promise.all([assert.rejects(start(), refusal), assert.rejects(start(), refusal)]);
+  await assert.rejects(start(), refusal);
+  assert.deepEqual(asked, ["/v1/cluster", "/v1/cluster"]);
+  await assert.rejects(client.find("greet", "in two clusters"), { code: "run_not_found" });
+});
+
 test("a silent or old node is passed over, or named", async () => {
   const silent = await serve(() => {});
   const old = await serve(({ method }, answer) => {

@@ -13,7 +13,7 @@ export interface Problem {
 /** The server rejected a request, or no node responded in time. */
 export class RitornelloError extends Error {
   override name = "RitornelloError";
-  /** One of the server's codes, or `deadline_exceeded`, `server_too_old` or `bad_answer`. */
+  /** A server's code, `deadline_exceeded`, `server_too_old`, `clusters_mixed` or `bad_answer`. */
   readonly code: string;
   /** With `unknown`, the request may have been applied. */
   readonly outcome: Problem["outcome"];

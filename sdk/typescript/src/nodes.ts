@@ -4,6 +4,7 @@ import { type Problem, RitornelloError } from "./errors.js";
 
 const TIMEOUT_MS = 30_000;
 const SILENCE_MS = 8_000; // then a node counts as dead, and the next one is asked
+const IDENTIFY_MS = 1_000; // how long a node that hangs may delay the first request
 const PAUSE_MS = 25; // after the first failure; it doubles with each further one
 const PAUSE_MAX_MS = 1_000;
 const TIMER_MAX_MS = 2 ** 31 - 1; // a longer timer would fire at once
@@ -46,6 +47,8 @@ export class Nodes {
   readonly #token: ClientOptions["token"];
   readonly #timeoutMs: number;
   #current: number;
+  #isChecked: boolean;
+  #check?: Promise<void>;
 
   constructor({ urls, token, timeoutMs = TIMEOUT_MS }: ClientOptions) {
     const given = typeof urls === "string" ? urls.split(",") : (urls ?? []);
@@ -55,14 +58,21 @@ export class Nodes {
     this.#token = token;
     this.#timeoutMs = timeoutMs;
     this.#current = Math.floor(Math.random() * this.#urls.length);
+    this.#isChecked = this.#urls.length === 1;
   }
 
   async call<Result>(path: string, ask: Ask = {}): Promise<Result> {
     const { signal, waitMs = 0 } = ask;
     const silenceMs = Math.min(ask.silenceMs ?? SILENCE_MS, SILENCE_MS);
     const endMs = performance.now() + this.#timeoutMs + waitMs;
-    const request = requestOf(ask, await this.#tokenInTime(signal));
+    const token = await this.#tokenInTime(signal);
+    const request = requestOf(ask, token);
     const target = path + queryOf(ask.query ?? {});
+    if (!this.#isChecked) {
+      const check = (this.#check ??= this.#refuseTwoClusters(token));
+      if (await pause(this.#timeoutMs, signal, check)) await check;
+    }
+
     const tooOld = new Set<number>();
     let outcome: Problem["outcome"] = "not_applied";
     for (let failures = 0; ; failures++) {
@@ -90,6 +100,30 @@ export class Nodes {
       }
       await pause(pauseMs, signal);
     }
+  }
+
+  /** Ask all nodes for their cluster. If none answers, the next call asks again. */
+  async #refuseTwoClusters(token?: string): Promise<void> {
+    const limitMs = Math.min(IDENTIFY_MS, this.#timeoutMs / 2); // leave time for the request
+    const clusters = new Map<string, string>();
+    const identify = async (url: string) => {
+      const found = await attempt(`${url}/v1/cluster`, requestOf({}, token), limitMs);
+      const id = "answer" in found && (found.answer as { id?: string } | undefined)?.id;
+      if (id) clusters.set(id, url);
+      return "answer" in found || !found.problem.retryable; // as for a token that may not read
+    };
+    const answered = await Promise.all(this.#urls.map(identify));
+    this.#check = undefined;
+    this.#isChecked = answered.includes(true) && clusters.size <= 1;
+    if (clusters.size <= 1) return;
+
+    const places = [...clusters].map(([id, url]) => `${url} for ${id}`).join(", ");
+    throw new RitornelloError({
+      code: "clusters_mixed",
+      detail: `the addresses belong to different clusters: ${places}; list the nodes of only one`,
+      outcome: "not_applied",
+      retryable: false,
+    });
   }
 
   async #tokenInTime(signal?: AbortSignal): Promise<string | undefined> {
