@@ -112,6 +112,19 @@ def test_failures_are_retried_and_parked(project: Path, cluster: Cluster, client
             assert (job.phase, job.attempts, job.history[0].reason) == ("parked", attempts, reason)
 
 
+def test_a_delivery_that_is_lost_on_its_way_is_not_the_last_attempt(
+    project: Path, cluster: Cluster, client: Client
+) -> None:
+    id = enqueue(client, "once", "fail")
+    lost = cluster.faults.drop(of="acquire")
+    options = {"max_attempts": 1, "lease_ms": 2000, "repeat_ms": 0}
+    with working(project, cluster.urls, "once", **options) as worker:
+        job = ended(client, id)
+        assert worker.stop() == [f"start {id}"]
+    assert lost.happened
+    assert (job.phase, job.epoch, job.attempts) == ("parked", 2, 1)
+
+
 def test_later_counts_no_attempt(project: Path, cluster: Cluster, client: Client) -> None:
     id = enqueue(client, "later", "later")
     with working(project, cluster.urls, "later", max_attempts=1):

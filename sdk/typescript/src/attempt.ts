@@ -5,6 +5,7 @@ import { type Ask, jsonOf, type Nodes, pause } from "./nodes.js";
 import type { SessionView } from "./types.js";
 
 const CANCEL = "ritornello.cancel";
+const UNCONFIRMED = "handed back unstarted: unless its worker confirms the last attempt";
 const LOST = ["lease_lost", "session_not_found"];
 const RENEWALS_PER_LEASE = 5;
 const RENEWAL_MAX_MS = 5_000; // so that a job with a long lease also learns of a cancel soon
@@ -34,6 +35,12 @@ export async function attempt<Payload>(
   keep?: number,
 ): Promise<void> {
   const lease = new Lease(nodes, view);
+  if (view.history.at(-1)?.reason === UNCONFIRMED && !(await lease.confirm())) {
+    // The confirmation may have arrived, so a failure could park the session.
+    const reason = "its worker could not confirm the last attempt";
+    return lease.end({ op: "store", cause: "shutdown", reason });
+  }
+
   const { id, attempts, group } = view;
   let knowsSignal = false;
   const session = {
@@ -112,6 +119,14 @@ class Lease {
     this.#leaseMs = view.lease_ms ?? 0;
     this.#extend(performance.now());
     void this.#renewUntilEnd();
+  }
+
+  /** Let a last attempt count. Returns whether it may begin. */
+  confirm(): Promise<boolean> {
+    return this.#call("/append", { body: { epoch: this.view.epoch }, signal: this.signal }).then(
+      () => !this.signal.aborted,
+      () => false,
+    );
   }
 
   async end(verdict: Verdict): Promise<void> {

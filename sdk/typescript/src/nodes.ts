@@ -33,6 +33,8 @@ export interface Ask extends ChangeOptions {
   query?: Record<string, unknown>;
   /** With a body, the request is a POST by default. */
   body?: unknown;
+  /** The name under which to hold the acquired sessions. */
+  consumer?: string;
   method?: "DELETE" | "POST" | "PUT";
   /** Send no idempotency key, because the request is safe to repeat without one. */
   isKeyless?: boolean;
@@ -138,12 +140,14 @@ function tooLate(detail: string, outcome: Problem["outcome"]): RitornelloError {
   return new RitornelloError({ code: "deadline_exceeded", detail, outcome, retryable: true });
 }
 
-function requestOf({ body, method, idempotencyKey, isKeyless }: Ask, given?: string): RequestInit {
+function requestOf(ask: Ask, given?: string): RequestInit {
+  const { body, consumer, method, idempotencyKey, isKeyless } = ask;
   const headers = new Headers({ Accept: "application/json" });
   const token = given?.trim();
   // The error of `Headers` would show the token.
   if (token && !/^[!-~]+$/.test(token)) throw new TypeError("the token has invalid characters");
   if (token) headers.set("Authorization", `Bearer ${token}`);
+  if (consumer) headers.set("Ritornello-Consumer", consumer);
   if (body === undefined && !method) return { method: "GET", headers };
   headers.set("Content-Type", "application/json");
   if (!isKeyless) headers.set("Idempotency-Key", headerOf(idempotencyKey ?? randomKey()));

@@ -43,7 +43,9 @@ export async function work<Payload>(
       if (running.size >= concurrency) await Promise.race(running);
       const count = Math.min(concurrency - running.size, ACQUIRE_MAX);
       const body = { themes: [theme], count, wait: POLL_MS / 1000 };
-      const ask = { body, waitMs: POLL_MS, signal: stopping, isKeyless: true };
+      // With one name, each request would renew the leases of sessions that were lost on their way.
+      const consumer = `${randomKey()}.confirms`;
+      const ask = { body, consumer, waitMs: POLL_MS, signal: stopping, isKeyless: true };
       const acquire = () => nodes.call<Answer<"sessions_acquire"> | undefined>("/v1/acquire", ask);
       for (const view of (await outlast(acquire, stopping))?.sessions ?? []) {
         const ended = attempt(nodes, view, handler, keep).finally(() => running.delete(ended));

@@ -17,8 +17,9 @@ from ritornello_state.records import CONFIRMS, UNSTARTED, Session
 UNCONFIRMED: Final = f"{UNSTARTED}: unless its worker confirms the last attempt"
 NEVER_CONFIRMED: Final = f"{UNSTARTED}: its worker was lost before the last attempt began"
 
-# A connection's name has its node, the node's incarnation, and a number.
-_CONFIRMING: Final = re.compile(rb"[^/]*/[^/]*/\d+" + CONFIRMS)
+# A connection's name has its node, the node's incarnation, and a number. Over HTTP, the client
+# chooses what follows "~/".
+_CONFIRMING: Final = re.compile(rb"[^/]*/[^/]*/\d+" + CONFIRMS + rb"|~/.*\.confirms$")
 
 
 def needs_confirmation(session: Session, level: int) -> bool:
