@@ -75,6 +75,8 @@ CANCEL: Final = "ritornello.cancel"  # the name of the message that asks a job o
 SCHEDULE_KEY: Final = b"schedule"
 # A shutdown whose reason begins like this is a *hand-back*: see `interruptions`.
 UNSTARTED: Final = "handed back unstarted"
+# Ends the history of a session while it is held without a start: see `interruptions`.
+TAKEN: Final = f"{UNSTARTED}: if so, no start is refunded"
 # Follows the number in the name of a consumer that confirms: see `last_attempts`.
 CONFIRMS: Final = b"~"
 # The name of the value in which a worker stores a handler's traceback.

@@ -144,6 +144,7 @@ from ritornello_state.records import (
     NEVER,
     NOTICE,
     SCHEDULE_KEY,
+    TAKEN,
     HistoryEntry,
 )
 from ritornello_state.results import (
@@ -1213,7 +1214,7 @@ class Model:
         self._revise(session)
         self._renew_if_active(session)
         if operation.epoch is not None:
-            self._drop_unconfirmed(session)
+            self._drop_mark(session, UNCONFIRMED)
         if operation.data:
             session.chunks.append(operation.data)
         self._emit(EventKind.APPENDED, session)
@@ -1900,7 +1901,8 @@ class Model:
             return self._end_cancelled(session, act)
         policy = self.state.themes[session.theme].policy
         parks = False
-        was_unconfirmed = source is Phase.ACTIVE and self._drop_unconfirmed(session)
+        was_unconfirmed = source is Phase.ACTIVE and self._drop_mark(session, UNCONFIRMED)
+        was_taken = source is Phase.ACTIVE and self._drop_mark(session, TAKEN)
         keeps_place = source is Phase.ACTIVE and self._keeps_place(session, cause, repeat_after_ms)
         failures = session.attempts if source is not Phase.ACTIVE else self.failures(session)
         if source is Phase.ACTIVE:
@@ -1925,7 +1927,8 @@ class Model:
             repeat_after_ms = policy.delay_ms(session.session_id, failures, self.level)
         is_hand_back = source is Phase.ACTIVE and self._is_hand_back(cause, reason)
         if is_hand_back:
-            self._refund(session)
+            if not was_taken and (session.revision > 1 or self.level < PARKING_LEVEL):
+                self._refund(session)
             session.touched_ms = min(session.due_ms, self.now_ms)
         elif source is not Phase.ACTIVE and self._is_handed_back(session):
             is_hand_back = True
@@ -2354,6 +2357,9 @@ class Model:
         session.consumer = consumer
         session.lease_ms = policy.lease_ms
         session.progress_ms = policy.progress_ms
+        has_limit = policy.max_starts_per_minute or policy.max_starts_per_minute_per_group
+        if act is Act.ACQUIRE_SESSION and has_limit and self.level >= PARKING_LEVEL:
+            session.history.append(HistoryEntry(Cause.SHUTDOWN, TAKEN, 1, self.now_ms, self.now_ms))
         is_last = 0 < policy.max_attempts <= self.failures(session)
         if is_last and consumer == CONFIRMING and self.level >= PARKING_LEVEL:
             mark = HistoryEntry(Cause.SHUTDOWN, UNCONFIRMED, 1, self.now_ms, self.now_ms)
@@ -2374,14 +2380,15 @@ class Model:
         self._move(source, act, session)
         return Acquired(session.session_id, session.epoch, session.revision)
 
-    def _drop_unconfirmed(self, session: ModelSession) -> bool:
-        is_unconfirmed = bool(session.history) and session.history[-1].reason == UNCONFIRMED
-        if is_unconfirmed:
+    def _drop_mark(self, session: ModelSession, reason: str) -> bool:
+        has_mark = bool(session.history) and session.history[-1].reason == reason
+        if has_mark:
             session.history.pop()
-        return is_unconfirmed
+        return has_mark
 
     def _deactivate(self, session: ModelSession, cause: int, reason: str) -> None:
-        self._drop_unconfirmed(session)
+        self._drop_mark(session, UNCONFIRMED)
+        self._drop_mark(session, TAKEN)
         session.phase = Phase.STORED
         session.consumer = None
         session.lease_ms = session.progress_ms = 0

@@ -36,7 +36,7 @@ from ritornello_state import (
     records,
 )
 from ritornello_state.operations import CAUSE_NAMES
-from ritornello_state.records import NEVER
+from ritornello_state.records import NEVER, TAKEN
 from ritornello_state.transitions import ACTIVE, DONE, PARKED, READY
 
 _PHASES: Final[dict[Phase, PhaseName]] = {
@@ -194,6 +194,7 @@ def view_of(
                 last_ms=entry.last_ms,
             )
             for entry in session.history
+            if entry.reason != TAKEN
         ],
         chunks=list(session.chunks) if with_chunks else UNSET,
         messages=[message_view(message) for message in messages] if messages else UNSET,

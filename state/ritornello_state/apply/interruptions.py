@@ -10,6 +10,9 @@ From level 14 on, a holder that has not started a session can *hand it back*, wi
 * The rate limits get their start back, and the session's group its turn.
 * The entry in the history lasts only until the next one.
 
+Only Acquire uses a start. So from level 15 on, a session that AcquireSession takes from a theme
+with a rate limit has the entry `TAKEN` while it is held. Clients do not see that entry.
+
 Epoch and revision still rise, for fencing. The marker is a reason and not a cause, so that older
 nodes and clients see the shutdown that they know.
 """

@@ -31,8 +31,3 @@ def needs_confirmation(session: Session, level: int) -> bool:
         and consumer is not None
         and _CONFIRMING.match(consumer.consumer_id) is not None
     )
-
-
-def is_unconfirmed(session: Session, level: int) -> bool:
-    """Whether an active session waits for its holder's confirmation."""
-    return level >= PARKING_LEVEL and session.last_reason == UNCONFIRMED

@@ -11,7 +11,7 @@ from ritornello_state import parked_messages
 from ritornello_state.apply import histories
 from ritornello_state.apply.capacity import Capacity
 from ritornello_state.apply.inboxes import Inboxes, Parking, Resend
-from ritornello_state.apply.last_attempts import UNCONFIRMED, is_unconfirmed, needs_confirmation
+from ritornello_state.apply.last_attempts import UNCONFIRMED, needs_confirmation
 from ritornello_state.ended import End, Ended
 from ritornello_state.errors import (
     LeaseLost,
@@ -47,6 +47,7 @@ from ritornello_state.records import (
     HELD_MS,
     NOTICE,
     SCHEDULE_KEY,
+    TAKEN,
     Consumer,
     Deletion,
     HistoryEntry,
@@ -74,6 +75,7 @@ from ritornello_state.transitions import (
 )
 
 _NEW: Final = RULES[Act.NEW]
+_ACQUIRE_SESSION: Final = RULES[Act.ACQUIRE_SESSION]
 _REMOVE: Final = RULES[Act.REMOVE]
 _SEND: Final = RULES[Act.SEND]
 _STORE: Final = RULES[Act.STORE]
@@ -312,11 +314,11 @@ class Lifecycle:
         session.progress_ms = policy.progress_ms
         self._tables.enter(session)
 
+        if rule is _ACQUIRE_SESSION and self._has_refunds(session.theme):
+            self._mark(session, TAKEN)
         is_possibly_last = 0 < policy.max_attempts <= session.attempts  # saves the call
         if is_possibly_last and needs_confirmation(session, self._tables.level):
-            now_ms = self._tables.now_ms
-            entry = HistoryEntry(int(Cause.SHUTDOWN), UNCONFIRMED, 1, now_ms, now_ms)
-            self._set_history(session, (*session.history, entry))
+            self._mark(session, UNCONFIRMED)
 
         if self.has_mail(session):
             # The response to a transaction has no messages.
@@ -325,9 +327,20 @@ class Lifecycle:
         self.emit(_ACQUIRED, session)
         return Acquired(session.session_id, session.epoch, session.revision)
 
-    def drop_unconfirmed(self, session: Session) -> bool:
-        """Delete the mark of an unconfirmed last attempt. Returns whether there was one."""
-        if not is_unconfirmed(session, self._tables.level):
+    def _has_refunds(self, theme: Theme) -> bool:
+        policy = theme.policy
+        has_limit = policy.max_starts_per_minute or policy.max_starts_per_minute_per_group
+        return bool(has_limit) and self._tables.level >= PARKING_LEVEL
+
+    def _mark(self, session: Session, reason: str) -> None:
+        """Add an entry to the history that lasts at most until the end of this attempt."""
+        now_ms = self._tables.now_ms
+        entry = HistoryEntry(int(Cause.SHUTDOWN), reason, 1, now_ms, now_ms)
+        self._set_history(session, (*session.history, entry))
+
+    def drop_mark(self, session: Session, reason: str) -> bool:
+        """Delete this mark from the end of the history. Returns whether it was there."""
+        if session.last_reason != reason or self._tables.level < PARKING_LEVEL:
             return False
         self._change_tracker.will_change(session)
         self._set_history(session, session.history[:-1])
@@ -342,7 +355,8 @@ class Lifecycle:
             self._report_move(session, phase, int(cause))
 
         if session.history:
-            self.drop_unconfirmed(session)
+            self.drop_mark(session, UNCONFIRMED)
+            self.drop_mark(session, TAKEN)
         self.revise(session)
         self._tables.leave(session)
         session.phase = phase

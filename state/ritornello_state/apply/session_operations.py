@@ -24,7 +24,7 @@ from ritornello_state.apply.interruptions import (
     may_keep_place,
     refund_delivery,
 )
-from ritornello_state.apply.last_attempts import NEVER_CONFIRMED
+from ritornello_state.apply.last_attempts import NEVER_CONFIRMED, UNCONFIRMED
 from ritornello_state.apply.lifecycle import Lifecycle, raise_exceeded
 from ritornello_state.ended import End
 from ritornello_state.errors import (
@@ -64,7 +64,7 @@ from ritornello_state.operations import (
     Replace,
 )
 from ritornello_state.policy import interval_us
-from ritornello_state.records import HELD_MS, SCHEDULE_KEY, Session, Theme
+from ritornello_state.records import HELD_MS, SCHEDULE_KEY, TAKEN, Session, Theme
 from ritornello_state.results import Acquired, Created, Done, Dropped, Stored
 from ritornello_state.tables import Tables
 from ritornello_state.transitions import (
@@ -393,7 +393,7 @@ class SessionOperations:
         if self._tables.unused:
             self._tables.mark_used(session, epoch)
         if session.history and epoch is not None:
-            self._lifecycle.drop_unconfirmed(session)
+            self._lifecycle.drop_mark(session, UNCONFIRMED)
         if data:
             self._tables.add_chunk(session, data)
 
@@ -566,10 +566,12 @@ class SessionOperations:
         tables = self._tables
         if self._lifecycle.is_cancelled_job(session):
             return self._lifecycle.end_cancelled(session)
-        if tables.is_hand_back(cause, reason):
-            return self._hand_back(session, repeat_after_ms or 0, reason)
 
-        was_unconfirmed = self._lifecycle.drop_unconfirmed(session)
+        was_unconfirmed = self._lifecycle.drop_mark(session, UNCONFIRMED)
+        was_taken = self._lifecycle.drop_mark(session, TAKEN)
+        if tables.is_hand_back(cause, reason):
+            return self._hand_back(session, repeat_after_ms or 0, reason, was_taken=was_taken)
+
         last_due_ms = session.due_ms
         keeps_place = self._keeps_place(session, cause, repeat_after_ms)
 
@@ -595,7 +597,7 @@ class SessionOperations:
 
         if parks and was_unconfirmed:
             # The delay stays, in case the delivery itself kills its worker.
-            return self._hand_back(session, repeat_after_ms, NEVER_CONFIRMED)
+            return self._hand_back(session, repeat_after_ms, NEVER_CONFIRMED, was_taken=was_taken)
 
         self._lifecycle.deactivate(session, rule, PARKED if parks else STORED, cause, reason)
         session.attempts = attempts
@@ -615,11 +617,15 @@ class SessionOperations:
             and may_keep_place(lasting_history(tables, session), histories.entries_max(tables))
         )
 
-    def _hand_back(self, session: Session, after_ms: int, reason: str) -> Stored:
+    def _hand_back(
+        self, session: Session, after_ms: int, reason: str, *, was_taken: bool
+    ) -> Stored:
         """Undo the delivery of a session that its holder has not started."""
         tables = self._tables
         due_ms = min(session.due_ms, tables.now_ms)  # AcquireSession can take a session early
-        refund_delivery(tables, session)
+        is_new = session.revision == 1  # New has handed it out, which uses no start either
+        if not (was_taken or (is_new and tables.level >= PARKING_LEVEL)):
+            refund_delivery(tables, session)
 
         self._lifecycle.deactivate(session, _STORE, STORED, Cause.SHUTDOWN, reason)
         session.attempts -= 1

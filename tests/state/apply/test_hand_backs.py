@@ -118,6 +118,22 @@ def test_a_hand_back_refunds_the_rate_limit() -> None:
     assert starts_in_a_minute(Random(SEED), 0) == starts_in_a_minute(Random(SEED), None)
 
 
+@pytest.mark.parametrize("limit", ["max_starts_per_minute", "max_starts_per_minute_per_group"])
+@pytest.mark.parametrize("way", ["take", "new"])
+def test_no_start_is_refunded_that_was_not_used(limit: str, way: str) -> None:
+    driver = start(((limit, 1),))
+    _, waiting = (driver.new(THEME, repeat_after_ms=0, group="ann") for _ in range(2))
+    acquire(driver)
+    hold = op.AcquireSession(waiting) if way == "take" else op.New(THEME, group="ann")
+    held = driver.succeed(hold)
+    hand_back(driver, held)
+    assert not driver.succeed(op.Acquire((THEME,)))
+    assert [entry.reason for entry in driver.machine.session(held[0]).history] == [REASON]
+
+    driver.advance(60_000)
+    assert driver.succeed(op.Acquire((THEME,)))
+
+
 @pytest.mark.slow
 @pytest.mark.parametrize("after_ms", [100, 900, 5000])
 def test_a_late_hand_back_never_exceeds_the_rate_limit(after_ms: int) -> None:
