@@ -13,6 +13,7 @@ import copy
 from collections import Counter
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass, field, replace
+from hashlib import blake2b
 from itertools import dropwhile
 from math import ceil
 from typing import Any
@@ -1502,7 +1503,12 @@ class Model:
             return self._remove(session, Act.FINISH)
         before_bytes = self.size_bytes
         self._revise(session)
-        self._deactivate(session, Cause.REQUESTED, "")
+        reason = ""
+        is_job = bool(session.chunks) and not self.is_run(session)
+        if is_job and session.key is not None and self.level >= PARKING_LEVEL:
+            checksum = blake2b(session.chunks[0], digest_size=4).hexdigest()
+            reason = f"done with the payload of checksum {checksum}"
+        self._deactivate(session, Cause.REQUESTED, reason)
         session.phase = Phase.DONE
         session.due_ms = self.now_ms + operation.keep_ms if operation.keep_ms else HELD_MS
         session.chunks = [operation.result] if operation.result else []

@@ -250,7 +250,7 @@ class TypedHandler(TypedHandlerBase[T], Generic[T, R]):
         """Enqueue a job: create a session with this payload, due now or at `after`.
 
         If a job with this `key` is open, or is still kept, returns that job. Its `created` is then
-        False. If it is open with another payload, raises `KeyConflict` instead, unless you pass
+        False. If it has another payload, raises `KeyConflict` instead, unless you pass
         `on_conflict="return_existing"`. With `"reject"`, any taken key raises that error.
 
         Raises TypeError if the payload does not fit the handler's annotation. `Client.new` explains

@@ -10,6 +10,7 @@ types inside lists (`operations.shapes`). Empty data does not add a chunk.
 """
 
 import re
+from hashlib import blake2b
 from heapq import nsmallest
 from itertools import chain
 from operator import attrgetter
@@ -64,7 +65,7 @@ from ritornello_state.operations import (
     Replace,
 )
 from ritornello_state.policy import interval_us
-from ritornello_state.records import HELD_MS, SCHEDULE_KEY, TAKEN, Session, Theme
+from ritornello_state.records import HELD_MS, PAYLOAD_CHECKSUM, SCHEDULE_KEY, TAKEN, Session, Theme
 from ritornello_state.results import Acquired, Created, Done, Dropped, Stored
 from ritornello_state.tables import Tables
 from ritornello_state.transitions import (
@@ -739,7 +740,8 @@ class SessionOperations:
             return self._lifecycle.end(session)
 
         used_bytes = tables.used_bytes
-        self._lifecycle.deactivate(session, _FINISH, DONE, Cause.REQUESTED, "")
+        reason = self._payload_checksum(session)
+        self._lifecycle.deactivate(session, _FINISH, DONE, Cause.REQUESTED, reason)
         tables.open_count -= 1
         tables.histories_bytes -= session.history_bytes
         session.due_ms = tables.now_ms + keep_ms if keep_ms else HELD_MS
@@ -764,3 +766,11 @@ class SessionOperations:
             tables.expire_key(session)
         self._capacity.on_verdict(session.theme, used_bytes)
         return session.revision
+
+    def _payload_checksum(self, session: Session) -> str:
+        """The reason of a job's end. It lets a producer notice a key with another payload."""
+        if session.key is None or not session.chunks or self._tables.level < PARKING_LEVEL:
+            return ""
+        if self._inboxes.is_run(session):  # the history has its arguments
+            return ""
+        return PAYLOAD_CHECKSUM + blake2b(session.chunks[0], digest_size=4).hexdigest()

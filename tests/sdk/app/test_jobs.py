@@ -229,7 +229,21 @@ def test_a_key_deduplicates_unless_the_payload_differs(app, ship, shipped, ritor
             txn.new(ship, Order("a"), key="k")
         assert ship.new(Order("b"), key="k", on_conflict="return_existing") == job
 
+        assert job.result() == Label("a")
+    assert shipped == ["a"]
+
+
+def test_a_finished_job_refuses_another_payload(app, ship, shipped, ritornello_server):
+    with ritornello_server.run(app):
+        job = ship.new(Order("a"), key="k")
         job.result()
+        with pytest.raises(KeyConflict, match="another payload: its checksum differs") as raised:
+            ship.new(Order("b"), key="k")
+        assert (raised.value.holder, raised.value.phase) == (job.id, "done")
+        with pytest.raises(KeyConflict, match="another payload"):
+            ship.new_many({"other": Order("c"), "k": Order("b")})
+
+        assert ship.new(Order("b"), key="k", on_conflict="return_existing") == job
         assert ship.new(Order("a"), key="k").result() == Label("a")
     assert shipped == ["a"]
 

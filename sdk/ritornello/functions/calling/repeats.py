@@ -4,6 +4,7 @@ The answer to a start lacks the arguments, so they must be read. A start is refu
 known to differ.
 """
 
+from hashlib import blake2b
 from typing import Literal, get_args
 
 from ritornello.errors import KeyConflict, Outcome, SessionNotFound
@@ -17,6 +18,8 @@ from ritornello.transport.rest import Ask
 
 StartConflict = Literal["compare", "return_existing"]
 
+_CHECKSUM = "done with the payload of checksum "  # the cluster's last reason for a finished job
+
 
 def check_on_conflict(on_conflict: StartConflict) -> None:
     if on_conflict not in get_args(StartConflict):
@@ -27,16 +30,12 @@ async def refuse_other_arguments(
     definition: JobDefinition, view: SessionView, call: Call | bytes, client: Client
 ) -> None:
     """Raise `KeyConflict` if the job in `view` has other input than this call or payload."""
-    first: Call | bytes | None
     if isinstance(call, bytes):
-        first = view.chunks[0] if view.chunks and view.phase != "done" else None
+        path = _payload_difference(definition, view, call)
     else:
         opener = Unsealer(definition.access.backend.secrets, definition.name)
         first = await first_call(client, opener, view)
-
-    if first is None:
-        return
-    path = definition.difference(first, call)
+        path = None if first is None else definition.difference(first, call)
     if not path:
         return
 
@@ -57,6 +56,16 @@ async def refuse_other_arguments(
         )
     fields = {"detail": detail, "holder": view.id, "phase": phase}
     raise KeyConflict({"code": "key_conflict", "outcome": Outcome.NOT_APPLIED.value, **fields})
+
+
+def _payload_difference(definition: JobDefinition, view: SessionView, payload: bytes) -> str | None:
+    if view.phase != "done":
+        return definition.difference(view.chunks[0], payload) if view.chunks else None
+
+    # The result has replaced the payload. Below level 15, it has left no checksum.
+    reason = view.history[-1].reason if view.history else ""
+    same = _CHECKSUM + blake2b(payload, digest_size=4).hexdigest()
+    return "its checksum" if reason.startswith(_CHECKSUM) and reason != same else None
 
 
 async def first_call(client: Client, opener: Unsealer, view: SessionView) -> Call | None:
