@@ -11,7 +11,7 @@ from typing import NamedTuple
 from ritornello_api.node.gateway import Gateway
 from ritornello_api.node.readonly import Session
 from ritornello_api.runs.causes import is_run
-from ritornello_api.schemas.identifiers import key_text, may_be_named, session_number, theme_number
+from ritornello_api.schemas.identifiers import key_text, session_number, theme_number
 from ritornello_runs.records import KEPT_STEPS, call_of
 from ritornello_state import Phase
 from ritornello_state.indexes.links import GENERATED_KEY
@@ -62,7 +62,7 @@ class Children:
         last = self._gateway.state.last_session_id
         for after, until in ((oldest_parent, self._after), (self._last, last)):
             if after < until:
-                for theme in filter(may_be_named, self._gateway.some_theme_ids(THEME_MAX)):
+                for theme in self._gateway.some_theme_ids(THEME_MAX):
                     await self._read_theme(theme, after, until)
         self._after = min(self._after, oldest_parent)
         self._last = last

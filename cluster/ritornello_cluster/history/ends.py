@@ -14,6 +14,7 @@ from ritornello_runs.causes import without_message
 from ritornello_runs.failures import all_failures, last_error, last_round
 from ritornello_runs.records import Call, Record, Round, call_of, record_of
 from ritornello_state.ended import End, Ended
+from ritornello_state.indexes.links import GENERATED_KEY
 from ritornello_state.limits import TIME_MAX_MS
 from ritornello_state.operations import CAUSE_NAMES
 from ritornello_state.policy import History
@@ -72,6 +73,8 @@ def row_of(ended: Ended, end: int) -> Row | None:
         next_call = ended.data
 
     planned_ms, due_ms, parent = _origin_of(call)
+    if call is None and (generated := GENERATED_KEY.fullmatch(ended.key or b"")):
+        parent = int(generated[1], 16)  # a job has no call to name its parent
 
     started_ms = ended.created_ms
     failures = 0
