@@ -82,11 +82,6 @@ class NodeSettings:
         for name in ("timeout_ms", "stop_timeout_ms"):
             if getattr(self, name) < 1:
                 raise SettingsError(f"{name} is {getattr(self, name)}; it must be 1 or more")
-        if len(self.others) == 1 and not self.replica.is_standby:
-            raise SettingsError(
-                "two nodes are no safer than one: if either fails, the cluster stops. "
-                "Give three members, or none"
-            )
         self._check_sizes()
 
     def _check_sizes(self) -> None:

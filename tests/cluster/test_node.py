@@ -12,13 +12,11 @@ from pathlib import Path
 import pytest
 
 from ritornello_cluster import (
-    Address,
     ClusterError,
     MisalignedError,
     Node,
     NodeSettings,
     OperationError,
-    SettingsError,
     checkpoints,
 )
 from ritornello_cluster.consensus.member import ConsensusSettings
@@ -204,12 +202,6 @@ async def test_a_damaged_checkpoint_is_refused_by_name(tmp_path: Path) -> None:
     path.write_bytes(path.read_bytes()[:5000])
     with pytest.raises(DamagedError, match=r"state\.db"):
         await Node(single_node(tmp_path)).start()
-
-
-def test_a_cluster_of_two_nodes_is_refused(tmp_path: Path) -> None:
-    peers = {"a": Address("127.0.0.1", 1), "b": Address("127.0.0.1", 2)}
-    with pytest.raises(SettingsError, match="Give three members, or none"):
-        NodeSettings(tmp_path, node_id="a", peers=peers)
 
 
 async def test_a_node_has_no_status_before_the_start(tmp_path: Path) -> None:

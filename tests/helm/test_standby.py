@@ -84,6 +84,8 @@ def test_voters_list_their_standby_without_a_restart():
     assert peers[3:] == values["standby"]["members"]
     for kind in ("StatefulSet", "Job"):
         assert only(manifests, kind) == only(render({}, name="east"), kind)
-    for change in ({"restore": True}, {"replicas": 1}, {"fullnameOverride": "ritornello-west"}):
+    single = read_texts(render(values | {"replicas": 1}, name="east"))
+    assert single["east-ritornello-members", "peers"].split(",") == [peers[0], *peers[3:]]
+    for change in ({"restore": True}, {"fullnameOverride": "ritornello-west"}):
         with pytest.raises(Exception, match=r"standby\.members"):
             render(values | change)

@@ -194,7 +194,7 @@ class _Builder:
     # The node
 
     def _check_peers(self) -> Security:
-        self._check_together(("node.peers", "node.id", "node.standby"), _membership_problem)
+        self._check_together(("node.peers", "node.id"), _membership_problem)
         self._check_together(("node.bind", "node.peers"), _bind_problem)
         tls = self._use(_PEERS_TLS, _peers_tls, "and the other node.tls_... files are invalid")
         names = ("node.insecure", "node.peers", "node.bind", _SECRET, *_PEERS_TLS)
@@ -388,11 +388,7 @@ def _directory_problem(path: Path) -> str | None:
     return None if is_directory else f"is {path}, which is a file; write the path of a directory"
 
 
-def _membership_problem(
-    peers: Mapping[str, Address],
-    node_id: str,
-    is_standby: bool,  # noqa: FBT001 - a setting's value
-) -> str | None:
+def _membership_problem(peers: Mapping[str, Address], node_id: str) -> str | None:
     for name in peers:
         if not NODE_ID.fits(name):
             return f"has {name!a}; write an id of {NODE_ID.description}"
@@ -401,11 +397,6 @@ def _membership_problem(
         return (
             f"has {', '.join(peers)}, but not this node, whose node.id is {node_id}; "
             "list all members, the same on all nodes"
-        )
-    if len(peers) == 2 and not is_standby:  # noqa: PLR2004 - exactly two is the problem
-        return (
-            "has two members, which are no safer than one: if either fails, the cluster stops; "
-            "list three, or none"
         )
     return None
 

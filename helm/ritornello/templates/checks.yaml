@@ -45,9 +45,6 @@
 {{- if or $.Values.restore $.Values.restoreFrom $.Values.recover }}
 {{- fail "a restored or recovered cluster would wait for the old standby: set standby.members to []" }}
 {{- end }}
-{{- if eq (int $.Values.replicas) 1 }}
-{{- fail "standby.members is for a release with three or five voters: set it to []" }}
-{{- end }}
 {{- range . }}
 {{- if regexMatch (printf "^%s-[0-9]+=" (include "ritornello.fullname" $)) . }}
 {{- fail (printf "standby.members has %s, which is the id of a voter: list only standbys" .) }}

@@ -74,11 +74,6 @@ def test_a_node_must_be_among_its_peers() -> None:
     )
 
 
-def test_a_cluster_of_two_is_refused() -> None:
-    error = refused(node_id="a", node_peers="a=127.0.0.1:1,b=127.0.0.1:2")
-    assert error.endswith("the cluster stops; list three, or none")
-
-
 def test_an_invalid_id_of_a_peer_is_refused() -> None:
     error = refused(node_id="a", node_peers="a=127.0.0.1:1,b/c=127.0.0.1:2,d=127.0.0.1:3")
     assert "node.peers has 'b/c'; write an id of 1 to 64 ASCII letters" in error

@@ -15,7 +15,6 @@ from ritornello.sync import Client
 from ritornello.transport.rest import Ask
 
 _POLL_S = 0.5
-_PEERS_MIN = 3  # a voter refuses a `node.peers` with two entries
 _CURRENT_LIST = Ask("GET", "/v1/members", {"consistency": "linearizable"})
 _CURRENT_LIST_TIMEOUT_S = 5.0
 
@@ -92,7 +91,7 @@ def add(global_options: GlobalOptions, *, node_id: str, address: str, waits: boo
 
 
 def _advise_peers(all_members: list[MemberView]) -> None:
-    if len(all_members) < _PEERS_MIN:
+    if not all_members:  # no node answers
         return
     peers = ",".join(f"{member.id}={member.address}" for member in all_members)
     output.note(
