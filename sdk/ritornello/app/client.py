@@ -10,6 +10,7 @@ from typing import Self, TypeVar
 
 from ritornello.app.parts import AppParts
 from ritornello.fields import Fields, Seconds
+from ritornello.functions.calling.headroom import create_with_headroom, holder_for, with_headroom
 from ritornello.functions.calling.stray_starts import check_write
 from ritornello.functions.execution.effects import on_client_write
 from ritornello.models import Created, Trace
@@ -85,6 +86,16 @@ class AppClientBase(ClientBase[S]):
 
     def _enter(self) -> Self:
         return self
+
+    async def _created(self, fields: Fields, key: str | None, timeout: Seconds | None) -> Created:
+        if holder := holder_for(key):
+            return await create_with_headroom(self, fields, holder, timeout)
+        return await super()._created(fields, key, timeout)
+
+    async def _sent(self, fields: Fields, key: str | None, timeout: Seconds | None) -> int:
+        if holder := holder_for(key):
+            return (await with_headroom(self, fields, holder, key, timeout)).number
+        return await super()._sent(fields, key, timeout)
 
     async def _request_sessions(self, request: Request) -> list[S]:
         self._on_write()

@@ -23,13 +23,6 @@ class MissingAwait(RuntimeError):
     """A handler has not awaited a call. The message has no data of the user."""
 
 
-def failure_reason(error: BaseException) -> str:
-    """What the cluster may store of an error: its type, because a message may contain data."""
-    if isinstance(error, MissingAwait):
-        return str(error).partition(",")[0]
-    return type(error).__qualname__
-
-
 def note_call(call: Coroutine[Any, Any, T], name: str) -> Coroutine[Any, Any, T]:
     """Remember a call, if a handler makes it."""
     calls = _handler_calls.get()

@@ -24,6 +24,7 @@ from ritornello.fields import Seconds, Target
 from ritornello.functions.backend.access import Access
 from ritornello.functions.backend.interface import RunBackend
 from ritornello.functions.backend.other_runs import read_all
+from ritornello.functions.calling.headroom import create_with_headroom, holder_for
 from ritornello.functions.calling.job import JobBase, step_for
 from ritornello.functions.calling.parents import with_parent
 from ritornello.functions.calling.repeats import StartConflict, refuse_other_arguments
@@ -306,6 +307,8 @@ class Start:
     def _create_one(self, client: Client, first: First, chunk: bytes) -> Awaitable[Created]:
         trace = self.trace or client._current_trace()
         fields = build.new(self._definition.theme, chunk, trace=trace, **self._options_for(first))
+        if holder := holder_for(self.idempotency_key):
+            return create_with_headroom(client, fields, holder, self.timeout)
         return client._created(fields, self.idempotency_key, self.timeout)
 
     def _txn_for(self, client: Client, page: Page) -> Txn:
