@@ -4,6 +4,7 @@ import asyncio
 
 import pytest
 
+from ritornello_cluster.consensus.member import Member
 from ritornello_cluster.memory import derived_limit
 from ritornello_state.limits import LIMIT_RANGES
 from tests.api.http.client import Client, client
@@ -72,6 +73,21 @@ async def test_leadership_is_transferred_to_the_chosen_node(nodes: list[Running]
         assert somewhere.json["transferred"]
         assert somewhere.json["leader"] in {one.node_id for one in nodes if one is not other}
         await until(lambda: not other.front.gateway.status().is_leader)
+
+
+async def test_a_node_whose_disk_hangs_gets_no_leadership(
+    nodes: list[Running], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    leader = next(one for one in nodes if one.front.gateway.status().is_leader)
+    name = next(one.node_id for one in nodes if one is not leader)
+    monkeypatch.setattr(Member, "disk_hangs", property(lambda member: member.node_id == name))
+    members = leader.front.gateway.members
+    await until(lambda: any("disk" in (one.peer_status.problem or "") for one in members()))
+
+    async with client(leader) as caller:
+        refused = await caller.post("/v1/cluster/transfer", json={"to": name})
+    assert refused.status == 400
+    assert refused.json["detail"].startswith(f"{name} cannot take over: the disk")
 
 
 async def test_any_node_can_be_asked_to_transfer_leadership(nodes: list[Running]) -> None:

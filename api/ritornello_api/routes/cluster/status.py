@@ -9,6 +9,7 @@ from ritornello_api.http.calls import Call
 from ritornello_api.process import release
 from ritornello_api.schemas.problems import bad_request
 from ritornello_api.warnings.rules import ClusterWarning
+from ritornello_cluster.availability import DISK_HANGS
 
 
 class MemberAnswer(Struct, kw_only=True):
@@ -105,6 +106,10 @@ async def transfer(call: Call) -> web.Response:
         raise bad_request(
             f"{to[:64]!a} is not a member; the members are {', '.join(sorted(members))}"
         )
+    for member in call.front.gateway.members():
+        if member.node_id == to and member.peer_status.problem == DISK_HANGS:
+            raise bad_request(f"{to} cannot take over: {DISK_HANGS}")  # writes would wait for it
+
     transferred = await call.front.gateway.transfer(to)
     call.fields_given = {"to": to, "transferred": transferred}
     leader_now = call.front.gateway.status().leader
