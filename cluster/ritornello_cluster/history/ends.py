@@ -73,8 +73,6 @@ def row_of(ended: Ended, end: int) -> Row | None:
         next_call = ended.data
 
     planned_ms, due_ms, parent = _origin_of(call)
-    if call is None and (generated := GENERATED_KEY.fullmatch(ended.key or b"")):
-        parent = int(generated[1], 16)  # a job has no call to name its parent
 
     started_ms = ended.created_ms
     failures = 0
@@ -89,7 +87,7 @@ def row_of(ended: Ended, end: int) -> Row | None:
         ended.theme,
         ended.key,
         ended.group,
-        parent,
+        _parent_of_job(ended.key) if call is None else parent,
         min(started_ms, ended.ended_ms),
         ended.ended_ms,
         outcome,
@@ -139,6 +137,12 @@ def _origin_of(call: Call | None) -> tuple[int | None, int | None, int]:
     if call.at is not None and 0 <= call.at <= TIME_MAX_MS:
         return call.at, call.due_ms, parent
     return None, None, parent
+
+
+def _parent_of_job(key: bytes | None) -> int:
+    """The id of the run that has generated a job's key, or 0. A job has no call to name it."""
+    generated = GENERATED_KEY.fullmatch(key or b"")
+    return int(generated[1], 16) if generated else 0
 
 
 def _attempts_of(ended: Ended, last: Round, due_ms: int | None) -> tuple[int, int, str]:
