@@ -96,6 +96,24 @@ def test_a_call_of_format_21_is_cancelled_with_its_parent(ritornello_server: Loc
         assert {view.key for view in client.list("count")} == {None, "old"}
 
 
+def test_a_note_of_format_21_makes_a_cancel_clean_up(ritornello_server: LocalServer) -> None:
+    app = ritornello.sync.App(ritornello_server.url)
+
+    @app.function
+    def count(number: int) -> int:
+        try:
+            return app.step(abs, number)
+        except ritornello.Cancelled:
+            return 0
+
+    with ritornello_server.sync_client() as client:
+        made = client.new("count", '{"function":"count","args":[1]}', key="a", after=0)
+        client.append(made.id, '{"n":0,"cleanup":true}')
+    count.get("a").cancel()
+    with ritornello_server.run(app):
+        assert count.get("a").result() == 0
+
+
 def test_a_call_of_format_10_outlives_its_parent(ritornello_server: LocalServer) -> None:
     app = ritornello.sync.App()
 

@@ -6,12 +6,12 @@ force, or if it has not begun: calling its function would start the work.
 
 from collections.abc import Iterable
 
+import msgspec
 from msgspec.structs import replace
 
-from .failures import is_death, is_timeout, is_unstarted
-from .records import CANCEL, CONTINUES_LATER, Call, Record, call_of, is_hand_back, record_of
+from .records import CANCEL, CLEANUP, Call, Record, call_of, record_of
 from .repairs import Operation, waking
-from .sessions import Cause, Session
+from .sessions import Session
 
 _BLANK_NOTES = Record(0), Record()
 
@@ -23,7 +23,7 @@ def cancellation(session: Session, *, force: bool) -> list[Operation]:
 
     first, *chunks = session.chunks or [b""]
     call = call_of(first)
-    if force or call is None or not has_begun(call, map(record_of, chunks), session.history):
+    if force or call is None or not has_begun(call, map(record_of, chunks)):
         return [{"op": "remove", "id": session.id, "if_revision": session.revision}]
     return request(session)
 
@@ -46,8 +46,10 @@ def request(session: Session) -> list[Operation]:
 
 def interruption(session: Session) -> list[Operation]:
     """Like `request`, for an active run whose worker does not look for the message."""
-    store = {"op": "store", "id": session.id, "epoch": session.epoch, "repeat_after": 0.0}
-    return [store | {"cause": "shutdown", "reason": "cancelled"}, *request(session)]
+    held = {"id": session.id, "epoch": session.epoch}
+    note = {"op": "append", **held, "data": msgspec.json.encode(CLEANUP)}  # its worker has not
+    store = {"op": "store", **held, "repeat_after": 0.0, "cause": "shutdown", "reason": "cancelled"}
+    return [note, store, *request(session)]
 
 
 def is_request(operations: list[Operation]) -> bool:
@@ -67,12 +69,9 @@ def is_cancelled(session: Session) -> bool:
     return call is not None and not numbers.issubset(call.received)
 
 
-def has_begun(call: Call, records: Iterable[Record], history: Iterable[Cause]) -> bool:
-    """Whether a step or wait may have begun. An error before the first one does not count."""
-    if call.restarted or not all(map(_is_blank, records)):
-        return True
-    # The history of a schedule includes its earlier rounds.
-    return any(_is_interruption(end) for end in history if end.last_ms >= (call.due_ms or 0))
+def has_begun(call: Call, records: Iterable[Record]) -> bool:
+    """Whether a run may have to clean up. A first step that needs this has a note before it."""
+    return call.restarted or not all(map(_is_blank, records))
 
 
 def _is_blank(record: Record) -> bool:
@@ -81,11 +80,3 @@ def _is_blank(record: Record) -> bool:
         return False
     rest = replace(record, trouble=None, parked="", forget=None, warnings={}, at=0, worker="")
     return rest in _BLANK_NOTES
-
-
-def _is_interruption(end: Cause) -> bool:
-    """Whether an attempt may have ended during a step, without a record of that."""
-    if end.cause == "shutdown":
-        is_later = end.reason.startswith(CONTINUES_LATER)
-        return not (is_later or is_hand_back(end.reason) or is_unstarted(end))
-    return is_death(end.cause, end.reason) or is_timeout(end.reason)

@@ -1,87 +1,105 @@
 """After its worker has died, a cancelled run is called again only if it may have to clean up."""
 
-import json
-import logging
-from dataclasses import dataclass
-from functools import wraps
+import asyncio
+from contextlib import asynccontextmanager
 
-import httpx2
 import pytest
 
-import ritornello.sync
 from ritornello.errors import RunNotFound
 
-pytestmark = pytest.mark.live
-
-log = logging.getLogger(__name__)
-apps: dict[str, ritornello.sync.App] = {}
-done: list[str] = []
-
-
-def logged(function):
-    @wraps(function)
-    def wrapper(*args):
-        log.debug("called")
-        return function(*args)
-
-    return wrapper
+# The steps of `Shop` change `self` only to report to the test.
+pytestmark = [
+    pytest.mark.live,
+    pytest.mark.filterwarnings("ignore::ritornello.DeterminismWarning"),
+]
 
 
-def render(order):
-    done.append(json.dumps([order, httpx2.codes.OK]))
+class Shop:
+    """Each public method is the body of a function, whose worker dies in `_reserve`."""
+
+    def __init__(self, app, client):
+        self._app = app
+        self._client = client
+        self.done = []
+        self.journal = ()  # as the dying worker leaves it
+
+    def _reserve(self):
+        self.done.append("reserve")
+        self.journal = self._client.get(("ship", "first")).chunks
+
+    def _release(self):
+        return self._app.step(self.done.append, "release")
+
+    @asynccontextmanager
+    async def _releasing(self):
+        try:
+            yield
+        finally:
+            await self._release()
+
+    async def without_steps(self):
+        self._reserve()
+
+    async def without_cleanup(self):
+        self.done.append("call")
+        await self._app.step(self._reserve)
+
+    async def in_try(self):
+        try:
+            await self._app.step(self._reserve)
+        finally:
+            await self._release()
+
+    async def in_with(self):
+        async with self._releasing():
+            await self.without_cleanup()
+
+    async def in_task(self):
+        task = asyncio.create_task(self._app.step(self._reserve))
+        async with self._releasing():
+            await task
+
+    async def always(self):
+        await self._app.step.options(always=True)(self._reserve)
+        await self._app.sleep(0)
 
 
-def reserve():
-    try:
-        apps["shop"].step(done.append, "reserve")
-    finally:
-        apps["shop"].step(done.append, "release")
-
-
-@dataclass
-class Order:
-    def fulfil(self):
-        reserve()
-
-
-@logged
-def without_steps(order):
-    render(order)
-
-
-@logged
-def through_a_helper(_order):
-    reserve()
-
-
-def through_an_argument(order: "Order"):
-    order.fulfil()
-
-
-def through_a_lookup(_order):
-    globals()["reserve"]()
-
-
+@pytest.mark.parametrize("by_message", [False, True])
 @pytest.mark.parametrize(
     ("body", "expected"),
     [
-        (without_steps, []),
-        (through_a_helper, ["release"]),
-        (through_an_argument, ["release"]),
-        (through_a_lookup, ["release"]),
+        ("without_steps", []),
+        ("without_cleanup", []),
+        ("in_try", ["release"]),
+        ("in_with", ["call", "release"]),
+        ("in_task", ["release"]),
+        ("always", ["reserve"]),
     ],
 )
-def test_only_a_cleanup_is_done(ritornello_server, body, expected):
-    app = apps["shop"] = ritornello.sync.App()
-    done.clear()
-    ship = app.function(name="ship")(body)
+async def test_only_a_cleanup_is_done(ritornello_server, app, body, expected, by_message):
+    @app.function
+    async def ship() -> None:
+        await getattr(shop, body)()
 
     with ritornello_server.sync_client() as client:
-        made = client.new("ship", '{"function":"ship","args":[{}]}', key="a", after=0)
-        client.acquire("ship")  # by a worker that dies
-        ritornello_server.clock.advance(600, heartbeats=False)
-        client.send(made.id, "ritornello.cancel")
+        shop = Shop(app, client)
+        async with ritornello_server.run(app):
+            await (await ship.start(key="first")).result()
+        shop.done.clear()
 
-    with ritornello_server.run(app), pytest.raises(RunNotFound):
-        ship.get("a").result()
-    assert done == expected
+        call, *records = shop.journal
+        made = client.new("ship", call, key="second", after=0)
+        session = client.acquire("ship")
+        for record in records:
+            session.append(record)
+        ritornello_server.clock.advance(600, heartbeats=False)
+
+        run = await ship.get("second")
+        if by_message:
+            client.send(made.id, "ritornello.cancel")
+        else:
+            await run.cancel()
+        async with ritornello_server.run(app):
+            with pytest.raises(RunNotFound):
+                await run.result()
+    assert shop.done == expected

@@ -53,7 +53,6 @@ class Arrival(Struct, frozen=True):
     has_cancel: bool
     times: Timetable | None  # None unless the run is a round of a schedule
     is_task: bool = False
-    is_stepless: bool = False  # whether it is cancelled, and its code cannot have an operation
 
 
 def turned_away(run: Arrival, journal: Journal) -> AttemptEnding | None:
@@ -63,9 +62,7 @@ def turned_away(run: Arrival, journal: Journal) -> AttemptEnding | None:
 
     times = run.times
     is_early = times is not None and times.now_ms < times.at_ms
-    # Without steps, an interrupted attempt leaves nothing to undo. A call would do all the work.
-    history = () if run.is_stepless else run.view.history
-    if run.has_cancel and not is_early and not journal.may_have_effects(history):
+    if run.has_cancel and not is_early and not journal.may_have_effects:
         return after_cancel(is_scheduled=times is not None)
     if times is None:
         return None

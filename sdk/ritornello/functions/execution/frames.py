@@ -122,11 +122,6 @@ def way_of(error: BaseException) -> Iterator[tuple[FrameType, int]]:
         entry = entry.tb_next
 
 
-def held_by(value: object) -> list[object]:
-    """The items and attributes of any object. None of its code is called."""
-    return gc.get_referents(value)
-
-
 # The running task
 
 

@@ -25,6 +25,7 @@ from ritornello.functions.execution.children import Awaited
 from ritornello.functions.execution.clean_ups import (
     cleans_up,
     created_in,
+    may_clean_up,
     place_in_clean_up,
     works_for_clean_up,
 )
@@ -56,7 +57,7 @@ from ritornello.functions.values.shapes import full_name
 from ritornello.models import SessionMessage
 from ritornello.runs.checksums import call_key
 from ritornello.runs.lines import one_line
-from ritornello.runs.records import Call, Record
+from ritornello.runs.records import CLEANUP, Call, Record
 from ritornello.values.encoding import check_kind, decode, type_of_answer
 from ritornello.values.readers import fault_of
 from ritornello.verdicts import Park
@@ -152,6 +153,8 @@ async def do(step: Wait) -> Any:  # noqa: ANN401 - any result
     # A new step must not begin if its result could never be read back.
     is_usable = work.kind is Any or fault_of(work.kind) is None
     before = look(activation, step)
+    if not activation.has_steps:
+        _note_if_clean_up(activation, step)
     if messages := activation.new_messages:
         activation.new_messages = None
 
@@ -180,6 +183,20 @@ async def do(step: Wait) -> Any:  # noqa: ANN401 - any result
     if step.event is not None and step.event.changed and type(work.call) is partial:
         _note_changes(work, step.event, work.before or reachable_by(work.call))
     return _result_of(activation, step, work.kind, activation.definition.final)
+
+
+def _note_if_clean_up(activation: Activation, step: Wait) -> None:
+    """Write a note before a run's first step, if a cancel would have to clean up after it.
+
+    A worker may die before the step has its record. Without the note, the run is then removed.
+    """
+    activation.has_steps = True
+    journal = activation.journal
+    if journal.may_have_effects or activation.scheduler.length > journal.length:
+        return
+    is_plain = activation.is_alone() and not step.is_spared and step.work.starts is None
+    if not is_plain or any(map(may_clean_up, callers())):
+        activation.scheduler.note(CLEANUP)
 
 
 def _note_other_arguments(activation: Activation, step: Wait, recorded: Record) -> None:

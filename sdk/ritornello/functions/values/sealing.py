@@ -41,7 +41,7 @@ _READABLE = (
     *("n", "task", "step", "name", "cluster", "large", "took", "cancelled", "caught", "outside"),
     *("sleep", "wait", "until", "receive", "message", "timers", "deadlines", "threads", "wait_for"),
     *("of", "failed", "failures", "patch", "unpatched", "overlooked", "quiet", "anew"),
-    *("begun", "line", "awaits", "warnings", "of_name", "tried"),
+    *("begun", "line", "awaits", "warnings", "of_name", "tried", "cleanup"),
 )
 _MARK = SEALED.encode()
 _encode = msgspec.json.encode

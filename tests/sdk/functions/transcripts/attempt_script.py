@@ -40,6 +40,7 @@ _RECORDS = {
     "step": b'{"n":1,"step":"pay","value":1}',
     "other": b'{"n":1,"step":"pack","value":1}',
     "lost": b'{"n":1,"step":"pay","lost":"too large"}',
+    "cleanup": b'{"n":0,"cleanup":true}',
     "begun": b'{"n":0,"begun":"pay"}',
     "patch": b'{"n":0,"patch":"new"}',
     "newer": b'{"n":"format 99"}',
