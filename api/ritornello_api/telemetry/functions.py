@@ -155,7 +155,7 @@ class FunctionMeters:
         last = causes[-1]
         if is_timeout(last.reason):
             return session.phase is not STORED
-        return failures > 1 and is_death(last.cause, last.reason)
+        return is_death(last.cause, last.reason)
 
     def _count_undecided(self, run: int, counters: _Counters) -> None:
         """Count an earlier failure after all, because its run has gone on."""

@@ -13,6 +13,7 @@ import pytest
 
 import ritornello
 from ritornello_api.telemetry import activity, functions, warning_list
+from ritornello_runs.failures import LOSS
 from ritornello_runs.records import NEEDS_OTHER_CODE, NEEDS_SECRET, in_a_row
 from tests.api.http.client import Client, client
 from tests.api.in_memory import Node, in_memory
@@ -389,6 +390,24 @@ async def test_a_run_that_is_handed_back_is_ready_in_lists_and_counts(http: Clie
     assert (due["held_back"], handed_back["summary"]) == ("paused", NEEDS_OTHER_CODE)
     [counts] = (await http.get("/v1/run_counts?phase=ready")).json["counts"]
     assert (counts["count"], counts["ready"], counts["handed_back"]) == (2, 1, 1)
+
+
+@pytest.mark.parametrize(
+    ("verdict", "expected"), [("park", {"parked": 1}), ("finish", {"lost": 1, "returned": 1})]
+)
+async def test_the_first_death_of_a_task_counts_once(memory: Node, http: Client, verdict, expected):
+    await declare(http, "tasks.default")
+    answer = await http.post("/v1/functions/tasks.default/runs", json={"group": "shop.mail"})
+    run = f"/v1/sessions/{answer.json['id']}"
+    await http.post(f"{run}/acquire")
+    await memory.advance(60, heartbeats=False)
+
+    epoch = (await http.post(f"{run}/acquire")).json["epoch"]
+    reason = {"reason": in_a_row(1, LOSS)} if verdict == "park" else {}
+    assert (await http.post(f"{run}/{verdict}", epoch=epoch, json=reason)).status == 200
+    found = await counts(http, function="tasks.default")
+    attempts = {name: count for name, count in found.items() if name.startswith("attempts ")}
+    assert attempts == {f"attempts {outcome}": count for outcome, count in expected.items()}
 
 
 async def test_tasks_are_counted_by_name_up_to_a_limit(

@@ -249,10 +249,8 @@ def _check_counts(trial: Trial) -> None:
     assert counted["returned"] == len(case.jobs)
     assert counted["suspended"] == sum(one.deed == "later" for one in case.jobs)
     assert counted["parked"] == bool(case.stuck)
-    # The server does not know that the first death of a task was its last attempt.
-    twice = case.is_task and case.stuck == "dies" and case.attempts == 1
     failed = counted["failed"] + counted["lost"] + counted["parked"]
-    assert failed == sum(count for _, count in ends) + twice
+    assert failed == sum(count for _, count in ends)
 
 
 def _check_order(case: Case, order: list[int], folder: Path) -> None:

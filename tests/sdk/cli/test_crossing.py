@@ -17,7 +17,7 @@ FOUND = {
     "a returned run is no attempt": Case(VICTIM, options="--grace 0", upset="no grace"),
     "an interrupted task has no failure": Case(VICTIM, is_task=True, upset="second signal"),
     "the last timeout counts once": Case([Job()], stuck="hangs", options="--isolate"),
-    "the last death counts once": Case(TURNS, is_task=True, stuck="dies", attempts=2),
+    "the last death counts once": Case(TURNS, is_task=True, stuck="dies", attempts=1),
 }
 
 
