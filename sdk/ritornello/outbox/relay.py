@@ -92,6 +92,7 @@ class Relay:
         self._place = "@" + sha256(f"{gethostname()} {table.place}".encode()).hexdigest()[:16]
         self._paused: dict[str, float] = {}  # when the pause of each function ends
         self._due_ms = 0  # rows with a later `retry_ms` are paused
+        self._stuck_ms = 0  # since when a drain has started no run
         self._logged: dict[str, float] = {}  # when each subject was last logged
 
     def drain(self) -> None:
@@ -167,11 +168,19 @@ class Relay:
     def _end_pauses(self) -> None:
         """End the pauses whose time is up.
 
-        A drain does this only when it begins, and after it has started runs. Otherwise, a slow
-        relay would try the refused rows again and again, and never reach the rows behind them.
+        A drain does this when it begins, and after it has started runs. If it did so more often, a
+        slow relay would try the refused rows again and again, and never reach the rows behind them.
         """
         self._resume_functions()
         self._due_ms = wall_ms()
+        self._stuck_ms = self._due_ms
+
+    def _end_old_pauses(self) -> None:
+        """Retry paused rows while refusals go on. The intervals double, so the drain advances."""
+        self._resume_functions()
+        now_ms = wall_ms()
+        if now_ms - self._due_ms > max(self._due_ms - self._stuck_ms, _ROW_PAUSE_MS):
+            self._due_ms = now_ms
 
     def _resume_functions(self) -> None:
         now = now_s()
@@ -374,7 +383,7 @@ class Relay:
         if is_general:
             self._paused[row.function] = now_s() + _FUNCTION_PAUSE_S
         else:
-            self._resume_functions()  # this row is out of the way, so the drain still advances
+            self._end_old_pauses()  # this row is out of the way, so the drain still advances
         if waits_for_key:
             return
 

@@ -248,6 +248,25 @@ def test_endless_refusals_do_not_prolong_the_pause_of_a_function(opened, monkeyp
 
 
 @pytest.mark.parametrize("opened", each("sqlite")[:1], indirect=True)
+def test_endless_refusals_do_not_prolong_the_pause_of_a_row(opened, monkeypatch):
+    refusals = []
+    monkeypatch.setattr(relay, "wall_ms", lambda: 20_000 * len(refusals))
+
+    def on_refusal(_, function, __, **_options):
+        refusals.append(function)
+        if not shop.runs() and len(refusals) < 10:
+            write(shop, f"bad-{len(refusals)}", function="post", start="{}")
+
+    monkeypatch.setattr(relay.Relay, "complain", on_refusal)
+    with opened() as shop:
+        write(shop, "paused", retry_ms=30_000)
+        write(shop, "bad", function="post", start="{}")
+        drain(shop)
+        assert shop.runs() == ["paused"]
+        assert len(shop.rows()) < 10, "it has started while rejected rows kept coming"
+
+
+@pytest.mark.parametrize("opened", each("sqlite")[:1], indirect=True)
 def test_a_row_waits_for_the_cancelled_run_with_its_key(opened, caplog):
     with opened() as shop:
         run = shop.pay.start("old", key="a")
