@@ -3,8 +3,6 @@
 A cleanup for such an error could refund an order that is then shipped.
 """
 
-from collections.abc import Iterator
-
 from ritornello.errors import RunParked
 
 _MARK = "_ritornello_leaves_runs"
@@ -23,7 +21,7 @@ def mark_handled(error: BaseException | None) -> None:
 
 
 def leaves_runs(error: BaseException) -> bool:
-    chain = [*_chain_of(error)]
+    chain = _chain_of(error)
     is_late_or_parked = any(isinstance(cause, RunParked | TimeoutError) for cause in chain)
     return is_late_or_parked and any(map(_is_marked, chain))
 
@@ -32,11 +30,13 @@ def _is_marked(error: BaseException) -> bool:
     return bool(vars(error).get(_MARK, isinstance(error, RunParked)))
 
 
-def _chain_of(error: BaseException | None) -> Iterator[BaseException]:
+def _chain_of(error: BaseException | None) -> list[BaseException]:
     """An error, the members of its group, and the errors during which these were raised."""
-    while error is not None:
-        yield error
-        if isinstance(error, BaseExceptionGroup):
-            for member in error.exceptions:
-                yield from _chain_of(member)
-        error = error.__context__
+    found: dict[int, BaseException] = {}  # a member's context may be its own group
+    pending = [error]
+    while pending:
+        if (cause := pending.pop()) is not None and id(cause) not in found:
+            found[id(cause)] = cause
+            pending.append(cause.__context__)
+            pending += cause.exceptions if isinstance(cause, BaseExceptionGroup) else ()
+    return [*found.values()]
