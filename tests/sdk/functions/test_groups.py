@@ -66,7 +66,7 @@ async def test_a_worker_can_stop_while_its_run_waits_for_another(app: ritornello
     async with asyncio.timeout(60):
         async with working(app):
             run = await ship.start()
-            await until(app, run, lambda found: found is not None and len(found.chunks) > 1)
+            await until(app, run, lambda found: found is not None and len(found.chunks) > 2)
     view = await (await app._opened()).get(run.id)
     assert [one.cause for one in view.history] == ["requested"]
 
