@@ -89,6 +89,7 @@ class Task(Branch):
             return
         if not isinstance(error, Exception) or isinstance(error, activation.definition.final):
             return
+        # A function that names the error's class has decided what to do about the child.
         kinds = (RunParked,) if follows(error, RunParked) else (DeadlineExceeded, TimeoutError)
         if works_for_clean_up() and not any(map(may_catch, (*kinds, type(error)))):
             error.add_note(_CLEAN_UP_PUT_OFF)

@@ -9,7 +9,7 @@ from functools import partial
 from types import SimpleNamespace
 from typing import TYPE_CHECKING, Any, TypeVar
 
-from ritornello.errors import RequestError
+from ritornello.errors import RequestError, SessionNotFound
 from ritornello.functions.attempts.attempt import Attempt
 from ritornello.functions.backend.interface import RunBackend
 from ritornello.models import SessionMessage, SessionView
@@ -241,11 +241,14 @@ class _Core:
     options = SimpleNamespace(timeout_s=0)
 
     def rest(self, ask: Ask, *_: object) -> Future[bytes]:
-        """Cancel a run, or list the history, which is empty: results never expire here."""
+        """Cancel a run, or read the history, which is empty: results never expire here."""
         if ask.path.endswith("/cancel"):
             life.get().stage.cluster.cancel(ask.path.split("/")[-2])
         page: Future[bytes] = Future()
-        page.set_result(b'{"runs": [], "cursor": null}')
+        if ask.method == "GET" and ask.path.startswith("/v1/runs/"):
+            page.set_exception(SessionNotFound({"code": "session_not_found"}))
+        else:
+            page.set_result(b'{"runs": [], "cursor": null}')
         return page
 
     def ask(self, request: Request) -> None:
