@@ -142,9 +142,10 @@ class Slots:
 
     def lend(self, sessions: Iterable[Held], now_s: float) -> None:
         """Want successors for sessions whose verdicts are being sent."""
-        if now_s < self._lends_from_s:
-            return
         with self.lock:
+            self._start_waiting()  # in the slots that `pass_on` has left free
+            if now_s < self._lends_from_s:
+                return
             for held in sessions:
                 if held in self._busy or held in self._finished:
                     self._lent.add(held)
@@ -163,7 +164,7 @@ class Slots:
             self._start_waiting()
 
     def pass_on(self, held: Held, finished_max: int) -> bool:
-        """Start the next session before this one's verdict is queued. `free` must follow.
+        """Give up a slot before its session's verdict is answered. `free` must follow.
 
         Returns False if too many verdicts are pending, because a crash repeats their work.
         """
@@ -172,7 +173,11 @@ class Slots:
                 return False
             self._busy.remove(held)
             self._finished.add(held)
-            self._start_waiting()
+            # Otherwise the slot stays free until the verdict is sent, so that the worker goes idle.
+            # A busy event loop takes the GIL back after each turn, before the core's thread has got
+            # it, and would use up all sessions before more are requested.
+            if self.can_gather and not self._is_next_partial:
+                self._start_next()
             return True
 
     def hand_over(self, held: Held) -> bool:
@@ -184,9 +189,12 @@ class Slots:
                 self._finished.remove(held)
                 self._lent.remove(held)
                 return True
-            if self.waiting and next(iter(self.waiting.values())).is_partial:
+            if self.waiting and self._is_next_partial:
                 return False
-            self.free(held)
+            self._busy.remove(held)
+            self._lent.remove(held)
+            if self.waiting:
+                self._start_next()
             return True
 
     def drop_unstarted(self, held: Held) -> bool:
@@ -218,8 +226,16 @@ class Slots:
             self.end_loans()
             return sessions
 
+    @property
+    def _is_next_partial(self) -> bool:
+        return next(iter(self.waiting.values())).is_partial
+
     def _start_waiting(self) -> None:
         while self.waiting and len(self._busy) < self._count:
+            self._start_next()
+
+    def _start_next(self) -> None:
+        if len(self._busy) < self._count:  # `resize` may have taken the slot away
             held, arrival = self.waiting.popitem(last=False)
             self.waiting_bytes -= arrival.size_bytes
             self._unstarted.discard(held)
