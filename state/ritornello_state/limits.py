@@ -74,7 +74,9 @@ FREE_NOTES_MAX = 21  # cleanup notes of a run that do not count in `session_chun
 DELETION_BYTES: Final = 400  # less than a session, so removing a session always frees space
 RECEIPT_OVERHEAD_BYTES: Final = 500  # per result in the receipt
 SHORTENED_MAX: Final = 1000  # results in one ShortenKeep, for the same reason as `ERASED_MAX`
-REMOVED_MAX: Final = 1024  # sessions in one RemoveMany, which then fits into the smallest batch
+# A RemoveMany with this many sessions, and bytes of results, fits into the smallest batch.
+REMOVED_MAX: Final = 1024
+MERGED_RESULTS_BYTES: Final = 24_000
 
 SMALL_RESULT_BYTES: Final = 3000  # a larger result may stay unpacked
 

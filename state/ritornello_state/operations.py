@@ -586,10 +586,13 @@ class RemoveMany(Operation):
     """Apply a Remove for each session and its epoch, in order. Returns `Done` with their results.
 
     It is not atomic: a Remove that fails has its failure as its result, and the others are applied.
+    `results` is empty, or has an item for each session. If that is a result and its `keep_ms`, the
+    session gets a Finish instead.
     """
 
     session_ids: tuple[int, ...]
     epochs: tuple[int, ...]
+    results: tuple[tuple[bytes, int] | None, ...] = ()  # see `GROWN`
 
 
 @_operation(code=46, since=15, ends=True)
@@ -660,7 +663,7 @@ class ParkMessage(Operation):
 OPERATIONS = tuple(OPERATION_BY_CODE.values())
 # Operations whose last field was added later, with the level from which that field is accepted.
 # It is encoded only if it is not empty.
-GROWN: dict[type[Operation], int] = {New: 4, Replace: 4, Send: 15, Link: 15}
+GROWN: dict[type[Operation], int] = {New: 4, Replace: 4, Send: 15, Link: 15, RemoveMany: 15}
 
 
 def field_names(operation: type[Operation]) -> tuple[str, ...]:

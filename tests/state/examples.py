@@ -144,6 +144,6 @@ VALID: tuple[Operation, ...] = (
     Saving(CONSUMED_ID, 1, b"state", 1, 1000, "waits"),
     ParkMessage(CONSUMED_ID, 1, 0, "invalid"),
     WithoutMessages(AcquireSession(STORED_ID)),
-    RemoveMany((ACTIVE_ID, STORED_ID, CONSUMED_ID), (1, 1, 1)),
+    RemoveMany((ACTIVE_ID, STORED_ID, CONSUMED_ID), (1, 1, 1), (None, None, (b"result", 1000))),
     Send((RICH_THEME, b"active"), "late", b"data", b"start"),
 )

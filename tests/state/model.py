@@ -1303,8 +1303,17 @@ class Model:
     def do_RemoveMany(self, operation: RemoveMany) -> Result:  # noqa: N802
         if not 0 < len(operation.session_ids) == len(operation.epochs) <= 1024:
             raise Fail(MALFORMED)
-        removals = map(Remove, operation.session_ids, operation.epochs)
-        return Done(tuple(map(self._answer, removals)))
+        results = operation.results or (None,) * len(operation.epochs)
+        is_too_new = operation.results and self.level < PARKING_LEVEL
+        if is_too_new or len(results) != len(operation.epochs):
+            raise Fail(MALFORMED)
+        ends = [
+            Remove(target, epoch) if result is None else Finish(target, epoch, *result)
+            for target, epoch, result in zip(
+                operation.session_ids, operation.epochs, results, strict=True
+            )
+        ]
+        return Done(tuple(map(self._answer, ends)))
 
     def _check_handled(self, session: ModelSession, *, needs_holder: bool = True) -> None:
         """Within a Handled, a session ends only if all its other messages are sent again."""

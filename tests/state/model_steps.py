@@ -629,7 +629,13 @@ class Writer:
         sessions += sessions[: self.mostly(0, 20, 1)]
         epochs = [one.epoch + self.mostly(0, 10, 1) for one in sessions]
         ids = tuple(one.session_id for one in sessions)
-        return op.RemoveMany(ids, tuple(epochs[self.mostly(0, 3, 1) :]))
+        results: list[tuple[bytes, int] | None] = []
+        if self.model.level >= PARKING_LEVEL and self.chance(60):
+            results = [
+                (self._data(), self.mostly(1000, 40, 0, 0, 1, -1)) if self.chance(70) else None
+                for _ in ids[self.mostly(0, 3, 1) :]
+            ]
+        return op.RemoveMany(ids, tuple(epochs[self.mostly(0, 3, 1) :]), tuple(results))
 
     def _declare(self, worker: bytes, active: int) -> op.Declare:
         known, new = [], []

@@ -247,6 +247,7 @@ OPERATION_SAMPLES: dict[str, Operation] = {
     "ParkMessage by key": ParkMessage((7, b"k"), 2, 0),
     "WithoutMessages": WithoutMessages(AcquireSession(1)),
     "RemoveMany": RemoveMany((1, 2), (3, 4)),
+    "RemoveMany-results": RemoveMany((1, 2), (3, 4), (None, (b"result", 1000))),
 }
 
 BATCH_SAMPLES: dict[str, tuple[str, int, int, int, tuple[Operation, ...]]] = {

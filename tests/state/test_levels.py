@@ -46,6 +46,7 @@ ADDED: dict[int, tuple[type[Operation] | str, ...]] = {
 EXAMPLES = {type(operation): operation for operation in reversed(VALID)}
 EXAMPLES[op.Declare] = op.Declare(b"worker")  # that of VALID needs an earlier declaration
 EXAMPLES[op.Link] = op.Link(1, ())  # that of VALID has a later field
+EXAMPLES[op.RemoveMany] = op.RemoveMany((1,), (1,))  # likewise
 
 
 def additions() -> Iterator[tuple[int, Operation, type[Failure]]]:
@@ -62,6 +63,7 @@ def additions() -> Iterator[tuple[int, Operation, type[Failure]]]:
     yield 4, op.Replace(1, None, b"", None, (0,)), Malformed
     yield 15, op.Send((7, b"key"), "paid", start=b"", group="ann"), Malformed
     yield 15, op.Link(1, (), follows=1), Malformed
+    yield 15, op.RemoveMany((1,), (1,), ((b"result", 1000),)), Malformed
     yield 5, op.Store(1, 1, 1000, op.Cause.PAUSES_GROUP), Malformed
     yield 15, op.Store(1, 1, 1000, op.Cause.POSTPONES_GROUP), Malformed
 
@@ -71,7 +73,7 @@ def test_the_table_has_all_additions() -> None:
     settings = [(name, allowed.since) for name, allowed in POLICY_RANGES.items()]
     expected = {one: since for one, since in (*declared, *settings) if since > LOWEST_LEVEL}
     assert {one: since for since, added in ADDED.items() for one in added} == expected
-    assert {op.New: 4, op.Replace: 4, op.Send: 15, op.Link: 15} == op.GROWN
+    assert {op.New: 4, op.Replace: 4, op.Send: 15, op.Link: 15, op.RemoveMany: 15} == op.GROWN
 
 
 @pytest.mark.parametrize(("since", "operation", "failure"), list(additions()))

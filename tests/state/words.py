@@ -272,6 +272,12 @@ def _to_value(word: str) -> tuple[str, bytes | None]:
     return name, _to_bytes(data) if colon else None
 
 
+def _to_result(word: str) -> tuple[bytes, int] | None:
+    """`label:1h` is a result and its retention, and `none` is a removal."""
+    data, colon, keep = word.partition(":")
+    return (_to_bytes(data), to_duration_ms(keep)) if colon else None
+
+
 _WORD_TO_FIELD: dict[str, Callable[[str], object]] = {
     "active": to_int,
     "known": lambda word: tuple(map(_to_known, word.split(","))),
@@ -302,6 +308,7 @@ _WORD_TO_FIELD: dict[str, Callable[[str], object]] = {
     "reason": _to_text,
     "repeat_after_ms": to_duration_ms,
     "result": _to_bytes,
+    "results": lambda word: tuple(map(_to_result, word.split(","))),
     "seen": to_int,
     "setting": _to_text,
     "start": _to_bytes,

@@ -42,7 +42,7 @@ class Session(HeldSession):
         """A `Client` or a `Worker` makes it."""
         super().__init__(bridge, held, view)
         assert isinstance(bridge, LoopBridge)  # noqa: S101 - mypy needs the type
-        self._watch = bridge.watch
+        self._loop_bridge = bridge
 
         self._task: asyncio.Task[Any] | None = None
         self._cancelling = 0  # `task.cancelling()` when the `with` block began
@@ -120,7 +120,7 @@ class Session(HeldSession):
         self._task = task
         self._cancelling = task.cancelling()
         self._was_cancelled = False
-        self._watcher = self._watch(self._core_held, self._lost)
+        self._watcher = self._loop_bridge.watch(self._core_held, self._lost)
         return self
 
     def _lost(self, _loss: LeaseLost) -> None:

@@ -126,6 +126,11 @@ _NO_RECORD: Final = (
 )
 
 
+def _is_result(item: Any) -> bool:  # noqa: ANN401 - not validated yet
+    """Whether an item of `RemoveMany.results` has the right types."""
+    return item is None or (type(item) is tuple and tuple(map(type, item)) == (bytes, int))
+
+
 class SessionOperations:
     """Applies operations to the sessions of `tables`, in the order of the transition table."""
 
@@ -676,21 +681,29 @@ class SessionOperations:
         self._lifecycle.settle_messages()
         return Dropped(revision, dropped, resent) if dropped or resent else revision
 
-    def remove_many(self, operation: tuple[Any, ...]) -> Done:
+    def remove_many(self, operation: tuple[Any, ...], results: tuple[Any, ...] = ()) -> Done:
         _, session_ids, epochs = operation
         if not 0 < len(session_ids) == len(epochs) <= REMOVED_MAX:
             raise Refused(Malformed(f"RemoveMany needs 1 to {REMOVED_MAX} sessions with epochs"))
         if set(map(type, session_ids + epochs)) != {int}:
             raise Refused(Malformed("a field of RemoveMany has the wrong type"))
+        if results and not (len(results) == len(epochs) and all(map(_is_result, results))):
+            raise Refused(Malformed("RemoveMany needs a result or nothing for each session"))
 
-        results: list[Any] = []
+        answers: list[Any] = []
         for position, session_id in enumerate(session_ids):
+            epoch = epochs[position]
+            result = results[position] if results else None
             try:
-                results.append(self.remove((None, session_id, epochs[position], None)))
+                if result is None:
+                    answer = self.remove((None, session_id, epoch, None))
+                else:
+                    answer = self.finish((None, session_id, epoch, result[0], result[1], None))
+                answers.append(answer)
             except Refused as refused:
-                results.append(refused.failure)
-        self._lifecycle.merged_count += len(results) - 1
-        return Done(tuple(results))
+                answers.append(refused.failure)
+        self._lifecycle.merged_count += len(answers) - 1
+        return Done(tuple(answers))
 
     def finish(self, operation: tuple[Any, ...]) -> int | Dropped:
         _, target, epoch, result_data, keep_ms, seen = operation

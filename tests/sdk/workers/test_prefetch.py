@@ -1,8 +1,10 @@
 """The option `prefetch`: what it saves, its two bounds, and when it stays off."""
 
 import asyncio
+import json
 import threading
 from contextlib import asynccontextmanager
+from unittest.mock import Mock
 
 import pytest
 
@@ -106,6 +108,29 @@ async def test_a_backlog_needs_few_commits(node, client, is_async):
     async with working(node, is_async, lambda _: Remove(), prefetch=100):
         await until(lambda: commits.ended == 1000)
     assert commits.count <= 500  # about 20, if the scheduler lets verdicts share their frames
+
+
+async def test_results_are_merged_and_stay_with_their_sessions(node, client, is_async):
+    def result_of(key):
+        return {"key": key, "padding": "x" * (30_000 if key.endswith("99") else 0)}
+
+    def handle(session):
+        return Remove() if session.key.endswith("0") else result_of(session.key)
+
+    keys = [*map(str, range(200))]
+    await asyncio.gather(*(client.new("job", key=key, after=0) for key in keys))
+    merged = []
+    node.front.gateway.watchers.append(
+        Mock(on_applied=lambda applied: merged.append(applied.merged_count))
+    )
+    async with working(node, is_async, handle, concurrency=10, prefetch=100):
+        await until(lambda: not theme_in(node).ready and not theme_in(node).active)
+
+    kept = [key for key in keys if not key.endswith("0")]
+    views = await asyncio.gather(*(client.get(("job", key)) for key in kept))
+    assert [json.loads(view.chunks[0]) for view in views] == [*map(result_of, kept)]
+    assert {(view.phase, view.attempts) for view in views} == {("done", 1)}
+    assert sum(merged) > 0
 
 
 async def test_an_urgent_session_is_overtaken_only_by_prefetched_ones(node, client, is_async):

@@ -293,7 +293,7 @@ class BatchWorker:
             verdict = verdicts.get(session)
             check_group_pause(verdict, session)
             session._core_held.is_detached = True
-            session._give_detached(verdict, error, partial(on_end, session), loop)
+            session._give_detached(verdict, error, on_end, loop)
         if sessions:
             await answered.wait()
         if error is not None:

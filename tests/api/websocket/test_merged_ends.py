@@ -1,4 +1,4 @@
-"""A client cannot tell merged removals from single ones."""
+"""A client cannot tell merged ends from single ones."""
 
 from collections import Counter
 from dataclasses import replace
@@ -11,9 +11,12 @@ import pytest
 from ritornello_api.schemas import requests
 from ritornello_api.websocket import connection
 from ritornello_api.websocket.frames import FRAME_REQUESTS_MAX
+from ritornello_cluster.double_queue import ENVELOPE_BYTES
 from ritornello_cluster.failures import TimedOut
-from ritornello_state import Applied, encode
+from ritornello_state import Applied, Phase, encode
 from ritornello_state import operations as op
+from ritornello_state.levels import PARKING_LEVEL
+from ritornello_state.limits import LIMIT_RANGES, MERGED_RESULTS_BYTES, REMOVED_MAX
 from tests.api.servers import HTTP, Running, server
 from tests.api.websocket.clients import Client, connect
 from tests.support.profiles import IS_LONG, SEED
@@ -45,14 +48,24 @@ async def hold(ws: Client, count: int) -> list[dict[str, Any]]:
     return [{"id": answer["id"], "epoch": answer["epoch"]} for answer in created]
 
 
+def end_of(random: Random, ws: Client, session: dict[str, Any], **more: Any) -> dict[str, Any]:
+    if random.random() < 0.5:
+        return ws.request("remove", **session, **more)
+    text = f"{random.random()}" * random.choice((0, 1, 1, 1, 500))
+    keep = random.choice((0, 3600, 7200.5, "3h", "3h", "soon"))
+    return ws.request("finish", **session, text=text, keep=keep, **more)
+
+
 def random_frame(random: Random, ws: Client, held: list[dict[str, Any]]) -> list[dict[str, Any]]:
-    """Removals of most sessions, with other requests for the same sessions between them."""
+    """Ends of most sessions, with other requests for the same sessions between them."""
     frame = []
     for position, session in enumerate(held):
-        frame.append(ws.request("remove", **session, heard=random.choice((None, 0, 0, 1))))
+        frame.append(end_of(random, ws, session, heard=random.choice((None, 0, 0, 1))))
         other = random.choice(held[max(position - 3, 0) : position + 3])
         unusual = [
-            ws.request("remove", **other),
+            end_of(random, ws, other),
+            ws.request("finish", **other, seen=0),
+            ws.request("finish", **other, handled=0),
             ws.request("remove", **other, if_revision=9),
             ws.request("remove", **other, theme=THEME),
             ws.request("remove", id=other["id"], epoch=other["epoch"] + 1),
@@ -66,7 +79,7 @@ def random_frame(random: Random, ws: Client, held: list[dict[str, Any]]) -> list
 
 
 async def observe(directory: Path, seed: int) -> tuple[list[Any], int]:
-    """All that a client and an operator see of random frames, and the number of merged removals."""
+    """All that a client and an operator see of random frames, and the number of merged ends."""
     random = Random(seed)
     seen: list[Any] = []
     async with server(directory) as node, connect(node) as ws:
@@ -78,15 +91,27 @@ async def observe(directory: Path, seed: int) -> tuple[list[Any], int]:
                 *(ws.request("append", **one, if_revision=9) for one in random.sample(held, 2)),
             )
 
-            # Some sessions are lost in the same batch, so their merged removals fail.
+            # Some sessions are lost in the same batch, so their merged ends fail.
             lose_before_next_operation(node, random.sample(held, 4))
             seen += await ws.ask_all(*random_frame(random, ws, held))
             await ws.ask("heartbeat")  # All pushes precede its response.
             seen.append(sorted(node.front.consumers.holders))
+            seen += [kept_of(node, one) for one in held]
 
         seen += [sorted(map(str, ws.pushes)), recorder.events]
-        seen.append(node.front.websockets.requests[requests.Remove])
+        seen += [
+            node.front.websockets.requests[kind] for kind in (requests.Remove, requests.Finish)
+        ]
     return seen, recorder.merged_count
+
+
+def kept_of(node: Running, held: dict[str, Any]) -> tuple[bytes, int] | None:
+    """A session's result, and the hours for which it is kept."""
+    state = node.front.gateway.state
+    session = state.session(int(held["id"], 16))
+    if session is None or session.phase is not Phase.DONE:
+        return None
+    return session.data, round((session.due_ms - state.now_ms) / 3_600_000)
 
 
 def lose_before_next_operation(node: Running, sessions: list[dict[str, Any]]) -> None:
@@ -104,7 +129,7 @@ def lose_before_next_operation(node: Running, sessions: list[dict[str, Any]]) ->
 
 
 @pytest.mark.parametrize("seed", range(SEED, SEED + (40 if IS_LONG else 3)))
-async def test_merged_removals_behave_like_single_ones(
+async def test_merged_ends_behave_like_single_ones(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, seed: int
 ) -> None:
     merged, merged_count = await observe(tmp_path / "merged", seed)
@@ -118,13 +143,34 @@ async def test_merged_removals_behave_like_single_ones(
     assert {"lease_lost", "skipped", "session_not_found"} <= codes.keys()
 
 
-async def test_metrics_count_each_removal(node: Running, ws: Client) -> None:
+@pytest.mark.parametrize("verdict", ["remove", "finish"])
+async def test_metrics_count_each_end(node: Running, ws: Client, verdict: str) -> None:
     held = await hold(ws, 100)
     before = node.front.gateway.metrics()
-    await ws.ask_all(*(ws.request("remove", **session) for session in held))
+    recorder = Recorder(node)
+    await ws.ask_all(*(ws.request(verdict, **session) for session in held))
     after = node.front.gateway.metrics()
+    assert recorder.merged_count == 99
     assert after.operations - before.operations >= 100
     assert after.answered - before.answered >= 100
+
+
+async def test_results_are_not_merged_below_their_level(
+    node: Running, ws: Client, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    held = await hold(ws, 10)
+    recorder = Recorder(node)
+    monkeypatch.setattr(type(node.front.gateway), "level", PARKING_LEVEL - 1)
+    verdicts = ["finish"] * 5 + ["remove"] * 5
+    await ws.ask_all(*(ws.request(name, **one) for name, one in zip(verdicts, held, strict=True)))
+    assert recorder.merged_count == 4
+
+
+def test_the_largest_merged_operation_fits_into_the_smallest_batch() -> None:
+    largest = (2**63,) * REMOVED_MAX
+    result = bytes(MERGED_RESULTS_BYTES // REMOVED_MAX + 1), 2**63
+    encoded = encode(op.RemoveMany(largest, largest, (result,) * REMOVED_MAX))
+    assert len(encoded) + ENVELOPE_BYTES <= LIMIT_RANGES["batch_bytes"].minimum
 
 
 async def test_each_removal_has_an_unknown_outcome_and_a_late_result(

@@ -1,8 +1,8 @@
-"""Merges consecutive removals of a frame into one operation, which saves work on all nodes.
+"""Merges consecutive `remove` and `finish` requests into one operation, which saves all nodes work.
 
 A client cannot tell the difference. So only the plainest case is merged: a holder that may use all
-themes removes its own session, and nothing else is pending for that session. Such a removal is
-neither audited nor skipped. All other requests are left to `Service.handle`.
+themes ends its own session, and nothing else is pending for that session. Such an end is neither
+audited nor skipped. All other requests are left to `Service.handle`.
 """
 
 from collections.abc import Iterator
@@ -11,20 +11,25 @@ from typing import Any, Final
 
 from ritornello_api.frontend import FrontEnd
 from ritornello_api.operators.consumer_operator import ConsumerOperator, Held
+from ritornello_api.schemas.conversions import chunk_of, seconds_to_ms
 from ritornello_api.schemas.identifiers import session_number
-from ritornello_api.schemas.requests import Remove
+from ritornello_api.schemas.problems import Refusal
+from ritornello_api.schemas.requests import Finish, Remove
 from ritornello_api.schemas.responses import RevisionAnswer
 from ritornello_api.websocket.send_queue import SendQueue
 from ritornello_api.websocket.service import Service
 from ritornello_state import Done, Result, encode
 from ritornello_state import operations as op
-from ritornello_state.limits import REMOVED_MAX
+from ritornello_state.limits import MERGED_RESULTS_BYTES, REMOVED_MAX
 
 _MERGED_MIN: Final = 2
+_RESULTS_LEVEL: Final = op.GROWN[op.RemoveMany]
+
+_Kept = tuple[bytes, int]  # a result, and its `keep_ms`
 
 
-class RemovalMerger:
-    """Submits and answers the merged removals of one connection."""
+class EndMerger:
+    """Submits and answers the merged ends of one connection."""
 
     def __init__(
         self, front: FrontEnd, consumer: ConsumerOperator, send_queue: SendQueue, service: Service
@@ -36,11 +41,11 @@ class RemovalMerger:
         self._service = service
 
     def others(self, requests: list[Any]) -> Iterator[Any]:
-        """Submit the removals that can be merged, and yield the other requests, all in order."""
+        """Submit the ends that can be merged, and yield the other requests, all in order."""
         position = 0
         while position < len(requests):
             request = requests[position]
-            merged_count = self._merge(requests, position) if type(request) is Remove else 0
+            merged_count = self._merge(requests, position) if _is_plain(request) else 0
             if merged_count:
                 position += merged_count
             else:
@@ -48,16 +53,19 @@ class RemovalMerger:
                 yield request
 
     def _merge(self, requests: list[Any], start: int) -> int:
-        """Submit the plain removals from `start` on, if there are several. Returns their number."""
-        epochs = self._plain_removals(requests, start, self._capacity())
+        """Submit the plain ends from `start` on, if there are several. Returns their number."""
+        epochs, results = self._plain_ends(requests, start, self._capacity())
         if len(epochs) < _MERGED_MIN:
             return 0
 
-        seqs: list[int] = [request.seq for request in requests[start : start + len(epochs)]]
-        self._service.count_requests(Remove, seqs)
+        merged = requests[start : start + len(epochs)]
+        for kind in (Remove, Finish):
+            self._service.count_requests(kind, [one.seq for one in merged if type(one) is kind])
+        seqs: list[int] = [request.seq for request in merged]
         session_ids = tuple(epochs)
-        self._consumer.submit_removals(
-            encode(op.RemoveMany(session_ids, tuple(epochs.values()))),
+        kept = tuple(results) if any(results) else ()
+        self._consumer.submit_merged(
+            encode(op.RemoveMany(session_ids, tuple(epochs.values()), kept)),
             session_ids,
             partial(self._on_results, seqs, session_ids),
             late=partial(self._on_late_result, epochs),
@@ -65,7 +73,7 @@ class RemovalMerger:
         return len(epochs)
 
     def _capacity(self) -> int:
-        """How many removals may be merged now, without exceeding a limit."""
+        """How many ends may be merged now, without exceeding a limit."""
         settings = self._front.settings
         state = self._gateway.state
         if (
@@ -76,11 +84,15 @@ class RemovalMerger:
         free_count = settings.websocket_requests_in_flight - self._service.in_flight
         return min(free_count, state.limits.batch_operations, REMOVED_MAX)
 
-    def _plain_removals(self, requests: list[Any], start: int, count_max: int) -> dict[int, int]:
-        """The epochs of the consecutive plain removals from `start` on, by session."""
+    def _plain_ends(
+        self, requests: list[Any], start: int, count_max: int
+    ) -> tuple[dict[int, int], list[_Kept | None]]:
+        """The consecutive plain ends from `start` on: their epochs by session, and results."""
         consumer = self._consumer
         has_functions = bool(self._gateway.state.functions)
         epochs: dict[int, int] = {}
+        results: list[_Kept | None] = []
+        results_bytes = 0
         for position in range(start, min(start + count_max, len(requests))):
             request = requests[position]
             if not _is_plain(request):
@@ -90,8 +102,18 @@ class RemovalMerger:
                 break
             if has_functions and self._gateway.is_schedule(session_id):
                 break  # It may become an Abandon.
+
+            result = None
+            if type(request) is Finish:
+                result = _result_of(request)
+                if result is None or self._gateway.level < _RESULTS_LEVEL:
+                    break
+                results_bytes += len(result[0])
+                if results_bytes > MERGED_RESULTS_BYTES:
+                    break
             epochs[session_id] = request.epoch
-        return epochs
+            results.append(result)
+        return epochs, results
 
     def _on_results(
         self, seqs: list[int], session_ids: tuple[int, ...], results: tuple[Any, ...]
@@ -114,15 +136,28 @@ class RemovalMerger:
 
 
 def _is_plain(request: Any) -> bool:  # noqa: ANN401 - any request
-    """Whether a request is a removal with an id and an epoch, and no other condition."""
+    """Whether a request is an end with an id and an epoch, and no other condition."""
+    if type(request) is Remove:
+        condition = request.if_revision
+    elif type(request) is Finish:
+        condition = request.seen
+    else:
+        return False
     return (
-        type(request) is Remove
+        condition is None
         and request.id is not None
         and request.epoch is not None
         and request.theme is None
         and request.key is None
         and request.idempotency_key is None
-        and request.if_revision is None
         and request.handled is None
         and request.received is None
     )
+
+
+def _result_of(request: Finish) -> _Kept | None:
+    """None if the request is invalid."""
+    try:
+        return chunk_of(request.data, request.text), seconds_to_ms(request.keep)
+    except Refusal:
+        return None
