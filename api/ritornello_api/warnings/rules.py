@@ -13,6 +13,7 @@ from msgspec import UNSET, Struct, UnsetType
 
 from ritornello_api.node.gateway import ThemeView
 from ritornello_cluster import MemberStatus
+from ritornello_cluster.availability import DISK_HANGS
 from ritornello_cluster.history.keeper import HistoryStatus
 from ritornello_cluster.network.certificates import Validity
 from ritornello_runs.lines import one_line
@@ -127,11 +128,14 @@ def of_peer_status(member: MemberStatus, *, has_leader: bool) -> Found:
     node = member.node_id
     peer_status = member.peer_status
     if peer_status.problem:
+        fix = "Its log has details. If there is no leader, start the nodes that are missing."
+        if peer_status.problem == DISK_HANGS:
+            fix = "Check the disk. If it is only slow, raise `consensus.disk_timeout_ms`."
         yield ClusterWarning(
             "node_unavailable",
             "warn" if has_leader else "bad",
             f"{node} refuses requests: {peer_status.problem}",
-            "Its log has details. If there is no leader, start the nodes that are missing.",
+            fix,
             node,
         )
 

@@ -17,6 +17,7 @@ from msgspec import Struct
 
 from ritornello_api.warnings.rules import ClusterWarning, Found, duration
 from ritornello_cluster import MemberStatus
+from ritornello_cluster.availability import DISK_HANGS
 from ritornello_cluster.histogram import HistogramValues
 from ritornello_cluster.metrics import NodeMetrics
 from ritornello_state.limits import KIB, MIB, SECOND_MS
@@ -76,11 +77,15 @@ class SlowCommits:
         self.vitals = Vitals()
         self._node = node
         self._leader = ""
+        self._hanging: set[str] = set()  # the members whose disks hang
         self._counters: Counters | None = None
         self._samples: deque[_Sample] = deque(maxlen=_SAMPLES)
 
     def add(self, now: Counters, members: list[MemberStatus], leader: str) -> None:
         """Take a sample."""
+        self._hanging = {
+            member.node_id for member in members if member.peer_status.problem == DISK_HANGS
+        }
         before, self._counters = self._counters, now
         if before is None or leader != self._leader:
             self._leader = leader
@@ -113,6 +118,8 @@ class SlowCommits:
 
     def check(self, voters: Mapping[str, Vitals], voter_count: int) -> Found:
         """Report slow commits. `voters` has only the connected voters."""
+        # A hanging disk helps no commit, and has no figures that would show that.
+        voters = {name: vitals for name, vitals in voters.items() if name not in self._hanging}
         node = self._node
         leader = self._leader
         delays_s = self._delays_s(_SAMPLES)

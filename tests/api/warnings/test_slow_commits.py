@@ -8,6 +8,7 @@ import pytest
 from ritornello_api.telemetry.counters import LAG_BUCKETS_S
 from ritornello_api.warnings.rules import ClusterWarning
 from ritornello_api.warnings.slow_commits import Counters, SlowCommits, Vitals
+from ritornello_cluster.availability import DISK_HANGS
 from ritornello_cluster.histogram import Histogram
 from ritornello_cluster.metrics import FSYNC_BUCKETS_S, LATENCY_BUCKETS_S
 from ritornello_cluster.peer_status import PeerStatus
@@ -29,6 +30,7 @@ class Conditions:
     vitals: Mapping[str, Vitals] = field(default_factory=dict)
     round_trips_ms: Mapping[str, int] = field(default_factory=dict)  # by pair, such as "ab"
     leader: str = "a"
+    hanging: str = ""  # the voter whose disk hangs
 
 
 class Observer:
@@ -53,7 +55,9 @@ class Observer:
                 peer: -conditions.round_trips_ms.get("".join(sorted(name + peer)), 2) // 2
                 for peer in voters.keys() - {name}
             }
-            members.append(member(name, peer_status=PeerStatus(clocks_ms=clocks_ms)))
+            problem = DISK_HANGS if name == conditions.hanging else ""
+            status = PeerStatus(problem=problem, clocks_ms=clocks_ms)
+            members.append(member(name, peer_status=status))
 
         found: list[ClusterWarning] = []
         commit_s, fsync_s, lag_s = self._histograms
@@ -100,6 +104,7 @@ ALL_PAIRS = ("ab", "ac", "bc")
             "disk (b, c)",
             "would not help",
         ),
+        ("a", Conditions((0.5,), {"b": SLOW_DISK}, hanging="c"), "disk (b)", "would not help"),
         ("a", Conditions((0.5,)), "no CPU, disk or link", "Look for packet loss"),
     ],
 )

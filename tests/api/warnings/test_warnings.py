@@ -17,6 +17,7 @@ from ritornello_api.telemetry import warning_list
 from ritornello_api.warnings import rules
 from ritornello_api.warnings.rules import CODES
 from ritornello_cluster import Security
+from ritornello_cluster.availability import DISK_HANGS
 from ritornello_cluster.backups import StateCopy
 from ritornello_cluster.network.certificates import Validity
 from ritornello_cluster.network.settings import TlsFiles
@@ -249,6 +250,12 @@ def test_a_member_is_checked_by_its_condition() -> None:
     ):
         one = member("a", peer_status=well._replace(**change), clock_off_ms=off_ms)
         assert codes_of(rules.of_peer_status(one, has_leader=False)) == expected, change
+
+
+def test_the_advice_for_a_hanging_disk_names_its_timeout() -> None:
+    hanging = member("a", peer_status=PeerStatus(problem=DISK_HANGS))
+    [found] = rules.of_peer_status(hanging, has_leader=False)
+    assert "disk_timeout_ms" in found.help
 
 
 def test_a_lost_member_is_urgent_if_no_majority_is_left() -> None:
