@@ -33,7 +33,8 @@ def _draw_panel(axes: Axes, panel: Panel, peers: list[str]) -> dict[str, Line2D]
     for position, ratios in enumerate(panel.values()):
         for index, (peer, ratio) in enumerate(ratios.items()):
             number = peers.index(peer)
-            colour, shape = _COLOURS[number % len(_COLOURS)], _SHAPES[number]
+            colour = _COLOURS[number % len(_COLOURS)]
+            shape = _SHAPES[number]
             offset = (index - (len(ratios) - 1) / 2) * _OFFSET_ROWS
             (markers[peer],) = axes.plot(ratio, position + offset, shape, color=colour, ms=5.5)
 

@@ -158,7 +158,8 @@ async def serve() -> None:
     # The loop must keep running between bursts, so that the clients respond to pings.
     while line := await asyncio.to_thread(sys.stdin.readline):
         command = json.loads(line)
-        name, port = command["client"], command["port"]
+        name = command["client"]
+        port = command["port"]
         if (name, port) not in clients:
             clients[name, port] = importlib.import_module(f"benchmarks.workers.on_{name}").Client()
             await clients[name, port].connect(port)

@@ -51,7 +51,7 @@ class Client:
 
     def window(self, settings: Settings) -> int:
         """The number of jobs that the worker reads ahead, or 0 if it holds just its concurrency."""
-        return _BATCHES_HELD * settings.batch or settings.prefetch
+        return _BATCHES_HELD * settings.batch if settings.batch else settings.prefetch
 
     async def work(self, jobs: Jobs, settings: Settings) -> None:
         """Run a worker until it has finished all jobs."""
@@ -66,7 +66,8 @@ class Client:
         async def handle(session: ritornello.Session) -> ritornello.Remove:
             await jobs.handle_async(session.data)
             # Without prefetch, the task ends with the response to the verdict.
-            if not settings.prefetch and (task := asyncio.current_task()):
+            task = asyncio.current_task()
+            if task and not settings.prefetch:
                 task.add_done_callback(lambda _: jobs.acknowledge())
             return ritornello.Remove()
 
