@@ -472,6 +472,8 @@ def step_for(
     activation = task.activation
     checksums = arguments_of(args, kwargs or {}, activation.known)
     cluster = activation.children.cluster_of(access)
+    if activation.definition.is_async and not access.is_async:
+        activation.has_steps = True  # a blocking call cannot wait for the note before a first step
     return step_of(task, name, checksums, call, cluster=cluster)
 
 
