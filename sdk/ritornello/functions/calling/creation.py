@@ -337,7 +337,9 @@ class Start:
                 txn = self._txn_for(client, page)
                 groups = {first.group for first, _ in page if first.group}
                 # A retry could change the order of concurrent pages, which a group may rely on.
-                while len(sent) == _PAGES_IN_FLIGHT or any(groups & one.groups for one in sent):
+                while len(sent) == _PAGES_IN_FLIGHT or any(
+                    groups & earlier.groups for earlier in sent
+                ):
                     outcomes += await self._finish_oldest(client, sent)
 
                 request = txn._close()

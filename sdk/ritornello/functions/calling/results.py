@@ -60,7 +60,8 @@ class Ends(Generic[R]):
         self._answers: deque[tuple[R, Message | RitornelloError]] = deque()
         self._answered: Future[None] = Future()
         self._ended: deque[tuple[R, Linked | None]] = deque()
-        self.last_result: Linked | None = None  # of the last run from `next`, if it has been read
+        # The result of the run that `next` has returned last, if the wait has read it.
+        self.last_result: Linked | None = None
         self._timeout = timeout
         self._awaited: Next | None = None  # used only in a function
 
