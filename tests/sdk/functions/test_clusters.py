@@ -161,3 +161,23 @@ async def test_a_transaction_may_use_another_address_of_the_same_cluster(
             txn.new("mail")
         assert not session.is_held
         assert len([one async for one in client.list()]) == 1
+
+
+async def test_an_erasure_spares_the_job_of_another_clusters_run_with_the_same_id(
+    here: ritornello.App, there: ritornello.App
+) -> None:
+    @there.handler("mail")
+    async def mail(_session: ritornello.Session, _address: str) -> None: ...
+
+    @here.function
+    async def campaign() -> str:
+        return (await mail.new("ada")).id
+
+    stranger = await there.function(double).start(1, key="stranger")
+    run = await campaign.start()
+    assert run.id == stranger.id
+    async with working(here):
+        job_id = await run.result()
+
+    assert (await there.change_runs("erase", key="stranger")).count == 1
+    assert [job.id async for job in there.client().list("mail")] == [job_id]

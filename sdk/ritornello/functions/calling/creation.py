@@ -154,8 +154,12 @@ class Start:
             work: Work = step.work
             if function is not None:
                 await hand_back_before(function)
+
+            # An erasure takes a job's generated key for the id of a parent in the job's cluster.
+            is_remote_job = function is None and step.record.cluster
+            step_key = f"remote-{work.key}" if is_remote_job else work.key
             try:
-                outcomes = await self._create_children(task, firsts, keys_of(work.key)[1])
+                outcomes = await self._create_children(task, firsts, keys_of(step_key)[1])
             except KeyConflict as error:
                 if error.phase != "cancelled":
                     raise
