@@ -78,6 +78,10 @@ class HandlerDefinition(JobDefinition):
         return self.keeping.result_type
 
     @property
+    def has_sets(self) -> bool:
+        return self.payload_type is not None and self.payload_type.has_sets
+
+    @property
     def missing(self) -> str:
         return (
             "has left no record, but may have succeeded: a job without a key, result or published "

@@ -31,6 +31,11 @@ class JobDefinition(ABC):
         return self.access.backend.now_ms
 
     @property
+    def has_sets(self) -> bool:
+        """Whether a payload may contain a set, which each process writes in another order."""
+        return False
+
+    @property
     @abstractmethod
     def result_type(self) -> Any:  # noqa: ANN401 - any type
         """The type of a job's result."""

@@ -2,6 +2,8 @@
 
 from codecs import BOM_UTF8
 from collections.abc import Mapping
+from collections.abc import Set as AbstractSet
+from functools import cached_property
 from typing import Any, ClassVar, Protocol
 
 import msgspec
@@ -9,6 +11,7 @@ import msgspec
 from ritornello.values.encoding import check_kind, check_unions, encode_input
 from ritornello.values.exact_readers import reader_in_sessions
 from ritornello.values.faults import fault_in
+from ritornello.values.kinds import is_subclass, parts_of
 
 # Other errors come from a bug in the user's class, and say nothing about the data.
 _UNREADABLE = (msgspec.DecodeError, UnicodeDecodeError, RecursionError)
@@ -67,6 +70,10 @@ class PayloadType:
         check_kind(kind, self._what)
         check_unions(kind, self._what)
         self._decode = reader_in_sessions(kind).decode
+
+    @cached_property
+    def has_sets(self) -> bool:
+        return any(is_subclass(part, AbstractSet) for part in parts_of(self.kind))
 
     def write(self, payload: object) -> bytes:
         """Encode a payload. Raises TypeError if the handler would not get the same value."""

@@ -233,6 +233,18 @@ def test_a_key_deduplicates_unless_the_payload_differs(app, ship, shipped, ritor
     assert shipped == ["a"]
 
 
+def test_a_finished_job_accepts_its_set_in_another_order(app, ritornello_server):
+    @app.handler("tags")
+    def count(_session, tags: dict[str, set[int]]) -> int:
+        return len(tags)
+
+    with ritornello_server.run(app):
+        job = count.new({"a": {0, 8}}, key="k")
+        job.result()
+        # These numbers collide, so their order is that of insertion.
+        assert count.new({"a": {*reversed([0, 8])}}, key="k") == job
+
+
 def test_a_finished_job_refuses_another_payload(app, ship, shipped, ritornello_server):
     with ritornello_server.run(app):
         job = ship.new(Order("a"), key="k")

@@ -61,6 +61,8 @@ async def refuse_other_arguments(
 def _payload_difference(definition: JobDefinition, view: SessionView, payload: bytes) -> str | None:
     if view.phase != "done":
         return definition.difference(view.chunks[0], payload) if view.chunks else None
+    if definition.has_sets:  # equal payloads may have different checksums
+        return None
 
     # The result has replaced the payload. Below level 15, it has left no checksum.
     reason = view.history[-1].reason if view.history else ""
