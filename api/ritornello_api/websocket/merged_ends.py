@@ -61,9 +61,10 @@ class EndMerger:
         merged = requests[start : start + len(epochs)]
         for kind in (Remove, Finish):
             self._service.count_requests(kind, [one.seq for one in merged if type(one) is kind])
+
         seqs: list[int] = [request.seq for request in merged]
         session_ids = tuple(epochs)
-        kept = tuple(results) if any(results) else ()
+        kept: tuple[_Kept | None, ...] = tuple(results) if any(results) else ()
         self._consumer.submit_merged(
             encode(op.RemoveMany(session_ids, tuple(epochs.values()), kept)),
             session_ids,
@@ -111,6 +112,7 @@ class EndMerger:
                 results_bytes += len(result[0])
                 if results_bytes > MERGED_RESULTS_BYTES:
                     break
+
             epochs[session_id] = request.epoch
             results.append(result)
         return epochs, results

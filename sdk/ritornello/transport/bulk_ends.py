@@ -54,6 +54,7 @@ class BulkEnds:
             end = self.unsent.popleft()
             end.fields["seq"] = seq = next(self._seqs)
             part = frames.encode(end.fields)
+
             if len(part) <= free_bytes:
                 free_bytes -= len(part)
                 self.sent[seq] = end
