@@ -1,6 +1,7 @@
 """The credentials in the URLs and headers of errors are not stored."""
 
 import http.client
+import json
 from dataclasses import dataclass
 
 import aiohttp
@@ -38,6 +39,10 @@ TOKEN = "aBcD3fGh" * 3
         ("['curl', '-H', 'x-api-key: s3', 'h']", "['curl', '-H', 'x-api-key: ***', 'h']"),
         ('{"Private-Token":"s\\"3","n":1}', '{"Private-Token":"***","n":1}'),
         ("[(b'cookie', b's3'), (b'host', b'h')]", "[(b'cookie', b'***'), (b'host', b'h')]"),
+        ('[["Cookie","s3"],["X-Api-Key","s3"]]', '[["Cookie","***"],["X-Api-Key","***"]]'),
+        (f"hooks.example/services/{TOKEN}", "hooks.example/services/***"),
+        (f"found for 'localhost:80/{TOKEN}'", "found for 'localhost:80/***'"),
+        (f"unknown url type: '/hooks/{TOKEN}'", "unknown url type: '/hooks/***'"),
         ("rejected Bearer eyJ0.s3-x for h", "rejected Bearer *** for h"),
         (f"control characters. '/{TOKEN}\\n' (found", "control characters. '/***\\n' (found"),
     ],
@@ -56,12 +61,35 @@ def test_a_credential_is_masked(text, expected):
         "https://h/a?empty=",
         "https://h/orders/123e4567-e89b-12d3-a456-426614174000/report-2026-first-quarter.csv",
         'File "/srv/shop/PaymentProcessingService.py", line 3',
+        'File ".venv/lib/python3.13/shop/PaymentProcessingService.py", line 3',
+        r"http:\/\/h:8080\/users\/anna@example.org",
         "the Bearer token is missing; payment authorization: declined; invalid token: expired",
         "{'Idempotency-Key': 'order-1', 'missing': ['cookie', 'milk']}",
     ],
 )
 def test_other_text_stays(text):
     assert mask_credentials(text) == text
+
+
+@pytest.mark.parametrize("depth", [1, 2, 3])
+@pytest.mark.parametrize("quote", [repr, json.dumps])
+def test_credentials_are_masked_in_nested_json(quote, depth):
+    def nested(password: str, token: str, header: str) -> str:
+        urls = [f"https://u:{password}@h/", f"https://{password}@h/", f"https://h/hooks/{token}"]
+        body = {"urls": urls, "Authorization": header, "pairs": [["Cookie", header]], "n": "it's"}
+        text = json.dumps(body).replace("/", r"\/")
+        for _ in range(depth - 1):
+            text = quote(text)
+        return text
+
+    assert mask_credentials(nested("s3", TOKEN, 'Digest a="s3"')) == nested("***", "***", "***")
+
+
+@pytest.mark.parametrize("url", [f"hooks.example/services/{TOKEN}", f"/services/{TOKEN}"])
+def test_a_url_without_a_scheme_is_masked(url):
+    with pytest.raises(requests.exceptions.MissingSchema, match=TOKEN) as rejected:
+        requests.Request("POST", url).prepare()
+    assert TOKEN not in mask_credentials(str(rejected.value))
 
 
 @pytest.mark.parametrize("name", ["Authorization", "Cookie", "X-Api-Key", "X-Auth-Token"])
@@ -97,6 +125,19 @@ def test_a_header_in_an_attribute_is_masked():
     vars(error).update(authorization="A-17", headers={"Authorization": "s3", "Host": "h"})
     masked = {"Authorization": "***", "Host": "h"}
     assert raised_of(error).vars == {"authorization": "A-17", "headers": masked}
+
+
+@pytest.mark.parametrize("pair", [tuple, list])
+def test_headers_in_pairs_are_masked(pair):
+    headers = [pair(("Authorization", "Token s3")), pair(("Host", "h"))]
+    error = ValueError(headers, ["cookie", "milk"])
+    vars(error).update(headers=headers, raw=[pair((b"cookie", b"s3"))])
+    raised = raised_of(error)
+
+    masked = [["Authorization", "***"], ["Host", "h"]]
+    assert "s3" not in raised.text
+    assert raised.args == [masked, ["cookie", "milk"]]
+    assert raised.vars == {"headers": masked, "raw": [["Y29va2ll", "Kioq"]]}  # `***` in Base64
 
 
 @dataclass

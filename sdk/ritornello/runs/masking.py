@@ -4,32 +4,39 @@ import re
 
 MASK = "***"
 
+# Each level of JSON or `repr` may put more backslashes before these characters.
+_SLASH = r"\\{0,15}/"
+_QUOTE = r"\\{0,15}['\"]"
+
 # A password may contain unescaped `@` and `/`. Digits before a path are a port. The bounds keep the
 # time linear.
 _PASSWORD = re.compile(
-    r"(://[^\s:/\[]{0,256}:)(?![0-9]{1,5}[/?#])(?:[^\s?]{1,2048}|[^\s@]{1,2048})(?=@)"
+    rf"(:{_SLASH}{_SLASH}[^\s:/\[]{{0,256}}:)(?![0-9]{{1,5}}(?:[?#]|{_SLASH}))"
+    r"(?:[^\s?]{1,2048}|[^\s@]{1,2048})(?=@)"
 )
-_TOKEN_AS_USER = re.compile(r"(https?://)[^\s:/?@]{1,2048}(?=@)")
+_TOKEN_AS_USER = re.compile(rf"(https?:{_SLASH}{_SLASH})[^\s:/?@]{{1,2048}}(?=@)")
 # HTTP libraries often name only the path, so a query needs no scheme before it.
 _QUERY = re.compile(r"\S[?#][^\s=?#&]+=")
 _PARAMETER = re.compile(r"([?#&][^\s=?#&]+=)(?!=)([^\s&\"]+)")
 _AFTER_URL = "'`)]}>,.:;"
 
+_ORIGIN = rf"(?:https?|wss?):{_SLASH}{_SLASH}[^\s/]{{0,512}}"
+# Without a scheme, only a dot or a port tells a host from a directory.
+_HOST = r"(?<![\w./\\-])[\w-]++(?:(?:\.[\w-]++)++(?::[0-9]++)?|:[0-9]++)"
 # A path without its host counts only after these words. Elsewhere, it may be that of a file.
-_PATH = re.compile(
-    r"((?:https?|wss?)://[^\s/]{1,512}|(?:url[:=] ?|GET |POST |PUT |characters\. )['\"]?)"
-    r"(/[^\s?#'\"]+)"
-)
+_BEFORE_PATH = rf"(?:url[:=] ?|url type: |URL |GET |POST |PUT |characters\. )(?:{_QUOTE})?"
+_PATH = re.compile(rf"({_ORIGIN}|{_HOST}|{_BEFORE_PATH})({_SLASH}[^\s?#'\"]+)")
 _LONG_WORD = re.compile(r"[\w%=-]{20,}", re.ASCII)
 _UNBROKEN = re.compile("[a-z0-9]{20}", re.IGNORECASE)
 
 _HEADER_END = r"(?i:-token|-secret|(?:api|access|auth|secret|subscription)-key|apikey)"
 _HEADER = rf"(?:(?i:authorization|cookie)|{_HEADER_END})"
 _HEADER_NAME = re.compile(rf"[\w-]{{0,64}}{_HEADER}")
+# A tuple, or a list in a list. A single list of two words is rarely a header.
+_PAIR = rf"(?:\(|\[\[|\], ?\[)b?{_QUOTE}[\w-]{{0,64}}{_HEADER}{_QUOTE}, ?"
 # A header in a dict or a pair, or a value that a library rejects, often for a final line break
 _QUOTED_VALUE = re.compile(
-    rf"""((?:{_HEADER}['"]: ?|\(b?['"][\w-]{{0,64}}{_HEADER}['"], |header value:? )b?(['"]))"""
-    r"(?:\\.|(?!\2).)+"
+    rf"((?:{_HEADER}{_QUOTE}: ?|{_PAIR}|header value:? )b?({_QUOTE}))(?:(?!\2)\\*+.)+"
 )
 # In lower case, "authorization: declined" is more often a sentence than a header.
 _HEADER_LINE = re.compile(rf"((?:Authorization|Cookie|{_HEADER_END}): )[^\r\n'\"]+")
@@ -53,6 +60,8 @@ def mask_credentials(text: str) -> str:
 
 
 def is_secret_header(name: object) -> bool:
+    if isinstance(name, bytes):
+        name = name.decode("latin-1")
     return isinstance(name, str) and _HEADER_NAME.fullmatch(name) is not None
 
 

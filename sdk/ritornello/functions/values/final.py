@@ -40,7 +40,7 @@ def _record(error: Exception, to_json: Callable[[Any], Any]) -> Raised:
     args = [text]
     attributes: dict[str, Any] = {}
     with suppress(*_NO_JSON):
-        args = to_json([*error.args])
+        args = _plain([*map(to_json, error.args)])
 
     size = len(msgspec.json.encode((text, args)))
     for attribute, value in _attributes(error).items():
@@ -234,8 +234,11 @@ def _mask_members(value: object) -> object:
         case bytes():
             text = value.decode(errors="surrogateescape")
             return mask_credentials(text).encode(errors="surrogateescape")
+        case tuple((name, member)):
+            return [_mask_members(name), _mask_entry(name, member)]
         case list() | tuple():
-            return [*map(_mask_members, value)]
+            # A list in a list may be a header too, as in JSON.
+            return [_mask_members(tuple(item) if type(item) is list else item) for item in value]
         case dict():
             return {_mask_members(key): _mask_entry(key, member) for key, member in value.items()}
         case _:
@@ -243,4 +246,6 @@ def _mask_members(value: object) -> object:
 
 
 def _mask_entry(key: object, value: object) -> object:
-    return MASK if isinstance(value, str) and is_secret_header(key) else _mask_members(value)
+    if isinstance(value, str | bytes) and is_secret_header(key):
+        return MASK if isinstance(value, str) else MASK.encode()
+    return _mask_members(value)
