@@ -5,7 +5,7 @@ import os
 import sys
 import threading
 import time
-from contextlib import suppress
+from contextlib import asynccontextmanager, suppress
 from subprocess import PIPE, Popen
 
 import pytest
@@ -664,6 +664,40 @@ async def test_a_late_child_causes_no_refund(ritornello_server, app, wait, is_ca
             await run.cancel()
         await running.advance("1d")
     assert done == (["refund"] if is_cancelled else ["ship", "thank"])
+
+
+async def test_a_context_manager_waits_for_a_late_child_if_the_error_is_wrapped(
+    ritornello_server, app
+):
+    done = []
+
+    @app.function
+    async def ship() -> None:
+        await app.sleep("90m")
+        await app.step(done.append, "ship")
+
+    async def wrapped(child) -> None:
+        try:
+            await child.result(timeout="1h")
+        except Exception as error:
+            raise RuntimeError("no shipment") from error
+
+    @asynccontextmanager
+    async def paid():
+        try:
+            yield
+        except BaseException:
+            await app.step(done.append, "refund")
+            raise
+
+    @app.function(max_attempts=2)
+    async def order() -> None:
+        async with paid():
+            await wrapped(await ship.start())
+
+    async with ritornello_server.run(app):
+        await (await order.start()).result()
+    assert done == ["ship"]
 
 
 @pytest.mark.parametrize("kills", [False, True])

@@ -123,6 +123,8 @@ def may_catch(kind: type[BaseException]) -> bool:
 
 
 def _may_catch_at(frame: FrameType, offset: int, kind: type[BaseException]) -> bool:
+    if module_of(frame) == "contextlib":  # it names RuntimeError only to raise it again
+        return False
     code, _ = place_of(frame)
     if is_of_runtime(frame) or not blocks_of(code).is_in_try(offset):
         return False
