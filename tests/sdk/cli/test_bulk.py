@@ -242,6 +242,15 @@ def test_a_payload_may_have_a_field_named_function(client: Client, theme: int) -
         assert client.change_sessions("remove", theme).count == 1
 
 
+def test_a_removal_counts_the_active_sessions(shell: Shell, client: Client, backlog: int) -> None:
+    with client.take((backlog, "a")) as active:
+        removed = shell.good("sessions", "remove", "--all", backlog, "--reason", LINE_41)
+        assert "active" not in removed.errors
+        removed = shell.good("sessions", "remove", "--all", backlog)
+        assert removed.errors.endswith("left 1 active session(s) alone\n")
+        active.remove()
+
+
 def test_dropped_messages_are_reported(shell: Shell, client: Client, backlog: int) -> None:
     for key in ("a", "b", "b"):
         client.send((backlog, key), "paid")
