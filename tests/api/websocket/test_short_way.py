@@ -17,6 +17,7 @@ import ritornello_cluster
 import ritornello_state
 from tests.api.servers import REPLICA, server
 from tests.api.websocket.clients import connect
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.live
 
@@ -45,6 +46,7 @@ async def test_an_append_calls_few_functions(tmp_path: Path) -> None:
             server(tmp_path, replica=RARE_PULSES) as running,
             connect(running) as ws,
         ):
+            await until(lambda: running.front.activity.is_counting)  # this adds a call
             await ws.ask("new", theme=7, text="a", repeat_after=0)
             (session,) = (await ws.ask("acquire", themes=[7], wait=5))["sessions"]
             found = []
