@@ -23,8 +23,9 @@ def test_a_connection_to_another_cluster_with_the_same_name_is_ignored(
             session = client.new("pack", b"1")
         finally:
             process.on_connected = None
-        _, name, addresses = reading.recv(10_000).decode().split()
-        assert addresses == ritornello_server.url
+        # Each client of this process reports here, also one that an earlier test is still closing.
+        reports = [line.split() for line in reading.recv(10_000).decode().splitlines()]
+        [(_, name, addresses)] = [one for one in reports if one[-1] == ritornello_server.url]
         app = ritornello.sync.App(ritornello_server.url)
         with ritornello_server.sync_client() as reader:
             take_over(app._parts, Loss([f"{name} http://127.0.0.1:9"], "the worker was killed"))
