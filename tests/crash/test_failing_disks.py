@@ -87,10 +87,11 @@ async def test_a_node_refuses_to_start_on_a_failing_disk(directory: Path) -> Non
         await cluster.check()
 
 
-async def kill_at_each_sync(directory: Path, syncs: range, **settings: int) -> None:
+async def kill_at_each_sync(directory: Path, syncs: range) -> None:
     """Kill a node in its n-th sync, for each n of `syncs`, and check what it has on disk."""
     faults = Faults(directory)
-    async with Cluster(directory, **settings) as cluster:
+    # With a short log, a slow victim gets one snapshot after another, and rarely syncs.
+    async with Cluster(directory, log_bytes_max=LONG_LOG_BYTES) as cluster:
         victim = cluster.servers[NAMES[0]]
         faults.preload(victim)
         await cluster.start()
@@ -121,4 +122,4 @@ async def test_a_node_killed_in_any_sync_recovers(directory: Path) -> None:
 @pytest.mark.long
 @pytest.mark.parametrize("first", range(1, LONG_SYNCS, 20))  # new clusters keep the state small
 async def test_a_node_killed_in_each_of_many_syncs_recovers(directory: Path, first: int) -> None:
-    await kill_at_each_sync(directory, range(first, first + 20), log_bytes_max=LONG_LOG_BYTES)
+    await kill_at_each_sync(directory, range(first, first + 20))
