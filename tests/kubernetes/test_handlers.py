@@ -1,6 +1,7 @@
 """The chart runs an app of handlers. Under load, a rollout and a killed pod lose nothing."""
 
 import json
+from functools import partial
 
 import pytest
 
@@ -51,17 +52,17 @@ def test_a_rollout_loses_no_session():
 
 
 def test_a_killed_pod_loses_no_session():
-    pod = min(pods(WORKERS))
-
-    def has_restarted():
+    def has_restarted(pod):
         [container] = get(f"pod {pod}")["status"]["containerStatuses"]
         return container["restartCount"] and container["ready"]
 
     done_before = theme()["done"]
     with load("parcels") as report:
-        until(lambda: theme()["done"] > done_before + 150)  # by now, both pods have large parcels
-        kill(pod)
-        until(has_restarted)
+        until(lambda: theme()["done"] > done_before + 150)
+        # Large parcels are half done by now, but one pod may have them all.
+        for pod in pods(WORKERS):
+            kill(pod)
+            until(partial(has_restarted, pod))
     assert report["parcels"]["errors"] == []
     assert report["parcels"]["resumed"] > 0
     assert report["parcels"]["retried"] > 0
