@@ -19,28 +19,36 @@ def broker_url(*urls: str) -> str:
     return ";".join(one.replace("http", "ritornello", 1) for one in urls)
 
 
-@pytest.fixture
-def make_app():
-    from celery import Celery
+@contextlib.contextmanager
+def closing_clients():
+    """The transport's clients live as long as the process, and would keep calling a test's node."""
     from kombu import pools
 
     from ritornello.celery.broker import _client
 
     before = set(process.cores)
+    try:
+        yield
+    finally:
+        pools.reset()
+        _client.cache_clear()
+        for core in process.cores - before:
+            if core.is_open:
+                core.close().result()
+                core.stop()
+
+
+@pytest.fixture
+def make_app():
+    from celery import Celery
 
     def make(url: str, **settings):
         app = Celery(broker=url, set_as_current=False, fixups=[])
         app.conf.update(settings)
         return app
 
-    yield make
-    pools.reset()
-    # The transport's clients live as long as the process, and would keep calling the test's server.
-    _client.cache_clear()
-    for core in process.cores - before:
-        if core.is_open:
-            core.close().result()
-            core.stop()
+    with closing_clients():
+        yield make
 
 
 @pytest.fixture

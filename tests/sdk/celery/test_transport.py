@@ -16,7 +16,7 @@ from ritornello.sync import Client
 from ritornello_api.security.tokens import new_token
 from tests.api.security.files import entry
 from tests.api.servers import in_a_thread, server
-from tests.sdk.celery.conftest import broker_url
+from tests.sdk.celery.conftest import broker_url, closing_clients
 from tests.sdk.celery.receiving import THEME, receive
 from tests.support.waiting import PATIENCE_S, until_sync
 
@@ -411,7 +411,9 @@ def test_tls_and_a_token_that_is_limited_to_themes(tmp_path, make_app):
     themes = ["celery", "_bindings", "_notices.celery.pidbox", "_notices.reply.celery.pidbox"]
     token = new_token()
     tokens = entry(token, "shop", '["operate"]', f"themes = {[f'shop.{one}' for one in themes]}")
-    with in_a_thread(server(tmp_path, tokens=tokens, authority=authority)) as node:
+    secured = server(tmp_path, tokens=tokens, authority=authority)
+    # If the node stopped first, its loop could end while a socket awaits TLS's closing message.
+    with in_a_thread(secured) as node, closing_clients():
         url = broker_url(node.url) + "/shop"
         tls = {"ca_certs": str(tmp_path / "ca.pem")}
         with pytest.raises(OperationalError, match="ritornello://:TOKEN@HOST"):
