@@ -9,7 +9,7 @@ still count once, as `parked`. So the outcome of a failure that seems to be the 
 """
 
 from collections import Counter, defaultdict
-from typing import NamedTuple
+from dataclasses import dataclass
 
 from ritornello_api.functions.declarations import declared
 from ritornello_api.node.gateway import Gateway
@@ -54,7 +54,8 @@ class FunctionMeter:
         self.queue_s, self.attempt_s, self.run_s = (Histogram(BUCKETS_S) for _ in range(3))
 
 
-class _Counters(NamedTuple):
+@dataclass
+class _Counters:
     """Where the events of a run are counted."""
 
     theme: int
@@ -73,6 +74,7 @@ class FunctionMeters:
         self._meters: dict[int, FunctionMeter] = {}  # by theme
         self._others = FunctionMeter()
         self._declared = 0  # the number of functions when `_meters` were chosen
+        self._now_ms = 0  # when the current batch was applied
         self._begun_ms: dict[int, int] = {}  # when each attempt in progress began, by session
         # Outcomes of attempts in progress that have ended a round, by session.
         self._rounds: dict[int, str] = {}
@@ -98,8 +100,13 @@ class FunctionMeters:
         )
 
     def on_applied(self, applied: Applied) -> None:
+        if not applied.runs:
+            return
+
+        # The replicated time moves in steps that are longer than many attempts.
+        self._now_ms = self._gateway.time_ms
         # Metrics count only this node's own batches, so that no two nodes count the same event.
-        is_own = bool(applied.runs) and self._gateway.has_proposed(applied)
+        is_own = self._gateway.has_proposed(applied)
         if is_own and len(self._gateway.state.functions) != self._declared:
             self.by_label()
 
@@ -111,8 +118,7 @@ class FunctionMeters:
             session_id, theme, phase, cause, waited_ms, _, group = move
             counters = self._counters(theme, group, is_own=is_own)
             if phase is ACTIVE:
-                # The replicated time moves in steps that are longer than many attempts.
-                self._begun_ms[session_id] = self._gateway.time_ms
+                self._begun_ms[session_id] = self._now_ms
                 self._add(counters, "begun_attempts", 1)
                 self._add(counters, "waited_ms", waited_ms)
                 for meter in counters.meters:
@@ -199,7 +205,7 @@ class FunctionMeters:
     ) -> None:
         outcome = self._rounds.pop(run, outcome)
         begun_ms = self._begun_ms.pop(run, None)
-        worked_ms = None if begun_ms is None else max(self._gateway.time_ms - begun_ms, 0)
+        worked_ms = None if begun_ms is None else max(self._now_ms - begun_ms, 0)
         if worked_ms is not None:
             self._add(counters, "worked_ms", worked_ms)
         if outcome == _NO_ATTEMPT:

@@ -18,11 +18,12 @@ from ritornello.transport.rest import Ask
 
 StartConflict = Literal["compare", "return_existing"]
 
+_START_CONFLICTS = get_args(StartConflict)
 _CHECKSUM = "done with the payload of checksum "  # the cluster's last reason for a finished job
 
 
 def check_on_conflict(on_conflict: StartConflict) -> None:
-    if on_conflict not in get_args(StartConflict):
+    if on_conflict not in _START_CONFLICTS:
         raise ValueError(f'on_conflict is {on_conflict!r}; use "compare" or "return_existing"')
 
 
