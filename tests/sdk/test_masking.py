@@ -16,6 +16,7 @@ from ritornello.functions.values.final import error_of, raised_of, with_shapes
 from ritornello.runs.masking import mask_credentials
 
 TOKEN = "aBcD3fGh" * 3
+UUID = "123e4567-e89b-12d3-a456-426614174000"
 
 
 @pytest.mark.parametrize(
@@ -35,6 +36,9 @@ TOKEN = "aBcD3fGh" * 3
         ("https://h/webhooks/12/aB3-xY_z9Qw-Er7_tY1-uI0", "https://h/webhooks/12/***"),
         (f"with url: /bot123:{TOKEN}/send (Caused", "with url: /bot123:***/send (Caused"),
         (f"wss://h/v3/{'0f' * 16}?a=b", "wss://h/v3/***?a=***"),
+        (f"https://h/{UUID}/fail", "https://h/***/fail"),
+        (f"https://h/hooks/{UUID.upper()}@{UUID}/a", "https://h/hooks/***@***/a"),
+        (f"with url: /ping/key-{UUID} (Caused", "with url: /ping/*** (Caused"),
         ("Cookie: a=s3; b=s3\nHost: h", "Cookie: ***\nHost: h"),
         ("['curl', '-H', 'x-api-key: s3', 'h']", "['curl', '-H', 'x-api-key: ***', 'h']"),
         ('{"Private-Token":"s\\"3","n":1}', '{"Private-Token":"***","n":1}'),
@@ -59,7 +63,8 @@ def test_a_credential_is_masked(text, expected):
         "http://[::1]:80/anna@example.org",
         "ssh://git@h/shop.git",
         "https://h/a?empty=",
-        "https://h/orders/123e4567-e89b-12d3-a456-426614174000/report-2026-first-quarter.csv",
+        "https://h/orders/1234/report-2026-first-quarter.csv",
+        f"order {UUID} has no file /srv/orders/{UUID}.csv",
         'File "/srv/shop/PaymentProcessingService.py", line 3',
         'File ".venv/lib/python3.13/shop/PaymentProcessingService.py", line 3',
         r"http:\/\/h:8080\/users\/anna@example.org",

@@ -27,7 +27,8 @@ _HOST = r"(?<![\w./\\-])[\w-]++(?:(?:\.[\w-]++)++(?::[0-9]++)?|:[0-9]++)"
 _BEFORE_PATH = rf"(?:url[:=] ?|url type: |URL |GET |POST |PUT |characters\. )(?:{_QUOTE})?"
 _PATH = re.compile(rf"({_ORIGIN}|{_HOST}|{_BEFORE_PATH})({_SLASH}[^\s?#'\"]+)")
 _LONG_WORD = re.compile(r"[\w%=-]{20,}", re.ASCII)
-_UNBROKEN = re.compile("[a-z0-9]{20}", re.IGNORECASE)
+# A UUID may be a record's id, but some services use one as a webhook's secret.
+_RANDOM = re.compile("[a-z0-9]{20}|[0-9a-f]{8}(?:-[0-9a-f]{4}){3}-[0-9a-f]{12}", re.IGNORECASE)
 
 _HEADER_END = r"(?i:-token|-secret|(?:api|access|auth|secret|subscription)-key|apikey)"
 _HEADER = rf"(?:(?i:authorization|cookie)|{_HEADER_END})"
@@ -66,10 +67,10 @@ def is_secret_header(name: object) -> bool:
 
 
 def _mask_token(long_word: re.Match[str]) -> str:
-    """UUIDs and names such as `report-2026-first-quarter` stay, because they explain an error."""
+    """Names such as `report-2026-first-quarter` stay, because they explain an error."""
     word = long_word[0]
     has_mixed_case = word not in {word.lower(), word.upper()}
-    return MASK if has_mixed_case or _UNBROKEN.search(word) else word
+    return MASK if has_mixed_case or _RANDOM.search(word) else word
 
 
 def _mask_parameter(parameter: re.Match[str]) -> str:
