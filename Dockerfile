@@ -1,7 +1,7 @@
 # A Ritornello node, and the command `ritornello`:
 #   docker build -t ritornello .
 #   docker run -p 7601:7601 -v ritornello:/data ritornello
-FROM python:3.13-slim AS python
+FROM python:3.15-slim AS python
 
 
 FROM python AS build

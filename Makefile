@@ -1,5 +1,5 @@
 # PYTHON sets the interpreter, and VENV the path of the virtual environment:
-#   make test PYTHON=python3.13 VENV=.venv-3.13
+#   make test PYTHON=python3.15 VENV=.venv-3.15
 PYTHON ?= python3
 VENV ?= .venv
 
@@ -26,8 +26,8 @@ INSTALLING = @echo "make: installing into $(@D)"
 install = $(1)/bin/uv pip install --quiet --python $(1) $(2) || $(1)/bin/python -m pip install $(2)
 
 $(VENV)/.created:
-	@$(PYTHON) -c 'import sys; sys.exit(not (3, 11) <= sys.version_info[:2] < (3, 16))' || { \
-		echo "make: Ritornello needs Python 3.11 to 3.15, but '$(PYTHON)' is:" \
+	@$(PYTHON) -c 'import sys; sys.exit(sys.version_info[:2] != (3, 15))' || { \
+		echo "make: Ritornello needs Python 3.15, but '$(PYTHON)' is:" \
 			"$$($(PYTHON) --version 2>&1 || true). Choose one with PYTHON=..." >&2; \
 		exit 1; }
 	$(PYTHON) -m venv $(VENV)

@@ -1,6 +1,6 @@
 # Sourced by the scripts of CI: finds and installs what the tests need.
 
-# Prints the path of a program from conda-forge, which it installs once: from_conda python python=3.13
+# Prints the path of a program from conda-forge, which it installs once: from_conda python python=3.15
 from_conda() {
     local folder="${XDG_CACHE_HOME:-$HOME/.cache}/ritornello/${2/=/-}"
     mkdir -p "${folder%/*}"
@@ -63,10 +63,10 @@ prepare_release() {
     find_seaweedfs || true # the parts that need these fail without them
     find_oauth2_proxy || true
     command -v npm >/dev/null || lacks npm
-    make_with 3.13 venv tests/clients/node_modules/.installed
+    make_with 3.15 venv tests/clients/node_modules/.installed
 }
 
-# Makes targets with a version of Python: make_with 3.13 test
+# Makes targets with a version of Python: make_with 3.15 test
 make_with() {
     local python
     python=$(optimised_python "$1") || lacks "Python $1"

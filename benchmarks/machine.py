@@ -2,7 +2,7 @@
 
 CPython is 10 to 20 % faster if it was built with PGO and LTO. `python3 benchmarks/machine.py`
 prints the path of an optimised Python. If `python3` is not optimised, the script installs Python
-3.13 from conda-forge. It avoids 3.14 and later, which need more CPU time.
+3.15 from conda-forge.
 """
 
 import os
@@ -15,7 +15,7 @@ from importlib.util import find_spec
 from pathlib import Path
 from statistics import median
 
-VERSION = "3.13"
+VERSION = "3.15"
 
 
 def is_optimised() -> bool:
@@ -79,7 +79,7 @@ def _installed() -> Path:
 
 
 def main() -> None:
-    if is_optimised() and sys.version_info < (3, 14):
+    if is_optimised():
         print(sys.executable)
         return
     try:

@@ -158,7 +158,7 @@ def summarize(checkout: Checkout, names: list[str]) -> None:
 def main(words: list[str], stages: list[Stage], root: Path) -> int:
     parser = argparse.ArgumentParser(prog=".ci/release", description=__doc__)
     parser.add_argument(
-        "parts", nargs="*", help="names, or patterns such as 'python-*'; default all"
+        "parts", nargs="*", help="names, or patterns such as 'lowest-*'; default all"
     )
     how = parser.add_mutually_exclusive_group()
     how.add_argument("--list", action="store_true", help="show all parts, and run nothing")

@@ -181,9 +181,9 @@ def test_a_value_that_would_change_is_refused(kind: Any, value: object, why: str
 @pytest.mark.parametrize(
     ("kind", "value", "expected"),
     [
-        (Color | str, "red", "red"),
-        (Color | int | None, Color.RED, Color.RED),
-        (Color | Wine, Color.RED, Color.RED),
+        pytest.param(Color | str, "red", "red", id="enum or text"),
+        pytest.param(Color | int | None, Color.RED, Color.RED, id="enum or number"),
+        pytest.param(Color | Wine, Color.RED, Color.RED, id="two enums"),
         (str, Color.RED, "red"),
         (dict[str, Any], {Color.RED: Level.LOW}, {"red": 1}),
         (dict[str, int], Counter("aa"), {"a": 2}),
