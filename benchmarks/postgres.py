@@ -74,7 +74,7 @@ class Postgres:
         self.kill()
         self.start()
 
-    def _run(self, name: str, *arguments: str) -> "subprocess.Popen[bytes]":
+    def _run(self, name: str, *arguments: str) -> subprocess.Popen[bytes]:
         path = program(name)
         if path is None:
             raise SystemFailed(f"{name} is missing: install PostgreSQL, and put it on the PATH")

@@ -108,6 +108,6 @@ def cpu_s(processes: Iterable[int]) -> float:
             total += sum(map(int, fields.split()[11:15])) / _TICKS
             for task in Path(f"/proc/{one}/task").iterdir():
                 total += cpu_s(map(int, (task / "children").read_text(encoding="ascii").split()))
-        except (FileNotFoundError, ProcessLookupError):
+        except FileNotFoundError, ProcessLookupError:
             continue  # the process has just exited, so its time counts for its parent
     return total

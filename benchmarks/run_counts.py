@@ -72,7 +72,7 @@ async def fill(client: Client, count: int) -> None:
                 raise RunError(str(answer))
 
 
-async def writes_during(client: Client, task: "asyncio.Future[Any]") -> list[float]:
+async def writes_during(client: Client, task: asyncio.Future[Any]) -> list[float]:
     """The durations of writes, until a task is done."""
     found = []
     while not task.done():

@@ -59,12 +59,12 @@ _QUIET_S = 1.0  # after this time without a request, assume that no client uses 
 _RELEASE_TIMEOUT_S = 6.0  # time to store the sessions of consumers, after their pending requests
 
 
-def serve(settings: ServerSettings, kind: "type[Server] | None" = None) -> int:
+def serve(settings: ServerSettings, kind: type[Server] | None = None) -> int:
     """Run the server until it stops. Returns the exit status."""
     return uvloop.run(_serve(settings, kind or Server))
 
 
-async def _serve(settings: ServerSettings, kind: "type[Server]") -> ExitStatus:
+async def _serve(settings: ServerSettings, kind: type[Server]) -> ExitStatus:
     descriptors.raise_limit()
     server = kind(settings)
     loop = asyncio.get_running_loop()
@@ -77,7 +77,7 @@ async def _serve(settings: ServerSettings, kind: "type[Server]") -> ExitStatus:
         return status
 
 
-async def _run(server: "Server") -> ExitStatus:
+async def _run(server: Server) -> ExitStatus:
     try:
         await server.start()
     except (StorageError, MisalignedError, SettingsError) as error:

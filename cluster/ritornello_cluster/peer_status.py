@@ -41,7 +41,7 @@ class PeerStatus(NamedTuple):
     has_clients: bool | None = None
     clocks_ms: dict[str, int] | None = None  # see `Clock.seen_ahead_ms`
 
-    def without_moment(self) -> "PeerStatus":
+    def without_moment(self) -> PeerStatus:
         """Return a copy without short-lived values, for a node that is not connected."""
         return self._replace(
             is_ready=None, problem=None, lag=None, shortage=None, connected=None, clocks_ms=None

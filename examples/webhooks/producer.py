@@ -119,7 +119,7 @@ class Producer:
                 if answer.status < 300:  # noqa: PLR2004 - a success
                     return True
                 problem: dict[str, Any] = await answer.json(content_type=None)
-        except (aiohttp.ClientError, TimeoutError, OSError):
+        except aiohttp.ClientError, TimeoutError, OSError:
             return False
         if problem["retryable"] or problem["code"] == "key_conflict":
             return False

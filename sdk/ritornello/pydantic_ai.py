@@ -343,11 +343,11 @@ class _Outage(AbstractCapability[D]):
     """
 
     turn: int = 0
-    failed: dict[str | None, tuple["_Steps", ModelRequestParams]] = field(default_factory=dict)
+    failed: dict[str | None, tuple[_Steps, ModelRequestParams]] = field(default_factory=dict)
     is_recent: bool = False  # whether the last error is from this attempt
 
     @staticmethod
-    def of(params: object) -> "_Outage[Any] | None":
+    def of(params: object) -> _Outage[Any] | None:
         """Find the instance for a request whose error can be recorded."""
         if not isinstance(params, ModelRequestParams):
             return None
@@ -358,7 +358,7 @@ class _Outage(AbstractCapability[D]):
         leaves = _leaves(params.run_context.root_capability)
         return next((leaf for leaf in leaves if isinstance(leaf, _Outage)), None)
 
-    def add(self, steps: "_Steps", params: ModelRequestParams, *, is_recent: bool) -> None:
+    def add(self, steps: _Steps, params: ModelRequestParams, *, is_recent: bool) -> None:
         if self.turn != params.run_context.run_step:
             self.turn = params.run_context.run_step
             self.failed = {}
@@ -413,7 +413,7 @@ class _Backend(DurableOperationBackend[Any]):
         self._app = app
         self._agent = agent
 
-    def bind(self, operation: _Operation) -> "_Steps":
+    def bind(self, operation: _Operation) -> _Steps:
         return _Steps(self._app, self._agent, operation)
 
     def config_for_tool(self, *_: object, **__: object) -> dict[str, Any]:

@@ -112,7 +112,7 @@ class Reporting(Hooks):
 
 
 @contextmanager
-def _handler_scope(sessions: Sequence[HeldSession]) -> Iterator["_Events"]:
+def _handler_scope(sessions: Sequence[HeldSession]) -> Iterator[_Events]:
     """A scope for one call of a handler, which reports its error."""
     with _own_scope(sessions[0].theme_name or str(sessions[0].theme)) as (_, events):
         try:
@@ -126,7 +126,7 @@ def _handler_scope(sessions: Sequence[HeldSession]) -> Iterator["_Events"]:
 
 
 @contextmanager
-def _own_scope(transaction: str) -> Iterator[tuple[sentry_sdk.Scope, "_Events"]]:
+def _own_scope(transaction: str) -> Iterator[tuple[sentry_sdk.Scope, _Events]]:
     """A new scope and trace for one attempt, with its log fields as tags."""
     events = _Events()
     _events.set(events)

@@ -106,7 +106,7 @@ def ritornello_cluster(
 @pytest.hookimpl(hookwrapper=True)
 def pytest_runtest_makereport(
     item: pytest.Item, call: "pytest.CallInfo[None]"
-) -> "Generator[None, pluggy.Result[pytest.TestReport], None]":
+) -> "Generator[None, pluggy.Result[pytest.TestReport]]":
     """Hide the client's frames in tracebacks, and add warnings, failed work and the nodes' logs."""
     if call.excinfo is not None and "ritornello.errors" in sys.modules:
         from ritornello.errors import RitornelloError  # noqa: PLC0415 - only if it is used

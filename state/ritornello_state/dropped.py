@@ -23,7 +23,7 @@ class Dropped(_Revision):
     dropped_messages: int
     resent_messages: int  # these went to the next session with the key; counted from level 13 on
 
-    def __new__(cls, revision: int, dropped_messages: int, resent_messages: int = 0) -> "Dropped":  # noqa: PYI034
+    def __new__(cls, revision: int, dropped_messages: int, resent_messages: int = 0) -> Dropped:  # noqa: PYI034
         self = super().__new__(cls, revision)  # type: ignore[call-arg]
         self.revision = revision
         self.dropped_messages = dropped_messages

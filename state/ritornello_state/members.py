@@ -65,13 +65,13 @@ class Members(NamedTuple):
         )
         return self.cluster, self.level, listed, self.removed
 
-    def put(self, member: MemberEntry) -> "Members":
+    def put(self, member: MemberEntry) -> Members:
         """Return a copy with this member added, or replaced if its id is already listed."""
         others = [other for other in self.listed if other.node_id != member.node_id]
         removed = tuple(disk for disk in self.removed if disk != member.disk)
         return self._replace(listed=tuple(sorted([*others, member])), removed=removed)
 
-    def without(self, node_id: str, disk: int = 0) -> "Members":
+    def without(self, node_id: str, disk: int = 0) -> Members:
         """Return a copy without a member. A node with the member's disk cannot rejoin by itself.
 
         Pass the member's current `disk` if it is known, because the list may have an earlier one.

@@ -50,6 +50,6 @@ def decode(data: bytes) -> ParkedMessage | None:
     """Read a result of the theme `UNRECEIVED`; None if a client has stored other data there."""
     try:
         message = ParkedMessage(*msgpack.unpackb(data))
-    except (ValueError, TypeError):
+    except ValueError, TypeError:
         return None
     return message if all(map(isinstance, message, _TYPES)) else None

@@ -29,7 +29,7 @@ class SizeDiscounts:
             return self.level_12_bytes
         return self.level_10_bytes if level >= RESULTS_LEVEL else 0
 
-    def add(self, other: "SizeDiscounts", by: int) -> None:
+    def add(self, other: SizeDiscounts, by: int) -> None:
         self.level_10_bytes += by * other.level_10_bytes
         self.level_12_bytes += by * other.level_12_bytes
 

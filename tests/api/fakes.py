@@ -83,7 +83,7 @@ class Submitted(NamedTuple):
 class FakeGateway(Gateway):
     """One node. Submitted operations stay in the node's queue until the test commits them."""
 
-    def __init__(self, cluster: "FakeCluster", name: str) -> None:
+    def __init__(self, cluster: FakeCluster, name: str) -> None:
         self.cluster = cluster
         self.name = name
         self.queue: list[Submitted] = []  # not sent

@@ -61,7 +61,7 @@ def app(running: Running) -> ritornello.App:
 
 
 @pytest.fixture
-async def page() -> "AsyncIterator[Page]":
+async def page() -> AsyncIterator[Page]:
     """An empty browser page. Uncaught errors and policy violations on it fail the test."""
     from playwright.async_api import async_playwright, expect  # noqa: PLC0415 - only for these tests
 

@@ -18,7 +18,7 @@ BLOCKED = """Object.defineProperty(window, "localStorage", {
 })"""
 
 
-async def test_unknown_addresses_and_blocked_storage(page: "Page", running: Running) -> None:
+async def test_unknown_addresses_and_blocked_storage(page: Page, running: Running) -> None:
     await page.add_init_script(BLOCKED)
     for place in ("nonsense", "constructor", "themes/ship/nonsense", "events/1"):
         await page.goto(f"{running.url}/#/{place}")
@@ -30,7 +30,7 @@ async def test_unknown_addresses_and_blocked_storage(page: "Page", running: Runn
 
 
 async def test_a_mistyped_filter_of_runs_is_named(
-    page: "Page", running: Running, caller: Client
+    page: Page, running: Running, caller: Client
 ) -> None:
     await caller.post("/v1/functions/ship/runs")
     open_runs = page.get_by_role("region", name="Open runs")

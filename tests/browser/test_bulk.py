@@ -19,7 +19,7 @@ pytestmark = pytest.mark.needs("chromium")
 
 
 async def test_remove_all_removes_the_matching_sessions_and_skips_missing_ones(
-    page: "Page", running: Running, caller: Client
+    page: Page, running: Running, caller: Client
 ) -> None:
     for number in range(120):
         await caller.stored(7, key=f"order-{number}")
@@ -37,7 +37,7 @@ async def test_remove_all_removes_the_matching_sessions_and_skips_missing_ones(
 
 
 async def test_cancel_and_erase_leave_other_groups_and_newer_runs(
-    page: "Page", running: Running, app: ritornello.App
+    page: Page, running: Running, app: ritornello.App
 ) -> None:
     @app.function
     async def remind() -> None: ...

@@ -17,7 +17,7 @@ pytestmark = pytest.mark.needs("chromium")
 
 @pytest.mark.parametrize("cluster", [3], indirect=True)
 async def test_a_parked_order_can_be_unparked_while_a_node_restarts(
-    cluster: LocalCluster, page: "Page"
+    cluster: LocalCluster, page: Page
 ) -> None:
     is_open = False
     app = ritornello.App(cluster.urls)
@@ -55,7 +55,7 @@ async def test_a_parked_order_can_be_unparked_while_a_node_restarts(
 
 @pytest.mark.parametrize("cluster", [3], indirect=True)
 async def test_a_bulk_action_outlasts_the_loss_of_the_leader(
-    cluster: LocalCluster, page: "Page"
+    cluster: LocalCluster, page: Page
 ) -> None:
     async with ritornello.Client(cluster.urls) as client:
         for key in ("order-1", "order-2", "invoice-1"):

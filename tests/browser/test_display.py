@@ -24,7 +24,7 @@ COLOUR = "(mark) => getComputedStyle(mark).stroke"
 
 
 async def test_an_emptied_policy_field_follows_the_code_again(
-    page: "Page", running: Running, caller: Client
+    page: Page, running: Running, caller: Client
 ) -> None:
     await caller.put("/v1/themes/mail/defaults", json={"lease_ms": 60_000})
     await caller.patch("/v1/themes/mail/policy", json={"max_active": 5, "lease_ms": 90_000})
@@ -48,7 +48,7 @@ async def test_an_emptied_policy_field_follows_the_code_again(
 
 
 async def test_a_run_has_all_its_failures_and_keeps_its_cause_once_it_has_recovered(
-    page: "Page", running: Running, app: ritornello.App, caller: Client
+    page: Page, running: Running, app: ritornello.App, caller: Client
 ) -> None:
     calls: list[None] = []
 
@@ -85,7 +85,7 @@ async def test_a_run_has_all_its_failures_and_keeps_its_cause_once_it_has_recove
 
 
 async def test_retrying_sessions_need_attention_and_parking_hides_no_error(
-    page: "Page", running: Running, caller: Client
+    page: Page, running: Running, caller: Client
 ) -> None:
     failing = [await stored(caller, "KeyError at notify.py:41") for _ in range(4)]
     scheduled = [await stored(caller, "", "requested") for _ in range(2)]
@@ -111,7 +111,7 @@ async def test_retrying_sessions_need_attention_and_parking_hides_no_error(
     assert not await page.evaluate(TOO_WIDE)
 
 
-async def test_events_begin_with_recent_ones_and_keep_their_times(page: "Page") -> None:
+async def test_events_begin_with_recent_ones_and_keep_their_times(page: Page) -> None:
     async with in_memory() as node, client(node) as http:
         created_ms = []
 
@@ -134,7 +134,7 @@ async def test_events_begin_with_recent_ones_and_keep_their_times(page: "Page") 
         assert [*map(datetime.fromisoformat, shown)] == expected
 
 
-async def test_a_longer_list_stays_live(page: "Page", running: Running, caller: Client) -> None:
+async def test_a_longer_list_stays_live(page: Page, running: Running, caller: Client) -> None:
     await page.clock.install()
     rows = page.get_by_role("rowheader")
     for view, size in (("runs?function=pay", 11), ("sessions?theme=pay", 51)):
@@ -148,7 +148,7 @@ async def test_a_longer_list_stays_live(page: "Page", running: Running, caller: 
         await expect(rows).to_have_count(size + 1)
 
 
-async def test_stale_data_looks_stale_on_a_scrolled_page(page: "Page", running: Running) -> None:
+async def test_stale_data_looks_stale_on_a_scrolled_page(page: Page, running: Running) -> None:
     await page.set_viewport_size({"width": 360, "height": 400})
     await page.clock.install()
     await page.goto(running.url)
@@ -170,7 +170,7 @@ async def test_stale_data_looks_stale_on_a_scrolled_page(page: "Page", running: 
 
 
 async def test_errors_are_beside_their_field_and_do_not_outlast_their_dialog(
-    page: "Page", running: Running, caller: Client
+    page: Page, running: Running, caller: Client
 ) -> None:
     await caller.post("/v1/functions/pay/runs")
     await page.clock.install()
@@ -210,7 +210,7 @@ async def test_errors_are_beside_their_field_and_do_not_outlast_their_dialog(
     assert not await page.get_by_text("Message sent").count()
 
 
-async def test_a_mistyped_name_has_no_page(page: "Page", running: Running, caller: Client) -> None:
+async def test_a_mistyped_name_has_no_page(page: Page, running: Running, caller: Client) -> None:
     await caller.delete(f"/v1/sessions/{await stored(caller, '')}")
     for kind in ("theme", "function"):
         await page.goto(f"{running.url}/#/{kind}s/mial")

@@ -15,7 +15,7 @@ pytestmark = pytest.mark.needs("chromium")
 
 
 async def test_typed_text_stays_while_events_arrive(
-    page: "Page", running: Running, caller: Client
+    page: Page, running: Running, caller: Client
 ) -> None:
     await page.goto(f"{running.url}/#/events")
     await expect(page.get_by_text("Live", exact=True)).to_be_visible()

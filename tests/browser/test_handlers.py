@@ -24,7 +24,7 @@ async def client(running: Running) -> AsyncIterator[Client]:
         yield connected
 
 
-async def confirm(page: "Page", verb: str, warning: str) -> None:
+async def confirm(page: Page, verb: str, warning: str) -> None:
     await page.get_by_role("button", name=f"{verb}…").click()
     dialog = page.get_by_role("dialog")
     await expect(dialog).to_contain_text(warning)
@@ -33,7 +33,7 @@ async def confirm(page: "Page", verb: str, warning: str) -> None:
 
 
 async def test_the_first_page_leads_to_a_bad_message(
-    page: "Page", running: Running, app: App, client: Client
+    page: Page, running: Running, app: App, client: Client
 ) -> None:
     @app.handler("cart", repeat_ms=10)
     async def cart(_session):
@@ -64,7 +64,7 @@ async def test_the_first_page_leads_to_a_bad_message(
 
 
 async def test_a_quiet_session_from_its_wait_to_its_history(
-    page: "Page", running: Running, app: App, client: Client
+    page: Page, running: Running, app: App, client: Client
 ) -> None:
     await client.set_policy("cart", history="full")
     await client.send(("cart", "ada"), "add", "book", start="[]")
@@ -94,7 +94,7 @@ async def test_a_quiet_session_from_its_wait_to_its_history(
 
 
 async def test_an_active_session_is_changed_after_a_question(
-    page: "Page", running: Running, app: App, client: Client
+    page: Page, running: Running, app: App, client: Client
 ) -> None:
     @app.handler("import")
     async def hang(_session):
@@ -111,7 +111,7 @@ async def test_an_active_session_is_changed_after_a_question(
 
 
 async def test_a_job_gets_a_priority_and_is_cancelled(
-    page: "Page", running: Running, client: Client
+    page: Page, running: Running, client: Client
 ) -> None:
     await client.set_policy("import", history="summary")
     session = await client.new("import", key="big")

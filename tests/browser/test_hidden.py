@@ -21,7 +21,7 @@ SHOW = """(shown) => {
 
 
 async def test_a_hidden_tab_has_no_event_stream_and_misses_no_event(
-    page: "Page", running: Running, caller: Client
+    page: Page, running: Running, caller: Client
 ) -> None:
     recent = running.front.recent_events
     await page.goto(f"{running.url}/#/events?kind=created")

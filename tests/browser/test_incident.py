@@ -71,7 +71,7 @@ async def shop(running: Running, app: ritornello.App) -> AsyncIterator[Shop]:
         yield found
 
 
-async def test_three_clicks_unpark_the_runs_of_the_largest_cause(shop: Shop, page: "Page") -> None:
+async def test_three_clicks_unpark_the_runs_of_the_largest_cause(shop: Shop, page: Page) -> None:
     await page.goto(shop.url)
     causes = page.get_by_label("Causes").get_by_role("link")
     await expect(causes.locator("b")).to_have_text(["12", "5", "3"])
@@ -110,7 +110,7 @@ async def test_three_clicks_unpark_the_runs_of_the_largest_cause(shop: Shop, pag
     await expect(page.get_by_role("main")).not_to_contain_text(EXPERT_WORDS)
 
 
-async def test_a_paced_rewind_can_be_stopped_and_continued(shop: Shop, page: "Page") -> None:
+async def test_a_paced_rewind_can_be_stopped_and_continued(shop: Shop, page: Page) -> None:
     await page.goto(f"{shop.url}/#/runs?function=pay&phase=parked")
     dialog = page.get_by_role("dialog")
     for step, text in (("typo", "20 skipped: the run has no step typo"), ("reserve", "(20)")):
@@ -131,7 +131,7 @@ async def test_a_paced_rewind_can_be_stopped_and_continued(shop: Shop, page: "Pa
     await until(lambda: sorted(shop.reserved) == sorted([*range(20)] * 2))
 
 
-async def test_removing_runs_leads_to_cancelling_them_with_undo(shop: Shop, page: "Page") -> None:
+async def test_removing_runs_leads_to_cancelling_them_with_undo(shop: Shop, page: Page) -> None:
     dialog = page.get_by_role("dialog")
     await page.goto(f"{shop.url}/#/sessions?theme=pay&phase=parked&reason=blocked")
     await page.get_by_role("button", name="Remove all").click()
@@ -149,7 +149,7 @@ async def test_removing_runs_leads_to_cancelling_them_with_undo(shop: Shop, page
     await until(lambda: sorted(shop.charged) == [17, 18, 19])
 
 
-async def test_erasing_the_open_runs_leaves_the_ended_ones(shop: Shop, page: "Page") -> None:
+async def test_erasing_the_open_runs_leaves_the_ended_ones(shop: Shop, page: Page) -> None:
     app, dialog = ritornello.App(shop.url), page.get_by_role("dialog")
     await app.change_runs("cancel", "pay", reason="blocked", force=True)
     await page.goto(f"{shop.url}/#/runs?function=pay")
@@ -162,7 +162,7 @@ async def test_erasing_the_open_runs_leaves_the_ended_ones(shop: Shop, page: "Pa
 
 
 async def test_only_actions_with_something_to_change_have_a_button(
-    page: "Page", running: Running, app: ritornello.App
+    page: Page, running: Running, app: ritornello.App
 ) -> None:
     @app.function
     async def pay() -> None: ...
@@ -181,7 +181,7 @@ async def test_only_actions_with_something_to_change_have_a_button(
     )
 
 
-async def test_a_dialog_closes_if_another_run_takes_the_key(running, app, page: "Page") -> None:
+async def test_a_dialog_closes_if_another_run_takes_the_key(running, app, page: Page) -> None:
     @app.function
     async def pay() -> None: ...
 
@@ -197,7 +197,7 @@ async def test_a_dialog_closes_if_another_run_takes_the_key(running, app, page: 
     await expect(page.get_by_role("dialog")).to_be_hidden()
 
 
-async def test_a_bulk_action_says_which_runs_it_has_left_out(shop: Shop, page: "Page") -> None:
+async def test_a_bulk_action_says_which_runs_it_has_left_out(shop: Shop, page: Page) -> None:
     dialog = page.get_by_role("dialog")
     await page.goto(f"{shop.url}/#/runs?function=pay&phase=parked")
     await page.get_by_role("button", name="Unpark these 20").click()
@@ -209,7 +209,7 @@ async def test_a_bulk_action_says_which_runs_it_has_left_out(shop: Shop, page: "
 
 
 async def test_a_run_that_waits_for_a_full_worker_leads_to_the_step_that_hangs(
-    page: "Page", monkeypatch: pytest.MonkeyPatch, running: Running, app: ritornello.App
+    page: Page, monkeypatch: pytest.MonkeyPatch, running: Running, app: ritornello.App
 ) -> None:
     monkeypatch.setattr("ritornello.functions.backend.slow_steps.SLOW_S", 0)
     hangs, is_back = asyncio.Event(), asyncio.Event()
@@ -259,7 +259,7 @@ async def test_a_task_without_code_is_not_for_later(page, running, app):
     await expect(page.get_by_text("1 due, 0 active, 1 for later")).to_be_visible()
 
 
-async def test_tasks_go_by_their_names(page: "Page", running: Running, app: ritornello.App) -> None:
+async def test_tasks_go_by_their_names(page: Page, running: Running, app: ritornello.App) -> None:
     @app.function(name="tasks.default", max_attempts=1)
     async def queue(enqueued: dict[str, object]) -> dict[str, object]:
         """Has the records of Django's tasks, which this Python may lack."""

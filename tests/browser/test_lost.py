@@ -16,7 +16,7 @@ pytestmark = pytest.mark.needs("chromium")
 
 @pytest.mark.parametrize("view", ["sessions", "sessions?find=order-1"])
 async def test_sessions_appear_once_the_node_answers_again(
-    page: "Page", view: str, running: Running, caller: Client
+    page: Page, view: str, running: Running, caller: Client
 ) -> None:
     await caller.stored(7, key="order-1")
     await page.route("**/v1/sessions?*", lambda route: route.abort())
@@ -28,11 +28,11 @@ async def test_sessions_appear_once_the_node_answers_again(
 
 
 async def test_the_overview_shows_that_the_cluster_has_no_leader(
-    page: "Page", running: Running
+    page: Page, running: Running
 ) -> None:
     refusal = {"code": "no_leader", "detail": "no leader is known", "retryable": True}
 
-    async def with_problem(route: "Route") -> None:
+    async def with_problem(route: Route) -> None:
         answer = await (await route.fetch()).json()
         warning = {"code": "node_unavailable", "level": "bad", "node": "node-1", "since_ms": 1}
         warning |= {"text": "node-1 refuses requests", "help": "Start `node-2`."}

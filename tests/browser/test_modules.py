@@ -28,7 +28,7 @@ MISTAKES = {
 }
 
 
-async def test_durations_and_json_survive_formatting(page: "Page", running: Running) -> None:
+async def test_durations_and_json_survive_formatting(page: Page, running: Running) -> None:
     await page.goto(running.url)
     durations = """async (all) => {
         const { editable, parseDuration } = await import("/console/app/time.js")
@@ -43,7 +43,7 @@ async def test_durations_and_json_survive_formatting(page: "Page", running: Runn
     assert await page.evaluate(numbers, DATA) == shown
 
 
-async def test_an_error_in_json_has_a_line_and_a_character(page: "Page", running: Running) -> None:
+async def test_an_error_in_json_has_a_line_and_a_character(page: Page, running: Running) -> None:
     code = """async (texts) => {
         const { mistakeIn } = await import("/console/app/json.js")
         return texts.map((one) => mistakeIn(one)?.split(":")[0])
@@ -53,7 +53,7 @@ async def test_an_error_in_json_has_a_line_and_a_character(page: "Page", running
 
 
 async def test_a_rewind_warns_that_old_messages_are_sent_again(
-    page: "Page", running: Running
+    page: Page, running: Running
 ) -> None:
     code = """async (minutes) => {
         const { consequences } = await import("/console/app/repairs.js")

@@ -18,7 +18,7 @@ pytestmark = pytest.mark.needs("chromium")
 
 
 async def test_the_warning_leads_to_messages_to_read_resend_and_delete(
-    page: "Page", running: Running, caller: Client
+    page: Page, running: Running, caller: Client
 ) -> None:
     await park(caller, b"<b>paid</b>", b"moved", b"spam")
     await park(caller, b"other", theme="mail")

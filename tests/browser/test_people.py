@@ -16,7 +16,7 @@ pytestmark = pytest.mark.needs("chromium")
 
 
 async def test_a_question_has_buttons_and_output_is_live(
-    page: "Page", running: Running, app: ritornello.App
+    page: Page, running: Running, app: ritornello.App
 ) -> None:
     @app.function(max_active=25)
     async def refund() -> str | None:
@@ -55,7 +55,7 @@ async def test_a_question_has_buttons_and_output_is_live(
 
 
 async def test_a_journal_cannot_put_words_into_a_persons_mouth(
-    page: "Page", running: Running
+    page: Page, running: Running
 ) -> None:
     async with ritornello.Client(running.url) as client:
         run = await client.new("refund", '{"function": "refund"}', after="1d")

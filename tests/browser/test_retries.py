@@ -23,7 +23,7 @@ ERROR = {"traceback": TRACEBACK, "worker": "<b>web-1</b>", "attempt": 1, "reason
 
 
 async def test_only_failed_sessions_are_retrying(
-    page: "Page", running: Running, caller: Client
+    page: Page, running: Running, caller: Client
 ) -> None:
     for reason in (OTHER_BUG, BUG, BUG):
         await stored(caller, reason)
@@ -55,7 +55,7 @@ async def test_only_failed_sessions_are_retrying(
 
 
 async def test_filters_and_counts_use_the_error_that_a_row_shows(
-    page: "Page", running: Running, caller: Client
+    page: Page, running: Running, caller: Client
 ) -> None:
     failing, sound = await stored(caller, BUG), await stored(caller, "", "requested")
     for session in (failing, sound):
@@ -81,7 +81,7 @@ async def test_filters_and_counts_use_the_error_that_a_row_shows(
 
 
 async def test_a_stored_traceback_is_shown_as_text(
-    page: "Page", running: Running, caller: Client
+    page: Page, running: Running, caller: Client
 ) -> None:
     async def show(reason: str, error: str) -> None:
         session = await stored(caller, reason, error=error)
@@ -105,7 +105,7 @@ async def test_a_stored_traceback_is_shown_as_text(
 
 
 async def test_an_error_leads_to_the_traceback_of_an_example(
-    page: "Page", running: Running, caller: Client
+    page: Page, running: Running, caller: Client
 ) -> None:
     await caller.patch("/v1/themes/mail/policy", json={"max_attempts": 1})
     for _ in range(5):

@@ -21,7 +21,7 @@ pytestmark = pytest.mark.needs("chromium")
 
 @pytest.mark.usefixtures("shown")
 async def test_a_wrong_message_can_be_replaced(
-    page: "Page", running: Running, app: ritornello.App
+    page: Page, running: Running, app: ritornello.App
 ) -> None:
     def book(payment: dict[str, int]) -> str:
         return f"booked {payment['cents']} cents"
@@ -64,7 +64,7 @@ async def test_a_wrong_message_can_be_replaced(
 
 
 async def test_rewinding_a_hanging_run_starts_no_other_run_twice(
-    page: "Page", monkeypatch: pytest.MonkeyPatch, running: Running, app: ritornello.App
+    page: Page, monkeypatch: pytest.MonkeyPatch, running: Running, app: ritornello.App
 ) -> None:
     monkeypatch.setattr("ritornello.functions.backend.slow_steps.SLOW_S", 0)
     done: list[str] = []
@@ -107,7 +107,7 @@ async def test_rewinding_a_hanging_run_starts_no_other_run_twice(
 
 
 async def test_a_parent_shows_what_it_waits_for(
-    page: "Page", running: Running, app: ritornello.App
+    page: Page, running: Running, app: ritornello.App
 ) -> None:
     @app.function
     async def pack(item: str, code: int) -> str:
@@ -154,7 +154,7 @@ async def test_a_parent_shows_what_it_waits_for(
         await expect(page.get_by_role("heading", name="order-1")).to_be_visible()
 
 
-async def test_a_run_with_10_000_steps_is_shown_in_pages(page: "Page", running: Running) -> None:
+async def test_a_run_with_10_000_steps_is_shown_in_pages(page: Page, running: Running) -> None:
     def record(number: int) -> dict[str, str]:
         took_ms = 900 if number == 4321 else 5
         fields = {"n": number, "step": "copy", "value": f"row-{number}", "took": took_ms}
@@ -177,7 +177,7 @@ async def test_a_run_with_10_000_steps_is_shown_in_pages(page: "Page", running: 
         await expect(numbers).to_have_text(["777", *(f"777{one}" for one in range(10))])
 
 
-async def test_a_child_in_another_cluster_has_its_address(page: "Page", running: Running) -> None:
+async def test_a_child_in_another_cluster_has_its_address(page: Page, running: Running) -> None:
     record = {"n": 1, "step": "pack.start", "cluster": "http://west:7601", "value": "1"}
     async with ritornello.Client(running.url) as client:
         run = await client.new("ship", '{"function": "ship"}', after="1d")

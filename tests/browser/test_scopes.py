@@ -21,7 +21,7 @@ READER, ADMIN = "rit_" + "r" * 43, "rit_" + "a" * 43
 OPERATOR = "rit_" + "o" * 43
 
 
-async def test_a_reader_sees_no_button_to_remove_a_session(tmp_path: Path, page: "Page") -> None:
+async def test_a_reader_sees_no_button_to_remove_a_session(tmp_path: Path, page: Page) -> None:
     tokens = entry(READER, "reader", '["read"]') + entry(ADMIN, "admin", '["admin"]')
     async with server(tmp_path, tokens=tokens) as running:
         async with client(running, token=ADMIN) as admin:
@@ -36,9 +36,7 @@ async def test_a_reader_sees_no_button_to_remove_a_session(tmp_path: Path, page:
             await page.get_by_role("button", name="Sign out").click()
 
 
-async def test_a_token_for_one_theme_sees_and_changes_no_other(
-    tmp_path: Path, page: "Page"
-) -> None:
+async def test_a_token_for_one_theme_sees_and_changes_no_other(tmp_path: Path, page: Page) -> None:
     tokens = entry(OPERATOR, "mailer", '["operate"]', 'themes = ["mail"]')
     tokens += entry(READER, "reader", '["read"]') + entry(ADMIN, "admin", '["admin"]')
     main = page.get_by_role("main")

@@ -18,7 +18,7 @@ pytestmark = pytest.mark.needs("chromium")
 
 
 async def test_the_search_finds_parts_of_keys_newest_first(
-    page: "Page", running: Running, caller: Client
+    page: Page, running: Running, caller: Client
 ) -> None:
     for theme, key in ((8, "order-2"), (7, "order-3"), (8, "invoice-1"), (7, "reorder-4")):
         await caller.stored(theme, key=key)
@@ -39,7 +39,7 @@ async def test_the_search_finds_parts_of_keys_newest_first(
 
 
 async def test_the_search_finds_arguments_once_and_changes_only_exact_matches(
-    page: "Page", running: Running
+    page: Page, running: Running
 ) -> None:
     app = ritornello.App(running.url, secrets="ab" * 32)
 
@@ -83,7 +83,7 @@ async def test_the_search_finds_arguments_once_and_changes_only_exact_matches(
 
 
 async def test_beside_functions_the_search_finds_sessions_and_shows_runs_as_runs(
-    page: "Page", running: Running, app: ritornello.App, caller: Client
+    page: Page, running: Running, app: ritornello.App, caller: Client
 ) -> None:
     @app.function
     async def invoice() -> None: ...

@@ -22,7 +22,7 @@ class Declined(Exception): ...
 
 
 async def test_the_page_says_that_a_session_waits_for_its_group(
-    page: "Page", running: Running, caller: Client
+    page: Page, running: Running, caller: Client
 ) -> None:
     await caller.patch("/v1/themes/7/policy", json={"max_active_per_group": 1})
     for number in range(2):
@@ -39,7 +39,7 @@ async def test_the_page_says_that_a_session_waits_for_its_group(
 
 
 async def test_the_page_shows_an_error_that_the_function_caught(
-    page: "Page", running: Running, app: ritornello.App
+    page: Page, running: Running, app: ritornello.App
 ) -> None:
     def charge() -> None:
         raise Declined("no funds")
@@ -57,7 +57,7 @@ async def test_the_page_shows_an_error_that_the_function_caught(
 
 
 async def test_a_refusal_is_shown_in_the_dialog(
-    page: "Page", running: Running, caller: Client
+    page: Page, running: Running, caller: Client
 ) -> None:
     await caller.stored(7, key="order-1")
     await page.goto(f"{running.url}/#/themes/7/keys/order-1")

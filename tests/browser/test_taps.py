@@ -20,7 +20,7 @@ QUESTIONS = 8
 
 
 @pytest.fixture
-async def rows(page: "Page", running: Running, app: ritornello.App) -> "AsyncIterator[Locator]":
+async def rows(page: Page, running: Running, app: ritornello.App) -> AsyncIterator[Locator]:
     """More questions than fit on the screen. The page's clock stands still."""
 
     @app.function
@@ -40,19 +40,17 @@ async def rows(page: "Page", running: Running, app: ritornello.App) -> "AsyncIte
         yield page.get_by_role("listitem")
 
 
-def button(row: "Locator", name: str) -> "Locator":
+def button(row: Locator, name: str) -> Locator:
     return row.get_by_role("button", name=name)
 
 
-async def centre(element: "Locator") -> tuple[float, float]:
+async def centre(element: Locator) -> tuple[float, float]:
     box = await element.bounding_box()
     assert box
     return box["x"] + box["width"] / 2, box["y"] + box["height"] / 2
 
 
-async def test_a_toast_takes_the_tap_on_a_button_that_it_covers(
-    page: "Page", rows: "Locator"
-) -> None:
+async def test_a_toast_takes_the_tap_on_a_button_that_it_covers(page: Page, rows: Locator) -> None:
     await button(rows.first, "yes").click()
     _, toast_y = await centre(page.get_by_text("Answered “yes”"))
     covered = button(rows.nth(5), "yes")
@@ -65,7 +63,7 @@ async def test_a_toast_takes_the_tap_on_a_button_that_it_covers(
     await expect(covered).not_to_be_focused()
 
 
-async def test_rows_that_have_just_moved_ignore_taps(page: "Page", rows: "Locator") -> None:
+async def test_rows_that_have_just_moved_ignore_taps(page: Page, rows: Locator) -> None:
     await button(rows.first, "yes").click()
     await page.get_by_role("button", name="Hide 1 closed").click()
     await expect(rows).to_have_count(QUESTIONS - 1)
@@ -79,7 +77,7 @@ async def test_rows_that_have_just_moved_ignore_taps(page: "Page", rows: "Locato
 
 
 async def test_the_first_answer_locks_its_question_while_it_is_retried(
-    page: "Page", rows: "Locator", caller: Client
+    page: Page, rows: Locator, caller: Client
 ) -> None:
     sent = set[str | None]()
     page.on("request", lambda one: one.url.endswith("/answer") and sent.add(one.post_data))

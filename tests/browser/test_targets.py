@@ -18,7 +18,7 @@ pytestmark = pytest.mark.needs("chromium")
 
 
 async def test_a_typed_filter_applies_before_any_action(
-    page: "Page", running: Running, caller: Client
+    page: Page, running: Running, caller: Client
 ) -> None:
     ids = [await parked(caller)]
     await page.goto(f"{running.url}/#/sessions?phase=parked")
@@ -49,7 +49,7 @@ async def test_a_typed_filter_applies_before_any_action(
 
 
 async def test_navigation_discards_a_half_typed_filter(
-    page: "Page", running: Running, caller: Client
+    page: Page, running: Running, caller: Client
 ) -> None:
     await parked(caller, theme="first")
     first = f"{running.url}/#/sessions?theme=first"
@@ -66,7 +66,7 @@ async def test_navigation_discards_a_half_typed_filter(
 
 
 async def test_a_dialog_names_its_selection_and_navigation_closes_it(
-    page: "Page", running: Running, caller: Client
+    page: Page, running: Running, caller: Client
 ) -> None:
     ids = [await parked(caller, theme=theme) for theme in ("first", "second")]
     dialog = page.get_by_role("dialog")
@@ -90,7 +90,7 @@ async def test_a_dialog_names_its_selection_and_navigation_closes_it(
 
 
 async def test_a_card_selects_what_it_has_counted(
-    page: "Page", running: Running, caller: Client
+    page: Page, running: Running, caller: Client
 ) -> None:
     for reason in ("order 17: card declined", "order 28: card declined", "order 3: card declined"):
         await parked(caller, reason)
@@ -117,7 +117,7 @@ async def test_a_card_selects_what_it_has_counted(
 
 
 async def test_cancel_stops_the_retries_of_a_change(
-    page: "Page", running: Running, caller: Client
+    page: Page, running: Running, caller: Client
 ) -> None:
     session = await parked(caller)
     dialog = page.get_by_role("dialog")
@@ -143,7 +143,7 @@ async def test_cancel_stops_the_retries_of_a_change(
 
 
 async def test_a_dialog_shows_only_its_own_retries(
-    page: "Page", running: Running, caller: Client
+    page: Page, running: Running, caller: Client
 ) -> None:
     await page.goto(f"{running.url}/#/sessions/{await parked(caller)}")
     await page.route("**/unpark", lambda route: route.abort())
@@ -160,9 +160,9 @@ async def test_a_dialog_shows_only_its_own_retries(
 
 
 async def test_cancel_says_that_a_refused_change_was_not_made(
-    page: "Page", running: Running, caller: Client
+    page: Page, running: Running, caller: Client
 ) -> None:
-    async def refuse(route: "Route") -> None:
+    async def refuse(route: Route) -> None:
         problem = {"code": "no_leader", "detail": "no leader", "outcome": "not_applied"}
         await route.fulfill(status=503, json=problem)
 
@@ -176,7 +176,7 @@ async def test_cancel_says_that_a_refused_change_was_not_made(
 
 
 async def test_questions_stay_in_place_when_they_close(
-    page: "Page", running: Running, app: ritornello.App, caller: Client
+    page: Page, running: Running, app: ritornello.App, caller: Client
 ) -> None:
     @app.function
     async def refund(order: int) -> str | None:
@@ -218,7 +218,7 @@ async def test_questions_stay_in_place_when_they_close(
 
 
 async def test_a_second_tap_neither_answers_the_next_question_nor_resumes_a_theme(
-    page: "Page", running: Running, app: ritornello.App, caller: Client
+    page: Page, running: Running, app: ritornello.App, caller: Client
 ) -> None:
     @app.function
     async def refund() -> None:

@@ -21,9 +21,9 @@ MINUTE_MS = 60_000
 
 
 async def test_a_rate_limit_does_not_hide_a_missing_worker(
-    page: "Page", running: Running, caller: Client
+    page: Page, running: Running, caller: Client
 ) -> None:
-    async def ninety_seconds_later(route: "Route") -> None:
+    async def ninety_seconds_later(route: Route) -> None:
         answer = await route.fetch()
         times = re.compile(r'("(?:oldest_due|paced_until)_ms":)(\d+)')
         text = times.sub(lambda found: f"{found[1]}{int(found[2]) - 90_000}", await answer.text())
@@ -44,9 +44,9 @@ async def test_a_rate_limit_does_not_hide_a_missing_worker(
 
 
 async def test_themes_show_a_missing_worker_and_the_limit_of_failures(
-    page: "Page", running: Running, caller: Client
+    page: Page, running: Running, caller: Client
 ) -> None:
-    async def two_minutes_later(route: "Route") -> None:
+    async def two_minutes_later(route: Route) -> None:
         answer = await route.fetch()
         due = re.compile(r'(?<="oldest_due_ms":)\d+')
         text = due.sub(lambda found: str(int(found[0]) - 2 * MINUTE_MS), await answer.text())
@@ -73,7 +73,7 @@ async def test_themes_show_a_missing_worker_and_the_limit_of_failures(
     assert await page.evaluate(CUT_OFF) == 0
 
 
-async def test_a_stall_leads_to_the_session_that_others_wait_for(page: "Page") -> None:
+async def test_a_stall_leads_to_the_session_that_others_wait_for(page: Page) -> None:
     async with in_memory() as node, client(node) as http:
         await until(lambda: node.front.activity.is_counting)
         await http.patch("/v1/themes/ship/policy", json={"in_order": 1, "lease_ms": 3_600_000})

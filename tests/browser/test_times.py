@@ -36,7 +36,7 @@ TEXTS = [
 
 
 async def test_the_console_and_the_server_read_the_same_durations(
-    page: "Page", running: Running
+    page: Page, running: Running
 ) -> None:
     await page.goto(running.url)
     parse = """async (all) => {

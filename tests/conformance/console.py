@@ -26,7 +26,7 @@ _BUTTONS = {
 class Console:
     name = "console"
 
-    def __init__(self, url: str, page: "Page") -> None:
+    def __init__(self, url: str, page: Page) -> None:
         self._url, self._page = url, page
         self._main = page.get_by_role("main")
 
@@ -61,7 +61,7 @@ class Console:
             "".join(self._main.get_by_label("Last failure").locator("p").all_inner_texts()),
         )
 
-    def _lines(self) -> list["Locator"]:
+    def _lines(self) -> list[Locator]:
         number = self._page.locator(".number", has_text=re.compile(r"\d"))
         return self._main.locator(".waterfall li").filter(has=number).all()
 

@@ -35,7 +35,7 @@ def attempt(way: Callable, body: Body, new_loop: NewLoop) -> tuple[int | None, s
     try:
         with asyncio.Runner(loop_factory=new_loop) as runner:
             return runner.run(way(body)), ""
-    except (Exception, asyncio.CancelledError):  # noqa: BLE001 - of any test
+    except Exception, asyncio.CancelledError:  # noqa: BLE001 - of any test
         return None, traceback.format_exc()
     finally:
         faulthandler.cancel_dump_traceback_later()

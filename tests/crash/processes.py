@@ -45,7 +45,7 @@ DIED: Answer = {"code": "died", "outcome": "unknown", "text": "the process died"
 class Server:
     """A node: its directory, and its process, which can be started again and again."""
 
-    def __init__(self, arguments: Arguments, log: Path, cluster: "Cluster") -> None:
+    def __init__(self, arguments: Arguments, log: Path, cluster: Cluster) -> None:
         self.name = arguments.name
         self.arguments = arguments
         self.directory = Path(arguments.directory)

@@ -27,8 +27,7 @@ MISSING = {
         "POSIX_FADV_.* RWF_.* .*xattr .etres[gu]id copy_file_range eventfd.* fdatasync getrandom "
         "memfd_create pidfd_open pipe2 posix_fadvise posix_fallocate sched_.etaffinity "
         "sched_.etparam sched_.etscheduler setns splice timerfd_.* unshare"
-    )
-    + (" waitid" if sys.version_info < (3, 13) else ""),
+    ),
     resource: "RLIMIT_(MSGQUEUE|NICE|RTPRIO|RTTIME|SIGPENDING) RUSAGE_THREAD prlimit",
     # `selectors` keeps epoll, which stands in for kqueue. Before Python 3.13, it needs two names.
     select: "EPOLL(?!IN|OUT).* POLLMSG POLLRDHUP epoll",

@@ -66,7 +66,7 @@ class Fleet:
             self.created.add(created.id)
             await asyncio.sleep(0.02)
 
-    async def run(self, client: Client, fault: "asyncio.Future[None]") -> None:
+    async def run(self, client: Client, fault: asyncio.Future[None]) -> None:
         """Process all sessions while `fault` happens, then check the results."""
         await client.set_policy(THEME, lease_ms=LEASE_MS, repeat_ms=0)
         async with Client(self.urls, options=Options(silence_s=2.0)) as other:

@@ -46,7 +46,7 @@ class Workload:
 class Backlog(Caller):
     """Fills the state, and then works off its sessions."""
 
-    def __init__(self, cluster: "Cluster", workload: Workload) -> None:
+    def __init__(self, cluster: Cluster, workload: Workload) -> None:
         super().__init__(cluster, "backlog")
         self.workload = workload
         self.is_full = False

@@ -33,7 +33,7 @@ TIMEOUT_S = 4.0
 class Client:
     """A client that sends each operation to a random node that is up."""
 
-    def __init__(self, cluster: "Cluster", name: str) -> None:
+    def __init__(self, cluster: Cluster, name: str) -> None:
         self.cluster = cluster
         self.name = name
         self.random = cluster.world.random
@@ -81,7 +81,7 @@ class Client:
 class Writer(Client):
     """Appends numbers to its own session, each number once, with many appends in flight."""
 
-    def __init__(self, cluster: "Cluster", name: str) -> None:
+    def __init__(self, cluster: Cluster, name: str) -> None:
         super().__init__(cluster, name)
         self.key = name.encode()
         self.next = 0
@@ -184,7 +184,7 @@ def _number(chunk: bytes) -> int:
 class Worker(Client):
     """Creates and acquires sessions, appends to them, and stores, removes or abandons them."""
 
-    def __init__(self, cluster: "Cluster", name: str) -> None:
+    def __init__(self, cluster: Cluster, name: str) -> None:
         super().__init__(cluster, name)
         self.home: SimNode | None = None
         self.home_incarnation = 0

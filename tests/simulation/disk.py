@@ -89,7 +89,7 @@ class VirtualFile:
 
     __slots__ = ("_content", "_directory", "_is_open", "_process_number", "path")
 
-    def __init__(self, directory: "VirtualDirectory", path: str, content: _Content) -> None:
+    def __init__(self, directory: VirtualDirectory, path: str, content: _Content) -> None:
         self.path = path
         self._directory = directory
         self._process_number = directory.process_number
@@ -255,7 +255,7 @@ class VirtualDirectory:
         del self._files[name]
         self._durable_files.pop(name, None)
 
-    def copy(self) -> "VirtualDirectory":
+    def copy(self) -> VirtualDirectory:
         """Another disk with the same files, all durable."""
         other = VirtualDirectory(Random(self.random.random()), self.path)
         for name, content in self._files.items():

@@ -54,7 +54,7 @@ class Waiting:
     def __init__(self, begin: Callable[[Callable[[Any], None]], object]) -> None:
         self.begin = begin
 
-    def __await__(self) -> Generator["Waiting", Any, Any]:
+    def __await__(self) -> Generator[Waiting, Any, Any]:
         return (yield self)
 
 
@@ -65,7 +65,7 @@ def play(work: Coroutine[Waiting, Any, object]) -> None:
     def go_on(answer: Any) -> None:
         try:
             waiting = context.run(work.send, answer)
-        except (StopIteration, Died):
+        except StopIteration, Died:
             return
         waiting.begin(go_on)
 
@@ -100,7 +100,7 @@ class Caller(Client):
 class Program(Caller):
     """Starts runs, sends messages, and executes runs that are ready."""
 
-    def __init__(self, cluster: "Cluster", name: str) -> None:
+    def __init__(self, cluster: Cluster, name: str) -> None:
         super().__init__(cluster, name)
         self.runs = cluster.runs
         self.app = ritornello.App(guard=False)
@@ -197,7 +197,7 @@ class Program(Caller):
                 if session is not None and session.epoch == one.epoch:  # no newer epoch yet
                     play(self.work(Held(self, node, session)))
 
-    async def work(self, held: "Held") -> None:
+    async def work(self, held: Held) -> None:
         """Execute the function once, from its beginning."""
         try:
             verdict = await Attempt(self.definition, held, Execution).work()

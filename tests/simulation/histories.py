@@ -26,7 +26,7 @@ SETTINGS = HistorySettings(queue_bytes=6_000)
 class _File(HistoryFile):
     """A file that remembers its changes, so that a power cut can take back the last ones."""
 
-    def __init__(self, disk: "HistoryDisk") -> None:
+    def __init__(self, disk: HistoryDisk) -> None:
         super().__init__(None, "simulation")
         self.disk = disk
         self.changes: list[tuple[Any, ...]] = []
@@ -107,7 +107,7 @@ class Histories:
             if not one.only_details:
                 self.deleted.setdefault(one.session_id, set()).add(end_of(one.log_index + 1))
 
-    def check(self, node: "SimNode", on_error: Callable[[Exception], object]) -> None:
+    def check(self, node: SimNode, on_error: Callable[[Exception], object]) -> None:
         """Read the whole history of a node. The node calls back later."""
 
         def read() -> None:
@@ -139,7 +139,7 @@ class Histories:
         return None
 
 
-def have_settled(nodes: list["SimNode"]) -> bool:
+def have_settled(nodes: list[SimNode]) -> bool:
     """Whether no node has a gap that another one could fill."""
     keepers = [one.history for one in nodes if one.history is not None]
     if any(one.status().problem or one.status().queued_bytes for one in keepers):

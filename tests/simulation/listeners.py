@@ -26,7 +26,7 @@ if TYPE_CHECKING:
 PARTS = ("receive", "receive", "receive", "step", "sleep", "restart")
 PARKS = 0.1  # share of turns that park the run
 
-_held: ContextVar["HeldRun"] = ContextVar("held")
+_held: ContextVar[HeldRun] = ContextVar("held")
 
 
 class Listener(Talker):
@@ -34,7 +34,7 @@ class Listener(Talker):
 
     theme = RUNS
 
-    def __init__(self, cluster: "Cluster", name: str) -> None:
+    def __init__(self, cluster: Cluster, name: str) -> None:
         self.runs = cluster.runs
         self.app = ritornello.App(guard=False)
         self.app.function(name=FUNCTION, max_attempts=1000, keep=0.5)(self.listen)

@@ -46,7 +46,7 @@ class Conditions:
 class Connection:
     """A connection between two nodes, until it breaks."""
 
-    def __init__(self, network: "VirtualNetwork", first: End, second: End) -> None:
+    def __init__(self, network: VirtualNetwork, first: End, second: End) -> None:
         self._network = network
         self.ends = {first.name: first, second.name: second}
         self.is_open = True

@@ -18,7 +18,7 @@ if TYPE_CHECKING:
 class Reader(Client):
     """Reads in bursts. It rarely writes, because a read beside a write goes through the log."""
 
-    def __init__(self, cluster: "Cluster", name: str) -> None:
+    def __init__(self, cluster: Cluster, name: str) -> None:
         super().__init__(cluster, name)
         self.avoided: list[str] = []  # nodes that get no requests for now
         self.later(1.0, self.act)

@@ -31,7 +31,7 @@ class CheckpointDisk:
 
 
 class VirtualCopy:
-    def __init__(self, store: "VirtualStore", data: bytes, index: int, term: int) -> None:
+    def __init__(self, store: VirtualStore, data: bytes, index: int, term: int) -> None:
         self._store = store
         self._data = data
         self.index = index
@@ -47,7 +47,7 @@ class VirtualCopy:
 
 
 class VirtualArrival:
-    def __init__(self, store: "VirtualStore", size_bytes: int) -> None:
+    def __init__(self, store: VirtualStore, size_bytes: int) -> None:
         self._store = store
         self._data = bytearray(size_bytes)
         self._contents: Contents | None = None

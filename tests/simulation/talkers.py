@@ -40,7 +40,7 @@ class Talker(Caller):
 
     theme = CHATS
 
-    def __init__(self, cluster: "Cluster", name: str) -> None:
+    def __init__(self, cluster: Cluster, name: str) -> None:
         super().__init__(cluster, name)
         self.conversations = cluster.conversations
         play(self.main())

@@ -84,7 +84,7 @@ class VirtualHost:
 
     def call_later(
         self, delay: float, callback: Callable[..., object], /, *arguments: Any
-    ) -> "HostTimer":
+    ) -> HostTimer:
         timer = HostTimer()
         self._world.at(delay, self._fire, timer, callback, arguments)
         return timer
@@ -120,13 +120,13 @@ class VirtualHost:
             callback(*arguments)
 
     def _fire(
-        self, timer: "HostTimer", callback: Callable[..., object], arguments: tuple[Any, ...]
+        self, timer: HostTimer, callback: Callable[..., object], arguments: tuple[Any, ...]
     ) -> None:
         if not timer.is_cancelled:
             self._call(self._run_timer, (timer, callback, arguments))
 
     def _run_timer(
-        self, timer: "HostTimer", callback: Callable[..., object], arguments: tuple[Any, ...]
+        self, timer: HostTimer, callback: Callable[..., object], arguments: tuple[Any, ...]
     ) -> None:
         if not timer.is_cancelled:
             callback(*arguments)

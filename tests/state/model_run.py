@@ -195,7 +195,7 @@ class Coverage:
     moves: Counter[tuple[Phase, Act, Phase]] = field(default_factory=Counter)
     cases: Counter[str] = field(default_factory=Counter)
 
-    def add(self, other: "Coverage") -> None:
+    def add(self, other: Coverage) -> None:
         self.steps += other.steps
         self.operations += other.operations
         self.done += other.done
@@ -316,7 +316,7 @@ class Node:
             begin = machine.capture_everything if everything else machine.capture_changes
             self.reading = Reading(begin(), everything, digest, len(self.log))
 
-    def read_capture(self, size_bytes: int) -> "Node | None":
+    def read_capture(self, size_bytes: int) -> Node | None:
         """Read a piece, or commit the capture. If it has the whole state, return a node with it."""
         reading = self.reading
         if reading is None:
@@ -368,7 +368,7 @@ class Node:
                 continue
             self.disk.write([item])
 
-    def restarted(self) -> "Node":
+    def restarted(self) -> Node:
         """A copy of this node, with a machine that is loaded from the disk and the log."""
         records = list(self.disk)
         machine = load(records) if records else StateMachine(level=LOWEST_LEVEL)
@@ -650,7 +650,7 @@ class Run:
         if applied.failure is None and not applied.duplicate:
             assert now_servable - servable <= set(applied.awake), "a theme was not woken"
 
-    def _check_events(self, applied: Applied, before: dict[int, "_Before"]) -> None:
+    def _check_events(self, applied: Applied, before: dict[int, _Before]) -> None:
         """Check that events alone tell which sessions exist, with their phases and revisions."""
         machine = self.machine
         newest = {session_id: one.revision for session_id, one in before.items()}

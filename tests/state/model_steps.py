@@ -190,7 +190,7 @@ _SHARING: tuple[str, ...] = (
 )
 _SHARING += ("take_turns", "take_turns", "take_turns", "keep_parked_ms", "keep_parked_ms")
 
-_WEIGHTS: dict[type[Operation] | type[Raw], float] = {
+_WEIGHTS: dict[type[Operation | Raw], float] = {
     New: 16,
     Append: 7,
     Replace: 5,

@@ -137,7 +137,7 @@ class Command:
 
     line: int
     text: str
-    children: tuple["Command", ...] = ()
+    children: tuple[Command, ...] = ()
 
     @property
     def name(self) -> str:
@@ -148,7 +148,7 @@ class Command:
         """Everything after the name."""
         return self.text[len(self.name) :].strip()
 
-    def childless(self) -> "Command":
+    def childless(self) -> Command:
         """Return the command itself. Raises ValueError for a command with children."""
         if self.children:
             raise ValueError(f"{self.name} has no commands inside")

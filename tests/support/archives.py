@@ -23,9 +23,7 @@ def pack(paths: Iterable[Path], archive: Path) -> None:
 def unpack(archive: Path | bytes, folder: Path) -> None:
     data = archive if isinstance(archive, bytes) else archive.read_bytes()
     with tarfile.open(fileobj=BytesIO(data)) as files:
-        # Debian 12's Python 3.11.2 has no filters.
-        files.extraction_filter = getattr(tarfile, "data_filter", None)
-        files.extractall(folder)  # noqa: S202 - our own archives
+        files.extractall(folder, filter="data")
 
 
 def unpack_commit(commit: str, folder: Path, *paths: str) -> None:

@@ -42,6 +42,6 @@ def inside(folder: Path) -> Iterator[bool]:
 def _take(lock: int) -> bool:
     try:
         os.lockf(lock, os.F_TLOCK, 0)
-    except (BlockingIOError, PermissionError):
+    except BlockingIOError, PermissionError:
         return False
     return True

@@ -104,7 +104,7 @@ def dev(
     sys.exit(status)
 
 
-async def _run(cluster: LocalCluster, seed: int | None, printer: "Printer") -> int:
+async def _run(cluster: LocalCluster, seed: int | None, printer: Printer) -> int:
     loop = asyncio.get_running_loop()
     stopping = asyncio.Event()
 

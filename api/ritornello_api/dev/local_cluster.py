@@ -111,8 +111,8 @@ class LocalNode:
     backoff_s: float = _BACKOFF_S
     statuses: list[int] = field(default_factory=list)  # exit statuses of the node's processes
     hopeless: int | None = None  # exit status after which the node is not restarted
-    watching: "asyncio.Task[None] | None" = None  # reads the log of the last process
-    restarting: "asyncio.Task[None] | None" = None
+    watching: asyncio.Task[None] | None = None  # reads the log of the last process
+    restarting: asyncio.Task[None] | None = None
 
     @property
     def url(self) -> str:
@@ -509,7 +509,7 @@ async def _is_ready(port: int) -> bool:
                 line = await reader.readline()
             finally:
                 writer.close()
-    except (OSError, TimeoutError, ValueError):
+    except OSError, TimeoutError, ValueError:
         return False
     return line.split(b" ")[1:2] == [b"200"]
 

@@ -9,7 +9,7 @@ if __name__ == "__main__":
     lock = os.open("server.lock", os.O_RDWR | os.O_CREAT, 0o600)
     try:
         os.lockf(lock, os.F_TLOCK, 0)
-    except (BlockingIOError, PermissionError):
+    except BlockingIOError, PermissionError:
         sys.exit()
     sys.modules["rich"] = None  # type: ignore[assignment]  # structlog would import it in vain
     from ritornello_api.folder.server import main  # slow, so import only with the lock

@@ -328,7 +328,7 @@ def _request(
     payload: StreamReader,
     protocol: web.RequestHandler,
     writer: AbstractStreamWriter,
-    task: "asyncio.Task[None]",
+    task: asyncio.Task[None],
 ) -> HttpRequest:
     """Make an `HttpRequest`. Called by aiohttp."""
     if message.upgrade:

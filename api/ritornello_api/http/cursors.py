@@ -21,7 +21,7 @@ def cursor_in(query: Mapping[str, str], *begin: int) -> tuple[int, ...]:
         return begin
     try:
         data = base64.b64decode(text.encode("ascii"), altchars=b"-_", validate=True)
-    except (UnicodeEncodeError, binascii.Error):
+    except UnicodeEncodeError, binascii.Error:
         data = b""
     if len(data) != 1 + len(begin) * _NUMBER_BYTES or data[0] != len(begin):
         raise bad_request("the cursor is invalid; leave it out to start with the first page")

@@ -97,7 +97,7 @@ class HttpListener:
             try:
                 # `loop.sock_accept` would lose a connection if it is cancelled at the same moment.
                 accepted, address = listening.accept()
-            except (BlockingIOError, InterruptedError, ConnectionAbortedError):
+            except BlockingIOError, InterruptedError, ConnectionAbortedError:
                 await _until_readable(listening)
             except OSError as error:
                 previous_problem = problem

@@ -63,13 +63,13 @@ class Server(web.Server):
         self._has_logged_limit = False
         self._extra: dict[Protocol, float] = {}  # start times of extra connections, oldest first
 
-    def __call__(self, host: str = "") -> "Protocol":
+    def __call__(self, host: str = "") -> Protocol:
         """Make the protocol of a new connection from a host."""
         protocol = Protocol(self, host)
         self.place(protocol)
         return protocol
 
-    def place(self, protocol: "Protocol") -> Problem | None:
+    def place(self, protocol: Protocol) -> Problem | None:
         """Count a connection.
 
         If a limit is reached, keep the connection as an extra one, and return the problem.
@@ -95,7 +95,7 @@ class Server(web.Server):
             return _too_many(f"{host} already has {settings.connections_per_host} connections")
         return None
 
-    def remove(self, protocol: "Protocol") -> None:
+    def remove(self, protocol: Protocol) -> None:
         """Stop counting a closed connection. May be called more than once."""
         self._extra.pop(protocol, None)
         if protocol.has_place:

@@ -25,8 +25,8 @@ class _Node(Generic[T]):
     """A node in the tree of templates: a segment, with the segments that may follow it."""
 
     name: str = ""  # name of the parameter, if the segment is one
-    following: "dict[str, _Node[T]]" = field(default_factory=dict)
-    parameter: "_Node[T] | None" = None
+    following: dict[str, _Node[T]] = field(default_factory=dict)
+    parameter: _Node[T] | None = None
     value: T | None = None
 
 

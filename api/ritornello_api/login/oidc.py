@@ -168,7 +168,7 @@ def _key_id(token: str) -> str | None:
     return jwt.get_unverified_header(token).get("kid")
 
 
-def _bound_key(key: "AllowedPublicKeys", token: str) -> "jwt.Key | AllowedPublicKeys":
+def _bound_key(key: AllowedPublicKeys, token: str) -> jwt.Key | AllowedPublicKeys:
     """The key, bound to the token's algorithm, because PyJWT 2.16 deprecates unbound keys.
 
     The provider's `PyJWK` is no substitute: it can reject an algorithm that fits the key.

@@ -58,7 +58,7 @@ class Followed(NamedTuple):
 class Reader:
     """A request that waits for output."""
 
-    found: Callable[["Reader", Followed | Refusal], object]
+    found: Callable[[Reader, Followed | Refusal], object]
     place: OutputPosition
     session_id: int = 0
     is_over: bool = False

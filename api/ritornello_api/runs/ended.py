@@ -43,7 +43,7 @@ class EndedRun:
     steps: Steps | None = None
 
     @classmethod
-    def of_session(cls, session: SessionView) -> "EndedRun | None":
+    def of_session(cls, session: SessionView) -> EndedRun | None:
         """The run of a session that is done; None if its data is not the result of a run."""
         run = returned(session)
         add_result(run, b"".join(session.chunks or ()))
@@ -51,7 +51,7 @@ class EndedRun:
         return cls(run) if is_run else None
 
     @classmethod
-    async def of_row(cls, row: rows.Run, function: str) -> "EndedRun":
+    async def of_row(cls, row: rows.Run, function: str) -> EndedRun:
         """The run in a row of the history."""
         details = row.details
         summary = row.summary

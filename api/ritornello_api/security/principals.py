@@ -37,7 +37,7 @@ class Themes:
     edges: tuple[int, ...]
 
     @classmethod
-    def of(cls, ranges: Iterable[tuple[int, int]]) -> "Themes":
+    def of(cls, ranges: Iterable[tuple[int, int]]) -> Themes:
         """Make a set from the first and last theme of each range, in any order."""
         edges: list[int] = []
         for first, last in sorted(ranges):

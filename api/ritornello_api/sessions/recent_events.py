@@ -138,7 +138,7 @@ class RecentEvents:
             step *= 2
         return bisect_left(batches, log_index, max(len(batches) - step, 0), key=itemgetter(0))
 
-    def changed(self) -> "asyncio.Future[None]":
+    def changed(self) -> asyncio.Future[None]:
         """A future that is done when there are new events; all streams share it."""
         if self._changed is None:
             self._changed = asyncio.get_running_loop().create_future()

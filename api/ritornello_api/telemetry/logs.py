@@ -135,7 +135,7 @@ def _dumps(line: Line, **_options: object) -> str:
     """Encode a line as ASCII. Values that JSON does not allow are converted to strings."""
     try:
         return json.dumps(line, default=str, allow_nan=False)
-    except (TypeError, ValueError):  # an invalid key, NaN, or a cycle
+    except TypeError, ValueError:  # an invalid key, NaN, or a cycle
         return json.dumps({str(name): str(value) for name, value in line.items()})
 
 

@@ -41,7 +41,7 @@ _SERVER_ERROR = 500
 class Tracing:
     """Creates a span for each answered request."""
 
-    def __init__(self, node_id: str, processor: "SpanProcessor") -> None:
+    def __init__(self, node_id: str, processor: SpanProcessor) -> None:
         """`processor` gets the spans. Raises ImportError if OpenTelemetry is missing."""
         from opentelemetry.sdk.resources import Resource  # noqa: PLC0415 - only if traces are on
         from opentelemetry.sdk.trace import TracerProvider  # noqa: PLC0415
@@ -101,7 +101,7 @@ class Tracing:
         parent = self._parent(headers)
         self._span(name, parent, round(seconds * 1e9), attributes, is_failed=is_failed)
 
-    def connection(self, headers: Mapping[str, str]) -> "ConnectionTrace":
+    def connection(self, headers: Mapping[str, str]) -> ConnectionTrace:
         """Trace the requests over a WebSocket; `headers` are from the request that opened it."""
         return ConnectionTrace(self, self._parent(headers))
 
@@ -121,14 +121,14 @@ class Tracing:
             async with asyncio.timeout(timeout_s):
                 await done.wait()
 
-    def _parent(self, headers: Mapping[str, str]) -> "Context":
+    def _parent(self, headers: Mapping[str, str]) -> Context:
         """The trace context in a request's headers, or an empty one if none is valid."""
         return self._extract({name: headers[name] for name in _PARENT if name in headers})
 
     def _span(
         self,
         name: str,
-        parent: "Context",
+        parent: Context,
         lasted_ns: int,
         attributes: Mapping[str, Any],
         *,
@@ -146,7 +146,7 @@ class Tracing:
 class ConnectionTrace:
     """Creates the spans of the requests over one WebSocket."""
 
-    def __init__(self, tracing: Tracing, parent: "Context") -> None:
+    def __init__(self, tracing: Tracing, parent: Context) -> None:
         self._tracing = tracing
         self._parent = parent
         self._begun: dict[int, tuple[type, int]] = {}  # requests in flight, by seq

@@ -58,7 +58,7 @@ class Counters(NamedTuple):
     lag_s: HistogramValues
 
     @classmethod
-    def read(cls, metrics: NodeMetrics, lag_s: HistogramValues) -> "Counters":
+    def read(cls, metrics: NodeMetrics, lag_s: HistogramValues) -> Counters:
         clocks_s = time.monotonic(), time.process_time()
         written_bytes = metrics.journal_written_bytes
         return cls(*clocks_s, written_bytes, metrics.commit_s, metrics.fsync_s, lag_s)

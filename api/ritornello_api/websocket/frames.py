@@ -236,7 +236,7 @@ class Codec:
             request: WebSocketRequest = self._decode_one(piece)
         except msgspec.ValidationError as error:
             return self._invalid_request(piece, with_choices(explained(error), WebSocketRequest))
-        except (msgspec.DecodeError, UnicodeDecodeError):
+        except msgspec.DecodeError, UnicodeDecodeError:
             # Assume an invalid text. With any other cause, the request's `seq` cannot be read
             # either, and `_invalid_request` raises.
             return self._invalid_request(piece, _NOT_UNICODE)

@@ -354,7 +354,7 @@ def _ignore(*_: object) -> None:
     """Do nothing: the connection is gone."""
 
 
-def _retrieve(done: "asyncio.Future[None]") -> None:
+def _retrieve(done: asyncio.Future[None]) -> None:
     """Read the exception, so that asyncio does not warn that it was never retrieved."""
     if not done.cancelled():
         done.exception()

@@ -341,7 +341,7 @@ class HistoryFile:
 
         with sqlite_errors(self._name, "open"):
             self._connection = connect(path or "history", "mode=rw" if path else "mode=memory")
-        if path is None:  # Python 3.13 and later warn if an open connection is dropped
+        if path is None:  # Python warns if an open connection is dropped
             weakref.finalize(self, self._connection.close)
 
         try:
@@ -399,7 +399,7 @@ class HistoryFile:
                 raise DamagedError(self._name, str(error)) from error
 
     @contextlib.contextmanager
-    def _transaction(self) -> Iterator["_Change"]:
+    def _transaction(self) -> Iterator[_Change]:
         with self._using("write") as connection:
             old = self._contents
             change = _Change(connection, old.covered, old.dropped, old.rows)
@@ -453,14 +453,14 @@ class HistoryFile:
         execute_many(connection, _insertion, ("details", 3), details)
         execute_many(connection, _addition, (), sums)
 
-    def _expire(self, change: "_Change", old_ms: int) -> None:
+    def _expire(self, change: _Change, old_ms: int) -> None:
         """Hide the runs that have ended before a time, and give up the gaps before it."""
         for gap in self.gaps():
             if gap.stop_ms < old_ms:
                 self._hide(change, gap.stop, gap.stop_ms)
         self._hide_runs(change, f"ending < {first_end_at(change.connection, self._blocks, old_ms)}")
 
-    def _hide_runs(self, change: "_Change", condition: str) -> None:
+    def _hide_runs(self, change: _Change, condition: str) -> None:
         """Hide the newest row that meets a condition, and all older rows."""
         last = change.connection.execute(
             f"SELECT ending, ended_ms FROM runs WHERE {condition} ORDER BY ending DESC LIMIT 1"
@@ -468,7 +468,7 @@ class HistoryFile:
         if last is not None:
             self._hide(change, last[0] + 1, last[1])
 
-    def _hide(self, change: "_Change", stop: int, stop_ms: int) -> None:
+    def _hide(self, change: _Change, stop: int, stop_ms: int) -> None:
         """Mark all rows before `stop` as dropped. `_drop_runs` deletes them later."""
         if stop <= change.dropped.stop:
             return

@@ -155,7 +155,7 @@ class Page(Struct, frozen=True):
     cursor: int | None
 
     @classmethod
-    def merged(cls, pages: "list[Page]") -> "Page":
+    def merged(cls, pages: list[Page]) -> Page:
         """Join pages that begin at the same position.
 
         Runs below the highest cursor are left out, because one search has not got that far.

@@ -13,7 +13,7 @@ class Span(Struct, frozen=True, array_like=True):
     start_ms: int
     stop_ms: int
 
-    def cut(self, other: "Span") -> "Span | None":
+    def cut(self, other: Span) -> Span | None:
         """The part that is in `other` too, if there is one."""
         first = self if self.start >= other.start else other
         last = self if self.stop <= other.stop else other
@@ -21,11 +21,11 @@ class Span(Struct, frozen=True, array_like=True):
             return None
         return Span(first.start, last.stop, first.start_ms, last.stop_ms)
 
-    def before(self, part: "Span") -> "Span":
+    def before(self, part: Span) -> Span:
         """The beginning of this span, up to `part`. The result may be empty."""
         return Span(self.start, part.start, self.start_ms, part.start_ms)
 
-    def from_start(self) -> "Span":
+    def from_start(self) -> Span:
         """This span and everything before it."""
         return Span(0, self.stop, 0, self.stop_ms)
 

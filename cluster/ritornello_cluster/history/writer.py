@@ -184,7 +184,7 @@ class HistoryThread:
     def run(self, job: Callable[[], WorkResult], then: Then) -> None:
         self._jobs.put((job, then))
 
-    def close(self) -> "asyncio.Future[None]":
+    def close(self) -> asyncio.Future[None]:
         """Close the file after all jobs, and end the thread."""
         self._jobs.put(None)
         return self._closed

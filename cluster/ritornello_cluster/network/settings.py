@@ -43,7 +43,7 @@ class Address(NamedTuple):
             return False
 
     @classmethod
-    def read(cls, text: str) -> "Address":
+    def read(cls, text: str) -> Address:
         """Parse the result of `str`."""
         host, _, port = text.rpartition(":")
         return cls(host.removeprefix("[").removesuffix("]"), int(port))

@@ -203,7 +203,7 @@ class CheckpointScan:
                     for row in cursor:
                         yield row
                         start = row[0] + 1
-            except (sqlite3.Error, UnicodeDecodeError):
+            except sqlite3.Error, UnicodeDecodeError:
                 next_id = self._next_readable(sql, start)
                 until = "the end" if next_id is None else f"{next_id:x}"
                 self.problems.append(f"{what} from {start:x} to {until} are unreadable")
@@ -232,7 +232,7 @@ class CheckpointScan:
         self._probes += 1
         try:
             self._connection.execute(f"{sql} LIMIT 1", (start,)).fetchall()
-        except (sqlite3.Error, UnicodeDecodeError):
+        except sqlite3.Error, UnicodeDecodeError:
             return False
         return True
 

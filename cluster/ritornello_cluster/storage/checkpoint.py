@@ -86,7 +86,7 @@ class CheckpointThread:
     def rollback(self, then: Done) -> None:
         self.ask(self._file.rollback, then)
 
-    def copy(self, then: Callable[["CheckpointCopy | StorageError"], None]) -> None:
+    def copy(self, then: Callable[[CheckpointCopy | StorageError], None]) -> None:
         """Copy the checkpoint, to send it to another member."""
         self._number += 1
         path = f"{self.path}{_COPY}{self._number}"
@@ -115,7 +115,7 @@ class CheckpointThread:
         """Replace the checkpoint with a verified copy. Rolls back an open transaction."""
         self.ask(lambda: self._file.replace(path), then)
 
-    def begin_arrival(self, size_bytes: int) -> "CheckpointArrival":
+    def begin_arrival(self, size_bytes: int) -> CheckpointArrival:
         self._number += 1
         return CheckpointArrival(self, f"{self.path}{_ARRIVAL}{self._number}", size_bytes)
 

@@ -47,7 +47,7 @@ _CODE = [
 
 def prepared_sessions(
     connection: sqlite3.Connection, path: str, bounds: Bounds
-) -> Generator[Prepared, None, None]:
+) -> Generator[Prepared]:
     """Yield all sessions of a checkpoint, in pieces. Do not write to the file meanwhile."""
     spans = _spans(connection)
     helper_count = min(cores(), HELPERS_MAX)
@@ -78,7 +78,7 @@ def _spans(connection: sqlite3.Connection) -> list[Span]:
 
 def _prepare_span(
     connection: sqlite3.Connection, span: Span, bounds: Bounds
-) -> Generator[Prepared, None, None]:
+) -> Generator[Prepared]:
     with contextlib.closing(read_sessions(connection, span)) as pieces:
         for piece in pieces:
             yield prepare(piece, bounds)

@@ -309,7 +309,7 @@ class App(AppBase):
 
     def worker(
         self, concurrency: int | None = None, options: WorkerOptions | None = None
-    ) -> "FunctionWorker":
+    ) -> FunctionWorker:
         """Create a worker for this app's handlers and functions, `concurrency` calls at a time.
 
         It runs `async def` functions on the caller's event loop, and `def` functions in threads.
@@ -414,7 +414,7 @@ async def _wait_for_choice(
             return questions.choice_in(answer)
         close = partial(open_questions.close, activation, number)
         return await as_step(activation.definition.access, questions.CLOSE, close, (number,))
-    except (asyncio.CancelledError, Cancelled):
+    except asyncio.CancelledError, Cancelled:
         if activation.is_open and activation.scheduler.failure is None:
             activation.questions.discard(number)
         raise

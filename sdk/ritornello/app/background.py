@@ -28,7 +28,7 @@ def watched(backend: AppBackend, noun: str) -> Iterator[None]:
             watchdog = Watchdog(backend)
     try:
         yield
-    except (Exception, SystemExit):
+    except Exception, SystemExit:
         log.exception(
             "the worker of this program has failed, and takes no more %ss",
             noun,

@@ -101,7 +101,7 @@ class HandlerDefinition(JobDefinition):
                 return "payload" + differing_field(old, new)
         return None
 
-    def replace(self, before: "HandlerDefinition", *, has_worker: bool) -> None:
+    def replace(self, before: HandlerDefinition, *, has_worker: bool) -> None:
         """Replace an earlier definition of the same handler, as a repeated notebook cell does."""
         if not self.origin.is_again(before.origin):
             raise ValueError(

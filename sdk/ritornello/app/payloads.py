@@ -2,6 +2,7 @@
 
 import inspect
 import sys
+from annotationlib import Format
 from collections.abc import Callable, Collection, Iterable, Sequence
 from contextlib import suppress
 from functools import partial, wraps
@@ -19,13 +20,8 @@ from ritornello.verdicts import Park, Verdict
 
 _log = Log("ritornello.worker")
 
-if sys.version_info >= (3, 14):
-    from annotationlib import Format
-
-    # Annotations, such as `Session`, may be imported only for type checkers.
-    signature_of = partial(inspect.signature, annotation_format=Format.FORWARDREF)
-else:
-    signature_of = inspect.signature
+# Annotations, such as `Session`, may be imported only for type checkers.
+signature_of = partial(inspect.signature, annotation_format=Format.FORWARDREF)
 
 
 def payload_type_of(
@@ -141,7 +137,7 @@ def result_type_of(call: Callable[..., Any], *, is_batch: bool) -> object:
         return Any
     try:
         kinds = _members_of(_evaluate(annotation, call))
-    except (AttributeError, NameError, TypeError):  # it may be valid only for type checkers
+    except AttributeError, NameError, TypeError:  # it may be valid only for type checkers
         return Any
 
     if is_batch:

@@ -130,7 +130,7 @@ class App(AppBase):
 
     def worker(
         self, concurrency: int | None = None, options: WorkerOptions | None = None
-    ) -> "FunctionWorker":
+    ) -> FunctionWorker:
         """Create a worker for this app's handlers and functions, `concurrency` calls at a time.
 
         It runs `def` functions in threads, and `async def` functions on an event loop of its own.

@@ -20,13 +20,13 @@ T = TypeVar("T")
 @overload
 def blocking(
     method: Callable[Concatenate[LoopHandler[T, R], A], Coroutine[Any, Any, LoopJob[R]]],
-) -> Callable[Concatenate["TypedHandler[T, R]", A], Job[R]]: ...
+) -> Callable[Concatenate[TypedHandler[T, R], A], Job[R]]: ...
 
 
 @overload
 def blocking(
     method: Callable[Concatenate[LoopHandler[T, R], A], Coroutine[Any, Any, list[LoopJob[R]]]],
-) -> Callable[Concatenate["TypedHandler[T, R]", A], list[Job[R]]]: ...
+) -> Callable[Concatenate[TypedHandler[T, R], A], list[Job[R]]]: ...
 
 
 def blocking(method: Callable[..., Coroutine[Any, Any, Any]]) -> Any:
@@ -49,12 +49,12 @@ class TypedHandler(TypedHandlerBase[T], Generic[T, R]):
         return returned
 
     @property
-    def aio(self) -> "LoopHandler[T, R]":
+    def aio(self) -> LoopHandler[T, R]:
         """This handler for producers with an event loop: `await ship.aio.new(order)`."""
         return cast("LoopHandler[T, R]", self._in_style(is_async=True))
 
     @property
-    def sync(self) -> "TypedHandler[T, R]":
+    def sync(self) -> TypedHandler[T, R]:
         """This handler for producers without an event loop: `ship.sync.new(order)`."""
         return cast("TypedHandler[T, R]", self._in_style(is_async=False))
 

@@ -1,7 +1,8 @@
 """Handlers with a payload, which can create their own sessions."""
 
 from collections.abc import Callable, Coroutine, Iterable, Mapping, Sequence
-from types import GenericAlias, SimpleNamespace
+from inspect import markcoroutinefunction
+from types import SimpleNamespace
 from typing import TYPE_CHECKING, Any, ClassVar, Generic, Literal, TypeVar, cast, get_args
 
 from ritornello import fields as build
@@ -9,7 +10,6 @@ from ritornello.app.client import trace_for
 from ritornello.app.handler_definition import HandlerDefinition
 from ritornello.app.parts import AppParts
 from ritornello.common.times import seconds_of
-from ritornello.common.unawaited import coroutine_function
 from ritornello.fields import Seconds, Theme
 from ritornello.functions.calling.creation import First, Start
 from ritornello.functions.calling.job import (
@@ -31,23 +31,18 @@ from ritornello.values.encoding import name_of, set_type_of_answer
 from ritornello.values.writers import MakesHandles
 from ritornello.verdicts import Park, Verdict
 
-T = TypeVar("T")
-
 if TYPE_CHECKING:
-    import typing_extensions
-
     import ritornello.sync
 
-    R = typing_extensions.TypeVar("R", default=Any)  # so `TypedHandler[Order]` is a valid type
-else:
-    R = TypeVar("R")
+T = TypeVar("T")
+R = TypeVar("R", default=Any)  # so `TypedHandler[Order]` is a valid type
 
 JobConflict = Literal["compare", "return_existing", "reject"]
 _CONFLICTS = get_args(JobConflict)
 
 # The class of each style, by `is_async` and `is_batch`. Subclasses add themselves, to avoid a
 # circular import.
-KINDS: dict[tuple[bool, bool], type["TypedHandlerBase[Any]"]] = {}
+KINDS: dict[tuple[bool, bool], type[TypedHandlerBase[Any]]] = {}
 
 
 class TypedHandlerBase(CallerBase, MakesHandles, TakesPayload[T]):
@@ -57,9 +52,6 @@ class TypedHandlerBase(CallerBase, MakesHandles, TakesPayload[T]):
     _is_batch: ClassVar[bool] = False
     _definition: HandlerDefinition  # type: ignore[mutable-override]  # it is never replaced
     _job_class: ClassVar[Any]
-
-    # Before Python 3.13, `Generic` would insist on the result's type.
-    __class_getitem__ = classmethod(GenericAlias)  # type: ignore[var-annotated]
 
     def __init_subclass__(cls) -> None:
         super().__init_subclass__()
@@ -222,16 +214,16 @@ class TypedHandler(TypedHandlerBase[T], Generic[T, R]):
         return coroutine
 
     @property
-    def aio(self) -> "TypedHandler[T, R]":
+    def aio(self) -> TypedHandler[T, R]:
         """This handler for producers with an event loop: `await ship.aio.new(order)`."""
         return cast("TypedHandler[T, R]", self._in_style(is_async=True))
 
     @property
-    def sync(self) -> "ritornello.sync.TypedHandler[T, R]":
+    def sync(self) -> ritornello.sync.TypedHandler[T, R]:
         """This handler for producers without an event loop: `ship.sync.new(order)`."""
         return cast("ritornello.sync.TypedHandler[T, R]", self._in_style(is_async=False))
 
-    @coroutine_function
+    @markcoroutinefunction
     @must_await
     async def new(
         self,
@@ -281,7 +273,7 @@ class TypedHandler(TypedHandlerBase[T], Generic[T, R]):
             (job,) = await start.runs([first], (key, payload), {}, self._job)
         return job
 
-    @coroutine_function
+    @markcoroutinefunction
     @must_await
     async def new_many(
         self,

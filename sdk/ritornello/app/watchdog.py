@@ -37,7 +37,7 @@ _Fields = dict[str, Any]  # `urls`, `token`, `trust`, and the connection of each
 class Watchdog:
     """Starts the watchdog process from the worker, and keeps it informed."""
 
-    def __init__(self, backend: "AppBackend") -> None:
+    def __init__(self, backend: AppBackend) -> None:
         """Start the process. Raises OSError."""
         import subprocess  # noqa: PLC0415 - the script does not need it
 
@@ -74,7 +74,7 @@ def limit_send_wait(sender: socket.socket) -> None:
         sender.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, _SEND_BYTES)
 
 
-def tell_cluster(backend: "AppBackend", tell: "Callable[[_Fields], None]") -> "Callable[[], None]":
+def tell_cluster(backend: AppBackend, tell: Callable[[_Fields], None]) -> Callable[[], None]:
     """Keep another process informed of how to reach the cluster, and of this one's connections.
 
     Returns a function that stops passing on new tokens.
@@ -84,7 +84,7 @@ def tell_cluster(backend: "AppBackend", tell: "Callable[[_Fields], None]") -> "C
     def on_connected(link: int, addresses: str, name: str) -> None:
         tell({str(link): name and f"{name} {addresses}"})
 
-    def renew(token: "Callable[[], str | None]") -> None:
+    def renew(token: Callable[[], str | None]) -> None:
         while not stopped.is_set():
             with suppress(Exception):  # the client reports the error
                 tell({"token": token()})
@@ -102,7 +102,7 @@ def tell_cluster(backend: "AppBackend", tell: "Callable[[_Fields], None]") -> "C
     return stopped.set
 
 
-def backend_of(fields: _Fields) -> "AppBackend":
+def backend_of(fields: _Fields) -> AppBackend:
     """The cluster that `tell_cluster` has described."""
     import ssl  # noqa: PLC0415 - only after a death
 
@@ -119,7 +119,7 @@ def backend_of(fields: _Fields) -> "AppBackend":
     return AppBackend(fields["urls"], fields.get("token"), tls, Options(), None, Secrets(None))
 
 
-def _trust_of(tls: "ssl.SSLContext | None") -> tuple[str, int] | None:
+def _trust_of(tls: ssl.SSLContext | None) -> tuple[str, int] | None:
     """The authorities that the worker trusts, and its flags for verifying certificates."""
     if tls is None:
         return None

@@ -167,7 +167,7 @@ class WorkerShell(Generic[A]):
         """Whether the worker takes runs."""
         return self._presence is not None and not self._is_stopped
 
-    def _renew(self) -> "Future[bool] | None":
+    def _renew(self) -> Future[bool] | None:
         """Renew the worker's record now, if it runs."""
         return None if self._presence is None else self._presence.renew()
 

@@ -286,7 +286,7 @@ class Channel(virtual.Channel):
             envelope["properties"]["delivery_info"]["redelivered"] = bool(view.history)
             message = self.Message(envelope, channel=self)
             delivery.is_in_group = bool(message.headers.get("group"))
-        except (ValueError, LookupError, TypeError, AttributeError):
+        except ValueError, LookupError, TypeError, AttributeError:
             delivery.park("its data is not a message of Celery")
             return None
 

@@ -66,7 +66,7 @@ class Context:
             raise ContextError(f"{self.ca_file} {error}") from None
         except (OSError, RuntimeError) as error:  # ssl.SSLError is an OSError
             raise ContextError(f"{self.ca_file}: {_why(error)}") from error
-        # By default, Python 3.13 and later refuse the CAs that `openssl req -x509` makes, because
+        # By default, Python refuses the CAs that `openssl req -x509` makes, because
         # they do not state their key usage. Nodes and other programs accept them.
         context.verify_flags &= ~ssl.VERIFY_X509_STRICT
         context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN  # the CA may be an intermediate

@@ -89,7 +89,7 @@ class Command(click.Group):
         except click.ClickException as error:
             self._explain_misplaced_option(error).show(sys.stderr)
             sys.exit(error.exit_code)
-        except (KeyboardInterrupt, click.Abort):
+        except KeyboardInterrupt, click.Abort:
             sys.exit(INTERRUPTED)
         except tuple(kind for kind, _ in STATUSES) as error:
             output.discard_output()

@@ -16,7 +16,7 @@ from ritornello.common.log import Log
 resets: list[Callable[[], object]] = []  # called once in each child
 
 _pid = os.getpid()
-_locks: "dict[int, threading.RLock]" = {}  # by process, because a child may inherit a held lock
+_locks: dict[int, threading.RLock] = {}  # by process, because a child may inherit a held lock
 
 
 def notice() -> None:

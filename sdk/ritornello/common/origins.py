@@ -28,7 +28,7 @@ class Origin:
         """The file and line, for errors."""
         return f"{self.file}:{self.line}" if self.line else self.file
 
-    def is_again(self, before: "Origin") -> bool:
+    def is_again(self, before: Origin) -> bool:
         """Whether this is the same function again, from a reloaded module or a repeated cell."""
         is_new = self.execution is not None and self.execution is not before.execution
         return is_new and self.name == before.name

@@ -2,7 +2,6 @@
 
 import asyncio
 import inspect
-import sys
 from collections.abc import Callable, Coroutine
 from contextvars import ContextVar
 from functools import wraps
@@ -45,23 +44,12 @@ def handler_must_await(
         return note_call(method(*args, **kwargs), name)
 
     _originals[call] = method
-    return coroutine_function(call)
+    return inspect.markcoroutinefunction(call)  # mocks and frameworks await no other wrapper
 
 
 def without_await_check(method: F) -> F:
     """A method without `handler_must_await`, for a blocking call, which needs no `await`."""
     return cast("F", _originals.get(method, method))
-
-
-def coroutine_function(call: F) -> F:
-    """Decorator: mark a wrapper that returns a coroutine. Mocks and frameworks await no other."""
-    if sys.version_info >= (3, 12):
-        inspect.markcoroutinefunction(call)
-    else:
-        function: Any = call
-        code = function.__code__
-        function.__code__ = code.replace(co_flags=code.co_flags | inspect.CO_COROUTINE)
-    return call
 
 
 def watch_calls() -> Calls:

@@ -53,7 +53,7 @@ _LEFT_OPEN_BY_HANDLER = (
 )
 
 # The thread for the async ORM calls that a function makes between its steps.
-_between_steps: ContextVar["_OrmThread | None"] = ContextVar("ritornello_orm", default=None)
+_between_steps: ContextVar[_OrmThread | None] = ContextVar("ritornello_orm", default=None)
 _of_thread = threading.local()
 
 
@@ -141,7 +141,7 @@ def is_outage(error: BaseException) -> bool:
 
 
 @contextmanager
-def _request() -> Iterator["_OrmThread | None"]:
+def _request() -> Iterator[_OrmThread | None]:
     """Treat connections as in a request. In an event loop, gives the thread for ORM calls."""
     if running_loop() is None:
         with shared_connection.as_guest():

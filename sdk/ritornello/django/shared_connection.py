@@ -26,7 +26,7 @@ _SAVEPOINT = "SAVEPOINT ritornello"
 
 Execute = Callable[..., Any]
 
-_hosts: dict[str, "Host"] = {}  # by alias
+_hosts: dict[str, Host] = {}  # by alias
 
 
 def notice(connection: BaseDatabaseWrapper, **_: object) -> None:

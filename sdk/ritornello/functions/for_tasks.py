@@ -96,7 +96,7 @@ class QueuedTask(ABC):
         """The pause after this many failures in a row. None if the queue's policy decides."""
 
     @abstractmethod
-    async def on_last_timeout(self, held: "HeldRun", reason: str) -> None:
+    async def on_last_timeout(self, held: HeldRun, reason: str) -> None:
         """Called before the run is given up after a timeout."""
 
     async def timed_out(self, definition: Definition, run_backend: RunBackend, reason: str) -> None:

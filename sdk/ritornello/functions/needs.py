@@ -29,7 +29,7 @@ _WAIT_S = 5.0  # the time before the worker takes work anyway
 _WARN_EVERY_S = 60.0  # the time between log lines
 
 # Set when an attempt begins: a connection may time out after the service has responded.
-_unmet: ContextVar["Need | None"] = ContextVar("ritornello_unmet", default=None)
+_unmet: ContextVar[Need | None] = ContextVar("ritornello_unmet", default=None)
 
 
 class Need(Hooks):

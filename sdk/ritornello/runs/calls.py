@@ -135,7 +135,7 @@ class Argument:
         try:
             call = own_call(call)
             pending = self._decode(msgspec.json.encode((call.args, call.kwargs)).decode())
-        except (RecursionError, ValueError):  # nested too deeply
+        except RecursionError, ValueError:  # nested too deeply
             return "large"
 
         # The decoder has turned each matching number into the searched text, so only texts need to

@@ -26,6 +26,6 @@ def utc(at_ms: int) -> str:
     """Format a time in UTC (RFC 3339). Times outside the years 1 to 9999 are described."""
     try:
         moment = datetime.fromtimestamp(at_ms / 1000, UTC)
-    except (OSError, OverflowError, ValueError):
+    except OSError, OverflowError, ValueError:
         return "after the year 9999" if at_ms > 0 else "before the year 1"
     return moment.isoformat(sep=" ", timespec="seconds").removesuffix("+00:00") + "Z"

@@ -60,7 +60,7 @@ class OpenRun:
         self.steps = Steps(session.id, session.messages or (), now_ms)
 
     @classmethod
-    def of(cls, session: Session) -> "OpenRun":
+    def of(cls, session: Session) -> OpenRun:
         """Read a session that is not done, in one piece. Raises TypeError if it is not a run."""
         chunks = session.chunks or ()
         call = call_of(chunks[0]) if chunks else None

@@ -282,6 +282,6 @@ def _leads(url: str) -> bool:
     try:
         with urllib.request.urlopen(f"{url}/v1/cluster", timeout=_ASK_S) as answer:  # noqa: S310 - http
             view = json.load(answer)
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return False
     return bool(view["leader"] == view["node"] and view["is_ready"])

@@ -41,7 +41,7 @@ class Fault:
 
     def __init__(
         self,
-        faults: "Faults",
+        faults: Faults,
         kind: Kind,
         *,
         answers: int | None,

@@ -257,7 +257,7 @@ class _Conversation:
             else:
                 _abort(self._request.transport)
 
-    async def _flush(self, writing: "asyncio.Task[_Close]") -> None:
+    async def _flush(self, writing: asyncio.Task[_Close]) -> None:
         joined = asyncio.ensure_future(self._outgoing.join())
         await asyncio.wait((joined, writing), return_when=asyncio.FIRST_COMPLETED)
         joined.cancel()
@@ -295,7 +295,7 @@ class _Conversation:
             await _until(due_s)
             try:
                 await _send(self._client_ws, message)
-            except (ConnectionError, RuntimeError):
+            except ConnectionError, RuntimeError:
                 return 0, ""
             finally:
                 self._outgoing.task_done()
@@ -329,7 +329,7 @@ def _forwarded(headers: Mapping[str, str]) -> list[tuple[str, str]]:
     return [(key, value) for key, value in headers.items() if key.lower() not in _HOP]
 
 
-def _result(task: "asyncio.Task[_Close]") -> _Close:
+def _result(task: asyncio.Task[_Close]) -> _Close:
     """Return the close code from the task that reads one side, or 0 after an error."""
     return (0, "") if task.cancelled() or task.exception() is not None else task.result()
 
@@ -356,7 +356,7 @@ def _decode(message: WSMessage) -> list[dict[str, Any]]:
     """Decode the messages of a frame. Empty for an invalid frame: the receiver will refuse it."""
     try:
         decoded = _DECODERS[message.type](message.data)
-    except (KeyError, msgspec.DecodeError, UnicodeDecodeError):  # KeyError: a ping or a pong
+    except KeyError, msgspec.DecodeError, UnicodeDecodeError:  # KeyError: a ping or a pong
         return []
     messages = decoded if isinstance(decoded, list) else [decoded]
     return [fields for fields in messages if isinstance(fields, dict)]

@@ -64,7 +64,7 @@ def ahead_ms(time: Seconds, name: str, now_ms: int) -> int:
 class ClockDriver:
     """Advances a server's clock for all running apps. Its coroutines run in the server's thread."""
 
-    def __init__(self, server: "MemoryServer") -> None:
+    def __init__(self, server: MemoryServer) -> None:
         self.server = server
         self.apps: list[RunningBase[Any]] = []
         self.nouns: dict[int, str] = {}  # "run" or "session", for each theme that apps have had
@@ -129,7 +129,7 @@ class _TestCalls(Calls):
     `follow` does not advance the test's clock, so it would wait for ever for a sleeping run.
     """
 
-    def __init__(self, server: "MemoryServer") -> None:
+    def __init__(self, server: MemoryServer) -> None:
         super().__init__(Options())
         self._server = server
         # By run: its output's cursor and the test's time, and since when neither has changed.
@@ -158,7 +158,7 @@ class RunningBase(Generic[A]):
     def __init__(
         self,
         app: A,
-        server: "LocalServer",
+        server: LocalServer,
         *,
         schedules: bool | Iterable[object],
         concurrency: int | None = None,

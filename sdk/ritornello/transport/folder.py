@@ -239,7 +239,7 @@ def _is_locked(folder: Path) -> bool:
     with open(folder / "server.lock", "ab", opener=_open_private) as lock:
         try:
             os.lockf(lock.fileno(), os.F_TEST, 0)
-        except (BlockingIOError, PermissionError):
+        except BlockingIOError, PermissionError:
             return True
     return False
 

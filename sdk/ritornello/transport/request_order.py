@@ -41,7 +41,7 @@ _OVER = (LeaseLost, SessionNotFound, WrongPhase)
 class RequestOrder:
     """Orders the requests of held sessions by the rules above."""
 
-    def __init__(self, host: "Consumer") -> None:
+    def __init__(self, host: Consumer) -> None:
         self._host = host
 
     # From callers

@@ -68,7 +68,7 @@ class Request:
     _: KW_ONLY
     op: str = field(init=False)
     is_unsafe_to_retry: bool = False  # if its answer is lost, a repeat could do it twice
-    held: "tuple[Held, ...]" = ()  # the request's sessions; several only for a transaction
+    held: tuple[Held, ...] = ()  # the request's sessions; several only for a transaction
     is_verdict: bool = False
     lends_slot: bool = False  # the work is over, so credit follows this verdict: see `slots`
     waits_for_room: bool = True  # whether to retry while a temporary limit refuses the request
@@ -104,13 +104,13 @@ class Request:
     # The answer sets the next three fields. After a failure, `failure_numbers` has the number
     # of failures of each session, including the current failure.
     failure_numbers: tuple[int, ...] = ()
-    given: "list[tuple[Held, SessionView | None]]" = field(default_factory=list)
+    given: list[tuple[Held, SessionView | None]] = field(default_factory=list)
     results: list[Result] = field(default_factory=list)
 
     def __post_init__(self) -> None:
         self.op = self.fields["op"]
 
-    def take_given(self) -> "list[Held]":
+    def take_given(self) -> list[Held]:
         """Return the sessions in `given`, and clear it, because the caller no longer needs it."""
         given, self.given = self.given, []
         if self.op == "resume":
@@ -161,7 +161,7 @@ class Held:
     changes were done.
     """
 
-    consumer: "Consumer"  # call its methods in the core's thread
+    consumer: Consumer  # call its methods in the core's thread
     id: str
     epoch: int
     revision: int  # last known revision
@@ -236,7 +236,7 @@ class Held:
         self.claims += times
         self.claims_until_s = until_s
 
-    def take_over(self, new: "Held") -> None:
+    def take_over(self, new: Held) -> None:
         """Go on in a later epoch, with the same users and watchers."""
         self.epoch = new.epoch
         self.revision = new.revision

@@ -167,7 +167,7 @@ def type_of_answer(call: Callable[..., Any]) -> Any:  # noqa: ANN401 - any type
     call = getattr(call, "__func__", call)  # unwrap a bound method
     try:
         return _answers[call]
-    except (KeyError, TypeError):  # TypeError: `call` is not hashable
+    except KeyError, TypeError:  # TypeError: `call` is not hashable
         kind = _type_of_answer(call)
     with suppress(TypeError):
         _answers[call] = kind
@@ -188,7 +188,7 @@ def _type_of_answer(call: Callable[..., Any]) -> Any:  # noqa: ANN401 - any type
         call = type(call).__call__
     try:
         kind = get_type_hints(call, include_extras=True).get("return", Any)
-    except (NameError, TypeError):  # ignored, because the function may be from a library
+    except NameError, TypeError:  # ignored, because the function may be from a library
         return Any
 
     if get_origin(kind) in {Awaitable, Coroutine}:

@@ -48,7 +48,7 @@ class Shape(NamedTuple):
     def allows(self, tags: Mapping[str, bytes]) -> bool:
         return all(tags[key] in values for key, values in self.tags.items() if key in tags)
 
-    def could_take(self, other: "Shape") -> bool:
+    def could_take(self, other: Shape) -> bool:
         """Whether this class could accept JSON that is meant for the other."""
         shared_tags = self.tags.keys() & other.tags.keys()
         if any(self.tags[key].isdisjoint(other.tags[key]) for key in shared_tags):

@@ -101,7 +101,6 @@ def _ended_children() -> object:
     if sys.platform != "win32":
         usage = resource.getrusage(resource.RUSAGE_CHILDREN)
         # The usage lacks a subprocess that nobody waits for, as after `os.popen`.
-        if hasattr(os, "waitid"):  # macOS has it from Python 3.13 on
-            with suppress(ChildProcessError):
-                zombie = os.waitid(os.P_ALL, 0, os.WEXITED | os.WNOHANG | os.WNOWAIT)
+        with suppress(ChildProcessError):
+            zombie = os.waitid(os.P_ALL, 0, os.WEXITED | os.WNOHANG | os.WNOWAIT)
     return usage, zombie

@@ -47,7 +47,7 @@ class Capture:
 
     def __init__(
         self,
-        change_tracker: "ChangeTracker",
+        change_tracker: ChangeTracker,
         header: Item,
         deleted: dict[Record, None],
         pending: list[dict[Record, None]] | None,

@@ -140,7 +140,7 @@ class GroupQueues:
             group.rank = None
         self._update_queues()
 
-    def set_turn(self, name: str, turn: "Turn | None") -> None:
+    def set_turn(self, name: str, turn: Turn | None) -> None:
         """Set the last turn of a group, or forget it."""
         if turn is None:
             self.turns.pop(name)
@@ -148,7 +148,7 @@ class GroupQueues:
             self.turns.put(name, turn)
         self._update_queue(name, self._open(name))
 
-    def set_pace(self, name: str, pace: "Pace | None") -> None:
+    def set_pace(self, name: str, pace: Pace | None) -> None:
         """Set the pace of a group, or forget it."""
         if pace is None:
             self.paces.pop(name)
@@ -233,7 +233,7 @@ class GroupQueues:
             self.by_name.pop(name)
 
 
-def _rank(place: int, turn: "Turn | None") -> int:
+def _rank(place: int, turn: Turn | None) -> int:
     """The item of `GroupQueues.ranks` for an item of the theme's queue."""
     priority = place >> 2 * _ID_BITS
     due_ms = place >> _ID_BITS & _ID_MASK

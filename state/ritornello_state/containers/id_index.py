@@ -37,7 +37,7 @@ class IdIndex:
         return self._closed + len(self._tail)
 
     @property
-    def parts(self) -> "list[array[int]]":
+    def parts(self) -> list[array[int]]:
         return self._blocks
 
     def append(self, session_id: int) -> None:

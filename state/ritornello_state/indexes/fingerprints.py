@@ -66,7 +66,7 @@ class Fingerprints:
             previous = entry >> _ID_BITS
         return twins
 
-    def _open_bucket(self, fingerprint: int) -> "array[int]":
+    def _open_bucket(self, fingerprint: int) -> array[int]:
         bucket = self.buckets.get(fingerprint >> _ENTRY_BITS)
         if bucket is None:
             bucket = array("Q")
@@ -96,6 +96,6 @@ def _entry(fingerprint: int, session_id: int) -> int:
     return (fingerprint & _ENTRY_MASK) << _ID_BITS | session_id
 
 
-def _matches(bucket: "array[int]", position: int, fingerprint: int) -> bool:
+def _matches(bucket: array[int], position: int, fingerprint: int) -> bool:
     """Whether the bucket has an entry with this fingerprint at this position."""
     return position < len(bucket) and bucket[position] >> _ID_BITS == fingerprint & _ENTRY_MASK

@@ -21,7 +21,7 @@ class _Part:
 
     __slots__ = ("ids", "times")
 
-    def __init__(self, times: "array[int]", ids: "array[int]") -> None:
+    def __init__(self, times: array[int], ids: array[int]) -> None:
         self.times = times
         self.ids = ids
 

@@ -51,7 +51,7 @@ class Ratio(enum.Enum):
 class Line:
     cents: int
     title: str = ""
-    parts: "list[Line]" = field(default_factory=list)
+    parts: list[Line] = field(default_factory=list)
 
 
 @attrs.define
@@ -88,7 +88,7 @@ class Model(pydantic.BaseModel):
 
 
 class Tree(pydantic.BaseModel):
-    a: "Tree | None" = None
+    a: Tree | None = None
 
     @pydantic.model_validator(mode="before")
     @classmethod

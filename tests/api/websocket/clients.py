@@ -76,7 +76,7 @@ class Client:
         """Like `error`, but None if the server has closed the connection."""
         try:
             return await self.error(op, **fields)
-        except (Closed, ConnectionError):
+        except Closed, ConnectionError:
             return None
 
     async def answer(self, seq: int) -> dict[str, Any]:

@@ -737,7 +737,7 @@ class Raw:
         return self.writer.transport
 
     @classmethod
-    async def connect(cls, node: Running) -> "Raw":
+    async def connect(cls, node: Running) -> Raw:
         reader, writer = await asyncio.open_connection("127.0.0.1", node.port, limit=MIB)
         raw_socket: socket.socket = writer.get_extra_info("socket")
         raw_socket.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 64 * 1024)
@@ -750,7 +750,7 @@ class Raw:
         return cls(reader, writer)
 
     @classmethod
-    async def holding_a_session(cls, node: Running) -> tuple["Raw", dict[str, Any]]:
+    async def holding_a_session(cls, node: Running) -> tuple[Raw, dict[str, Any]]:
         """Connect, and create a session with the `seq` 1."""
         raw = await cls.connect(node)
         raw.send({"op": "new", "seq": 1, "theme": THEME})

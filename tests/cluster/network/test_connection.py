@@ -156,7 +156,7 @@ class Side:
         wire.calls, wire.parts = [], []
 
     @classmethod
-    def opened(cls, settings: TransportSettings = SETTINGS) -> "Side":
+    def opened(cls, settings: TransportSettings = SETTINGS) -> Side:
         side = cls(settings=settings)
         side.shake()
         return side

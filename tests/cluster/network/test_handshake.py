@@ -299,6 +299,6 @@ def test_arbitrary_messages_never_complete_a_handshake(messages: list[bytes], ro
     for message in messages:
         try:
             shake.receive(message)
-        except (Refused, RefusedByPeer):
+        except Refused, RefusedByPeer:
             break
     assert not shake.is_done

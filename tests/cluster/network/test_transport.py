@@ -8,7 +8,6 @@ import logging
 import os
 import resource
 import socket
-import sys
 import time
 from collections import Counter
 from concurrent.futures import Future
@@ -329,9 +328,6 @@ async def test_a_stalled_event_loop_drops_no_peer() -> None:
 
 
 async def test_the_send_buffer_for_a_peer_that_does_not_read_is_limited() -> None:
-    has_bug = (3, 12) <= sys.version_info < (3, 12, 9) or (3, 13) <= sys.version_info < (3, 13, 2)
-    if has_bug and isinstance(asyncio.get_running_loop(), asyncio.SelectorEventLoop):
-        pytest.skip("this asyncio never pauses `writelines` (CVE-2024-12254); nodes run on uvloop")
     settings = settings_with(send_buffer_bytes=4 * 1024 * 1024)
     async with dialed_by_a_stranger(settings) as (b, stranger):
         await stranger.shake(handshake(Role.DIALER, "a"))

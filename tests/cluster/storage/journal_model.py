@@ -36,13 +36,13 @@ class Model:
     def holds(self, index: int, term: int) -> bool:
         return (index, term) in {self.base, *(entry[1:] for entry in self.entries)}
 
-    def after(self, records: Iterable[Record]) -> "Model":
+    def after(self, records: Iterable[Record]) -> Model:
         model = self
         for record in records:
             model = model._after(record)
         return model
 
-    def _after(self, record: Record) -> "Model":
+    def _after(self, record: Record) -> Model:
         match record:
             case Entry(index, term, command):
                 return replace(self, entries=(*self.entries, (command, index, term)))

@@ -70,7 +70,7 @@ def app(ritornello_server):
     return ritornello.sync.App(ritornello_server.url)
 
 
-def ship(_session: "Session", order: "Order"):
+def ship(_session: Session, order: Order):
     return Finish(order, keep="1h")
 
 
@@ -110,14 +110,14 @@ def test_the_annotation_is_found_behind_wrappers(app):
         return ship(first, second)
 
     class Shipper:
-        def __call__(self, session, order: "Order"): ...
+        def __call__(self, session, order: Order): ...
 
     for theme, call in enumerate((renaming, partial(ship), Shipper(), Shipper().__call__)):
         with pytest.raises(TypeError, match="missing required field `address`"):
             app.handler(theme)(call).new({})
 
 
-def unknown(session, order: "Session"): ...
+def unknown(session, order: Session): ...
 
 
 def only_payload(order: Order): ...

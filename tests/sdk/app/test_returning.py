@@ -95,7 +95,7 @@ def test_a_result_that_cannot_be_stored_parks_the_job(app, handle_one, caplog, r
 def test_a_result_must_fit_the_annotation_without_its_verdicts(
     app, handle_one, price, phase, batch
 ):
-    def label(_session) -> "Label | Verdict | None":
+    def label(_session) -> Label | Verdict | None:
         return Label(price)
 
     def labels(_sessions) -> list[Label | Later | Store] | Remove:
@@ -137,7 +137,7 @@ def test_the_advice_for_a_dropped_later_is_to_raise_it(app, handle_one, caplog):
 
 def test_an_annotation_may_be_only_for_type_checkers(app, handle_one):
     @app.handler("job")
-    def count(_session) -> "Undefined":  # noqa: F821
+    def count(_session) -> Undefined:  # noqa: F821
         return 3
 
     assert handle_one().data == b"3"

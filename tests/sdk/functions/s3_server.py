@@ -104,6 +104,6 @@ def _answers(admin) -> bool:
 
     try:
         admin.list_buckets()
-    except (BotoCoreError, ClientError):
+    except BotoCoreError, ClientError:
         return False
     return True

@@ -63,7 +63,7 @@ class Chat(ritornello.Hooks):
             self.function = app.sync.function(name="chat", **options)(blocking).aio
         app.add_hooks(self)
 
-    def attempt(self, run: ritornello.CurrentRun) -> "Chat":
+    def attempt(self, run: ritornello.CurrentRun) -> Chat:
         self.begun[run.key] += 1
         return self
 

@@ -39,7 +39,7 @@ class Node:
     name: str
     function: str
     then: str
-    children: "list[Node]"
+    children: list[Node]
 
 
 def tree(chance: random.Random, name: str, depth: int) -> Node:

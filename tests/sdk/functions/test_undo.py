@@ -264,7 +264,7 @@ async def test_a_step_that_fails_during_the_cancellation_does_not_delay_the_undo
         try:
             await app.step(done.append, "charge")
             await app.step(deliver)
-        except (Declined, Cancelled):
+        except Declined, Cancelled:
             await asyncio.gather(app.step(done.append, "refund"))
             await app.step(done.append, "apologise")
 
@@ -418,7 +418,7 @@ async def test_a_cancelled_run_is_parked_if_a_repair_lets_it_undo(
         await app.step(repr if "changed code" in broken else str, "charge")
         try:
             await (app.step({}.pop, "x") if "step" in cause else app.sleep("30d"))
-        except (Cancelled, KeyError):
+        except Cancelled, KeyError:
             assert "handler" not in broken
             return await app.step(refund)
         return "booked"

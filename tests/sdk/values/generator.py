@@ -8,13 +8,12 @@ from decimal import Decimal
 from enum import Enum, IntEnum, StrEnum
 from itertools import count
 from random import Random
-from typing import Annotated, Any, Literal, NamedTuple, NewType, TypedDict
+from typing import Annotated, Any, Literal, NamedTuple, NewType, TypeAliasType, TypedDict
 from uuid import UUID
 from zoneinfo import ZoneInfo
 
 import attrs
 import pydantic
-from typing_extensions import TypeAliasType
 
 
 class Speed(Enum):

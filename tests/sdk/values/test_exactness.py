@@ -10,7 +10,16 @@ from datetime import UTC, date, datetime, time
 from decimal import Decimal
 from enum import StrEnum
 from pathlib import Path
-from typing import Annotated, Any, ClassVar, Generic, Literal, NotRequired, TypedDict, TypeVar
+from typing import (
+    Annotated,
+    Any,
+    ClassVar,
+    Generic,
+    Literal,
+    NotRequired,
+    TypedDict,
+    TypeVar,
+)
 from uuid import UUID
 from zoneinfo import ZoneInfo
 
@@ -18,7 +27,6 @@ import attrs
 import msgspec
 import pydantic
 import pytest
-from typing_extensions import TypeAliasType
 
 import ritornello.sync
 from ritornello import SessionMessage
@@ -520,7 +528,7 @@ class Bank:
     iban: str
 
 
-Via = TypeAliasType("Via", Card | Bank)
+type Via = Card | Bank
 
 
 @dataclass

@@ -79,13 +79,13 @@ class Number:
 
 @dataclass(eq=False)  # so the producer must compare field by field
 class Add:
-    operands: "list[Term]"
+    operands: list[Term]
     op: Literal["add"] = "add"
 
 
 @dataclass
 class Multiply:
-    operands: "list[Term]"
+    operands: list[Term]
     op: Literal["multiply"] = "multiply"
 
 

@@ -5,9 +5,8 @@ objects would start one collection after the other, and none would find garbage.
 """
 
 import gc
-import sys
 
-_DEFAULT = 2_000 if sys.version_info >= (3, 13) else 700  # Python's own threshold
+_DEFAULT = 2_000  # Python's own threshold
 _OBJECTS_PER_RUN = 100
 _OBJECTS_MAX = 20_000  # garbage may hold large buffers
 

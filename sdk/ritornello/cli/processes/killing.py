@@ -146,7 +146,7 @@ class Killer:
         try:
             async with asyncio.timeout(_CLUSTER_S), backend.new_client() as client:
                 await store_loss(client, loss, backend.addresses)
-        except (RitornelloError, TimeoutError):
+        except RitornelloError, TimeoutError:
             # This process may be unable to connect, as when the app has a client certificate.
             return loss
         return None

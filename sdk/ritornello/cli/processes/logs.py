@@ -22,7 +22,7 @@ def show_log(label: str) -> None:
 def _is_terminal() -> bool:
     try:
         return sys.stderr.isatty()
-    except (AttributeError, ValueError):  # the program has replaced or closed the stream
+    except AttributeError, ValueError:  # the program has replaced or closed the stream
         return False
 
 

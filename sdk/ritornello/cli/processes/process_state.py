@@ -85,14 +85,14 @@ def _is_closed(number: int) -> bool:
         # A standard stream is inheritable, and Python's own files and sockets are not. So if the
         # descriptor is not inheritable, such a file has reused its number.
         return not os.get_inheritable(number) and _descriptor(stream) == number
-    except (OSError, ValueError):  # ValueError: the stream's buffer was detached
+    except OSError, ValueError:  # ValueError: the stream's buffer was detached
         return True
 
 
 def _descriptor(stream: Any) -> int | None:  # noqa: ANN401 - programs replace the streams
     try:
         return int(stream.fileno())
-    except (AttributeError, OSError, ValueError):
+    except AttributeError, OSError, ValueError:
         return None
 
 

@@ -340,7 +340,7 @@ def _send(process: Process, number: signal.Signals) -> None:
 async def _report_stops(number: int, process: Process) -> None:
     """Print a note when a signal has suspended a worker, which cannot report that itself."""
     with suppress(ChildProcessError):  # the worker has ended
-        while hasattr(os, "waitid"):  # macOS has it from Python 3.13 on
+        while True:
             await asyncio.sleep(_POLL_S)
             if os.waitid(os.P_PID, process.pid, os.WSTOPPED | os.WNOHANG):  # noqa: ASYNC222 - never blocks
                 tell(f"worker {number} is stopped by a signal, until: kill -CONT {process.pid}")

@@ -43,7 +43,7 @@ class Retries(NamedTuple):
     pauses_ms: tuple[int, int]  # the first and the longest
 
     @classmethod
-    def of(cls, options: Mapping[str, Any]) -> "Retries":
+    def of(cls, options: Mapping[str, Any]) -> Retries:
         """Raises TypeError and ValueError."""
         limit = options.get("max_attempts")
         attempts = None if limit is None else attempts_of(limit)

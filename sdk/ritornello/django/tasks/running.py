@@ -149,7 +149,7 @@ class _Execution:
         token = enqueued_here.set(Counter())
         try:
             value = as_json(await call(result.task, *context, *result.args, **result.kwargs))
-        except (KeyboardInterrupt, GeneratorExit):
+        except KeyboardInterrupt, GeneratorExit:
             raise
         except BaseException as error:
             if self._has_left(active) or active.is_postponed_by(error):

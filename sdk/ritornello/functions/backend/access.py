@@ -63,7 +63,7 @@ class AppBackend:
     def _own_clients(self) -> dict[bool, Client]:
         client = self.new_client()
         clients = {True: client, False: Client._beside(client, blocks=True)}
-        # From Python 3.12 on, two threads can get here. A replaced client would close while in use.
+        # Two threads can get here. A replaced client would close while in use.
         first: dict[bool, Client] = vars(self).setdefault("_own_clients", clients)
         return first
 
@@ -112,7 +112,7 @@ class Access:
         self.backend = backend
         self.is_async = is_async
 
-    def in_style(self, *, is_async: bool) -> "Access":
+    def in_style(self, *, is_async: bool) -> Access:
         return self.backend.aio if is_async else self.backend.sync
 
     @property

@@ -30,7 +30,7 @@ R = TypeVar("R")
 
 
 # The class of each style, by `is_async`. `ritornello.sync` adds its own, as it imports this module.
-KINDS: dict[bool, type["FunctionBase"]] = {}
+KINDS: dict[bool, type[FunctionBase]] = {}
 
 
 class FunctionBase(SenderBase):
@@ -70,12 +70,12 @@ class Function(FunctionBase, StartBase[P, Coroutine[Any, Any, Run[R]]], Generic[
         return coroutine if task is None else self._require_await(task, coroutine, self.__name__)
 
     @property
-    def aio(self) -> "Function[P, R]":
+    def aio(self) -> Function[P, R]:
         """This function for callers with an event loop: `await ship.aio.start(order)`."""
         return self
 
     @property
-    def sync(self) -> "ritornello.sync.Function[P, R]":
+    def sync(self) -> ritornello.sync.Function[P, R]:
         """This function for callers without an event loop: `ship.sync.start(order)`."""
         function = KINDS[False](self._access.backend.sync, self._definition)
         return cast("ritornello.sync.Function[P, R]", function)

@@ -28,25 +28,25 @@ T = TypeVar("T")
 @overload
 def blocking(
     method: Callable[Concatenate[LoopJob[R], A], Coroutine[Any, Any, R]],
-) -> Callable[Concatenate["Job[R]", A], R]: ...
+) -> Callable[Concatenate[Job[R], A], R]: ...
 
 
 @overload
 def blocking(
     method: Callable[Concatenate[LoopFunction[P, R], A], Coroutine[Any, Any, LoopRun[R]]],
-) -> Callable[Concatenate["Function[P, R]", A], "Run[R]"]: ...
+) -> Callable[Concatenate[Function[P, R], A], Run[R]]: ...
 
 
 @overload
 def blocking(
     method: Callable[Concatenate[LoopFunction[P, R], A], Coroutine[Any, Any, list[LoopRun[R]]]],
-) -> Callable[Concatenate["Function[P, R]", A], list["Run[R]"]]: ...
+) -> Callable[Concatenate[Function[P, R], A], list[Run[R]]]: ...
 
 
 @overload
 def blocking(
     method: Callable[Concatenate[LoopStarter[P, R], A], Coroutine[Any, Any, LoopRun[R]]],
-) -> Callable[Concatenate["Starter[P, R]", A], "Run[R]"]: ...
+) -> Callable[Concatenate[Starter[P, R], A], Run[R]]: ...
 
 
 def blocking(method: Callable[..., Coroutine[Any, Any, Any]]) -> Any:
@@ -108,7 +108,7 @@ class Function(FunctionBase, StartBase[P, Run[R]], Generic[P, R]):
         return LoopFunction(self._access.backend.aio, self._definition)
 
     @property
-    def sync(self) -> "Function[P, R]":
+    def sync(self) -> Function[P, R]:
         """This function for callers without an event loop: `ship.sync.start(order)`."""
         return self
 

@@ -16,7 +16,7 @@ from ritornello.verdicts import Store
 class Branch:
     """A task of a function."""
 
-    parent: "Branch | None" = None
+    parent: Branch | None = None
     path: str = ""
     asked: int = 0  # how many operations the task has called
     begun: int = 0  # how many child tasks it has started

@@ -25,15 +25,15 @@ from ritornello.functions.execution.frames import (
 
 Task = asyncio.Task[Any]
 
-WAIT_FOR_HAS_TASK = sys.version_info < (3, 12)
-
 EXPECTED_NAMES = {
-    "tasks.as_completed": {"fs"},
-    "tasks.ensure_future": {"_ensure_future" if WAIT_FOR_HAS_TASK else "create_task"},
+    "locks.Condition.wait": {"self", "_waiters", "_notify"},
+    "tasks.as_completed": {"fs", "_AsCompletedIterator"},
+    "tasks._AsCompletedIterator.__init__": {"ensure_future"},  # see `_HELPERS`
+    "tasks.ensure_future": {"create_task"},
     "tasks.sleep": {"call_later", "futures", "_set_result_unless_cancelled"},
     "tasks.wait": {"_wait"},
     "tasks._wait": {"fs", "call_later", "_on_completion", "_release_waiter"},
-    "tasks.wait_for": {"fut", "timeout", "call_later" if WAIT_FOR_HAS_TASK else "timeouts"},
+    "tasks.wait_for": {"fut", "timeout", "timeouts"},
     "tasks._cancel_and_wait": {"fut"},
     "timeouts.Timeout.__aenter__": {"reschedule"},
     "timeouts.Timeout.reschedule": {"when", "time", "call_at", "_timeout_handler"},
@@ -41,14 +41,6 @@ EXPECTED_NAMES = {
     "taskgroups.TaskGroup._on_task_done": {"_tasks", "_is_base_error", "_base_error"},
 }
 """Functions of asyncio, with the variables, fields and callees that this module expects in them."""
-
-if sys.version_info >= (3, 13):  # see `_HELPERS`
-    EXPECTED_NAMES["tasks.as_completed"].add("_AsCompletedIterator")
-    EXPECTED_NAMES["tasks._AsCompletedIterator.__init__"] = {"ensure_future"}
-
-_CONDITION_WAKES_NEXT = sys.version_info >= (3, 13) or hasattr(asyncio.Condition, "_notify")
-if _CONDITION_WAKES_NEXT:
-    EXPECTED_NAMES["locks.Condition.wait"] = {"self", "_waiters", "_notify"}
 
 
 # Fields of tasks and futures
@@ -148,7 +140,7 @@ def _wake_with(wake: Any, error: BaseException, instead: asyncio.Future[Any]) ->
 def shared_condition_of(task: Task) -> object:
     """The `Condition` that would wake another task if this one got an error. Otherwise None."""
     *_, frame = frames_of(task)
-    if not _CONDITION_WAKES_NEXT or name_of_wait(frame) != "asyncio.Condition.wait":
+    if name_of_wait(frame) != "asyncio.Condition.wait":
         return None
     condition = variables_of(frame)["self"]
     return condition if len(condition._waiters) > 1 else None
@@ -246,14 +238,14 @@ def name_of_wait(frame: FrameType) -> str:
 
 # Who makes a task. A replay must number it the same, and `create_task` is not told its purpose.
 
-_HELPERS = frozenset(("ensure_future", "_ensure_future", "<setcomp>", "__init__"))
-_ARGUMENTS = {"as_completed": "fs", "wait_for": "timeout", "TaskGroup.create_task": "self"}
+_HELPERS = frozenset(("ensure_future", "__init__"))
+_ARGUMENTS = {"as_completed": "fs", "TaskGroup.create_task": "self"}
 
 
 def maker_of(caller: FrameType) -> tuple[str, Any]:
     """Find the function of asyncio that makes a task. The name is empty for other code.
 
-    Also returns the awaitables of `as_completed`, the timeout of `wait_for`, or the task group.
+    Also returns the awaitables of `as_completed`, or the task group.
     """
     frame: FrameType | None = caller
     while frame is not None and module_of(frame) in {"asyncio.tasks", "asyncio.taskgroups"}:
@@ -266,7 +258,7 @@ def maker_of(caller: FrameType) -> tuple[str, Any]:
 
 def is_inline_wait_for(caller: FrameType) -> bool:
     """Whether a timer is started for a `wait_for` that awaits a coroutine without a task."""
-    entering = None if WAIT_FOR_HAS_TASK else caller_of(caller)  # `Timeout.__aenter__`
+    entering = caller_of(caller)  # `Timeout.__aenter__`
     frame = entering and caller_of(entering)
     if frame is None or maker_of(frame)[0] != "wait_for":
         return False
@@ -336,7 +328,7 @@ def is_cancel_of_timeout(caller: FrameType) -> bool:
             break
         caller = outer
 
-    # In Python 3.11, `wait_for` calls this after its timeout, but also if it is cancelled.
+    # `wait_for` calls this if its timeout is 0 or less.
     if name_of(caller) == "_cancel_and_wait":
         error = sys.exception()
         return not (isinstance(error, Cancelled) and isinstance(error, asyncio.CancelledError))

@@ -60,7 +60,7 @@ class WatchedLoop:
         self._methods.update({name: getattr(self, name) for name in _METHODS}, _ritornello=self)
 
     @classmethod
-    def of(cls, loop: asyncio.AbstractEventLoop) -> "WatchedLoop":
+    def of(cls, loop: asyncio.AbstractEventLoop) -> WatchedLoop:
         """Return the stand-ins of a loop, and install them if necessary."""
         return getattr(loop, "_ritornello", None) or cls(loop)
 
@@ -132,7 +132,7 @@ class WatchedLoop:
             return job
         return _activation(task).start_thread(task, asyncio.ensure_future(job))
 
-    async def rest(self, activation: "TaskActivation") -> None:
+    async def rest(self, activation: TaskActivation) -> None:
         """Return when the function has no callback left. The loop calls them in order."""
         self._resting += 1
         self._methods["call_soon"] = self._stir
@@ -154,5 +154,5 @@ class WatchedLoop:
         return self._call_soon(callback, *args, context=context)
 
 
-def _activation(task: Task) -> "TaskActivation":
+def _activation(task: Task) -> TaskActivation:
     return cast("TaskActivation", task.activation)

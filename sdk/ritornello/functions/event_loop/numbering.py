@@ -1,6 +1,7 @@
 """Gives a task the same number in each replay, where asyncio's own tasks would differ.
 
-`as_completed` makes its tasks in the order of a set. `wait_for` makes one only in Python 3.11.
+`as_completed` makes its tasks in the order of a set. `wait_for` made one in Python 3.11, and
+runs that began there still count it.
 """
 
 import asyncio
@@ -10,7 +11,7 @@ from types import FrameType
 from typing import Any
 
 from ritornello.functions.core.journal import Diverged
-from ritornello.functions.event_loop.internals import WAIT_FOR_HAS_TASK, is_inline_wait_for
+from ritornello.functions.event_loop.internals import is_inline_wait_for
 from ritornello.functions.execution.activation import Activation
 from ritornello.functions.execution.context import Task, current
 
@@ -29,7 +30,7 @@ def listed_in(awaitables: object) -> list[Any] | None:
 def counts_as_task(activation: Activation) -> bool:
     """Whether the run numbers the operations in `wait_for` as those of a task.
 
-    An old journal does not say, and its writer may have had another version of Python.
+    An old journal does not say, and its writer may have had Python 3.11.
     So while such a journal does not fit, each second attempt tries the other way.
     """
     journal = activation.journal
@@ -38,7 +39,7 @@ def counts_as_task(activation: Activation) -> bool:
         is_other = bool(
             has_diverged and journal.unasked and activation.run_backend.failures % 2 == 0
         )
-        activation.scheduler.chose("inline" if is_other == WAIT_FOR_HAS_TASK else "task")
+        activation.scheduler.chose("task" if is_other else "inline")
     return journal.wait_for == "task"
 
 

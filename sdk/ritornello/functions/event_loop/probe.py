@@ -59,7 +59,7 @@ async def _check_tasks() -> None:
     endless = loop.create_future()
     error = LookupError()
 
-    async def inner() -> AsyncGenerator[None, None]:
+    async def inner() -> AsyncGenerator[None]:
         has_begun.set_result(None)
         yield await endless
 

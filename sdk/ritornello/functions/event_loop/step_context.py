@@ -9,7 +9,7 @@ from ritornello.functions.execution.context import current, current_step
 
 
 @coroutine
-def in_context(context: Context, step: Coroutine[Any, Any, Any]) -> Generator[Any, Any, None]:
+def in_context(context: Context, step: Coroutine[Any, Any, Any]) -> Generator[Any, Any]:
     """Await a step in the context of its caller's task, as if that task did the step itself."""
     # The step has its own values of `current` and `current_step`, and the caller keeps its values.
     step_values: list[Any] = [None, None]

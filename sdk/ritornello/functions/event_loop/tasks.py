@@ -548,10 +548,6 @@ class TaskActivation(Activation):
         if maker == "TaskGroup.create_task":
             internals.unwrap_in(argument)
 
-        # Only Python 3.11 makes a task for `wait_for`. The run decides whether it gets a number.
-        is_in_timeout = maker == "wait_for" and argument > 0
-        if is_in_timeout and not numbering.counts_as_task(self):
-            return self._add(parent, work, None, how | {"context": context_for_task(caller)})
         return self._start(parent, work, how, caller)
 
     def _start(

@@ -39,7 +39,7 @@ _FRACTIONS = 9_973
 class Timer:
     """Stands in for a `TimerHandle`."""
 
-    _timers: "Timers"
+    _timers: Timers
     wait: Wait | None  # None once the timer has fired, or has become a real timer
     _when: float
     call: tuple[Any, ...]  # the callback and its arguments

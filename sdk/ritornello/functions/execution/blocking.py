@@ -38,7 +38,7 @@ class ThreadActivation(Activation):
             raised.__cause__ = error
         except Left:
             pass
-        except (KeyboardInterrupt, GeneratorExit):
+        except KeyboardInterrupt, GeneratorExit:
             raise
         except BaseException as error:  # noqa: BLE001 - a function may raise anything
             raised = error

@@ -49,9 +49,7 @@ class Awaited(ABC):
         """Called when a run from `unasked` has ended, or has the value."""
 
     @abstractmethod
-    async def arrived(
-        self, children: "Children"
-    ) -> tuple[int, Callable[[], Awaitable[Any]]] | None:
+    async def arrived(self, children: Children) -> tuple[int, Callable[[], Awaitable[Any]]] | None:
         """Return the time of the event, and a function that returns its value or raises.
 
         Returns None if the wait goes on. It may have added runs to `unasked` then.

@@ -61,7 +61,7 @@ class Task(Branch):
 
     __slots__ = ("activation", "has_operations", "is_unordered")
 
-    def __init__(self, activation: "Activation", parent: "Task | None" = None) -> None:
+    def __init__(self, activation: Activation, parent: Task | None = None) -> None:
         super().__init__(parent)
         self.activation = activation
         self.has_operations = False
@@ -129,7 +129,7 @@ class Task(Branch):
 class Work(msgspec.Struct, eq=False):
     """What a step does."""
 
-    activation: "Activation"
+    activation: Activation
     call: Callable[[], Any]
     tries: Tries
     kind: Any  # the annotated type of the result

@@ -64,7 +64,7 @@ def watch_sends() -> None:
     """From now on, notice sends over TCP, and new subprocesses."""
     _call_before(socket, "send", _on_send)
     _call_before(socket, "sendall", _on_send)
-    if hasattr(socket, "sendmsg"):  # `writelines` of asyncio uses it from Python 3.12 on
+    if hasattr(socket, "sendmsg"):  # `writelines` of asyncio uses it
         _call_before(socket, "sendmsg", _on_send)
     _call_before(SSLSocket, "send", _on_send)
     _call_before(Popen, "__init__", lambda _: _on_effect("starts a process"))
@@ -210,10 +210,7 @@ def _line_to_blame(run: Activation) -> Line | None:
 
 
 def _line_of_wait_for(run: Activation) -> Line | None:
-    """The program's line that awaits the current task through `asyncio.wait_for`.
-
-    In Python 3.11, that function makes a task. Libraries such as redis use it for each send.
-    """
+    """The program's line that awaits the current task through `asyncio.wait_for`."""
     task = None if running_loop() is None else asyncio.current_task()
     if task is None:
         return None

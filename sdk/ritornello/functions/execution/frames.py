@@ -5,7 +5,6 @@ So a worker tries those functions when it starts: see `event_loop.probe`.
 """
 
 import asyncio
-import dis
 import gc
 import os
 import sys
@@ -26,7 +25,6 @@ _THREAD_ENTRANCES = frozenset(
         "batch_handler_for.<locals>.handle_sync",
     )
 )
-_HAS_SNAPSHOTS = sys.version_info < (3, 13)  # whether `f_locals` fills a dict of the frame
 _AWAITS = CO_COROUTINE | CO_ASYNC_GENERATOR
 
 
@@ -72,29 +70,9 @@ def globals_of(frame: FrameType) -> Mapping[str, Any]:
     return frame.f_globals
 
 
-def peek_at_variables(frame: FrameType) -> Mapping[str, Any]:
-    """Read the variables of a user's frame.
-
-    The frame's code cannot notice the read, unless `shares_variables` is true for that code.
-    """
-    variables = frame.f_locals
-    if not _HAS_SNAPSHOTS or frame.f_trace is not None:  # a debugger writes the dict back
-        return variables
-    copy = variables.copy()
-    variables.clear()  # otherwise the frame would keep these values alive
-    return copy
-
-
-def shares_variables(code: CodeType) -> bool:
-    """Whether code has the dict that `f_locals` fills. Before Python 3.13, `locals` returns it."""
-    if not code.co_flags & CO_OPTIMIZED:  # a module or class
-        return True
-    names = {
-        instruction.argval
-        for instruction in dis.get_instructions(code)
-        if instruction.opname == "LOAD_GLOBAL"
-    }
-    return _HAS_SNAPSHOTS and not names.isdisjoint(("locals", "vars", "exec"))
+def is_function(code: CodeType) -> bool:
+    """Whether code is that of a function, and not of a module or a class."""
+    return bool(code.co_flags & CO_OPTIMIZED)
 
 
 def place_of(frame: FrameType) -> tuple[CodeType, int]:

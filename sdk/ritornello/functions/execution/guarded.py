@@ -17,8 +17,8 @@ from ritornello.functions.values.lambdas import codes_in
 
 _HARMLESS = ("asyncio.timeout", "asyncio.TaskGroup")  # context managers that hold nothing
 _STARTED_S = time.time()
-# Errors that occur if the source has gone or changed, or if Python 3.11 parses in two threads
-UNREADABLE = (OSError, SyntaxError, ValueError, SystemError)
+# Errors that occur if the source has gone or changed
+UNREADABLE = (OSError, SyntaxError, ValueError)
 
 
 def is_guarded(frame: FrameType) -> bool:

@@ -40,7 +40,7 @@ def place_of_error(error: BaseException, package: str) -> str:
     """The innermost line of the program in an error's traceback. Empty without such a line."""
     first = first_error(error) if isinstance(error, Exception) else error
     errors: list[BaseException] = [first, error]
-    cause = first.__cause__ or first.__context__  # early versions of Python 3.11 set no cause
+    cause = first.__cause__ or first.__context__
     if isinstance(first, TimeoutError) and isinstance(cause, asyncio.CancelledError):
         errors.insert(0, cause)  # its traceback shows where `asyncio.timeout` interrupted the code
 

@@ -100,7 +100,7 @@ class Schedule:
         self.declared = Declared(every_ms, cron, zone, missed, bool(give_way))
 
     @classmethod
-    def of(cls, declared: dict[str, Any]) -> "Schedule | None":
+    def of(cls, declared: dict[str, Any]) -> Schedule | None:
         """Read another worker's schedule. None if this release or machine cannot compute it."""
         try:
             options = msgspec.convert(declared, Declared)

@@ -171,7 +171,7 @@ def _shapes(error: BaseException) -> dict[str, Shape]:
     for attribute, value in _values(error).items():
         try:
             shapes[attribute] = shape_of(value)
-        except (RuntimeError, TypeError):  # the value may contain itself
+        except RuntimeError, TypeError:  # the value may contain itself
             shapes[attribute] = "?"
     return shapes
 

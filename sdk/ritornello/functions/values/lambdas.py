@@ -34,7 +34,7 @@ def _checksum(code: CodeType, functions: tuple[str, ...]) -> int:
 
 
 def codes_in(code: CodeType) -> Iterator[CodeType]:
-    """The code with its inner functions. Before Python 3.12, a comprehension is one."""
+    """The code with its inner functions."""
     yield code
     for constant in code.co_consts:
         if isinstance(constant, CodeType):

@@ -75,7 +75,7 @@ def _fields_of(kind: Any) -> tuple[str, ...] | None:  # noqa: ANN401 - any type
     return None
 
 
-def reachable_by(step: "partial[Any]") -> dict[str, Contents]:
+def reachable_by(step: partial[Any]) -> dict[str, Contents]:
     """Find what a step may change: its arguments, its object, and the variables of its closure."""
     reachable = {}
     for name, value in values_of(step):
@@ -86,7 +86,7 @@ def reachable_by(step: "partial[Any]") -> dict[str, Contents]:
     return reachable
 
 
-def values_of(step: "partial[Any]") -> Iterator[tuple[object, Any]]:
+def values_of(step: partial[Any]) -> Iterator[tuple[object, Any]]:
     yield from enumerate(step.args)
     yield from step.keywords.items()
     call: Any = step.func

@@ -74,7 +74,7 @@ class Restorer:
     def _key(self, text: str, shape: Shape) -> object:
         try:
             return self.restore(text, shape)
-        except (ValueError, msgspec.ValidationError):  # JSON writes a key that is a number as text
+        except ValueError, msgspec.ValidationError:  # JSON writes a key that is a number as text
             return self.restore(msgspec.json.decode(text), shape)
 
 

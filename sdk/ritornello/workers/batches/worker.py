@@ -74,7 +74,7 @@ class BatchHandler:
 class BatchWorker:
     """The part of a worker that serves one batch handler."""
 
-    def __init__(self, owner: "AnyWorker", core: Core, handler: BatchHandler) -> None:
+    def __init__(self, owner: AnyWorker, core: Core, handler: BatchHandler) -> None:
         """For an `async def` handler, call this in its event loop."""
         self._owner = owner
         self._core = core

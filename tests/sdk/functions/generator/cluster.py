@@ -38,8 +38,8 @@ class Session:
     seen: int | None = None  # the run is due as soon as it has more messages than this
     has_new_cancel: bool = False  # whether it was cancelled after a worker last took it
     on_mail: Callable[[str], None] | None = None  # tells its worker the name of a new message
-    creator: "Session | None" = None  # the parent that has created it together with a link
-    notified: list["Session"] = field(default_factory=list)  # parents that wait for its end
+    creator: Session | None = None  # the parent that has created it together with a link
+    notified: list[Session] = field(default_factory=list)  # parents that wait for its end
 
     @property
     def has_ended(self) -> bool:

@@ -52,7 +52,7 @@ def _part_of(
 class _Function:
     """Has a method for each kind of part."""
 
-    def __init__(self, run: "_Run") -> None:
+    def __init__(self, run: _Run) -> None:
         self._app, self._work = run.app, run.work
         self._run = run
 

@@ -29,7 +29,7 @@ T = TypeVar("T")
 class Life(RunBackend):
     """A worker that has one run, until the worker dies or gives the run back."""
 
-    def __init__(self, stage: "Stage", session: Session) -> None:
+    def __init__(self, stage: Stage, session: Session) -> None:
         super().__init__(session.view())
         self.stage = stage
         self.session = session

@@ -115,7 +115,7 @@ async def test_an_unread_final_error_parks_the_run(app, ritornello_server, way):
 async def fallback(send):
     try:
         await asyncio.gather(*tasks_of(send))
-    except (ConnectionError, Declined):
+    except ConnectionError, Declined:
         return 1
     return 0
 
@@ -136,7 +136,7 @@ async def read_after_cancel(send):
         one.cancel()
     try:
         tasks[1].result()
-    except (ConnectionError, Declined):
+    except ConnectionError, Declined:
         return 1
     return 0
 

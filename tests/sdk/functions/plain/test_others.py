@@ -3,7 +3,6 @@
 import asyncio
 import concurrent.futures
 import inspect
-import sys
 import threading
 from concurrent.futures import ThreadPoolExecutor
 from unittest.mock import AsyncMock, MagicMock, Mock
@@ -135,7 +134,6 @@ async def test_the_methods_of_the_loop_keep_their_signatures(app, ritornello_ser
     assert found == [[1, 2, 3, 4, 5]] * 3
 
 
-@pytest.mark.skipif(sys.version_info < (3, 12), reason="eager tasks need Python 3.12")
 def test_anyio_works_on_a_loop_with_eager_tasks(app, ritornello_server):
     async def together(call) -> list[str]:
         found = []
@@ -189,7 +187,6 @@ async def test_a_step_can_get_objects_that_have_every_method(app, run_to_end):
     assert not any(one.method_calls for one in mocks)
 
 
-@pytest.mark.skipif(sys.version_info < (3, 14), reason="needs InterpreterPoolExecutor")
 async def test_a_function_can_use_other_interpreters(app, run_to_end):
     @app.function(max_attempts=1)
     async def waiting() -> int:

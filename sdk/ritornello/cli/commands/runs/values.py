@@ -30,7 +30,7 @@ def value_of(text: str, types: Collection[str] = ()) -> Raw:
 
     try:
         as_json = msgspec.json.decode(text, type=Raw)
-    except (msgspec.DecodeError, RecursionError):
+    except msgspec.DecodeError, RecursionError:
         if "string" not in types and (bare in _PYTHON or bare.startswith(("{", "["))):
             raise click.UsageError(
                 f"{output.plain(bare[:_SHOWN_CHARS])} is not JSON, such as true, null or "

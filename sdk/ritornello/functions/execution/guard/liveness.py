@@ -25,7 +25,7 @@ _PASSES_RESULT = (
     "RESUME",
     "JUMP_BACKWARD_NO",
     "END_SEND",
-    "NOT_TAKEN",  # `async for` has this from Python 3.14 on
+    "NOT_TAKEN",  # `async for` has this
     "UNPACK",
     "EXTENDED",
 )

@@ -10,11 +10,11 @@ from msgspec import Struct
 
 from ritornello.functions.execution.frames import (
     Line,
+    is_function,
     is_of_program,
     line_of,
-    peek_at_variables,
     place_of,
-    shares_variables,
+    variables_of,
 )
 from ritornello.functions.execution.guard.branches import Condition, branches_in
 from ritornello.functions.execution.guard.liveness import Flow
@@ -75,7 +75,7 @@ def variables_in(
         free += site.free
 
         if names:
-            values = peek_at_variables(frame)
+            values = variables_of(frame)
             for name in names:
                 is_item = name in site.items and name not in free
                 variables.append(Variable(name, values.get(name), site, is_item))
@@ -118,7 +118,7 @@ def _new_site(frame: FrameType, package: str) -> Site:
 @lru_cache(256)
 def _analyse(code: CodeType) -> tuple[Flow, int] | None:
     """What all sites of a function share: its flow, and the beginning of their checksums."""
-    if shares_variables(code):
+    if not is_function(code):
         return None
     # Runs have stored these checksums. Each is that of `repr((text, live))`.
     return Flow(code), crc32(f"({_text_of(code)!r}, ".encode())

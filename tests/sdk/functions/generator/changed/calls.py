@@ -28,7 +28,7 @@ class Declined(Exception):
 class Calls:
     """The functions that a program can call during the life of one worker."""
 
-    def __init__(self, runs: "Runs", own: "Worker") -> None:
+    def __init__(self, runs: Runs, own: Worker) -> None:
         self.runs = runs
         self.app = runs.app
         self.own = own

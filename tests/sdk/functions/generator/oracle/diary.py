@@ -36,7 +36,7 @@ class Diary:
         self.steps: dict[str, Step] = {}  # by the note of their beginning
         self._settled = 0  # number of notes whose times no worker may change
 
-    def add(self, page: "Page", *, is_lost: bool) -> None:
+    def add(self, page: Page, *, is_lost: bool) -> None:
         """Add the notes of a worker that no longer has the run."""
         place, kept = page.first, min(max(page.kept, self._settled), len(self.notes))
         for text, _ in page.notes:

@@ -24,14 +24,14 @@ class Part:
     time_ms: int  # its duration or timeout
     names: tuple[str, ...] = ()  # of messages
     children: tuple[int, ...] = ()  # the duration of each child; negative if it is parked then
-    parts: tuple["Part", ...] = ()
+    parts: tuple[Part, ...] = ()
 
     def __str__(self) -> str:
         details = "".join(f" {one}" for one in (*self.names, *self.children))
         inner = "".join(f"\n{one}" for one in self.parts).replace("\n", "\n    ")
         return f"{self.kind} {self.id}: {self.time_ms} ms{details}{inner}"
 
-    def __iter__(self) -> Iterator["Part"]:
+    def __iter__(self) -> Iterator[Part]:
         yield self
         for one in self.parts:
             yield from one
