@@ -5,7 +5,7 @@ import re
 import subprocess
 import sys
 from dataclasses import dataclass
-from typing import get_args
+from typing import Any, get_args
 
 import pytest
 from aiohttp import ClientSession
@@ -154,7 +154,7 @@ def test_a_parked_job_raises_until_it_is_unparked(app, ritornello_server):
 def test_a_run_is_a_job_and_a_handler_needs_only_its_payload_type():
     assert issubclass(ritornello.Run, ritornello.Job)
     assert issubclass(ritornello.sync.Run, ritornello.sync.Job)
-    assert get_args(ritornello.TypedHandler[Order]) == (Order,)
+    assert get_args(ritornello.TypedHandler[Order]) == (Order, Any)
     assert get_args(ritornello.sync.TypedHandler[Order, Label]) == (Order, Label)
 
 
