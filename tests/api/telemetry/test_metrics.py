@@ -491,7 +491,7 @@ def _block_the_loop(seconds: float) -> None:
 # The page
 
 
-# The page only names these. `/metrics` explains them.
+# The page only names the metrics. `/metrics` explains them.
 _INTERNAL = re.compile(
     r"transport_|intake_|batch|waiter|websocket_|snapshots_|_index|_event|file_reload|answered_"
     r"|journal_(segments|writ|frames|waiting)|apply_|_buffered_|_queued_|clock_steps|releasing_"
@@ -501,21 +501,36 @@ _INTERNAL = re.compile(
 )
 
 
+# The first pattern that matches a name gives its subject.
+_SUBJECTS = {
+    "Functions and Django tasks": "function_|task_",
+    "Parked and dropped messages": "messages",
+    "Themes": "theme|oldest_due",
+    "State and history": "state_|sessions|results_|history_|erased",
+    "Clients": "http_|refusals|leases_|failed_operations",
+    "Cluster": "leader|members|level|peer_|standby|commit_",
+    "Node": "",
+}
+
+
 def table() -> str:
     """The table of metrics and the list of internal ones, as on the page."""
     internal = [one.name for one in METRICS if _INTERNAL.search(one.name)]
-    lines = ["| Metric | Labels | Meaning |", "| --- | --- | --- |"]
+    rows: dict[str, list[str]] = {subject: [] for subject in reversed(_SUBJECTS)}
     for one in METRICS:
         if one.name in internal:
             continue
-        labels = ", ".join(f"`{label}`" for label in one.labels)
-        lines.append(f"| `{one.name}` | {labels} | {one.help} |")
+        subject = next(name for name, parts in _SUBJECTS.items() if re.search(parts, one.name))
+        labels = f"{{{','.join(one.labels)}}}" if one.labels else ""
+        rows[subject].append(f"`{one.name}{labels}`")
+    lines = ["| Subject | Metrics and their labels |", "| --- | --- |"]
+    lines += [f"| {subject} | {', '.join(names)} |" for subject, names in rows.items()]
     names = ", ".join(f"`{name}`" for name in internal)
     lines += ["", f"These describe a node's internals: {names}."]
     return "\n".join(lines)
 
 
-_TABLE = re.compile(r"\| Metric \| .*?(?=\n\n## )", re.DOTALL)
+_TABLE = re.compile(r"\| Subject \| .*?(?=\n\n## )", re.DOTALL)
 
 
 def test_the_page_has_all_metrics(rewrite: bool) -> None:
