@@ -51,6 +51,7 @@ from ritornello_state.operations import (
     Txn,
     WithoutMessages,
 )
+from ritornello_state.parents import with_parent
 from ritornello_state.policy import POLICY_RANGES
 from ritornello_state.records import UNSTARTED
 from tests.api.commands.disks import HOUR_MS, LONG_DATA, alone, die
@@ -154,6 +155,8 @@ async def live(directory: Path) -> None:
         await _park_message(node)
         await _time_out(node)
         await _steer(node)
+        trace = with_parent(b"", done.session_id)
+        await node.submit(New(CHATS, b"job", b"payload", repeat_after_ms=HOUR_MS, trace=trace))
         await node.submit(SetPolicy(_PACED, (("max_starts_per_minute_per_group", 1),)))
         await node.submit(New(_PACED, group="customer", repeat_after_ms=0))
         await node.submit(Acquire((_PACED,)))

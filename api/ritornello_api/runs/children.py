@@ -1,4 +1,4 @@
-"""Finds the sessions that belong to a run: its children, and its kept steps.
+"""Finds the sessions that belong to a run: its child runs, its jobs, and its kept steps.
 
 The state has no index for that, so an erasure reads all sessions that are newer than its runs.
 """
@@ -10,12 +10,12 @@ from typing import NamedTuple
 
 from ritornello_api.node.gateway import Gateway
 from ritornello_api.node.readonly import Session
-from ritornello_api.runs.causes import is_run
-from ritornello_api.schemas.identifiers import key_text, session_number, theme_number
+from ritornello_api.schemas.identifiers import key_text, session_number, session_text, theme_number
 from ritornello_runs.records import KEPT_STEPS, call_of
 from ritornello_state import Phase
 from ritornello_state.indexes.links import GENERATED_KEY
 from ritornello_state.limits import THEME_MAX
+from ritornello_state.parents import parent_in
 
 _TURN_IDS = 256  # ids to read before the node does other work
 _NEXT_PAGE_S = 60  # how long an index is kept for the next page of an erasure
@@ -50,13 +50,6 @@ class Children:
         children = self._by_parent.get(parent, ())
         return [child for child in children if self._gateway.session_id(child.id)]
 
-    def linked_to(self, parent: int) -> list[Child]:
-        """The children that an open run has created, even jobs of handlers with a chosen key."""
-        state = self._gateway.state
-        ids = [id for id in state.linked_ids(parent) if state.is_own(id, parent)]
-        outlines = filter(None, map(self._gateway.outline, ids))
-        return [Child(id, theme, is_guess=False) for id, theme, *_ in outlines]
-
     async def read(self, oldest_parent: int) -> None:
         """Add the missing sessions. A child has a higher id than its parent."""
         last = self._gateway.state.last_session_id
@@ -80,13 +73,15 @@ class Children:
     def _add(self, session: Session) -> None:
         theme = session.theme.theme_id
         is_guess = False
-        if self.are_steps(theme):
+        if parent_id := parent_in(session.trace):
+            parent = session_text(parent_id)
+        elif self.are_steps(theme):
             parent = key_text(session.key or b"").partition(".")[0]
-        elif session.phase is Phase.DONE or not is_run(session):
-            # A handler's job has no call, and neither has a result. Only a key names their parent.
+        elif session.phase is Phase.DONE:
+            # The result of a run has no call, so only a generated key names its parent.
             key = GENERATED_KEY.fullmatch(session.key or b"")
             parent = key[1].decode() if key else ""
-            is_guess = session.phase is Phase.DONE
+            is_guess = True
         else:
             chunk = session.chunks[0] if session.chunks else b""
             call = call_of(chunk) if b'"parent"' in chunk else None

@@ -47,6 +47,7 @@ from ritornello_state.limits import (
     THEME_MAX,
 )
 from ritornello_state.operations import Target
+from ritornello_state.parents import with_parent
 from ritornello_state.parked_messages import UNRECEIVED
 from ritornello_system.times import DURATION_PATTERN
 
@@ -253,6 +254,7 @@ class New(Request, tag="new", kw_only=True):
     until_used: bool = False  # set only in the first copy of a request; see `Idempotent`
     traceparent: TraceParent | None = None  # W3C Trace Context, which the session keeps
     tracestate: TraceState | None = None
+    parent: SessionId | None = None  # the run whose erasure also erases this session
 
     @property
     def may_have_date(self) -> bool:
@@ -266,6 +268,7 @@ class New(Request, tag="new", kw_only=True):
         if self.theme == UNRECEIVED:
             raise refusal("forbidden", RESERVED_THEME)
         group = () if self.group is None else (self.group,)
+        trace = trace_of(self.traceparent, self.tracestate or "")
         return (
             self.theme,
             None if self.key is None else key_of(self.key),
@@ -274,7 +277,7 @@ class New(Request, tag="new", kw_only=True):
             optional_ms(self.repeat_after),
             _CONFLICTS[self.on_conflict],
             consumer,
-            trace_of(self.traceparent, self.tracestate or ""),
+            trace if self.parent is None else with_parent(trace, session_of(self.parent)),
             *group,
         )
 

@@ -6,6 +6,8 @@ the trace context.
 
 import re
 
+from ritornello_state.parents import SEPARATOR
+
 PARENT_PATTERN = "^[0-9a-f]{2}-[0-9a-f]{32}-[0-9a-f]{16}-[0-9a-f]{2}$"
 STATE_PATTERN = "^[ -~]*$"
 STATE_CHARS_MAX = 512
@@ -44,7 +46,7 @@ def pack(traceparent: str, tracestate: str) -> bytes:
 
 def unpack(trace: bytes) -> tuple[str, str]:
     """The `traceparent` and the `tracestate` of a session, each empty if it is missing."""
-    text = trace.decode("ascii", "replace")
+    text = trace.partition(SEPARATOR)[0].decode("ascii", "replace")
     return text[:_PARENT_CHARS], text[_PARENT_CHARS + 1 :]
 
 

@@ -14,9 +14,9 @@ from ritornello_runs.causes import without_message
 from ritornello_runs.failures import all_failures, last_error, last_round
 from ritornello_runs.records import Call, Record, Round, call_of, record_of
 from ritornello_state.ended import End, Ended
-from ritornello_state.indexes.links import GENERATED_KEY
 from ritornello_state.limits import TIME_MAX_MS
 from ritornello_state.operations import CAUSE_NAMES
+from ritornello_state.parents import parent_in
 from ritornello_state.policy import History
 from ritornello_state.records import HistoryEntry
 from ritornello_state.transitions import ACTIVE
@@ -87,7 +87,7 @@ def row_of(ended: Ended, end: int) -> Row | None:
         ended.theme,
         ended.key,
         ended.group,
-        _parent_of_job(ended.key) if call is None else parent,
+        parent_in(ended.trace) or parent,
         min(started_ms, ended.ended_ms),
         ended.ended_ms,
         outcome,
@@ -137,12 +137,6 @@ def _origin_of(call: Call | None) -> tuple[int | None, int | None, int]:
     if call.at is not None and 0 <= call.at <= TIME_MAX_MS:
         return call.at, call.due_ms, parent
     return None, None, parent
-
-
-def _parent_of_job(key: bytes | None) -> int:
-    """The id of the run that has generated a job's key, or 0. A job has no call to name it."""
-    generated = GENERATED_KEY.fullmatch(key or b"")
-    return int(generated[1], 16) if generated else 0
 
 
 def _attempts_of(ended: Ended, last: Round, due_ms: int | None) -> tuple[int, int, str]:

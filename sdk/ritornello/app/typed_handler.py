@@ -19,6 +19,7 @@ from ritornello.functions.calling.job import (
     if_missing,
     must_await,
 )
+from ritornello.functions.calling.parents import calling_run
 from ritornello.functions.calling.repeats import StartConflict, check_on_conflict
 from ritornello.functions.calling.starter import Prepared, Startable
 from ritornello.functions.execution.context import current, refuse
@@ -111,8 +112,9 @@ class TypedHandlerBase(CallerBase, MakesHandles, TakesPayload[T]):
             _, data = self._theme_and_data(payload, on_conflict)
             after_s = seconds_of(after, "after", self._definition.now_ms / 1000)
             trace = trace_for(self._parts, None)
+            parent = calling_run(self._access)
             return Prepared(
-                self._definition, data, key, after_s, priority, group, on_conflict, trace
+                self._definition, data, key, after_s, priority, group, on_conflict, trace, parent
             )
 
         return cast("Startable[[T]]", SimpleNamespace(_prepare=prepare))

@@ -307,7 +307,7 @@ class Relay:
                 call = opened_call(secrets, call)
             chunk = run(large.chunk_of(call, seal))
 
-        return build.new(
+        operation = build.new(
             definition.theme,
             chunk,
             key=start.key,
@@ -317,6 +317,9 @@ class Relay:
             trace=start.trace,
             group=start.group,
         )
+        if start.parent:
+            operation["parent"] = start.parent
+        return operation
 
     def _send(
         self,

@@ -52,6 +52,7 @@ class Start(msgspec.Struct, frozen=True, omit_defaults=True):
     group: str | None = None
     trace: Trace | None = None
     compares: bool = False  # format 5: a run with the key must have the same arguments
+    parent: str = ""  # format 6: the id of the run that has enqueued this job
 
 
 class Table(Protocol):
@@ -153,6 +154,7 @@ def row_of(
         start.group,
         trace,
         compares=start.key is not None and start.on_conflict == "compare" and not may_differ,
+        parent=start.parent,
     )
 
     # Rows of one lane start in order. If the function is `in_order`, each of its groups is a lane.

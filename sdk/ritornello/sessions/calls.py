@@ -348,6 +348,11 @@ class Operations(LazyBase):
             )
         )
 
+    def _set_parent(self, parent: str) -> None:
+        """Let an erasure of the run `parent` erase all new sessions."""
+        for operation in self._fields:
+            operation["parent"] = parent
+
     def _link(self, parent: str, *, follows: bool) -> None:
         """Keep the results of all new sessions while `parent` is open.
 

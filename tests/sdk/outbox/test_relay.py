@@ -243,6 +243,21 @@ def test_a_row_waits_while_its_key_has_a_run_with_other_arguments(shop, caplog):
     assert "has this key, and other arguments" in caplog.text
 
 
+def test_the_job_of_a_stored_row_is_erased_with_its_parent(shop):
+    @shop.app.handler("mail")
+    def mail(_session, _address: str) -> None: ...
+
+    parent = shop.pay.start(1)
+    row = json.loads((ROOT / "tests/formats/outbox-6.json").read_text())
+    shop.insert(row | {"start": row["start"].replace('"2f"', f'"{parent.id}"')})
+    with relaying(shop):
+        until_sync(lambda: not shop.rows())
+    assert shop.client.get(("mail", "k")).json() == ["ada"]
+
+    parent.erase()
+    assert not [*shop.client.list("mail")]
+
+
 def test_stored_rows_are_compared(shop, caplog):
     for row in json.loads((ROOT / "tests/formats/outbox-5.json").read_text()):
         shop.insert(row)

@@ -18,6 +18,7 @@ from ritornello_api.schemas.problems import (
     Refusal,
     bad_request,
     check_bring_forward,
+    check_parents,
     refusal,
 )
 from ritornello_api.schemas.responses import SessionsAnswer, SessionView
@@ -44,6 +45,8 @@ async def create(call: Call) -> web.Response:
     theme = call.allowed_theme()
     request = await call.body(requests.New, theme=theme)
     check_enqueuing(call.front.gateway, call.principal, request)
+    if request.parent is not None:
+        check_parents(call.front.gateway.level, (request,))
     call.trace((request,))
     encoded = request.encoded(call.consumer)
     _check_hold(request)
@@ -298,6 +301,7 @@ async def transact(call: Call) -> web.Response:
     call.options()
     request = await call.body(requests.Txn)
     check_enqueuing(call.front.gateway, call.principal, request)
+    check_parents(call.front.gateway.level, request.operations)
     call.trace(operation for operation in request.operations if isinstance(operation, requests.New))
     call.principal.require_themes(*requests.themes_of(request))
     await call.authorize(*request.targets)

@@ -26,7 +26,7 @@ from ritornello.functions.backend.interface import RunBackend
 from ritornello.functions.backend.other_runs import read_all
 from ritornello.functions.calling.headroom import create_with_headroom, holder_for
 from ritornello.functions.calling.job import JobBase, step_for
-from ritornello.functions.calling.parents import with_parent
+from ritornello.functions.calling.parents import calling_run, with_parent
 from ritornello.functions.calling.repeats import StartConflict, refuse_other_arguments
 from ritornello.functions.calling.stray_starts import check_start
 from ritornello.functions.core.ending import last_end
@@ -119,6 +119,7 @@ class Start:
     timeout: Seconds | None = None  # it applies to each request
     _parent: str = ""  # the id of the run that the new jobs are linked to
     _link_follows: bool = False  # a payload has no `follows`, so a job's link has it instead
+    _job_parent: str = ""  # nor has it a `parent`, so the request `new` names that run
 
     @property
     def _function(self) -> Definition | None:
@@ -155,7 +156,7 @@ class Start:
             if function is not None:
                 await hand_back_before(function)
 
-            # An erasure takes a job's generated key for the id of a parent in the job's cluster.
+            # An erasure takes a result's generated key for the id of a parent in its own cluster.
             is_remote_job = function is None and step.record.cluster
             step_key = f"remote-{work.key}" if is_remote_job else work.key
             try:
@@ -190,7 +191,9 @@ class Start:
         is_clean_up = task.is_undoing() or works_for_clean_up()
         outlives = self._parent if is_clean_up else task.activation.journal.call.outlives
         follows = task.activation.definition.cancels_children and not is_clean_up
-        self._link_follows = follows and function is None
+        if function is None:
+            self._link_follows = follows
+            self._job_parent = self._parent
         family = {"parent": self._parent, "outlives": outlives, "follows": follows}
         if self._parent:
             firsts = _with_calls(firsts, partial(replace, **family))
@@ -229,8 +232,12 @@ class Start:
         if first.key is None:
             refuse_elsewhere()
         check_start(self._access.backend, self._definition)
+        is_in_step = current_step.get() is not None
+        if is_in_step:
+            self._job_parent = calling_run(self._access)
+
         job = await self._create_one(self._access.client, first, payload)
-        if not job.created and current_step.get() is None:
+        if not job.created and not is_in_step:
             await self._compare([(job.id, payload)])
         return job
 
@@ -238,7 +245,9 @@ class Start:
         if any(first.key is None for first in firsts):  # a replay finds only runs with a key
             refuse_elsewhere()
         check_start(self._access.backend, self._definition)
-        if self._function is not None:
+        if self._function is None:
+            self._job_parent = calling_run(self._access)
+        else:
             firsts = _with_calls(firsts, partial(with_parent, access=self._access))
 
         # A step that is repeated may pass a new id or time, and that is no mistake.
@@ -311,6 +320,8 @@ class Start:
     def _create_one(self, client: Client, first: First, chunk: bytes) -> Awaitable[Created]:
         trace = self.trace or client._current_trace()
         fields = build.new(self._definition.theme, chunk, trace=trace, **self._options_for(first))
+        if self._job_parent:
+            fields["parent"] = self._job_parent
         if holder := holder_for(self.idempotency_key):
             return create_with_headroom(client, fields, holder, self.timeout)
         return client._created(fields, self.idempotency_key, self.timeout)
@@ -319,6 +330,8 @@ class Start:
         txn = client.txn(timeout=self.timeout)
         for first, chunk in page:
             txn.new(self._definition.theme, chunk, trace=self.trace, **self._options_for(first))
+        if self._job_parent:
+            txn._set_parent(self._job_parent)
         if self._parent:
             txn._link(self._parent, follows=self._link_follows)
         return txn

@@ -1,4 +1,4 @@
-"""Records the parent of a run that a step, a message or an enqueued task begins.
+"""Records the parent of a run or job that a step, a message or an enqueued task begins.
 
 An erasure follows that record. A cancellation does not, because the parent's journal has no such
 child, and its code may rely on the run to go on.
@@ -16,10 +16,15 @@ enqueuer: ContextVar[Task | None] = ContextVar("ritornello_enqueuer", default=No
 """The caller, while it enqueues a task without a step."""
 
 
-def with_parent(call: Call, access: Access) -> Call:
-    """Name the calling run as the parent, if there is one in the cluster of `access`."""
+def calling_run(access: Access) -> str:
+    """The id of the calling run; empty if there is none in the cluster of `access`."""
     caller = current_step.get() or enqueuer.get()
     if caller is None or caller.activation.children.cluster_of(access):
-        return call
-    run_id = caller.activation.run_backend.view.id
-    return replace(call, parent=run_id, outlives=run_id)
+        return ""
+    return caller.activation.run_backend.view.id
+
+
+def with_parent(call: Call, access: Access) -> Call:
+    """Name the calling run as the parent, if there is one in the cluster of `access`."""
+    run_id = calling_run(access)
+    return replace(call, parent=run_id, outlives=run_id) if run_id else call

@@ -35,6 +35,7 @@ class Prepared(NamedTuple):
     group: str | None
     on_conflict: StartConflict
     trace: Trace | None = None
+    parent: str = ""  # only for a job, because a call names its own
 
 
 class Startable(Protocol[P]):
@@ -101,7 +102,7 @@ class Starter(StarterBase[P], Generic[P, R]):
     async def start(self, /, *args: P.args, **kwargs: P.kwargs) -> Run[R]:
         """Start a run, like `Function.start`. All arguments go to the function."""
         prepared = self._check_and_encode(args, kwargs)
-        definition, call, key, after_s, priority, group, on_conflict, _ = prepared
+        definition, call, key, after_s, priority, group, on_conflict, *_ = prepared
         start = Start(self._access, definition, after_s, priority, on_conflict, is_one=True)
         (run,) = await start.runs([First(key, call, group)], (key, *args), kwargs, self._run)
         return cast("Run[R]", run)

@@ -1,0 +1,22 @@
+"""Names the run that has enqueued a job, so that an erasure of the run finds the job.
+
+A run has its parent in its call, but a job's payload belongs to its handler. A link would not do
+either, because it ends with the parent. So the parent's id follows the trace context in `trace`.
+That field stays with a result and reaches the history, and other sessions pay nothing for the id.
+"""
+
+import re
+from typing import Final
+
+SEPARATOR: Final = b"\0"  # a trace context is printable ASCII
+_PARENT: Final = re.compile(SEPARATOR + rb"([0-9a-f]{1,16})\Z")
+
+
+def with_parent(trace: bytes, parent_id: int) -> bytes:
+    return b"%b%b%x" % (trace, SEPARATOR, parent_id)
+
+
+def parent_in(trace: bytes) -> int:
+    """The id of the parent in a session's `trace`, or 0."""
+    match = _PARENT.search(trace) if trace else None
+    return int(match[1], 16) if match else 0
