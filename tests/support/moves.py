@@ -157,7 +157,7 @@ class Place:
             return
         self.has_lost_history = self._chance.random() < 0.4
         backup = self.directory.with_suffix(".db")
-        flags = ["--uncommitted"] * (way == "stopped") + ["--history"] * (not self.has_lost_history)
+        flags = ["--history"] * (not self.has_lost_history)
         await command("backup", *source, *flags, "--output", backup)
         await self.restore(backup)
 

@@ -193,7 +193,7 @@ def test_force_replaces_only_ordinary_files_silently(tmp_path: Path, old: Path) 
         assert (result.exit_code, said in result.stderr) == (status, True), result.output
 
 
-async def test_uncommitted_entries_are_reported_and_can_be_included(tmp_path: Path) -> None:
+async def test_a_backup_of_a_killed_node_has_all_acknowledged_sessions(tmp_path: Path) -> None:
     directory = tmp_path / "old"
     one = Node(alone(directory, replica=LONG))
     async with one:
@@ -201,16 +201,10 @@ async def test_uncommitted_entries_are_reported_and_can_be_included(tmp_path: Pa
         for number in range(5):
             await one.submit(New(7, b"%d" % number, repeat_after_ms=0))
         die(one)
-    outputs = [tmp_path / "committed.db", tmp_path / "all.db"]
-    result = run("backup", "--data-directory", directory, "--output", outputs[0])
-    assert result.exit_code == ExitStatus.STOPPED, result.output
-    assert "--uncommitted" in result.stderr
-    words = ("--data-directory", directory, "--uncommitted", "--output", outputs[1])
-    result = run("backup", *words)
-    assert result.exit_code == ExitStatus.STOPPED, result.output
-    assert result.stderr == ""
-    counts = [read_checkpoint(one).machine.session_count for one in outputs]
-    assert counts[0] < counts[1] == 5
+    output = tmp_path / "backup.db"
+    result = run("backup", "--data-directory", directory, "--output", output)
+    assert (result.exit_code, result.stderr) == (ExitStatus.STOPPED, "")
+    assert read_checkpoint(output).machine.session_count == 5
 
 
 # Arguments
@@ -222,7 +216,6 @@ async def test_uncommitted_entries_are_reported_and_can_be_included(tmp_path: Pa
         ((), "use either --url for a running node"),
         (("--url", "http://x", "--data-directory", "y"), "use either --url for a running node"),
         (("--data-directory", "y", "--token-file", __file__), "require --url"),
-        (("--url", "http://x", "--uncommitted"), "--uncommitted requires --data-directory"),
         (("--url", "http://x", "--authority-file", __file__), "requires https, but --url is"),
         (("--url", "127.0.0.1:1"), "write http://127.0.0.1:1 or https://127.0.0.1:1"),
         (("--url", "ftp://x"), "--url ftp://x is invalid; write a URL like http://127.0.0.1:7601"),
