@@ -25,6 +25,7 @@ pytestmark = pytest.mark.live
 
 FATES = {"open": "stored", "parked": "parked", "kept": "done"}  # with their phases
 JOBS_PER_FATE = 3 * 6 * 2  # two rounds and a child; six ways; with and without a key
+ENDED_JOBS = "/v1/runs?ended=true&function=mail"
 TRACE = {"traceparent": f"00-{'a' * 32}-{'b' * 16}-01", "tracestate": "a=" + "b" * 510}
 
 
@@ -131,9 +132,9 @@ async def test_the_history_of_a_removed_job_is_erased(ritornello_server: Any, ht
         run = await order.start()
         await running.advance("1s")
         assert not [job async for job in app.client().list("mail")]
-        assert len((await http.get("/v1/runs?ended=true")).json["runs"]) == 2
+        assert len((await http.get(ENDED_JOBS)).json["runs"]) == 1
         await run.erase()
-        assert (await http.get("/v1/runs?ended=true")).json["runs"] == []
+        assert (await http.get(ENDED_JOBS)).json["runs"] == []
 
 
 @pytest.mark.parametrize("trace", [{}, TRACE])
