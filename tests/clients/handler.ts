@@ -20,11 +20,11 @@ async function handle(session: Session, order: Order): Promise<unknown> {
     case "fail":
       throw new RangeError("a secret");
     case "park":
-      throw new Park("no such street");
+      throw new Park(String(order.value ?? "no such street"));
     case "later":
       if (postponed.has(session.id)) return "second call";
       postponed.add(session.id);
-      throw new Later(0, "too many requests");
+      throw new Later(0, String(order.value ?? "too many requests"));
     case "return a map":
       return new Map([[1, 2]]);
     case "return too much":

@@ -134,6 +134,21 @@ def test_later_counts_no_attempt(project: Path, cluster: Cluster, client: Client
     assert job.updated_ms - job.history[0].last_ms >= 1000
 
 
+def test_credentials_in_reasons_are_masked(project: Path, cluster: Cluster, client: Client) -> None:
+    url = "postgresql://app:hunter2@db/shop"
+    padding = "x" * 231  # the limit then cuts the password off from its `@`
+    expected = {
+        enqueue(client, "masked", "park", value=url): "postgresql://app:***@db/shop",
+        enqueue(client, "masked", "park", value=f"{padding} {url}"): f"{padding} …",
+        enqueue(client, "masked", "later", value="GET /a?key=hunter2"): (
+            "it continues later: GET /a?key=***"
+        ),
+        enqueue(client, "masked", "park", value="/a?" + "b=1&" * 60): ("/a?" + "b=***&" * 60)[:256],
+    }
+    with working(project, cluster.urls, "masked"):
+        assert {id: ended(client, id).history[0].reason for id in expected} == expected
+
+
 def test_a_job_outlasts_its_lease_and_a_stop(
     project: Path, cluster: Cluster, client: Client
 ) -> None:

@@ -100,7 +100,9 @@ function verdictForError(error: unknown): Verdict {
 }
 
 function shortened(reason: string): string {
-  return [...reason].slice(0, REASON_CHARS_MAX).join("");
+  const start = [...reason].slice(0, REASON_CHARS_MAX).join("");
+  // The server masks credentials, but could miss them in a part of a URL.
+  return start === reason ? reason : start.replace(/\S*\/\S*$/, "…");
 }
 
 /** Holds a session until `end`. */
