@@ -13,7 +13,7 @@ from kombu.utils import json
 from ritornello.celery import bindings, internals, large, notices, queues, receiving, refusals
 from ritornello.celery.bindings import BROADCAST, Binding
 from ritornello.celery.broker import Broker
-from ritornello.celery.errors import repeatable, sending
+from ritornello.celery.errors import MaybeStored, repeatable, sending
 from ritornello.celery.inbox import Inbox
 from ritornello.celery.queues import Envelope
 from ritornello.celery.receiving import Delivery, Receiver
@@ -23,6 +23,8 @@ from ritornello.runs.records import UNSTARTED
 EXCHANGE_KINDS = frozenset({"direct", "topic", "fanout"})
 
 _FAILED_CHORD = "If its group is a chord, Celery may have failed that: then send the chord again"
+_LINK_TIMEOUT_S = 120.0  # as long as Celery's four attempts to send a link would take
+_DOUBT = "ritornello_doubt"  # the header that marks a link as possibly stored; it is never sent
 
 
 class _Consumer(NamedTuple):
@@ -130,13 +132,16 @@ class Channel(virtual.Channel):
     def queue_delete(
         self, queue: str, if_unused: bool = False, if_empty: bool = False, **_: Any
     ) -> None:
+        if if_unused:
+            raise refusal(
+                f"if_unused for {queue!r}",
+                "check `celery inspect active_queues` for its workers, and use if_empty",
+            )
         # A conditional delete must not purge, because a task can arrive just after the check.
-        if not (if_unused or if_empty):
+        if not if_empty:
             self._purge(queue)
         elif self._size(queue):
-            if if_empty:
-                return
-            raise refusal(f"if_unused for {queue!r}, which has messages", "use if_empty")
+            return
 
         for exchange, routing_key, _ in list(self.state.queue_bindings(queue)):
             self.queue_unbind(queue, exchange, routing_key)
@@ -151,12 +156,29 @@ class Channel(virtual.Channel):
 
     # Sending
 
-    @sending()
     def basic_publish(
         self, message: Envelope, exchange: str, routing_key: str, **options: Any
     ) -> None:
-        exchange = exchange or ""
         timeout_s = options.get("timeout") or options.get("confirm_timeout")
+        if not internals.is_sending_link():
+            self._publish(message, exchange or "", routing_key, timeout_s)
+            return
+
+        # Only the client can repeat a send safely. So give it all the time, and refuse Celery's
+        # retries, which have the same `headers` object.
+        headers = message["headers"]
+        if _DOUBT in headers:
+            raise MaybeStored(headers[_DOUBT])
+        try:
+            self._publish(message, exchange or "", routing_key, timeout_s or _LINK_TIMEOUT_S)
+        except MaybeStored as error:
+            headers[_DOUBT] = str(error)
+            raise
+
+    @sending()
+    def _publish(
+        self, message: Envelope, exchange: str, routing_key: str, timeout_s: float | None
+    ) -> None:
         revoked = internals.revoked_by(exchange, message)
         self._inplace_augment_message(message, exchange, routing_key)
 

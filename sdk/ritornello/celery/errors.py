@@ -14,6 +14,10 @@ class ConnectionLost(ConnectionError):
     """Makes kombu or the worker connect again, and repeat what it was doing."""
 
 
+class MaybeStored(OperationalError):
+    """A send has failed, but sending the message again could store two copies."""
+
+
 @contextmanager
 def repeatable() -> Iterator[None]:
     """Convert the errors of a request that kombu may safely repeat."""
@@ -43,4 +47,4 @@ def sending(*, is_partly_stored: bool = False) -> Iterator[None]:
             text += f". {STORE_ELSEWHERE}"
         elif "repeat_after" in text:
             text += ". A delay can be up to ten years"
-        raise OperationalError(text) from error
+        raise (MaybeStored if is_unknown else OperationalError)(text) from error

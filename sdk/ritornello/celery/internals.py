@@ -8,6 +8,7 @@ from typing import Any, NamedTuple
 from billiard.einfo import ExceptionInfo
 from celery import signals
 from celery._state import _get_active_apps, get_current_worker_task
+from celery.app import amqp
 from celery.exceptions import Ignore
 from kombu import serialization
 from kombu.transport import TRANSPORT_ALIASES
@@ -33,6 +34,12 @@ def worker_queue(hostname: str) -> str:
 
 def is_in_task() -> bool:
     return get_current_worker_task() is not None
+
+
+def is_sending_link() -> bool:
+    """Whether this is the send of a link or a chord's body. Celery 5.7 retries it on any error."""
+    is_retried = getattr(amqp, "_callback_publish_retry", None)
+    return is_retried is not None and bool(is_retried.get())
 
 
 def is_control(exchange: str) -> bool:

@@ -2,6 +2,7 @@
 
 import asyncio
 import ssl
+from contextlib import suppress
 from datetime import UTC, datetime, timedelta
 from types import SimpleNamespace
 from unittest.mock import Mock
@@ -204,8 +205,17 @@ def test_a_conditional_deletion_spares_a_task_that_arrives_meanwhile(client, app
         app.send_task("a")
         monkeypatch.setattr(queue.channel, "_size", lambda _: 0)  # as it was a moment ago
         queue.delete(if_empty=True)
-        queue.delete(if_unused=True)
     assert client.theme(THEME).ready == 1
+
+
+def test_a_queue_that_may_have_workers_is_not_deleted_as_unused(client, app):
+    with app.connection() as connection:
+        queue = Queue("mail", Exchange("orders"))(connection)
+        queue.declare()
+        with pytest.raises(OperationalError, match="if_unused"):
+            queue.delete(if_unused=True)
+        connection.Producer().publish("a", exchange="orders")
+    assert client.theme("celery.mail").ready == 1
 
 
 def test_a_parked_member_of_a_group_warns_of_its_chord(client, app):
@@ -235,6 +245,16 @@ def test_kombu_does_not_repeat_a_task_whose_outcome_is_unknown(ritornello_server
     with pytest.raises(OperationalError, match="may have been stored"):
         app.send_task("second", timeout=2)
     assert [one.group for one in client.list(THEME)] == ["first", "second"]
+
+
+def test_celery_does_not_repeat_a_link_whose_outcome_is_unknown(ritornello_server, client, app):
+    @app.task(shared=False)
+    def start(): ...
+
+    app.send_task("first")
+    with ritornello_server.faults.withhold(of="new"), suppress(OperationalError):
+        start.apply(link=app.signature("link", timeout=2))
+    assert [one.group for one in client.list(THEME)] == ["first", "link"]
 
 
 def test_a_closed_channel_or_cancelled_consumer_keeps_no_task(client, app):
