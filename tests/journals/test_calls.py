@@ -51,12 +51,21 @@ def test_an_argument_is_found_as_people_type_it(typed, same, others):
             assert Argument(typed).look_in(call.encode()) == wanted, call
 
 
-@pytest.mark.parametrize("stored", ["1.5e7", "1.5E+7", "1.50E7", "15e6", "15E6", "0.15e8"])
-def test_a_number_is_found_as_other_languages_write_it(stored):
-    call = f'{{"function":"f","args":[{stored}]}}'.encode()
-    argument = Argument("15000000")
-    assert argument.look_in(call) == "found"
-    assert any(clue in call for clue in argument.clues)  # the history reads no other calls
+@pytest.mark.parametrize(
+    ("typed", "spellings"),
+    [
+        ("15000000", "1.5e7 1.5E+7 1.50E7 15e6 15E6 0.15e8 150e5"),
+        ("1000", "1e3 1E+03 1.0e3 10e2 0.1e4 10000e-1 1e0003"),
+        ("-0.25", "-25e-2 -2.5E-1 -2.50e-1"),
+        ("0", "0e0 -0.0E5"),
+    ],
+)
+def test_a_number_is_found_as_other_languages_write_it(typed, spellings):
+    argument = Argument(typed)
+    for stored, args in product(spellings.split(), ("[%s]", "[%s,0]", "[ %s\n]", '[{"a":%s}]')):
+        call = f'{{"function":"f","args":{args % stored}}}'.encode()
+        assert argument.look_in(call) == "found", call
+        assert any(clue in call for clue in argument.clues)  # the history reads no other calls
 
 
 def test_a_round_number_does_not_make_a_search_read_each_call():

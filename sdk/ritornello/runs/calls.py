@@ -30,9 +30,8 @@ _REFERENCE = b'"ritornello:'  # begins sealed calls and large values
 _JSON_TEXT = re.compile(r'"(?:[^"\\]|\\.)*+"')
 _UUID = re.compile(r"[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}", re.IGNORECASE)
 # A longer exponent would make a huge text, and no float has one.
-_NUMBER = re.compile(r"[+-]?([0-9]+(\.[0-9]*)?|\.[0-9]+)([eE][+-]?[0-9]{1,3})?")
-# From 0.001 to below 10,000,000, even Java writes numbers without an exponent.
-_PLAIN_MAGNITUDES = range(-3, 7)
+_NUMBER = re.compile(r"[+-]?([0-9]+(\.[0-9]*)?|\.[0-9]+)([eE][+-]?0*[0-9]{1,3})?")
+_EXPONENT = re.compile(rb"[eE](?<=[0-9].)[+-]?[0-9]++[\s,\]}]")  # ends a JSON number, but no UUID
 
 
 class _Task(msgspec.Struct):
@@ -84,8 +83,9 @@ class Argument:
         self._part = usual.encode(errors="surrogatepass")
         other_parts = [part.encode() for part in others if usual not in part]
         self._other_clues = (*other_parts, _ESCAPE, _REFERENCE)
+        self._exponent_clues = () if self._number is None else _exponent_clues(usual)
         # A call that contains none of these clues cannot contain the value.
-        self.clues = (self._part, *self._other_clues)
+        self.clues = (self._part, *self._other_clues, *self._exponent_clues)
 
         # Most calls have a digit such as 7, but only as a part of a longer number.
         self._as_a_whole = None
@@ -95,9 +95,9 @@ class Argument:
         self._decode = json.JSONDecoder(parse_int=self._as_typed, parse_float=self._as_typed).decode
 
     def _lasting_parts(self) -> list[str]:
-        """Substrings, one of which is in every spelling of the value. The usual one comes first."""
+        """Substrings, one of which is in each spelling without an exponent. The usual is first."""
         if self._number is not None:
-            return [*_number_parts(self._number), self._text]
+            return [_digits_of(self._number), self._text]
         if _UUID.fullmatch(self._text):
             parts = re.split("[a-f]", self._text)
         elif is_normalized("NFD", self._text):
@@ -118,6 +118,8 @@ class Argument:
         for clue in self._other_clues:
             if clue in chunk:
                 return True
+        if any(clue in chunk for clue in self._exponent_clues) and _EXPONENT.search(chunk):
+            return True
         if self._as_a_whole is not None and len(chunk) <= _QUICK_BYTES_MAX:
             return self._as_a_whole.search(chunk) is not None
         return self._part in chunk
@@ -155,16 +157,16 @@ def _number_in(text: str) -> Decimal | None:
     return Decimal(text) if _NUMBER.fullmatch(text) else None
 
 
-def _number_parts(number: Decimal) -> list[str]:
-    """What JSON writers make of a number: 0.00015, 1.5e-4, 1.50E-4 or 15e-5."""
-    plain = f"{number.copy_abs():f}"
-    if "." in plain:
-        plain = plain.rstrip("0").rstrip(".")
-    # No writer uses an exponent here. Parts such as "1e" would let most UUIDs pass the quick test.
-    if number.adjusted() in _PLAIN_MAGNITUDES:
-        return [plain]
-    digits = plain.replace(".", "").strip("0") or "0"
-    return [plain, f"{digits[0]}.{digits[1:] or 0}", f"{digits}e", f"{digits}E"]
+def _digits_of(number: Decimal) -> str:
+    """A number without its sign, an exponent, or needless zeros."""
+    digits = f"{number.copy_abs():f}"
+    return digits.rstrip("0").rstrip(".") if "." in digits else digits
+
+
+def _exponent_clues(digits: str) -> tuple[bytes, ...]:
+    """An exponent follows the last significant digit or a zero, as in 15e-5 or 1.50E-4."""
+    last_digits = sorted({digits.rstrip("0")[-1:] or "0", "0"})
+    return tuple(f"{digit}{letter}".encode() for digit in last_digits for letter in "eE")
 
 
 def _plain(text: str) -> str:

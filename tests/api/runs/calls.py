@@ -19,8 +19,8 @@ def declaration(*names: str, **more: Any) -> dict[str, Any]:
     return {"parameters": [{"name": one} for one in names], "attempts": 3, "keep_ms": 1000, **more}
 
 
-async def declare(http: Client, worker: str, ship: dict[str, Any]) -> None:
-    fields = {"name": worker, "host": "h", "release": "1", "slots": 1, "functions": {"ship": ship}}
+async def declare(http: Client, worker: str, body: dict[str, Any], name: str = "ship") -> None:
+    fields = {"name": worker, "host": "h", "release": "1", "slots": 1, "functions": {name: body}}
     assert (await http.put(f"/v1/workers/{worker}", json=fields)).status == 200
 
 

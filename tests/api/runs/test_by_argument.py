@@ -8,7 +8,7 @@ from urllib.parse import quote
 import pytest
 
 from tests.api.http.client import Client, token_holders
-from tests.api.runs.calls import listed
+from tests.api.runs.calls import START, declaration, declare, listed
 
 pytestmark = pytest.mark.live
 
@@ -21,6 +21,7 @@ BOTH = pytest.mark.parametrize("ended", ["false", "true"])
 async def add(http: Client, ended: str, args: Any, function: str = "invoice", **more: str) -> None:
     """Add a run with a call as other programs write it: with spaces and escapes."""
     history = more.pop("history", "keep")
+    await declare(http, function, declaration(), function)
     await http.ask("PATCH", f"/v1/themes/{function}/policy", json={"history": history})
     data = json.dumps({"function": function, "args": args}).encode()
     query = "&".join(f"{name}={value}" for name, value in more.items())
@@ -64,6 +65,19 @@ async def test_runs_are_found_by_a_whole_value_and_show_their_calls(
     assert (counts["total"], "unsearched" in counts) == (4, False)
     for wrong in ("", "%20", "x" * 4097, "1&search=1"):
         assert (await http.get(f"/v1/runs?ended={ended}&argument={wrong}")).status == 400
+
+
+@BOTH
+async def test_a_number_with_an_exponent_is_found(http: Client, ended: str) -> None:
+    await declare(http, "w", declaration("cents"))
+    for number in (b"1e3", b"1e4", b"10E+2"):
+        body = b'{"args":[%s]}' % number
+        run = (await http.post(START, body, headers={"Content-Type": "application/json"})).json[
+            "id"
+        ]
+        if ended == "true":
+            await http.post(f"/v1/runs/{run}/cancel", json={"force": True})
+    assert await listed(http, f"ended={ended}&argument=1000") == "3 1"
 
 
 @BOTH
