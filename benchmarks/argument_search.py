@@ -46,7 +46,7 @@ async def fill(client: ritornello.Client, count: int) -> None:
 
 
 async def search(app: ritornello.App, argument: int, wanted: int) -> None:
-    found = [one async for one in app.runs(argument=argument)]
+    found = [one async for one in app.runs("invoice", argument=argument)]
     if len(found) != wanted:
         sys.exit(f"the search for {argument} has found {len(found)} runs, not {wanted}")
 

@@ -134,6 +134,7 @@ class Query(Struct, frozen=True, kw_only=True):
     """Conditions that must all hold. None matches everything."""
 
     themes: frozenset[int] | None = None
+    except_themes: frozenset[int] = frozenset()
     id: int | None = None
     key: bytes | None = None
     group: str | None = None

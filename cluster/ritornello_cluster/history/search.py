@@ -240,6 +240,7 @@ def _is_wanted(class_: int, query: Query) -> bool:
     theme, outcome, has_failed = parts_of(class_)
     return (
         (query.themes is None or theme in query.themes)
+        and theme not in query.except_themes
         and (query.outcomes is None or outcome in query.outcomes)
         and query.failed in {None, has_failed}
     )
