@@ -112,6 +112,7 @@ async def with_tasks():
         await asyncio.wait_for(app.aio.receive("never"), 0.01)
     except TimeoutError:
         found.append("late")
+    asyncio.create_task(app.aio.step(sys.exit)).cancel()  # a wrapper then never awaits the call
     if ritornello.current_run().attempt == 1:
         raise ValueError("so that it is replayed")
     return found

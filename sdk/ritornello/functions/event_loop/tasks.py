@@ -6,6 +6,7 @@ until the function is at rest before each decision, and each step has a task of 
 """
 
 import asyncio
+import gc
 import sys
 from collections import Counter
 from collections.abc import Callable, Coroutine, Iterable, Iterator
@@ -13,7 +14,8 @@ from contextlib import suppress
 from contextvars import Context, copy_context
 from functools import partial
 from inspect import CORO_CREATED, getcoroutinestate
-from types import FrameType
+from itertools import chain
+from types import CoroutineType, FrameType
 from typing import Any, NoReturn, cast
 from weakref import WeakSet
 from zlib import crc32
@@ -98,6 +100,7 @@ class TaskActivation(Activation):
     # The tasks that were made in advance for an `as_completed`, by coroutine
     _made: dict[object, asyncio.Task[Any]] | None = None
     _hidden: WeakSet[object] | None = None  # tasks of `as_completed`: the function has no handles
+    _excused: list[Coro] | None = None  # calls whose wrapper was cancelled before it awaited them
     _left: Counter[int] | None = None  # how often `leave` has raised, by the task's id
 
     def __init__(self, run_backend: RunBackend, definition: Definition, journal: Journal) -> None:
@@ -268,6 +271,9 @@ class TaskActivation(Activation):
 
     def _missing_await(self) -> Park | None:
         """The verdict if the function has not awaited one of its calls."""
+        for call in self._excused or ():
+            if getcoroutinestate(call) == CORO_CREATED:
+                call.close()
         name = self._close_unawaited() if self._calls else None
         if name is None or self.scheduler.end is not None:
             return None
@@ -578,14 +584,21 @@ class TaskActivation(Activation):
         self._tasks[task] = how["context"]
         if self._unread is not None:
             self._unread.watch(task)
-        ended = partial(self._task_ended, asyncio.current_task(), parent)
+        ended = partial(self._task_ended, asyncio.current_task(), parent, _calls_in(work))
         task.add_done_callback(ended, context=Context())
         return task
 
     def _task_ended(
-        self, parent: asyncio.Task[Any] | None, branch: Task, task: asyncio.Task[Any]
+        self,
+        parent: asyncio.Task[Any] | None,
+        branch: Task,
+        calls: list[Coro],
+        task: asyncio.Task[Any],
     ) -> None:
         del self._tasks[task]
+        if task.cancelled():  # a wrapper, also one of a task factory, may not have awaited its call
+            self._excused = self._excused or []
+            self._excused += (call for call in calls if getcoroutinestate(call) == CORO_CREATED)
         self._wake()
         error = internals.error_in(task)
         if self._cancellation is not None and isinstance(error, Cancelled):
@@ -725,6 +738,14 @@ class TaskActivation(Activation):
                 seconds,
                 extra={"code": "event_loop_blocked"},
             )
+
+
+def _calls_in(work: object) -> list[Coro]:
+    """A new coroutine, and those that it wraps. `wait_for` has its call as an argument."""
+    if type(work) is not CoroutineType or getcoroutinestate(work) != CORO_CREATED:
+        return []
+    wrapped = [argument for argument in gc.get_referents(work) if type(argument) is CoroutineType]
+    return [work, *chain.from_iterable(map(_calls_in, wrapped))] if wrapped else [work]
 
 
 async def _call(function: Callable[[], Coroutine[Any, Any, Any]]) -> Any:  # noqa: ANN401 - any result
