@@ -18,6 +18,7 @@ from .values import shown
 
 _IDS = re.compile("([1-9a-f][0-9a-f]{0,15})(?:-([1-9a-f][0-9a-f]{0,15}))?")
 STARTS = (".start", ".start_many")
+_DROPPED = "cancelled by the function"
 _CHILDREN_MAX = 100
 _ITEMS_MAX = 2000  # ids and ranges to parse, which takes a few ms
 
@@ -83,9 +84,10 @@ class Steps:
             }
         if last.step is not None:
             return {"kind": "step", "name": last.step, "label": entry.label, **self._step(last)}
-        if last.sleep is not None:
-            return self._sleep(entry, last.sleep)
-        return self._message(entry)
+        fields = self._message(entry) if last.sleep is None else self._sleep(entry, last.sleep)
+        if entry.dropped_ms is not None:
+            fields |= {"took_ms": entry.dropped_ms - entry.first.at, "error": _DROPPED}
+        return fields
 
     def _sleep(self, entry: Entry, until_ms: int) -> dict[str, Any]:
         begun_ms = entry.first.at or None
@@ -127,7 +129,7 @@ class Steps:
         if last.error is not None:
             error = error_line(last.error.types[0].rpartition(".")[2], last.error.text)
         elif last.cancelled is not None:
-            error = "cancelled by the function"
+            error = _DROPPED
 
         reference = last.large or last.sealed
         value_field = shown(bytes(last.value)) if last.value else {"value_reference": reference}

@@ -445,3 +445,45 @@ async def test_a_large_gather_ends(
 
     async with working(app):
         assert await (await spread.start()).result(timeout=120) == 7_000
+
+
+@pytest.mark.parametrize("kills", [False, True])
+async def test_the_status_does_not_show_waits_that_the_function_has_cancelled(
+    app: ritornello.App, ritornello_server: LocalServer, *, kills: bool
+) -> None:
+    @app.function
+    async def order() -> str:
+        with suppress(TimeoutError):
+            await asyncio.wait_for(app.receive("coupon"), 60)
+        await first_of(paid=app.receive("paid"), gone=app.receive("gone"), late=app.sleep("1d"))
+        return await app.receive("shipped")
+
+    async with ritornello_server.run(app) as running:
+        if kills:
+            running.kill()
+        run = await order.start()
+        await running.advance("2m")
+        await run.send("paid")
+        await running.advance("1h")
+
+        status = await run.status()
+        assert status.summary == "it waits for the message shipped"
+        assert [wait.name for wait in status.waits_for] == ["shipped"]
+        steps = await run.steps()
+        cancelled = [step for step in steps if step.error == "cancelled by the function"]
+        assert {step.name or step.kind for step in cancelled} == {"coupon", "gone", "sleep"}
+
+        await run.send("shipped", "today")
+        assert await run.result() == "today"
+
+
+async def test_a_wrapper_that_is_cancelled_before_it_begins_lacks_no_await(
+    app: ritornello.App, ritornello_server: LocalServer
+) -> None:
+    @app.function
+    async def order() -> str:
+        asyncio.create_task(asyncio.wait_for(app.receive("paid"), 60)).cancel()
+        return "free"
+
+    async with ritornello_server.run(app):
+        assert await (await order.start()).result() == "free"
