@@ -5,8 +5,9 @@ be personal data, and would make each reason unique. So a fault has only declare
 """
 
 import re
+from collections.abc import Iterable
 from contextlib import suppress
-from typing import Any
+from typing import Any, NamedTuple
 
 import msgspec
 
@@ -26,6 +27,26 @@ _MISTAKES = {
 }
 
 
+class Fault(NamedTuple):
+    """Why a value cannot be stored. `where` and `error` may quote data, but `why` never does."""
+
+    where: str
+    why: str
+    error: Exception | None = None  # of the reader or writer; its text precedes `why`
+
+    def __str__(self) -> str:
+        at = "" if self.where == "$" else f"at {self.where}: "
+        return f"{at}{self.error or ''}{self.why}"
+
+    def without_data(self, written: bytes, kind: Any) -> str:  # noqa: ANN401 - any type
+        why = self.why
+        if isinstance(self.error, msgspec.ValidationError):
+            why = fault_in(self.error, written, kind) + why
+        elif self.error is not None:
+            why = type(self.error).__name__ + why
+        return str(Fault("$" + _declared_path(_PART.findall(self.where), kind), why))
+
+
 def fault_in(error: BaseException, data: bytes, kind: Any) -> str:  # noqa: ANN401 - any type
     """Describe an error from reading `kind`, as in `lines[].count is missing`."""
     if isinstance(error, RecursionError):
@@ -38,9 +59,12 @@ def fault_in(error: BaseException, data: bytes, kind: Any) -> str:  # noqa: ANN4
         return f"it is not JSON{_syntax_error(str(error), data)}"
 
     parts, problem = _explain(error)
+    return f"{_declared_path(parts, kind).removeprefix('.') or 'it'} {problem}"
+
+
+def _declared_path(parts: Iterable[object], kind: Any) -> str:  # noqa: ANN401 - any type
     names = _names_in(kind)
-    path = "".join(f".{part}" if part in names else "[]" for part in parts)
-    return f"{path.removeprefix('.') or 'it'} {problem}"
+    return "".join(f".{part}" if part in names else "[]" for part in parts)
 
 
 def _syntax_error(text: str, data: bytes) -> str:
