@@ -262,7 +262,7 @@ class TypedHandler(TypedHandlerBase[T], Generic[T, R]):
         data = self._payload_type.write(payload)
         first = First(key, data, group)
         if current.get() is None:
-            answer = await start.enqueue(first, data)
+            answer = await start.enqueue(first)
             job: Job[R] = self._job_class(
                 self._access,
                 self._definition,

@@ -227,18 +227,23 @@ class Start:
             for key in keys
         ]
 
-    async def enqueue(self, first: First, payload: bytes) -> Created:
-        """Create one job of a handler, outside of a function. This is the producers' hot path."""
+    async def enqueue(self, first: First) -> Created:
+        """Create one job or run, outside of a function. This is the producers' hot path."""
         if first.key is None:
             refuse_elsewhere()
         check_start(self._access.backend, self._definition)
         is_in_step = current_step.get() is not None
-        if is_in_step:
-            self._job_parent = calling_run(self._access)
+        if isinstance(first.call, bytes):
+            chunk = first.call
+            if is_in_step:
+                self._job_parent = calling_run(self._access)
+        else:
+            with_origin = First(first.key, with_parent(first.call, self._access), first.group)
+            ((_, chunk),) = await self._chunks_of([with_origin])
 
-        job = await self._create_one(self._access.client, first, payload)
+        job = await self._create_one(self._access.client, first, chunk)
         if not job.created and not is_in_step:
-            await self._compare([(job.id, payload)])
+            await self._compare([(job.id, first.call)])
         return job
 
     async def _without_parent(self, firsts: list[First], make: Callable[..., R]) -> list[R]:

@@ -11,6 +11,7 @@ from ritornello.functions.calling.parents import with_parent
 from ritornello.functions.calling.repeats import StartConflict, check_on_conflict
 from ritornello.functions.calling.run import Run, RunBase
 from ritornello.functions.definition import Definition
+from ritornello.functions.execution.context import current
 from ritornello.functions.execution.leaks import refuse_plain_receiver
 from ritornello.functions.hooks import carried_by
 from ritornello.functions.job_definition import JobDefinition
@@ -104,7 +105,12 @@ class Starter(StarterBase[P], Generic[P, R]):
         prepared = self._check_and_encode(args, kwargs)
         definition, call, key, after_s, priority, group, on_conflict, *_ = prepared
         start = Start(self._access, definition, after_s, priority, on_conflict, is_one=True)
-        (run,) = await start.runs([First(key, call, group)], (key, *args), kwargs, self._run)
+        first = First(key, call, group)
+        if current.get() is None:
+            answer = await start.enqueue(first)
+            run = self._run(answer.id, key, created=answer.created, revision=answer.revision)
+        else:
+            (run,) = await start.runs([first], (key, *args), kwargs, self._run)
         return cast("Run[R]", run)
 
 

@@ -60,6 +60,8 @@ def cleans_up(frame: FrameType, earlier_offset: int | None = None) -> bool:
 def may_clean_up(frame: FrameType) -> bool:
     """Whether an interruption of a frame could skip a cleanup."""
     code, offset = place_of(frame)
+    if _HANDLER not in code.co_code and name_of(frame) not in _EXITS:
+        return False
     return cleans_up(frame) or (not is_of_runtime(frame) and blocks_of(code).is_in_try(offset))
 
 
