@@ -77,8 +77,6 @@ SCHEDULE_KEY: Final = b"schedule"
 UNSTARTED: Final = "handed back unstarted"
 # Ends the history of a session while it is held without a start: see `interruptions`.
 TAKEN: Final = f"{UNSTARTED}: if so, no start is refunded"
-# The last reason of a finished job with a key. The checksum of its first chunk follows.
-PAYLOAD_CHECKSUM: Final = "done with the payload of checksum "
 # Follows the number in the name of a consumer that confirms: see `last_attempts`.
 CONFIRMS: Final = b"~"
 # The name of the value in which a worker stores a handler's traceback.

@@ -46,7 +46,7 @@ def test_a_finished_job_of_level_15_has_the_checksum_of_its_payload(ritornello_s
         job = book.new(Charged(7), key="k")
         job.result()
         end = app.client().get(job.id).history[-1]
-    assert end.reason == "done with the payload of checksum 72344d5f"
+    assert end.reason == "done with the payload of checksum 1-9d6ef900"
 
 
 def test_a_chunk_without_a_mark_matches_each_class_that_fits(session):

@@ -10,13 +10,14 @@ From the real machine it uses only parts that other tests cover: operations, res
 """
 
 import copy
+import re
 from collections import Counter
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass, field, replace
-from hashlib import blake2b
 from itertools import dropwhile
 from math import ceil
 from typing import Any
+from zlib import crc32
 
 from ritornello_state import parked_messages
 from ritornello_state.apply.last_attempts import NEVER_CONFIRMED, UNCONFIRMED
@@ -1511,12 +1512,12 @@ class Model:
             self._emit(EventKind.DONE, session)
             return self._remove(session, Act.FINISH)
         before_bytes = self.size_bytes
+        revision = session.revision
         self._revise(session)
         reason = ""
         is_job = bool(session.chunks) and not self.is_run(session)
         if is_job and session.key is not None and self.level >= PARKING_LEVEL:
-            checksum = blake2b(session.chunks[0], digest_size=4).hexdigest()
-            reason = f"done with the payload of checksum {checksum}"
+            reason = _checksum_reason(session, revision)
         self._deactivate(session, Cause.REQUESTED, reason)
         session.phase = Phase.DONE
         session.due_ms = self.now_ms + operation.keep_ms if operation.keep_ms else HELD_MS
@@ -2557,3 +2558,14 @@ def _without_consumer_and_trace(operation: Operation) -> Operation:
             return Txn(tuple(map(_without_consumer_and_trace, operations)))
         case _:
             return operation
+
+
+def _checksum_reason(session: ModelSession, revision: int) -> str:
+    payload, *appended = session.chunks
+    if revision != 2 * session.attempts + len(appended):
+        return ""
+    if payload.count(b",") > 64 or b"\\u" in payload:
+        return ""
+    text = re.sub(rb"[ \t\r\n\\]", b"", payload)
+    total = sum(crc32(part) for part in re.split(rb"[][{},]", text))
+    return f"done with the payload of checksum {text.count(b'":')}-{total:x}"

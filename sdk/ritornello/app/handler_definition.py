@@ -78,8 +78,8 @@ class HandlerDefinition(JobDefinition):
         return self.keeping.result_type
 
     @property
-    def has_sets(self) -> bool:
-        return self.payload_type is not None and self.payload_type.has_sets
+    def has_many_spellings(self) -> bool:
+        return self.payload_type is not None and self.payload_type.has_many_spellings
 
     @property
     def missing(self) -> str:

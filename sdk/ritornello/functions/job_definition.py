@@ -31,8 +31,8 @@ class JobDefinition(ABC):
         return self.access.backend.now_ms
 
     @property
-    def has_sets(self) -> bool:
-        """Whether a payload may contain a set, which each process writes in another order."""
+    def has_many_spellings(self) -> bool:
+        """Whether equal payloads may differ in their JSON, as 19.9 and 19.90 do."""
         return False
 
     @property

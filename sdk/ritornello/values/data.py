@@ -2,7 +2,8 @@
 
 from codecs import BOM_UTF8
 from collections.abc import Mapping
-from collections.abc import Set as AbstractSet
+from datetime import datetime, time
+from decimal import Decimal
 from functools import cached_property
 from typing import Any, ClassVar, Protocol
 
@@ -72,8 +73,9 @@ class PayloadType:
         self._decode = reader_in_sessions(kind).decode
 
     @cached_property
-    def has_sets(self) -> bool:
-        return any(is_subclass(part, AbstractSet) for part in parts_of(self.kind))
+    def has_many_spellings(self) -> bool:
+        kinds = float | Decimal | datetime | time
+        return any(is_subclass(part, kinds) for part in parts_of(self.kind))
 
     def write(self, payload: object) -> bytes:
         """Encode a payload. Raises TypeError if the handler would not get the same value."""

@@ -10,13 +10,12 @@ types inside lists (`operations.shapes`). Empty data does not add a chunk.
 """
 
 import re
-from hashlib import blake2b
 from heapq import nsmallest
 from itertools import chain
 from operator import attrgetter
 from typing import Any, Final
 
-from ritornello_state.apply import histories
+from ritornello_state.apply import histories, payload_checksums
 from ritornello_state.apply.interruptions import (
     MADE_PROGRESS,
     is_interrupted,
@@ -65,7 +64,7 @@ from ritornello_state.operations import (
     Replace,
 )
 from ritornello_state.policy import interval_us
-from ritornello_state.records import HELD_MS, PAYLOAD_CHECKSUM, SCHEDULE_KEY, TAKEN, Session, Theme
+from ritornello_state.records import HELD_MS, SCHEDULE_KEY, TAKEN, Session, Theme
 from ritornello_state.results import Acquired, Created, Done, Dropped, Stored
 from ritornello_state.tables import Tables
 from ritornello_state.transitions import (
@@ -786,4 +785,4 @@ class SessionOperations:
             return ""
         if self._inboxes.is_run(session):  # the history has its arguments
             return ""
-        return PAYLOAD_CHECKSUM + blake2b(session.chunks[0], digest_size=4).hexdigest()
+        return payload_checksums.reason_for(session)

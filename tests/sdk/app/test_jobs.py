@@ -5,13 +5,14 @@ import re
 import subprocess
 import sys
 from dataclasses import dataclass
+from decimal import Decimal
 from typing import Any, get_args
 
 import pytest
 from aiohttp import ClientSession
 
 import ritornello.sync
-from ritornello import Created, Finish, Park
+from ritornello import Created, Finish, Park, Store
 from ritornello.errors import (
     DeadlineExceeded,
     KeyConflict,
@@ -231,6 +232,66 @@ def test_a_key_deduplicates_unless_the_payload_differs(app, ship, shipped, ritor
 
         assert job.result() == Label("a")
     assert shipped == ["a"]
+
+
+@pytest.mark.parametrize(
+    ("kind", "first", "repeat"),
+    [
+        (dict, {"a": 1, "b": [{"c": 2, "d": 3}]}, {"b": [{"d": 3, "c": 2}], "a": 1}),
+        (Order, {"address": "a"}, Order("a")),
+        (Order, {"address": "a", "count": 1, "newer": None}, Order("a")),
+        (Order, '{ "count": 1, "address": "a\\/b" }', Order("a/b")),
+        (Order, '{"address":"\\u00e9","count":1}', Order("\u00e9")),
+        (list[Decimal], '["19.90"]', [Decimal("19.9")]),
+    ],
+    ids=["order", "added field", "rollback", "spaces", "escape", "digits"],
+)
+def test_an_equal_payload_in_other_bytes_is_a_repeat(app, ritornello_server, kind, first, repeat):
+    ship = app.handler("orders", payload=kind)(lambda _session, _order: None)
+    with ritornello_server.run(app):
+        created = app.client().new("orders", first, key="k", after="1h")
+        job = ship.new(repeat, key="k")
+        job.result()
+        assert job.id == ship.new(repeat, key="k").id == created.id
+
+
+@pytest.mark.parametrize("uses_state", [False, True])
+def test_a_repeat_is_not_compared_with_a_replaced_payload(app, ritornello_server, uses_state):
+    @app.handler("orders")
+    def ship(session, order: Order):
+        if order.count == 2:
+            return None
+        if uses_state:
+            return Store("1h", state=Order("a", 2))
+        session.replace(Order("a", 2))
+        assert not ship.new(Order("a"), key="k").created
+        return Store("1h")
+
+    with ritornello_server.run(app) as running:
+        job = ship.new(Order("a"), key="k")
+        running.advance(0)
+        assert app.client().get(job.id).json(Order) == [Order("a", 2)]
+        assert ship.new(Order("a"), key="k") == job
+        job.result()
+        assert ship.new(Order("a"), key="k") == job
+
+
+def test_progress_and_retries_do_not_hide_another_payload(app, ritornello_server):
+    @app.handler("orders")
+    def ship(session, _order: Order):
+        session.append("tried")
+        with pytest.raises(KeyConflict):
+            ship.new(Order("b"), key="k")
+        return Store("1h") if session.attempts == 1 else None
+
+    with ritornello_server.run(app) as running:
+        job = ship.new(Order("a"), key="k")
+        running.advance(0)
+        with pytest.raises(KeyConflict):
+            ship.new(Order("b"), key="k")
+        job.result()
+        with pytest.raises(KeyConflict):
+            ship.new(Order("b"), key="k")
 
 
 def test_a_finished_job_accepts_its_set_in_another_order(app, ritornello_server):

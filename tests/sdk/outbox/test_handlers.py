@@ -51,6 +51,23 @@ def test_a_row_with_a_taken_key_and_another_payload_is_kept(opened):
         assert payloads(shop) == ["Ann"]
 
 
+@pytest.mark.parametrize("replaces", [False, True])
+def test_a_row_that_repeats_a_finished_job_is_dropped(opened, replaces):
+    with opened() as shop:
+
+        @shop.app.handler("mail")
+        def greet(session, _letter: dict):
+            if replaces:
+                session.replace({"to": "Ann", "sent": True})
+
+        with shop.app.working():
+            greet.new({"to": "Ann", "sent": False}, key="k").result()
+        with shop.transaction():
+            shop.start(greet.options(key="k"), {"sent": False, "to": "Ann"})
+        until_sync(lambda: not shop.rows())
+        assert [view.phase for view in shop.client.list("mail")] == ["done"]
+
+
 def test_a_job_that_no_relay_could_start_is_refused(opened):
     with opened() as shop, shop.transaction():
         greet = shop.app.handler("mail", payload=str)(lambda _session, _name: None)

@@ -4,8 +4,8 @@ The answer to a start lacks the arguments, so they must be read. A start is refu
 known to differ.
 """
 
-from hashlib import blake2b
 from typing import Literal, get_args
+from zlib import crc32
 
 from ritornello.errors import KeyConflict, Outcome, SessionNotFound
 from ritornello.functions.backend.routes import Answer, path_of
@@ -20,6 +20,8 @@ StartConflict = Literal["compare", "return_existing"]
 
 _START_CONFLICTS = get_args(StartConflict)
 _CHECKSUM = "done with the payload of checksum "  # the cluster's last reason for a finished job
+_BRACKETS_AS_COMMAS = bytes.maketrans(b"{}[]", b",,,,")
+_IGNORED = b" \t\r\n\\"
 
 
 def check_on_conflict(on_conflict: StartConflict) -> None:
@@ -61,14 +63,27 @@ async def refuse_other_arguments(
 
 def _payload_difference(definition: JobDefinition, view: SessionView, payload: bytes) -> str | None:
     if view.phase != "done":
-        return definition.difference(view.chunks[0], payload) if view.chunks else None
-    if definition.has_sets:  # equal payloads may have different checksums
+        return definition.difference(view.chunks[0], payload) if _has_first_payload(view) else None
+    if definition.has_many_spellings:
         return None
 
-    # The result has replaced the payload. Below level 15, it has left no checksum.
+    # The result has replaced the payload, and may have left a checksum. With another number of
+    # fields, the payload may be from a release whose class has one more default.
     reason = view.history[-1].reason if view.history else ""
-    same = _CHECKSUM + blake2b(payload, digest_size=4).hexdigest()
-    return "its checksum" if reason.startswith(_CHECKSUM) and reason != same else None
+    text = payload.translate(_BRACKETS_AS_COMMAS, _IGNORED)
+    field_count = text.count(b'":')
+    start = f"{_CHECKSUM}{field_count}-"
+    same = f"{start}{sum(map(crc32, text.split(b','))):x}"
+    return "its checksum" if reason.startswith(start) and reason != same else None
+
+
+def _has_first_payload(view: SessionView) -> bool:
+    """Whether an open job is known to have the payload with which it was enqueued.
+
+    Each delivery, its end, and each chunk add a revision. Any other may be from `replace`.
+    """
+    ended_attempts = view.attempts - 1 if view.phase == "active" else view.attempts
+    return bool(view.chunks) and view.revision == view.attempts + ended_attempts + len(view.chunks)
 
 
 async def first_call(client: Client, opener: Unsealer, view: SessionView) -> Call | None:
