@@ -9,6 +9,7 @@ or replay: to a worker, a durable function is one more handler.
     lanes                      themes with their own slots and connection
     returning                  the verdict for what a handler has returned
     poison_isolation           keeps apart the sessions that may kill their process
+    handler_threads            the threads that an `async def` handler uses
     hung_threads, tracebacks   what a failed attempt leaves behind, and how it is logged
     sigterm, ctrl_c            signals for a worker that runs inside another program
 """

@@ -3,12 +3,13 @@
 import asyncio
 import threading
 import time
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import nullcontext
 
 import pytest
 from aiohttp import ClientSession
 
-from ritornello import App
+from ritornello import App, Worker, WorkerOptions
 from ritornello.errors import KeyConflict, RequestError, RunNotFound, SessionNotFound, WrongPhase
 from tests.api.websocket.clients import connect
 from tests.sdk.functions.working import stored, stored_run, working
@@ -74,6 +75,88 @@ async def test_an_async_handler_cleans_up_before_its_key_and_group_are_free(
         assert await outcome_of(http, client, first.id) == "cancelled"
         assert (await client.get(second.id, wait=50)).phase == "done"
     assert calls == ["a", "cleanup", "b"]
+
+
+@pytest.mark.parametrize("kind", ["app", "timeout", "executor", "bare"])
+async def test_a_cancelled_job_keeps_its_group_until_its_threads_end(app, client, http, kind):
+    writes = []
+    has_begun = threading.Event()
+    may_end = threading.Event()
+    was_cancelled = asyncio.Event()
+    executor = ThreadPoolExecutor() if kind == "executor" else None
+
+    def write(key):
+        has_begun.set()
+        if key == "a":
+            may_end.wait(50)
+        writes.append(key)
+
+    async def ship(session):
+        writing = asyncio.get_running_loop().run_in_executor(executor, write, session.key)
+        try:
+            await asyncio.gather(writing, asyncio.sleep(50 if session.key == "a" else 0))
+        finally:
+            was_cancelled.set()
+
+    await client.set_policy("ship", in_order=1)
+    if kind == "bare":
+        worker = Worker(client)
+        worker.handler("ship")(ship)
+    else:
+        app.handler("ship", timeout="1h" if kind == "timeout" else None)(ship)
+        worker = app.worker()
+
+    first = await client.new("ship", key="a", group="ann", after=0)
+    second = await client.new("ship", key="b", group="ann", after=0)
+    running = asyncio.create_task(worker.run())
+    try:
+        await until(has_begun.is_set)
+        await client.cancel(JOB)
+        await was_cancelled.wait()
+        assert (await client.get(second.id, wait=0.3)).held_back == "group"
+        may_end.set()
+        assert await outcome_of(http, client, first.id) == "cancelled"
+        assert (await client.get(second.id, wait=50)).phase == "done"
+    finally:
+        may_end.set()
+        worker.stop()
+        await running
+    assert writes == ["a", "b"]
+
+
+@pytest.mark.parametrize("ending", ["timeout", "force", "shutdown"])
+async def test_a_thread_that_hangs_does_not_keep_a_cancelled_job_forever(app, client, http, ending):
+    has_begun = threading.Event()
+    may_end = threading.Event()
+    was_cancelled = asyncio.Event()
+
+    @app.handler("ship", timeout=1 if ending == "timeout" else None)
+    async def ship(session):
+        if session.key == "a":
+            try:
+                await asyncio.to_thread(lambda: (has_begun.set(), may_end.wait()))
+            finally:
+                was_cancelled.set()
+
+    job = await client.new("ship", key="a", after=0)
+    worker = app.worker(options=WorkerOptions(concurrency=1, grace_s=0))
+    running = asyncio.create_task(worker.run())
+    try:
+        await until(has_begun.is_set)
+        await client.cancel(JOB)
+        await was_cancelled.wait()
+        if ending == "force":
+            await client.cancel(JOB, force=True)
+        if ending == "shutdown":
+            worker.stop()
+        else:
+            later = await client.new("ship", key="b", after=0)
+            assert (await client.get(later.id, wait=50)).phase == "done"
+        assert await outcome_of(http, client, job.id) == "cancelled"
+    finally:
+        may_end.set()
+        worker.stop()
+        await running
 
 
 @pytest.mark.parametrize("batch", [None, 5])

@@ -11,7 +11,6 @@ from contextvars import Context
 from typing import TYPE_CHECKING, Any, cast
 
 from ritornello.functions.event_loop import internals
-from ritornello.functions.event_loop.handler_threads import handler_threads
 from ritornello.functions.execution.context import Task, current
 from ritornello.functions.execution.frames import (
     caller,
@@ -122,10 +121,6 @@ class WatchedLoop:
         return _activation(task).read_clock(task, self.real_time(), caller())
 
     def run_in_executor(self, executor: Any, func: Callback, *args: object) -> asyncio.Future[Any]:  # noqa: ANN401
-        threads = handler_threads.get()
-        if executor is None and threads is not None:
-            return self._create_task(threads.run(func, *args))
-
         job = self._run_in_executor(executor, func, *args)
         task = current.get()
         if task is None or not _activation(task).is_open:
