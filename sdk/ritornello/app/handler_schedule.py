@@ -1,6 +1,7 @@
 """The schedule of a handler: a function whose rounds each enqueue one job, and wait for it."""
 
 from collections.abc import Callable
+from contextlib import suppress
 from datetime import UTC, datetime
 from functools import partial
 from typing import Any, TypedDict
@@ -8,16 +9,18 @@ from typing import Any, TypedDict
 from ritornello.app.client import trace_for
 from ritornello.app.handler_definition import HandlerDefinition
 from ritornello.app.parts import AppParts
+from ritornello.errors import RunNotFound, RunParked
 from ritornello.fields import Seconds
 from ritornello.functions.calling.creation import First, Start
-from ritornello.functions.calling.job import JobBase
-from ritornello.functions.calling.results import Ends
+from ritornello.functions.calling.job import Job
 from ritornello.functions.definition import Definition
 from ritornello.functions.execution.current import current_run
 from ritornello.functions.schedules.times import Missed
+from ritornello.runs.records import SCHEDULE
 from ritornello.sessions.bridge import run
 
 _NAME_CHARS = 100  # the cluster's limit
+_NO_VALUE = "ritornello.never"  # a wait for it ends with the job, and does not copy the result
 _EXAMPLE = datetime(2030, 1, 31, tzinfo=UTC)
 
 
@@ -33,7 +36,9 @@ def schedule_for(
 ) -> Definition | None:
     """Define the function of a handler's schedule, if any. Raises TypeError and ValueError."""
     name = handler.schedule_name
-    if not any(options[option] is not None for option in ("every", "cron", "zone")):
+    if any(options[option] is not None for option in ("every", "cron", "zone")):
+        _limit_groups(handler)
+    else:
         # A handler that is defined again, as in a notebook, ends the schedule that it has had.
         has_had = any(schedule.name == name for schedule in parts.handler_schedules)
         if options["missed"] == "once" and not has_had:
@@ -48,11 +53,27 @@ def schedule_for(
             "annotate it as datetime, or leave it out"
         ) from None
 
+    # A parked job fails its round without a retry, and the schedule continues.
     schedule = Definition(
-        _round_of(handler, parts), handler.access, parts.hooks, name=name, **options
+        _round_of(handler, parts),
+        handler.access,
+        parts.hooks,
+        name=name,
+        final=(RunParked,),
+        **options,
     )
     schedule.origin = handler.origin
     return schedule
+
+
+def _limit_groups(handler: HandlerDefinition) -> None:
+    """Scheduled jobs share a group. Its limit also holds for those that are unparked later."""
+    if handler.defaults.get("max_active_per_group", 1) != 1:
+        raise ValueError(
+            f"the handler of {handler.name} has a schedule, whose jobs must not overlap: leave out "
+            "max_active_per_group, or enqueue the other jobs in another theme"
+        )
+    handler.defaults = {**handler.defaults, "max_active_per_group": 1}
 
 
 def _round_of(handler: HandlerDefinition, parts: AppParts) -> Callable[[], Any]:
@@ -62,13 +83,13 @@ def _round_of(handler: HandlerDefinition, parts: AppParts) -> Callable[[], Any]:
         scheduled = current_run().scheduled
         if scheduled is None:  # somebody has started this function by its name
             scheduled = datetime.fromtimestamp(handler.now_ms / 1000, UTC)
-        first = First(None, _payload_for(handler, scheduled), None)
+        first = First(None, _payload_for(handler, scheduled), SCHEDULE)
         start = Start(
             access, handler, 0, None, "compare", is_one=True, trace=trace_for(parts, None)
         )
-        jobs = await start.runs([first], (), {}, partial(JobBase, access, handler))
-        # Only the end counts, so a parked job does not end the schedule.
-        await Ends(parts, jobs, None).next()
+        (job,) = await start.runs([first], (), {}, partial(Job[object], access, handler))
+        with suppress(RunNotFound):  # it was cancelled, or has left no record
+            await job.value(_NO_VALUE)
 
     return enqueue_and_wait if handler.is_async else lambda: run(enqueue_and_wait())
 

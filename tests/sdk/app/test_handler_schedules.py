@@ -1,5 +1,6 @@
 """Handlers with `every` or `cron`."""
 
+import threading
 from datetime import datetime, timedelta
 from itertools import pairwise
 from zoneinfo import ZoneInfo
@@ -7,7 +8,7 @@ from zoneinfo import ZoneInfo
 import pytest
 
 import ritornello.sync
-from ritornello import Later, Park
+from ritornello import Later, Park, Remove
 from ritornello.cli.processes.work_selection import choose
 
 BERLIN = ZoneInfo("Europe/Berlin")
@@ -72,6 +73,57 @@ def test_jobs_never_overlap_and_a_parked_one_does_not_end_the_schedule(app, rito
 
 
 @pytest.mark.live
+@pytest.mark.parametrize("is_async", [False, True])
+def test_a_round_fails_only_if_its_job_is_parked(app, ritornello_server, is_async):
+    verdicts = [Park("broken"), Remove(), "a result"]
+
+    def cleanup(_session):
+        return verdicts.pop(0) if verdicts else None
+
+    async def cleanup_async(session):
+        return cleanup(session)
+
+    define = (app.aio if is_async else app).handler("cleanup", every="1h")
+    define(cleanup_async if is_async else cleanup)
+    with ritornello_server.run(app) as running:
+        running.advance("4h")
+        *later, first = app.runs("schedule.cleanup", ended=True)
+    assert (first.phase, first.failures) == ("failed", 1)
+    assert "RunParked" in first.error
+    assert len(later) > 2
+    assert {(one.phase, one.failures) for one in later} == {("returned", 0)}
+
+
+@pytest.mark.live
+def test_unparked_jobs_run_one_at_a_time(app, ritornello_server):
+    client = app.client()
+    parked = []
+    is_fixed = threading.Event()
+    has_begun = threading.Event()
+    may_end = threading.Event()
+
+    @app.handler("billing", every="1h")
+    def bill(session):
+        if not is_fixed.is_set():
+            parked.append(session.id)
+            raise Park("broken")
+        has_begun.set()
+        may_end.wait(50)
+
+    with ritornello_server.run(app) as running:
+        running.advance("3h")
+        is_fixed.set()
+        for id in parked:
+            client.unpark(id)
+        assert has_begun.wait(50)
+        phases = [client.get(id, wait=0.1).phase for id in parked]
+        may_end.set()
+        assert {client.get(id, wait=50).phase for id in parked} == {"done"}
+    assert len(phases) > 2
+    assert phases.count("active") == 1
+
+
+@pytest.mark.live
 @pytest.mark.parametrize(("missed", "count"), [("once", 1), ("skip", 0)])
 def test_missed_times_are_made_up_for_once_or_not_at_all(app, ritornello_server, missed, count):
     times = []
@@ -123,6 +175,7 @@ def counts(_session, _count: int): ...
         ("a", {"every": "1h"}, "its payload is the scheduled time"),
         ("a", {"zone": "UTC", "payload": datetime}, "either `every` or `cron`"),
         ("a", {"missed": "skip", "payload": datetime}, "either `every` or `cron`"),
+        ("a", {"every": "1h", "max_active_per_group": 2}, "must not overlap"),
         ("a" * 95, {"every": "1h"}, "choose a shorter theme"),
     ],
 )
