@@ -11,7 +11,7 @@ The run starts if and only if the transaction commits, even if this process dies
 
 import asyncio
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import contextmanager, suppress
+from contextlib import AbstractContextManager, contextmanager, suppress
 from contextvars import ContextVar
 from functools import partial
 from typing import Any, ParamSpec
@@ -30,14 +30,17 @@ from sqlalchemy.ext.asyncio import (
 )
 from sqlalchemy.orm import Session, SessionTransaction, scoped_session
 
+from ritornello import logs
 from ritornello.app.base import AppBase
 from ritornello.common.unawaited import handler_must_await
 from ritornello.functions.calling.starter import Startable
 from ritornello.functions.execution.current import CurrentRun
 from ritornello.functions.hooks import Hooks, NotDone
+from ritornello.functions.log import log
 from ritornello.outbox.databases import LIMIT_LOCKS
 from ritornello.outbox.relay_scheduler import RelayScheduler
 from ritornello.outbox.rows import NAME, TABLE, Row, check_place, row_of
+from ritornello.sessions.session_base import HeldSession
 from ritornello.verdicts import Park
 
 __all__ = ["Outbox", "TransactionGuard"]
@@ -313,19 +316,26 @@ class _Table:
                 yield bind
 
 
-# The sessions and connections that have begun a transaction: in the run, and in the current step.
+# The sessions and connections that have begun a transaction: in the run, and in the current step
+# or call of a handler.
 _Owners = list[ref[Session | Connection]]
 _in_run: ContextVar[_Owners] = ContextVar("ritornello.sqlalchemy.run")
 _in_step: ContextVar[_Owners] = ContextVar("ritornello.sqlalchemy.step")
+_LEFT_OPEN = (
+    "{} has left a transaction of SQLAlchemy open, so it does not count as done. Use "
+    "`with session.begin():` inside it"
+)
 
 
 class TransactionGuard(Hooks):
-    """Parks a run that begins a step while it has an open transaction.
+    """Keeps each transaction within one step, or one call of a handler.
 
         app = ritornello.App(hooks=[ritornello.sqlalchemy.TransactionGuard()])
 
-    A rollback would undo steps that the run has recorded as done, and the run would never repeat
-    them. A step that leaves a transaction open parks the run too, and does not count as done.
+    A run is parked if it begins a step in a transaction, because a rollback would undo steps that
+    are never repeated. A step or handler that returns with an open transaction does not count as
+    done, and its job is parked. After an error too, such a transaction is rolled back, unless it
+    uses asyncio.
     """
 
     def __init__(self) -> None:
@@ -350,22 +360,41 @@ class TransactionGuard(Hooks):
                 "undo steps that count as done: begin and commit each transaction in one step"
             )
 
-        owners: _Owners = []
-        token = _in_step.set(owners)
-        try:
+        with _rolling_back(outer) as left_open:
             yield
-        finally:
-            _in_step.reset(token)
-            left_open = _open_among(owners)
-            outer.extend(map(ref, left_open))
-            for owner in left_open:
-                _roll_back(owner)
-
         if left_open:
-            raise NotDone(
-                f"the step {name} has left a transaction of SQLAlchemy open, so it does not count "
-                "as done. Use `with session.begin():` inside the step"
-            )
+            raise NotDone(_LEFT_OPEN.format(f"the step {name}"))
+
+    def handling(self, session: HeldSession) -> AbstractContextManager[object]:
+        """Parks the session if the handler leaves a transaction open."""
+        return self.handling_batch((session,))
+
+    @contextmanager
+    def handling_batch(self, sessions: Sequence[HeldSession]) -> Iterator[None]:
+        """Like `handling`, for a batch."""
+        with _rolling_back([]) as left_open:
+            yield
+        if left_open:
+            reason = _LEFT_OPEN.format("the handler")
+            label = sessions[0]._log_label if len(sessions) == 1 else logs._label()
+            log.error("%s: %s", label, reason, extra={"code": "transaction_left_open"})
+            raise NotDone(reason)
+
+
+@contextmanager
+def _rolling_back(outer: _Owners) -> Iterator[list[Session | Connection]]:
+    """Roll back what a block leaves open. Adds the owners to `outer`, and to the yielded list."""
+    owners: _Owners = []
+    left_open: list[Session | Connection] = []
+    token = _in_step.set(owners)
+    try:
+        yield left_open
+    finally:
+        _in_step.reset(token)
+        left_open += _open_among(owners)
+        outer.extend(map(ref, left_open))
+        for owner in left_open:
+            _roll_back(owner)
 
 
 def _on_begin(owner: Session | Connection, *_: object) -> None:
@@ -380,9 +409,9 @@ def _open_among(owners: _Owners) -> list[Session | Connection]:
 
 
 def _roll_back(owner: Session | Connection) -> None:
-    """Roll back a step's writes, so that its next try does not include them.
+    """Roll back uncommitted writes, so that the next try or job does not commit them.
 
-    With asyncio, the durable function must roll back by itself.
+    With asyncio, the function or handler must roll back by itself.
     """
     is_async = async_session(owner) if isinstance(owner, Session) else owner.dialect.is_async
     if not is_async:

@@ -265,6 +265,39 @@ def test_a_transaction_across_steps_parks_the_run(shop, ritornello_server):
     assert done == ["before", "none", "before", "before", "before"]
 
 
+@pytest.mark.parametrize("batch", [None, 2])
+def test_a_handlers_transaction_ends_with_its_call(ritornello_server, tmp_path, batch):
+    from sqlalchemy import create_engine, text
+    from sqlalchemy.orm import scoped_session, sessionmaker
+
+    from ritornello.sqlalchemy import TransactionGuard
+
+    app = ritornello.sync.App(hooks=[TransactionGuard()])
+    engine = create_engine(f"sqlite:///{tmp_path}/notes.db")
+    db = scoped_session(sessionmaker(engine))
+    with engine.begin() as connection:
+        connection.execute(text("CREATE TABLE notes (note)"))
+
+    @app.handler("notes", batch=batch, concurrency=1, max_attempts=2)
+    def insert(_session, payload):
+        note = payload[0] if batch else payload
+        db.execute(text("INSERT INTO notes VALUES (:note)"), {"note": note})
+        if note == "fails":
+            raise ValueError
+        if note == "commits":
+            db.commit()
+
+    with ritornello_server.run(app):
+        for note, reason in (("fails", "ValueError"), ("forgets", "handler has left a transac")):
+            with pytest.raises(RunParked, match=reason):
+                insert.new(note).result()
+            insert.new("commits", key=note).result()
+
+    with engine.begin() as connection:
+        assert connection.scalars(text("SELECT note FROM notes")).all() == ["commits"] * 2
+    engine.dispose()
+
+
 async def test_concurrent_steps_can_each_have_a_transaction(ritornello_server):
     from sqlalchemy.ext.asyncio import AsyncSession, create_async_engine
 
