@@ -293,6 +293,10 @@ class JobBase(CallerBase, Handle):
         """Change the job. In a function, this is a step."""
         task = current.get()
         if task is None:
+            if self._definition.noun == "job":  # programs may rely on changing a run at once
+                self._access.backend.refuse_in_transaction(
+                    f"the call job.{name}()", "transaction.on_commit(...)"
+                )
             await work()
             return
 

@@ -164,6 +164,22 @@ def test_work_cannot_be_created_in_a_transaction():
     assert [*app.client().list()] == []
 
 
+@app.handler("reminders")
+def remind(_session, _text: str): ...
+
+
+@pytest.mark.usefixtures("running")
+def test_a_job_cannot_be_changed_in_a_transaction():
+    job = remind.new("call Ada", after="1d")
+    before = app.client().get(job.id)
+    with transaction.atomic():
+        for change in (job.cancel, job.bring_forward, job.unpark, lambda: job.set_priority(1)):
+            with pytest.raises(RuntimeError, match=r"Use transaction\.on_commit"):
+                change()
+    assert app.client().get(job.id).revision == before.revision
+    job.cancel()
+
+
 def test_a_start_without_the_fixture():
     book.start("real")
 
