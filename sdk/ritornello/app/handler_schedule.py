@@ -15,7 +15,7 @@ from ritornello.functions.calling.creation import First, Start
 from ritornello.functions.calling.job import Job
 from ritornello.functions.definition import Definition
 from ritornello.functions.execution.current import current_run
-from ritornello.functions.schedules.times import Missed
+from ritornello.functions.schedules.times import Missed, zone_named
 from ritornello.runs.records import SCHEDULE
 from ritornello.sessions.bridge import run
 
@@ -55,7 +55,7 @@ def schedule_for(
 
     # A parked job fails its round without a retry, and the schedule continues.
     schedule = Definition(
-        _round_of(handler, parts),
+        _round_of(handler, parts, options["zone"] or "UTC"),
         handler.access,
         parts.hooks,
         name=name,
@@ -76,14 +76,15 @@ def _limit_groups(handler: HandlerDefinition) -> None:
     handler.defaults = {**handler.defaults, "max_active_per_group": 1}
 
 
-def _round_of(handler: HandlerDefinition, parts: AppParts) -> Callable[[], Any]:
+def _round_of(handler: HandlerDefinition, parts: AppParts, zone: str) -> Callable[[], Any]:
     access = handler.access
 
     async def enqueue_and_wait() -> None:
         scheduled = current_run().scheduled
         if scheduled is None:  # somebody has started this function by its name
             scheduled = datetime.fromtimestamp(handler.now_ms / 1000, UTC)
-        first = First(None, _payload_for(handler, scheduled), SCHEDULE)
+        local_time = scheduled.astimezone(zone_named(zone))
+        first = First(None, _payload_for(handler, local_time), SCHEDULE)
         start = Start(
             access, handler, 0, None, "compare", is_one=True, trace=trace_for(parts, None)
         )

@@ -39,10 +39,10 @@ def test_cron_runs_once_a_day_across_a_clock_change(app, ritornello_server, is_a
 
     def cleanup(_session, scheduled: datetime):
         assert app.now() - scheduled < timedelta(seconds=1)
-        seen.append(f"{scheduled.astimezone(BERLIN):%a %H:%M%z}")
+        seen.append(f"{scheduled:%a %H:%M%z}")
 
     async def cleanup_async(_session, scheduled: datetime):
-        seen.append(f"{scheduled.astimezone(BERLIN):%a %H:%M%z}")
+        seen.append(f"{scheduled:%a %H:%M%z}")
 
     define = (app.aio if is_async else app).handler(
         "cleanup", cron="30 2 * * *", zone="Europe/Berlin"

@@ -164,8 +164,8 @@ def _cron(cron: str, zone: str) -> Callable[[int], int]:
     # Report a wrong expression or zone now, if this machine has the data to tell.
     with suppress(MissingDataError):
         _next_ms(expression, UTC, 0)
-        _zone(zone)
-    return lambda after_ms: _next_ms(expression, _zone(zone), after_ms)
+        zone_named(zone)
+    return lambda after_ms: _next_ms(expression, zone_named(zone), after_ms)
 
 
 def _next_ms(expression: str, zone: tzinfo, after_ms: int) -> int:
@@ -185,7 +185,7 @@ def _next_ms(expression: str, zone: tzinfo, after_ms: int) -> int:
     raise ValueError(f"cron is {expression!r}, which no date matches")
 
 
-def _zone(name: str) -> tzinfo:
+def zone_named(name: str) -> tzinfo:
     if name == "UTC":
         return UTC  # needs no time zone data
     try:
