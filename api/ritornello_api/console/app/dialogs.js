@@ -57,15 +57,16 @@ export function Dialog({ title, close, leave = "Cancel", buttons, children }) {
   </dialog>`;
 }
 
-// A button that asks for confirmation.
+// A button that asks for confirmation. The page keeps refreshing, but `text` and `act` stay as they
+// were when the dialog opened, so that the user confirms what they have read.
 export function Confirm({ question, text, verb, kind = "", act, done, after, label, children }) {
-  const [isOpen, setOpen] = useState(false);
-  const close = () => setOpen(false);
+  const [asked, setAsked] = useState();
+  const close = () => setAsked();
   const finish = (answer) => {
     close();
     after?.(answer);
   };
-  const confirm = html`<${Act} kind="primary ${kind}" act=${act} done=${done} after=${finish}>${verb}<//>`;
-  return html`<button type="button" class=${kind} aria-label=${label} onClick=${() => setOpen(true)}>${children}</button>
-    ${isOpen && html`<${Dialog} title=${question} close=${close} buttons=${confirm}><div>${text}</div><//>`}`;
+  const confirm = html`<${Act} kind="primary ${kind}" act=${() => asked.act()} done=${done} after=${finish}>${verb}<//>`;
+  return html`<button type="button" class=${kind} aria-label=${label} onClick=${() => setAsked({ text, act })}>${children}</button>
+    ${asked && html`<${Dialog} title=${question} close=${close} buttons=${confirm}><div>${asked.text}</div><//>`}`;
 }

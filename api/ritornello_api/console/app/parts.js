@@ -169,7 +169,7 @@ export function Act({ act, warn, done, after, kind = "", children, disabled, isS
     setBusy(true);
     try {
       const answer = await act();
-      if (done) announce(done);
+      if (done) announce(typeof done === "function" ? done(answer) : done);
       after?.(answer);
     } catch (error) {
       if (!showBesideField(error)) announce(error.detail ?? String(error), true);

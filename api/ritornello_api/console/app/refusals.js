@@ -12,6 +12,7 @@ const FIELD_BY_LIMIT = new Map([
 const UNITS = { bytes: "bytes", chars: "characters" };
 
 const TOO_LONG = /^Expected `str` of length <= (\d+) - at `(\w+)`$/;
+const HELD = /the session is held\./;
 const QUOTED = /^'([^']+)' /;
 const ABOUT_A_FIELD = /^(\w+) (?:is|has|must) /;
 
@@ -19,6 +20,9 @@ const ABOUT_A_FIELD = /^(\w+) (?:is|has|must) /;
 /** @returns {{ detail: string, field?: string, quoted?: string }} */
 export function explained(problem) {
   const { code, detail, limit } = problem;
+  if ((problem.cause?.code ?? code) === "revision_mismatch" || HELD.test(detail)) {
+    return { detail: "It has changed meanwhile, so nothing was done. Check its page, and start again." };
+  }
   if (code === "limit_exceeded" && FIELD_BY_LIMIT.has(limit)) {
     const amount = (value) => amountOf(limit, value);
     return {

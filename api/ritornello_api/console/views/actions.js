@@ -135,11 +135,10 @@ function Repair({ run, reload, action, fields, text, dropped, children, ...rest 
   const json = { ...fields, if_revision: isHeld ? undefined : run.revision };
   return html`<${Confirm} kind="quiet" ...${rest}
     act=${() => change("POST", path`v1/runs/${run.id}/${action}`, { json }).finally(reload)}
-    text=${html`<${Outlook} key=${json.if_revision} text=${text} isHeld=${isHeld} dropped=${dropped} />`}>${children}<//>`;
+    text=${html`<${Outlook} text=${text} isHeld=${isHeld} dropped=${dropped} />`}>${children}<//>`;
 }
 
-// The consequences of a repair. The steps are only read here, when the dialog is open, and again for
-// each revision that the repair would apply to.
+// The consequences of a repair. The steps are only read here, when the dialog is open.
 function Outlook({ text, isHeld, dropped }) {
   const live = useLive(dropped, [], 0);
   return html`<p>${text}</p>

@@ -44,6 +44,10 @@ const TAKEN = "This takes the session from its worker, whose code may keep runni
 /** @param {Api.SessionView} session */
 const heldEpoch = (session) => (session.phase === "active" ? session.epoch : undefined);
 
+// Headers that refuse a change if the session has changed. An active one changes all the time.
+/** @param {Api.SessionView} session */
+const ifUnchanged = (session) => (session.phase === "active" ? undefined : { "If-Match": `"${session.revision}"` });
+
 /** @param {Api.SessionView} session */
 const isCancelled = (session) => session.messages?.some((message) => message.name === "ritornello.cancel");
 
@@ -140,7 +144,10 @@ function Remove({ session, isRun, reload }) {
   const undo = " The run skips its undo steps. To run them, choose Show the run, and cancel it.";
   const isHeld = session.phase === "active";
   const cancel = (force) => change("POST", path`v1/sessions/${session.id}/cancel`, { json: { force } });
-  const remove = () => (isHeld ? cancel(true) : change("DELETE", path`v1/sessions/${session.id}`));
+  const remove = () => (isHeld ? cancel(true) : change("DELETE", path`v1/sessions/${session.id}`, { headers: ifUnchanged(session) }));
+  const withMessages = (total) => (total ? `, with ${count(total, "pending message")}` : "");
+  // A run keeps its received messages too. Those of a cancelled job are not deleted with it.
+  const pending = isRun || isCancelled(session) ? 0 : session.messages?.length;
   return html`<${Final}>
     ${
       isHeld &&
@@ -151,9 +158,9 @@ function Remove({ session, isRun, reload }) {
       act=${() => cancel(false).finally(reload)} done=${`${name} is cancelled`}>Cancel the job…<//>`
     }
     <${Confirm} kind="danger" question=${`Remove ${name}?`} verb="Remove"
-      text=${`${isHeld ? `${TAKEN} ` : ""}Its data is deleted. This cannot be undone.${isRun && session.phase !== "done" ? undo : ""}`}
+      text=${`${isHeld ? `${TAKEN} ` : ""}Its data is deleted${withMessages(pending)}. This cannot be undone.${isRun && session.phase !== "done" ? undo : ""}`}
       act=${() => remove().finally(reload)}
-      done=${`${name} was removed`}>Remove…<//>
+      done=${(answer) => `${name} was removed${withMessages(answer?.dropped_messages)}`}>Remove…<//>
   <//>`;
 }
 
@@ -216,7 +223,8 @@ function StoredError({ session, reason }) {
 function Actions({ session, isRun, reload }) {
   const [dialog, setDialog] = useState();
   const { id, phase } = session;
-  const isInPlay = phase !== "parked" && phase !== "done";
+  // A cancelled job is deleted as soon as it leaves its worker.
+  const isInPlay = phase !== "parked" && phase !== "done" && !isCancelled(session);
   const name = titleOf(session);
   const close = () => {
     setDialog();
@@ -245,6 +253,7 @@ function Actions({ session, isRun, reload }) {
     }
     ${
       phase === "active" &&
+      isInPlay &&
       html`<${Confirm}
       question=${`Take ${name} from its worker?`} verb="Take it"
       text="Another worker gets it immediately, and continues from the saved progress. Do this if its worker hangs."
@@ -257,7 +266,7 @@ function Actions({ session, isRun, reload }) {
     ${isInPlay && html`<${Park} session=${session} reload=${reload} />`}
     ${phase !== "done" && html`<button type="button" onClick=${() => setDialog("priority")}>Set priority…</button>`}
     ${dialog === "priority" && html`<${Priority} session=${session} close=${close} />`}
-    ${dialog === "later" && html`<${Later} session=${session} close=${close} />`}
+    ${dialog === "later" && isInPlay && html`<${Later} session=${session} close=${close} />`}
     ${
       dialog === "send" &&
       html`<${Send} to=${name} isRun=${isRun} close=${close} send=${(message, text) =>
@@ -296,12 +305,13 @@ function BringForward({ session, reload }) {
 }
 
 /** @param {{ session: Api.SessionView, close: () => void }} props */
-function Later({ session, close }) {
+function Later({ session: current, close }) {
+  const session = useMemo(() => current, []); // as it was when the dialog opened
   const [text, setText] = useState("1h");
   const ms = parseDuration(text);
   const json = { epoch: heldEpoch(session), repeat_after: Number(ms) / 1000 };
   const button = html`<${Act} kind="primary" disabled=${ms === null} after=${close}
-    act=${() => change("POST", path`v1/sessions/${session.id}/store`, { json })}
+    act=${() => change("POST", path`v1/sessions/${session.id}/store`, { json, headers: ifUnchanged(session) })}
     done=${`${titleOf(session)} is postponed`}>Postpone<//>`;
   return html`<${Dialog} title=${`Postpone ${titleOf(session)}?`} close=${close} buttons=${button}>
     ${session.phase === "active" && html`<p class="warning">${TAKEN}</p>`}

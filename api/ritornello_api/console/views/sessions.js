@@ -6,7 +6,7 @@ import { Bulk } from "../app/bulk.js";
 import { Subject } from "../app/dialogs.js";
 import { errorOf } from "../app/failures.js";
 import { Filters, describe } from "../app/filters.js";
-import { useLiveList } from "../app/live.js";
+import { useLive, useLiveList } from "../app/live.js";
 import { Command, Empty, Final, Loaded, More, NoPage } from "../app/parts.js";
 import { href, refine, route } from "../app/routing.js";
 import { useStore } from "../app/store.js";
@@ -168,6 +168,8 @@ async function changeTogether(operations) {
 }
 
 function NoUndo({ query: { theme, phase, group, reason, older_than, ...others } }) {
+  const found = useLive(async () => theme && get(path`v1/themes/${theme}`), [theme], 0).value;
+  if (theme && !found?.is_function) return null;
   // Without the other filters, the list of runs would have more than this one.
   if (Object.values(others).some(Boolean)) return html`<p class="warning">Runs of functions among them skip their undo steps.</p>`;
   const runs = { function: theme, phase: phase !== "stored" && phase, group, reason, older_than, ended: "false" };
