@@ -12,7 +12,7 @@ import pytest
 from aiohttp import ClientSession
 from sqlalchemy import MetaData, create_engine
 
-from ritornello import App, Park, Session
+from ritornello import App, Park, Session, Store
 from ritornello.sqlalchemy import Outbox
 from tests.api.http.client import Client, client
 from tests.api.servers import REPLICA, server
@@ -172,3 +172,50 @@ async def test_a_parent_is_refused_while_a_rollback_is_possible(tmp_path: Path) 
                 refusals.append((await socket.receive_json())["error"])
         assert all("`parent` needs level 15" in refusal["detail"] for refusal in refusals)
         assert (await http.get("/v1/sessions")).json["sessions"] == []
+
+
+@pytest.mark.parametrize("fate", ["kept", "removed"])
+@pytest.mark.parametrize("name", ["group", "key"])
+async def test_a_filter_without_the_theme_finds_what_an_ended_job_has_left(
+    ritornello_server: Any, http: Client, name: str, fate: str
+) -> None:
+    app = App()
+
+    @app.handler("mail")
+    async def mail(_session: Session) -> str:
+        return "sent"
+
+    async with ritornello_server.run(app) as running:
+        for person in ("ann", "bob"):
+            await app.client().new("mail", key=person, group=person, after="1h")
+            await app.client().send(("mail", person), person, "unread")
+        await running.advance("2h")
+        if fate == "removed":
+            await app.client().remove(("mail", "ann"))
+
+        assert (await app.change_runs("erase", **{name: "ann"})).count == 1
+        assert [job.key async for job in app.client().list("mail")] == ["bob"]
+        parked = (await http.get("/v1/parked_messages")).json["messages"]
+        assert [message["name"] for message in parked] == ["bob"]
+
+
+async def test_an_open_job_is_not_erased_for_its_parked_message(
+    ritornello_server: Any, http: Client
+) -> None:
+    app = App()
+
+    @app.handler("mail")
+    async def mail(session: Session) -> Store:
+        for message in session.receive():
+            message.json(int)
+        return Store("1d")
+
+    async with ritornello_server.run(app) as running:
+        job = await app.client().new("mail", group="ann", after="1h")
+        await app.client().send(job.id, "count", "invalid")
+        await running.advance("2h")
+        assert (await http.get("/v1/parked_messages")).json["messages"]
+
+        answer = await app.change_runs("erase", group="ann")
+        assert (answer.found, answer.count) == (1, 0)
+        assert (await app.client().get(job.id)).phase == "stored"
