@@ -1,4 +1,4 @@
-"""Masks the credentials in an error's URLs and HTTP headers, before the cluster stores it."""
+"""Masks the credentials in an error's URLs, DSNs and HTTP headers, before it is stored."""
 
 import re
 
@@ -14,10 +14,13 @@ _PASSWORD = re.compile(
     rf"(:{_SLASH}{_SLASH}[^\s:/\[]{{0,256}}:)(?![0-9]{{1,5}}(?:[?#]|{_SLASH}))"
     r"(?:[^\s?]{1,2048}|[^\s@]{1,2048})(?=@)"
 )
-_TOKEN_AS_USER = re.compile(rf"(https?:{_SLASH}{_SLASH})[^\s:/?@]{{1,2048}}(?=@)")
+_TOKEN_AS_USER = re.compile(rf"(https?:{_SLASH}{_SLASH})[^\s:/?@]{{1,2048}}(?=:?@)")
 # HTTP libraries often name only the path, so a query needs no scheme before it.
 _QUERY = re.compile(r"\S[?#][^\s=?#&]+=")
 _PARAMETER = re.compile(r"([?#&][^\s=?#&]+=)(?!=)([^\s&\"]+)")
+# A connection string of libpq, JDBC or ODBC. The value may be in braces or quotes.
+_DSN_NAME = r"(?i:password|;pwd)="
+_DSN_PASSWORD = re.compile(rf"({_DSN_NAME}(?!=|{_QUOTE})\{{?)((?<=\{{)[^}}]{{1,256}}|[^\s;\"]+)")
 _AFTER_URL = "'`)]}>,.:;"
 
 _ORIGIN = rf"(?:https?|wss?):{_SLASH}{_SLASH}[^\s/]{{0,512}}"
@@ -37,7 +40,7 @@ _HEADER_NAME = re.compile(rf"[\w-]{{0,64}}{_HEADER}")
 _PAIR = rf"(?:\(|\[\[|\], ?\[)b?{_QUOTE}[\w-]{{0,64}}{_HEADER}{_QUOTE}, ?"
 # A header in a dict or a pair, or a value that a library rejects, often for a final line break
 _QUOTED_VALUE = re.compile(
-    rf"((?:{_HEADER}{_QUOTE}: ?|{_PAIR}|header value:? )b?({_QUOTE}))(?:(?!\2)\\*+.)+"
+    rf"((?:{_HEADER}{_QUOTE}: ?|{_PAIR}|header value:? |{_DSN_NAME})b?({_QUOTE}))(?:(?!\2)\\*+.)+"
 )
 # In lower case, "authorization: declined" is more often a sentence than a header.
 _HEADER_LINE = re.compile(rf"((?:Authorization|Cookie|{_HEADER_END}): )[^\r\n'\"]+")
@@ -47,13 +50,16 @@ _BEARER = re.compile(r"([Bb]earer )(?![a-z]{1,15}(?![\w~+/=-]))[\w.~+/=-]+")
 def mask_credentials(text: str) -> str:
     """Replace the passwords, query values and tokens in URLs, and the values of secret headers."""
     if "@" in text:
-        text = _PASSWORD.sub(rf"\g<1>{MASK}", text)
         text = _TOKEN_AS_USER.sub(rf"\g<1>{MASK}", text)
+        text = _PASSWORD.sub(rf"\g<1>{MASK}", text)
     text = _PATH.sub(lambda path: path[1] + _LONG_WORD.sub(_mask_token, path[2]), text)
     for value in (_QUOTED_VALUE, _HEADER_LINE, _BEARER):
         text = value.sub(rf"\g<1>{MASK}", text)
 
-    query = _QUERY.search(text) if "=" in text else None
+    if "=" not in text:
+        return text
+    text = _DSN_PASSWORD.sub(_mask_parameter, text)
+    query = _QUERY.search(text)
     if query is None:
         return text
     # An invalid URL may contain spaces, so its parameters can follow anywhere.
