@@ -15,6 +15,7 @@ class Proxy:
         self._pumps: set[asyncio.Task[None]] = set()
         self._server: asyncio.Server | None = None
         self.is_silent = False  # lose all data, like a machine that has failed
+        self.has_lost_data = asyncio.Event()
 
     @property
     def port(self) -> int:
@@ -53,6 +54,7 @@ class Proxy:
         with contextlib.suppress(OSError):
             while data := await reader.read(65536):
                 if self.is_silent:
+                    self.has_lost_data.set()
                     continue
                 writer.write(data)
                 await writer.drain()
