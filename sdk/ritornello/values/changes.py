@@ -16,6 +16,7 @@ from uuid import UUID
 import msgspec
 
 from ritornello.values.equality import has_named_zone
+from ritornello.values.faults import Fault
 from ritornello.values.kinds import (
     Kind,
     arguments_of,
@@ -31,7 +32,7 @@ from ritornello.values.kinds import (
     remembered,
 )
 from ritornello.values.unions import ambiguous_enums_in, shape_of
-from ritornello.values.writers import as_data, key_of, write
+from ritornello.values.writers import as_data, key_of, no_data, write
 
 _SCALARS = {NoneType, bool, int, float, str}
 _SIMPLE = {*_SCALARS, date, datetime, UUID}  # such a value is kept if it comes back equal
@@ -46,48 +47,50 @@ _ABSENT = object()  # in place of a part that has not come back
 _Pairs = Iterator[tuple[str, Kind, Any, Any]]
 
 
-def unwritable(value: Any, error: Exception) -> str:  # noqa: ANN401 - any value
+def unwritable(value: Any, error: Exception) -> Fault:  # noqa: ANN401 - any value
     """Explain why a value cannot be written as JSON. `error` is the exception from the attempt."""
     if isinstance(error, RecursionError):
-        return "it is nested too deeply, or contains itself"
+        return Fault("$", "it is nested too deeply, or contains itself")
     for where, part in _parts(value, "$"):
         try:
             write(part)
         except UnicodeEncodeError as cause:
             wrong = cause.object[cause.start]
-            return f"{_at(where)}the text has {wrong!a}, which is not valid Unicode: use bytes"
+            return Fault(where, f"the text has {wrong!a}, which is not valid Unicode: use bytes")
         except Exception as cause:  # noqa: BLE001 - a user's class may raise anything
-            why = "the keys of a dict must be text or numbers" if isinstance(part, dict) else cause
-            return f"{_at(where)}{why}"
-    return str(error)
+            if isinstance(part, dict):
+                return Fault(where, "the keys of a dict must be text or numbers")
+            own_text = no_data(type(part))
+            return Fault(where, own_text) if str(cause) == own_text else Fault(where, "", cause)
+    return Fault("$", "", error)
 
 
-def not_finite(value: Any) -> str | None:  # noqa: ANN401 - any value
+def not_finite(value: Any) -> Fault | None:  # noqa: ANN401 - any value
     """Find a number that JSON does not have, such as infinity. None if all numbers are fine."""
     for where, part in _parts(value, "$", in_models=True):
         if isinstance(part, float) and not isfinite(part):
-            return f"{_at(where)}JSON has no {part}"
+            return Fault(where, f"JSON has no {part}")
     return None
 
 
-def unreadable(value: Any, kind: Kind, error: Exception) -> str:  # noqa: ANN401 - any value
+def unreadable(value: Any, kind: Kind, error: Exception) -> Fault:  # noqa: ANN401 - any value
     """Explain why a value's JSON cannot be read as `kind`. `error` is the reader's exception."""
-    if why := not_finite(value):
-        return why
+    return not_finite(value) or Fault("$", _remedy_for_reader(value, kind, str(error)), error)
 
-    text = str(error)
+
+def _remedy_for_reader(value: object, kind: Kind, text: str) -> str:
     classes = {type(part) for _, part in _parts(value, "$")}
     if match := _NOT_A_DATE.match(text):
         expected = match[1]
         mistaken = datetime if expected == "date" else date
         if mistaken in classes:
-            return f"{text}. A {mistaken.__name__} is not a {expected}: convert it first"
+            return f". A {mistaken.__name__} is not a {expected}: convert it first"
 
     for owner in classes:
         for name in _private_fields_of(owner):
             if f"missing required field `{name}`" in text:
-                return text + _PRIVATE.format(name)
-    return text + _alias_remedy(kind)
+                return _PRIVATE.format(name)
+    return _alias_remedy(kind)
 
 
 def _private_fields_of(owner: type) -> list[str]:
@@ -111,14 +114,23 @@ def differing_field(first: object, second: object) -> str:
     return ""
 
 
-def change(value: Any, back: Any, kind: Kind, *, may_drop_keys: bool) -> str | None:  # noqa: ANN401
+def dropped_fields(plain: object, back: object, kind: Kind) -> Iterator[str]:
+    """The keys in plain JSON that no field has taken when it was read as `back`."""
+    for step, part_kind, before, after in _pairs(plain, back, kind) or ():
+        if after is _ABSENT:
+            yield step
+        elif isinstance(before, dict | list):
+            yield from dropped_fields(before, after, part_kind)
+
+
+def change(value: Any, back: Any, kind: Kind, *, may_drop_keys: bool) -> Fault | None:  # noqa: ANN401
     """Describe the first part that changes when the value is read back. None if nothing changes.
 
     A part may be converted to its annotated type: callers may pass a string for a `date`, a `UUID`
     for a `str`, or a dict for a class. With `may_drop_keys`, a class may ignore undeclared keys.
     """
 
-    def search(value: Any, back: Any, kind: Kind, where: str, *, is_input: bool) -> str | None:  # noqa: ANN401
+    def search(value: Any, back: Any, kind: Kind, where: str, *, is_input: bool) -> Fault | None:  # noqa: ANN401
         """`is_input` says that the value is within a dict from which a class is created."""
         value = as_data(value)
         if getattr(back, "__pydantic_root_model__", False) and type(value) is not type(back):
@@ -129,7 +141,7 @@ def change(value: Any, back: Any, kind: Kind, *, may_drop_keys: bool) -> str | N
         pairs = _pairs(value, back, kind)
         if pairs is None:
             if lost := _loss_despite_equality(value, back, enums):
-                return _at(where) + lost
+                return Fault(where, lost)
             is_kept = _is_same(value, back) or (is_input and _is_up_to_the_class(value, back))
             return None if is_kept else _difference(value, back, kind, where)
 
@@ -137,11 +149,12 @@ def change(value: Any, back: Any, kind: Kind, *, may_drop_keys: bool) -> str | N
         for step, part_kind, before, after in pairs:
             if after is _ABSENT:
                 if not may_drop_keys:
-                    return f"{_at(where)}{_owner(back, kind)} has no field {step!r}"
+                    unknown = TypeError(f"{_owner(back, kind)} has no field {step!r}")
+                    return Fault(where, "", unknown)
             elif not _is_plainly_kept(before, after):
                 problem = search(before, after, part_kind, where + step, is_input=is_input)
                 if problem is not None:
-                    return problem + _remedy(type(value), step)
+                    return problem._replace(why=problem.why + _remedy(type(value), step))
         return None
 
     if _is_plainly_kept(value, back):
@@ -198,7 +211,7 @@ def _is_up_to_the_class(value: object, back: object) -> bool:
     return type(value) in _PLAIN and not_finite(value) is None
 
 
-def _difference(value: object, back: object, kind: Kind, where: str) -> str | None:
+def _difference(value: object, back: object, kind: Kind, where: str) -> Fault | None:
     """Describe how a part has changed. None if it was converted to its annotated type."""
     classes = [*map(class_of, members_of(kind))]
     is_definite = not any(owner in classes for owner in (Any, object, type(value)))
@@ -223,7 +236,7 @@ def _difference(value: object, back: object, kind: Kind, where: str) -> str | No
         why = "JSON cannot tell these members of the union apart"
     else:
         why = f"annotate it as {type(value).__name__}, or convert it first"
-    return f"{_at(where)}{old} comes back as {new}: {why}"
+    return Fault(where, f"{old} comes back as {new}: {why}")
 
 
 def _remedy(owner: type, step: str) -> str:
@@ -458,10 +471,6 @@ def is_data(value: Any) -> bool:  # noqa: ANN401
 
 def _item(key: Any) -> str:  # noqa: ANN401
     return f".{key}" if isinstance(key, str) and key.isidentifier() else f"[{key!r}]"
-
-
-def _at(where: str) -> str:
-    return "" if where == "$" else f"at {where}: "
 
 
 def _name(value: Any) -> str:  # noqa: ANN401

@@ -19,9 +19,10 @@ from weakref import WeakKeyDictionary
 
 import msgspec
 
-from ritornello.values.changes import change, unreadable, unwritable
+from ritornello.values.changes import change, unreadable, unwritable, with_advice
 from ritornello.values.equality import equality_for
 from ritornello.values.exact_readers import reader_in_runs
+from ritornello.values.faults import Fault
 from ritornello.values.readers import fault_of
 from ritornello.values.unions import ambiguity_in
 from ritornello.values.unset import write_marking_unset, write_without_unset
@@ -51,9 +52,33 @@ class NotKept(TypeError):
     if the value cannot be written at all.
     """
 
-    def __init__(self, text: str, written: msgspec.Raw | None = None) -> None:
-        super().__init__(text)
+    def __init__(
+        self,
+        subject: str,
+        fault: Fault | None = None,
+        written: msgspec.Raw | None = None,
+        kind: object = Any,
+    ) -> None:
+        super().__init__(subject if fault is None else f"{subject}: {fault}")
         self.written = written
+        self._subject = subject
+        self._fault = fault
+        self._kind = kind
+
+    @property
+    def reason(self) -> str:
+        """The text without values and keys of dicts, which the cluster may store."""
+        if self._fault is None:
+            return self._subject
+        why = self._fault.without_data(bytes(self.written or b""), self._kind)
+        return f"{self._subject}: {why}"
+
+    def with_advice(self, advice: str) -> NotKept:
+        """A copy with other advice than to annotate the value, and without `written`."""
+        fault = self._fault
+        if fault is not None:
+            fault = fault._replace(why=with_advice(fault.why, advice))
+        return NotKept(self._subject, fault, kind=self._kind)
 
 
 def encode(value: Any, kind: Any, what: str) -> msgspec.Raw:  # noqa: ANN401 - any value
@@ -95,8 +120,7 @@ def _check_read_back(
     try:
         back = reader_in_runs(kind).decode(encoded)
     except Exception as error:
-        why = _run_search(unreadable, value, kind, error)
-        raise NotKept(f"{what}: {why}", encoded) from error
+        raise NotKept(what, _run_search(unreadable, value, kind, error), encoded, kind) from error
     try:
         if equality_for(kind)(value, back):
             return
@@ -106,7 +130,7 @@ def _check_read_back(
     # An unequal value may still be right, such as a text that is annotated as a date.
     changed = _run_search(partial(change, may_drop_keys=may_drop_keys), value, back, kind)
     if changed is not None:
-        raise NotKept(f"{what}: {changed}", encoded)
+        raise NotKept(what, changed, encoded, kind)
 
 
 def write_plain(value: object, what: str, writer: Callable[[object], bytes] = write) -> bytes:
@@ -114,15 +138,15 @@ def write_plain(value: object, what: str, writer: Callable[[object], bytes] = wr
     try:
         return writer(value)
     except Exception as error:  # a user's class may raise anything
-        why = _run_search(unwritable, value, error)
-        raise NotKept(f"{what} cannot be written as JSON: {why}") from error
+        fault = _run_search(unwritable, value, error)
+        raise NotKept(f"{what} cannot be written as JSON", fault, kind=type(value)) from error
 
 
-def _run_search(search: Callable[..., str | None], *args: Any) -> str | None:  # noqa: ANN401
+def _run_search(search: Callable[..., Fault | None], *args: Any) -> Fault | None:  # noqa: ANN401
     try:
         return search(*args)
     except RecursionError:
-        return "it is nested too deeply"
+        return Fault("$", "it is nested too deeply")
 
 
 def check_kind(kind: Any, what: str) -> None:  # noqa: ANN401 - any type

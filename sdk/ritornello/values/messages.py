@@ -8,7 +8,7 @@ from typing import Any
 import msgspec
 
 from ritornello.runs.values import BARE_WORD, DEPTH_MAX, is_too_deep
-from ritornello.values.changes import field_names, with_advice
+from ritornello.values.changes import field_names
 from ritornello.values.decimals import Parse, parse_keeping_amounts
 from ritornello.values.encoding import NotKept, encode
 from ritornello.values.unset import UNSET_MARK
@@ -31,7 +31,7 @@ def write_message(data: object, what: str) -> bytes:
         except NotKept as remaining:
             # A message has no annotation that its sender could change.
             advice = "put it into a dataclass field of type {}, or convert it first"
-            raise NotKept(with_advice(str(remaining), advice)) from None
+            raise remaining.with_advice(advice) from None
     if is_too_deep(encoded):
         raise NotKept(too_deep(what))
     return encoded
@@ -63,7 +63,7 @@ def _check_object(data: object, what: str) -> None:
             f"the class {owner.__name__} leaves its type variable {variables} open. Use a subclass "
             f"that sets it, such as `class Saved({owner.__name__}[{{}}])`"
         )
-        raise NotKept(with_advice(str(error), advice)) from None
+        raise error.with_advice(advice) from None
 
 
 def bare_word_in(data: bytes) -> bytes | None:

@@ -217,7 +217,7 @@ async def test_a_step_with_a_wrong_annotation_is_not_repeated(app: ritornello.Ap
     async with working(app):
         run = await quote.start()
         view = await parked(app, run)
-        assert "at $.eur: Decimal comes back as text" in view.history[-1].reason
+        assert "at $[]: Decimal comes back as text" in view.history[-1].reason
         await (await app._opened()).unpark(run.id)
         await parked(app, run)
 

@@ -22,7 +22,6 @@ from ritornello.functions.values.final import summary_of
 from ritornello.functions.values.secrets import Kind
 from ritornello.runs.lines import one_line
 from ritornello.runs.records import NO_VALUE, Record
-from ritornello.values.changes import with_advice
 from ritornello.values.encoding import NotKept
 from ritornello.values.writers import write
 from ritornello.verdicts import Park
@@ -75,8 +74,8 @@ class Results:
             value = self._definition.encode(answer, kind, f"the result of the step {record.step}")
         except NotKept as error:
             value = error.written or NO_VALUE
-            why = with_advice(str(error), _FOR_LAMBDAS) if record.step == "<lambda>" else str(error)
-            record = replace(record, lost=why, kind=str(kind))
+            refusal = error.with_advice(_FOR_LAMBDAS) if record.step == "<lambda>" else error
+            record = replace(record, lost=refusal.reason, kind=str(kind))
         return replace(record, value=value, took=took_ms)
 
     async def with_result(self, record: Record, answer: object, took_ms: int) -> Record:
