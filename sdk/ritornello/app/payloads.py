@@ -12,7 +12,7 @@ from typing import Any, NoReturn, Union, get_args, get_origin, get_type_hints
 from ritornello.common.interruptions import LaterBase
 from ritornello.common.log import Log
 from ritornello.fields import Theme
-from ritornello.sessions.session_base import UNREAD_PAYLOAD, HeldSession
+from ritornello.sessions.session_base import HeldSession
 from ritornello.values.class_marks import split_mark
 from ritornello.values.data import InvalidPayload, PayloadType, is_structured_class
 from ritornello.values.encoding import encode, name_of
@@ -209,7 +209,9 @@ def read_payload(session: HeldSession, payload_type: PayloadType) -> object:
     session._payload_type = payload_type
     chunks = session._view.chunks
     if len(chunks) > 1 and _can_tell_from_progress(session, payload_type):
-        session._has_unread_payload = any(_is_payload(chunk, payload_type) for chunk in chunks[1:])
+        session._unread_payloads = [
+            chunk for chunk in chunks[1:] if _is_payload(chunk, payload_type)
+        ]
     try:
         return payload_type.read(split_mark(chunks[0])[1] if chunks else b"")
     except InvalidPayload as fault:
@@ -218,7 +220,7 @@ def read_payload(session: HeldSession, payload_type: PayloadType) -> object:
 
 def _can_tell_from_progress(session: HeldSession, payload_type: PayloadType) -> bool:
     """A type that requires no field also accepts what an earlier attempt has appended."""
-    if session.epoch == 1 or any(entry.reason == UNREAD_PAYLOAD for entry in session.history):
+    if not session._may_have_progress:
         return True
     return not any(_is_payload(empty, payload_type) for empty in (b"{}", b"[]"))
 

@@ -1,5 +1,6 @@
 """A session's chunks, which can be searched for the text or value that was appended."""
 
+from collections.abc import Callable
 from typing import Any, SupportsIndex
 
 from ritornello.fields import data_of
@@ -51,7 +52,35 @@ class ChunksWithPayload(Chunks):
     __slots__ = ()
 
     def _payload(self) -> bytes | None:
-        return next(iter(self), None)
+        return next(tuple.__iter__(self), None)
+
+
+def _reading(method: Callable[..., Any]) -> Any:  # noqa: ANN401 - any method of a tuple
+    def call(self: WatchedChunks, /, *args: object) -> object:
+        self.on_read()
+        return method(self, *args)
+
+    return call
+
+
+class WatchedChunks(ChunksWithPayload):
+    """Chunks with an unread second payload. They tell a search from a use that may read it."""
+
+    on_search: Callable[[object], None]  # gets an object that equals the sought chunk
+    on_read: Callable[[], object]
+
+    __add__ = _reading(tuple.__add__)
+    __eq__ = _reading(tuple.__eq__)
+    __getitem__ = _reading(Chunks.__getitem__)
+    __hash__ = _reading(tuple.__hash__)
+    __iter__ = _reading(tuple.__iter__)
+    __len__ = _reading(tuple.__len__)
+    __ne__ = _reading(tuple.__ne__)
+
+    def _comparable(self, chunk: object) -> object:
+        sought = super()._comparable(chunk)
+        self.on_search(sought)
+        return sought
 
 
 class _Sought:  # noqa: PLW1641 - it is only compared

@@ -2,6 +2,7 @@
 
 from codecs import BOM_UTF8
 from collections.abc import Mapping
+from contextlib import suppress
 from datetime import datetime, time
 from decimal import Decimal
 from functools import cached_property
@@ -9,10 +10,12 @@ from typing import Any, ClassVar, Protocol
 
 import msgspec
 
+from ritornello.values.changes import dropped_fields
 from ritornello.values.encoding import check_kind, check_unions, encode_input
 from ritornello.values.exact_readers import reader_in_sessions
 from ritornello.values.faults import fault_in
 from ritornello.values.kinds import is_subclass, parts_of
+from ritornello.values.unset import write_without_unset
 
 # Other errors come from a bug in the user's class, and say nothing about the data.
 _UNREADABLE = (msgspec.DecodeError, UnicodeDecodeError, RecursionError)
@@ -80,6 +83,14 @@ class PayloadType:
     def write(self, payload: object) -> bytes:
         """Encode a payload. Raises TypeError if the handler would not get the same value."""
         return bytes(encode_input(payload, self.kind, self._what))
+
+    def unknown_fields(self, chunk: bytes) -> list[str]:
+        """The names of the fields that `read` ignores, at any depth."""
+        with suppress(Exception):  # a user's class may raise anything
+            payload = self.read(chunk)
+            if write_without_unset(payload) != chunk:  # saves the search
+                return sorted({*dropped_fields(read(chunk, Any, self._what), payload, self.kind)})
+        return []
 
     def read(self, chunk: bytes) -> Any:  # noqa: ANN401 - any value
         """Decode a payload. Raises `InvalidPayload`."""

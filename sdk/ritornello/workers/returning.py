@@ -4,7 +4,9 @@ A value is the job's result. But a handler that has made a verdict without retur
 own verdict has failed, has meant something else. Its job is not done.
 """
 
+import re
 from collections.abc import Awaitable, Callable, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, replace
 from typing import Any
 
@@ -13,7 +15,7 @@ from ritornello.common.log import Log
 from ritornello.common.made_verdicts import watch_verdicts
 from ritornello.common.unawaited import refuse_unawaited, refuse_unawaited_async, watch_calls
 from ritornello.sessions.session_base import TOLD_TO_STOP, HeldSession
-from ritornello.values.encoding import encode
+from ritornello.values.encoding import NotKept, encode
 from ritornello.values.messages import write_message
 from ritornello.verdicts import Finish, Park, Remove, Store, Verdict
 from ritornello.workers.postponing import store_for
@@ -22,6 +24,11 @@ _log = Log("ritornello.worker")
 
 _REMOVE = Remove()
 _RESULT = "its result"
+_JSON_WORD = re.compile(r"\s*(?:-?\d[\d.eE+-]*|true|false|null)?\s*")
+_AMBIGUOUS_TEXT = (
+    "has passed text to Finish that job.result() would read as a number, a bool or None. If that "
+    "is not meant, return the text itself, or add `str` to the handler's return annotation"
+)
 
 
 @dataclass(frozen=True, slots=True)
@@ -70,8 +77,8 @@ def verdict_for(
     been meant, and `VerdictNotApplied`.
     """
     if returned is not None:
-        if isinstance(returned, Finish) and returned.keep is None and keeping.keep_s is not None:
-            return replace(returned, keep=keeping.keep_s)
+        if isinstance(returned, Finish):
+            return _complete_finish(returned, session, keeping)
         if isinstance(returned, Verdict):
             return returned
         if isinstance(returned, LaterBase):
@@ -97,14 +104,31 @@ def verdict_for(
     return Finish(b"null", keeping.keep_s)
 
 
+def _complete_finish(finish: Finish, session: HeldSession, keeping: Keeping) -> Finish:
+    """Apply the handler's `keep` and return annotation to its own `Finish`."""
+    if finish.keep is None and keeping.keep_s is not None:
+        finish = replace(finish, keep=keeping.keep_s)
+
+    result = finish.result
+    if keeping.result_type is Any:
+        # Readers of `SessionView.data` need the text unchanged, so `Job` cannot tell it from JSON.
+        has_job = session._payload_type is not None
+        if has_job and isinstance(result, str) and _JSON_WORD.fullmatch(result):
+            session._warn_once(_AMBIGUOUS_TEXT, code="result_ambiguous")
+    elif isinstance(result, str) or (isinstance(result, bytes) and result):
+        with suppress(NotKept):  # it may be the JSON of a result
+            return replace(finish, result=bytes(encode(result, keeping.result_type, _RESULT)))
+    return finish
+
+
 def _finish_with(result: object, session: HeldSession, keeping: Keeping) -> Finish | Park:
     try:
         if keeping.result_type is Any:
             data = write_message(result, _RESULT)
         else:
             data = bytes(encode(result, keeping.result_type, _RESULT))
-    except TypeError as error:
-        return session._park_for_result(str(error))
+    except NotKept as error:
+        return session._park_for_result(error.reason)
     session._has_result = True
     return Finish(data, keeping.keep_s)
 

@@ -79,7 +79,7 @@ async def test_a_job_has_a_typed_result_in_both_styles(app, ship, ritornello_ser
 
 @pytest.mark.parametrize(
     ("data", "result"),
-    [("text", b"text"), (b"\xff", b"\xff"), (b"", None), ({"$bytes": 1}, b'{"$bytes":1}')],
+    [(b"\xff", b"\xff"), (b"", None), ('{"a": 1}', {"a": 1})],
 )
 def test_finish_takes_any_bytes(app, ritornello_server, data, result):
     finish = app.handler("a")(lambda _session, _payload: Finish(data))
@@ -91,6 +91,36 @@ def test_finish_takes_any_bytes(app, ritornello_server, data, result):
     with ritornello_server.run(app):
         assert finish.new(1).result() == result
         assert parent.start().result()
+
+
+def test_finish_keeps_the_annotated_type(app, ritornello_server):
+    @app.handler("texts")
+    def echo(_session, text: str) -> str | Finish:
+        return Finish(text, keep="1h")
+
+    @app.handler("bytes")
+    def encode(_session, text: str) -> bytes | Finish:
+        return Finish(text.encode())
+
+    texts = ["abc", "1.10", "true", '"quoted"', "{}"]
+    with ritornello_server.run(app):
+        assert app.results(echo.new_many([*texts, ""])) == [*texts, ""]
+        assert app.results(encode.new_many(texts)) == [text.encode() for text in texts]
+
+
+def test_finish_stores_text_unchanged_without_an_annotation(app, ritornello_server, caplog):
+    echo = app.handler("texts")(lambda _session, text: Finish(text))
+    with ritornello_server.run(app):
+        job = echo.new("abc")
+        with pytest.raises(TypeError, match="return the value itself"):
+            job.result()
+        assert app.client().get(job.id).data == b"abc"
+        assert not caplog.records
+
+        job = echo.new("1.10")
+        job.result()
+        assert app.client().get(job.id).data == b"1.10"
+    assert [record.code for record in caplog.records] == ["result_ambiguous"]
 
 
 def test_result_does_not_guess_for_a_job_without_a_record(app, ritornello_server):

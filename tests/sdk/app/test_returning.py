@@ -4,16 +4,18 @@ import asyncio
 import importlib
 from contextlib import suppress
 from dataclasses import dataclass
+from datetime import date
 from decimal import Decimal
-from typing import Any
+from typing import Any, Literal
 from unittest.mock import AsyncMock
 
+import pydantic
 import pytest
 
 import ritornello
 import ritornello.sync
 from ritornello import Finish, Later, Remove, Store, Verdict, WorkerOptions
-from ritornello.errors import SessionNotFound
+from ritornello.errors import RunParked, SessionNotFound
 
 pytestmark = pytest.mark.live
 
@@ -88,6 +90,69 @@ def test_a_result_that_cannot_be_stored_parks_the_job(app, handle_one, caplog, r
     assert view.history[-1].reason.startswith("its result")
     assert "private" not in view.history[-1].reason
     assert [record.code for record in caplog.records] == ["result_invalid"]
+
+
+class Account(pydantic.BaseModel):
+    plan: str
+
+
+@pytest.mark.parametrize(
+    ("kind", "returned", "fault"),
+    [
+        (Account, {"token": "private"}, "plan is missing"),
+        (Literal["ok"], "private", "it is invalid"),
+        (dict[str, Label], {"private": {"price": "private"}}, "[].price is invalid"),
+        (Any, {"private@example.org": date.min}, "at $[]: date comes back as text"),
+        (Any, {"private": {4111: 1}}, "at $[]: int comes back as text"),
+        (Any, {"private]: .private": object()}, "values of type object cannot be stored"),
+        (dict[str, float], {"private": float("inf")}, "at $[]: JSON has no inf"),
+    ],
+)
+def test_the_reason_for_a_bad_result_has_no_data(app, ritornello_server, kind, returned, fault):
+    @app.handler("job")
+    def job(_session, _number: int) -> kind:
+        return returned
+
+    @app.function
+    def function() -> kind:
+        return returned
+
+    def step() -> kind:
+        return returned
+
+    @app.function
+    def with_step() -> None:
+        app.step(step)
+
+    with ritornello_server.run(app):
+        for started in (job.new(1), function.start(), with_step.start()):
+            with pytest.raises(RunParked):
+                started.result()
+            reason = app.client().get(started.id).history[-1].reason
+            assert fault in reason
+            assert "private" not in reason
+            assert "4111" not in reason
+
+
+@pytest.mark.parametrize(
+    "write",
+    [
+        lambda _app, session, value: session.append(value),
+        lambda _app, session, value: session.replace(value),
+        lambda _app, _session, value: Store(state=value),
+        lambda _app, _session, value: Finish(value),
+        lambda app, _session, value: app.publish("status", value),
+    ],
+    ids=["append", "replace", "state", "Finish", "publish"],
+)
+def test_the_reason_for_a_refused_value_has_no_data(app, handle_one, write):
+    @app.handler("job", max_attempts=1)
+    def job(session, _payload: dict):
+        return write(app, session, {"private": object()})
+
+    view = handle_one(data={})
+    assert view.phase == "parked"
+    assert "private" not in repr(view)
 
 
 @pytest.mark.parametrize(("price", "phase"), [(Decimal(1), "done"), ("free", "parked")])

@@ -110,3 +110,47 @@ def test_an_unread_dict_is_kept_even_after_an_unpark(app):
     app.client().unpark(parked.id)
     with app.working():
         assert app.client().get(parked.id, wait=50).phase == "parked"
+
+
+@dataclass
+class Order:
+    id: int
+
+
+@pytest.mark.parametrize("attempts", [1, 2])
+@pytest.mark.parametrize("progress", ["paid", Settings()])
+def test_a_search_for_progress_reads_no_payload(app, progress, attempts):
+    @app.handler("ship")
+    def ship(session, _order: Order):
+        if progress not in session.chunks:
+            session.append(progress)
+        return Store(0) if session.attempts < attempts else None
+
+    assert after_work(app, Order(501), Order(502)).phase == "parked"
+
+
+@pytest.mark.parametrize("read", [list, len, b"".join, lambda chunks: chunks[-1]])
+def test_any_other_use_of_the_chunks_reads_them(app, read):
+    @app.handler("ship")
+    def ship(session, _order: int):
+        chunks = session.chunks
+        if "paid" not in chunks:
+            read(chunks)
+
+    assert after_work(app, "501", "502").phase == "done"
+
+
+@pytest.mark.parametrize(
+    ("saved", "sought"),
+    [([{"id": 1}, {"id": 2}], {"id": 2}), ([{"id": 501, "note": "sent"}, "paid"], "paid")],
+)
+def test_progress_that_resembles_a_payload_does_not_park_a_search(app, saved, sought):
+    @app.handler("ship")
+    def ship(session, _order: Order):
+        if sought in session.chunks:
+            return None
+        for progress in saved:
+            session.append(progress)
+        return Store(0)
+
+    assert after_work(app, Order(501)).phase == "done"

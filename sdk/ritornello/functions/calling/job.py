@@ -277,10 +277,18 @@ class JobBase(CallerBase, Handle):
 
     def _convert_result(self, result: Raw) -> Any:  # noqa: ANN401 - any result
         """Convert a result to the annotated type."""
-        if bytes(result).startswith(_BYTES):
-            return msgspec.json.decode(result, type=dict[str, bytes])["$bytes"]
-        return decode(
-            result, self._definition.result_type, f"the result of {self._definition.name}"
+        what = f"the result of {self._definition.name}"
+        if not bytes(result).startswith(_BYTES):
+            return decode(result, self._definition.result_type, what)
+
+        data = msgspec.json.decode(result, type=dict[str, bytes])["$bytes"]
+        try:
+            data.decode()
+        except UnicodeDecodeError:  # so it was not given as text
+            return data
+        raise TypeError(
+            f"{what} is data from Finish, which may be text or bytes. Let the handler return the "
+            "value itself, or add its type to the return annotation. Or read client.get(id).data"
         )
 
     async def _read(self) -> SessionView:
@@ -335,7 +343,8 @@ class Job(JobBase, Generic[R]):
         Raises `RunParked` if the job is parked, and `RunNotFound` if it was cancelled or its result
         is not kept. A function can catch these errors. It needs no worker while it waits.
 
-        Data from `Finish` that is not JSON is returned as bytes.
+        Text or bytes from `Finish` need the handler's return annotation. Otherwise they are read as
+        JSON, and other text raises TypeError.
         """
         task = current.get()
         if task is not None:
