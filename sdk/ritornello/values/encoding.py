@@ -20,6 +20,7 @@ from weakref import WeakKeyDictionary
 import msgspec
 
 from ritornello.values.changes import change, unreadable, unwritable, with_advice
+from ritornello.values.dict_subclasses import disguise_in, is_suspect
 from ritornello.values.equality import equality_for
 from ritornello.values.exact_readers import reader_in_runs
 from ritornello.values.faults import Fault
@@ -116,6 +117,8 @@ def _check_read_back(
 ) -> None:
     if type(value) in _SAFE and (kind is Any or kind is type(value)):
         return
+    if is_suspect(value, encoded, kind) and (fault := _run_search(disguise_in, value)):
+        raise NotKept(what, fault, kind=kind)
 
     try:
         back = reader_in_runs(kind).decode(encoded)
