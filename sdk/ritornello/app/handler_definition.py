@@ -89,6 +89,13 @@ class HandlerDefinition(JobDefinition):
             f'a record, set keep= in @app.handler("{self.name}"), or pass key= to `new`'
         )
 
+    @property
+    def missing_with_key(self) -> str:
+        return (
+            "was cancelled or removed, or its result has expired. To keep results longer, set "
+            f'keep= in @app.handler("{self.name}")'
+        )
+
     def difference(self, first: bytes, second: bytes) -> str | None:
         if first == second or self.payload_type is None:
             return None

@@ -324,7 +324,7 @@ class TypedHandler(TypedHandlerBase[T], Generic[T, R]):
 
         async def find() -> str:
             why = f"there is no job {key} of {definition.name}{self._parts.outbox_hint()}"
-            with if_missing(f"{why}. If there was one, it {definition.missing}"):
+            with if_missing(f"{why}. If there was one, it {definition.missing_with_key}"):
                 return (await self._access.client.get((definition.theme, key))).id
 
         id = await as_step(self._access, f"{definition.name}.get", find, (key,))

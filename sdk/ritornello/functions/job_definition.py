@@ -45,6 +45,11 @@ class JobDefinition(ABC):
     def missing(self) -> str:
         """The possible reasons why a job is missing, and how to keep results longer."""
 
+    @property
+    def missing_with_key(self) -> str:
+        """Like `missing`, for a job that is known to have had a key."""
+        return self.missing
+
     @abstractmethod
     def difference(self, first: Any, second: Any) -> str | None:  # noqa: ANN401 - calls or payloads
         """The first parameter or field in which the input of two jobs is known to differ."""

@@ -134,6 +134,17 @@ def test_result_does_not_guess_for_a_job_without_a_record(app, ritornello_server
     assert re.search(advice, str(error))
 
 
+def test_a_cancelled_job_with_a_key_is_not_said_to_have_succeeded(app, ritornello_server):
+    log = app.handler("events")(lambda _session, _event: None)
+    with ritornello_server.run(app):
+        job = log.new(1, key="k", after="1d")
+        job.cancel()
+        for read in (job.result, lambda: log.get("k")):
+            with pytest.raises(RunNotFound, match="was cancelled or removed") as raised:
+                read()
+            assert not re.search(r"succeeded|key=", str(raised.value))
+
+
 def test_results_reads_each_result_once(ritornello_server):
     app = ritornello.sync.App(ritornello_server.url)
 

@@ -144,7 +144,8 @@ class JobBase(CallerBase, Handle):
 
     @property
     def _why_gone(self) -> str:
-        return f"{self!r} {self._definition.missing}"
+        definition = self._definition
+        return f"{self!r} {definition.missing_with_key if self.key else definition.missing}"
 
     async def _wait(self, timeout: Seconds | None, value: str = "") -> Linked | SessionView:
         """Wait until the job has ended or has the value. After the timeout, returns its view."""
