@@ -15,7 +15,7 @@ from ritornello.fields import Theme
 from ritornello.sessions.session_base import HeldSession
 from ritornello.values.class_marks import split_mark
 from ritornello.values.data import InvalidPayload, PayloadType, is_structured_class
-from ritornello.values.encoding import encode, name_of
+from ritornello.values.encoding import UnknownType, encode, name_of
 from ritornello.verdicts import Park, Verdict
 
 _log = Log("ritornello.worker")
@@ -137,8 +137,12 @@ def result_type_of(call: Callable[..., Any], *, is_batch: bool) -> object:
         return Any
     try:
         kinds = _members_of(_evaluate(annotation, call))
-    except AttributeError, NameError, TypeError:  # it may be valid only for type checkers
-        return Any
+    except (AttributeError, NameError, TypeError) as error:
+        # It may name only verdicts, so the handler must still run.
+        return UnknownType(
+            f"it is kept, but the return annotation of {name_of(call)} cannot be read: {error}. If "
+            "a name is imported only for type checkers, use `lazy import` or `lazy from` instead"
+        )
 
     if is_batch:
         elements = [_element_of(kind, name_of(call)) for kind in kinds if _is_list(kind)]

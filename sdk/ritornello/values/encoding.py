@@ -82,6 +82,13 @@ class NotKept(TypeError):
         return NotKept(self._subject, fault, kind=self._kind)
 
 
+class UnknownType:
+    """An annotation that cannot be evaluated. Any value is written, but only None is read."""
+
+    def __init__(self, why: str) -> None:
+        self.why = why
+
+
 def encode(value: Any, kind: Any, what: str) -> msgspec.Raw:  # noqa: ANN401 - any value
     """Encode a value as JSON. Raises `NotKept` if the value changes when it is read as `kind`.
 
@@ -119,6 +126,8 @@ def _check_read_back(
         return
     if is_suspect(value, encoded, kind) and (fault := _run_search(disguise_in, value)):
         raise NotKept(what, fault, kind=kind)
+    if type(kind) is UnknownType:
+        return
 
     try:
         back = reader_in_runs(kind).decode(encoded)
@@ -171,6 +180,10 @@ def check_unions(kind: Any, what: str) -> None:  # noqa: ANN401 - any type
 
 def decode(encoded: msgspec.Raw, kind: Any, what: str) -> Any:  # noqa: ANN401 - any value
     """Decode a value. Raises TypeError if the value does not fit the type `kind`."""
+    if type(kind) is UnknownType:
+        if bytes(encoded) == b"null":
+            return None
+        raise TypeError(f"{what}: {kind.why}")
     try:
         return reader_in_runs(kind).decode(encoded)
     except Exception as error:

@@ -15,7 +15,7 @@ from ritornello.common.log import Log
 from ritornello.common.made_verdicts import watch_verdicts
 from ritornello.common.unawaited import refuse_unawaited, refuse_unawaited_async, watch_calls
 from ritornello.sessions.session_base import TOLD_TO_STOP, HeldSession
-from ritornello.values.encoding import NotKept, encode
+from ritornello.values.encoding import NotKept, UnknownType, encode
 from ritornello.values.messages import write_message
 from ritornello.verdicts import Finish, Park, Remove, Store, Verdict
 from ritornello.workers.postponing import store_for
@@ -110,7 +110,7 @@ def _complete_finish(finish: Finish, session: HeldSession, keeping: Keeping) -> 
         finish = replace(finish, keep=keeping.keep_s)
 
     result = finish.result
-    if keeping.result_type is Any:
+    if keeping.result_type is Any or type(keeping.result_type) is UnknownType:
         # Readers of `SessionView.data` need the text unchanged, so `Job` cannot tell it from JSON.
         has_job = session._payload_type is not None
         if has_job and isinstance(result, str) and _JSON_WORD.fullmatch(result):

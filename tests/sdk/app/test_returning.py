@@ -208,6 +208,31 @@ def test_an_annotation_may_be_only_for_type_checkers(app, handle_one):
     assert handle_one().data == b"3"
 
 
+@pytest.mark.parametrize("result", [Label(Decimal("19.90")), Decimal("19.90")], ids=repr)
+def test_a_result_of_an_unknown_type_is_kept_but_not_guessed(app, ritornello_server, result):
+    @app.handler("job")
+    def price(_session, item: str) -> Hidden | None:  # noqa: F821
+        return result if item == "known" else None
+
+    with ritornello_server.run(app):
+        assert price.new("unknown", key="unknown").result() is None
+        with pytest.raises(TypeError, match=r"annotation of price.*'Hidden'.*`lazy import`"):
+            price.new("known", key="known").result()
+
+    @ritornello.sync.App(ritornello_server.url).handler("job")
+    def fixed(_session, _item: str) -> type(result): ...
+
+    assert fixed.get("known").result() == result
+
+
+def test_a_verdict_needs_no_readable_annotation(app, handle_one):
+    @app.handler("job")
+    def finish(_session) -> HiddenVerdict:  # noqa: F821
+        return Finish("done")
+
+    assert handle_one().data == b"done"
+
+
 def test_a_returned_later_backs_off(app, handle_one):
     app.handler("job")(lambda _: Later("1h"))
     view = handle_one()
