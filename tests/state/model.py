@@ -2564,7 +2564,7 @@ def _checksum_reason(session: ModelSession, revision: int) -> str:
     payload, *appended = session.chunks
     if revision != 2 * session.attempts + len(appended):
         return ""
-    if payload.count(b",") > 64 or b"\\u" in payload:
+    if len(payload) > 16_384 or len(re.findall(rb"[][{},]", payload)) > 96 or b"\\u" in payload:
         return ""
     text = re.sub(rb"[ \t\r\n\\]", b"", payload)
     total = sum(crc32(part) for part in re.split(rb"[][{},]", text))

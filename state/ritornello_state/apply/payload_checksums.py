@@ -10,7 +10,9 @@ from zlib import crc32
 from ritornello_state.records import Session
 
 _REASON: Final = "done with the payload of checksum"
-_COMMAS_MAX: Final = 64  # each part costs time
+# Each node spends time on each byte and each part.
+_BYTES_MAX: Final = 16_384
+_COMMAS_MAX: Final = 96
 _BRACKETS_AS_COMMAS: Final = bytes.maketrans(b"{}[]", b",,,,")
 _IGNORED: Final = b" \t\r\n\\"
 
@@ -21,10 +23,13 @@ def reason_for(session: Session) -> str:
     if session.revision != 2 * session.attempts + len(session.chunks) - 1:
         return ""
     payload = session.chunks[0]
-    if payload.count(b",") > _COMMAS_MAX or b"\\u" in payload:  # producers escape differently
+    if len(payload) > _BYTES_MAX or b"\\u" in payload:  # producers escape differently
+        return ""
+
+    text = payload.translate(_BRACKETS_AS_COMMAS, _IGNORED)
+    if text.count(b",") > _COMMAS_MAX:
         return ""
 
     # A sum does not depend on the order of a dict or set.
-    text = payload.translate(_BRACKETS_AS_COMMAS, _IGNORED)
     field_count = text.count(b'":')
     return f"{_REASON} {field_count}-{sum(map(crc32, text.split(b','))):x}"
