@@ -24,7 +24,7 @@ _log = Log("ritornello.worker")
 
 _REMOVE = Remove()
 _RESULT = "its result"
-_JSON_WORD = re.compile(r"\s*(?:-?\d[\d.eE+-]*|true|false|null)?\s*")
+_JSON_WORD = re.compile(r"\s*+(?:-?\d[\d.eE+-]*|true|false|null)?\s*")
 _AMBIGUOUS_TEXT = (
     "has passed text to Finish that job.result() would read as a number, a bool or None. If that "
     "is not meant, return the text itself, or add `str` to the handler's return annotation"
