@@ -355,8 +355,6 @@ class Start:
         sent: deque[_SentPage] = deque()
         try:
             for page in pages:
-                is_linked = bool(self._parent)
-                txn = self._txn_for(client, page)
                 groups = {first.group for first, _ in page if first.group}
                 # A retry could change the order of concurrent pages, which a group may rely on.
                 while len(sent) == _PAGES_IN_FLIGHT or any(
@@ -364,7 +362,8 @@ class Start:
                 ):
                     outcomes += await self._finish_oldest(client, sent)
 
-                request = txn._close()
+                is_linked = bool(self._parent)
+                request = self._txn_for(client, page)._close()
                 answer = client._core.submit(request)
                 sent.append(_SentPage(page, groups, is_linked, request, answer))
             while sent:
