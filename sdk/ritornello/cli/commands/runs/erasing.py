@@ -11,7 +11,7 @@ from ritornello.functions.backend.routes import Routes
 from ritornello.functions.calling.job import run_not_found
 
 _STAYS = (
-    'not included: backups, large values, and plain sessions. See "What stays" in docs/erasure.md'
+    'not included: backups, large values and open sessions. See "What stays" in docs/erasure.md'
 )
 
 
