@@ -6,7 +6,6 @@ until the function is at rest before each decision, and each step has a task of 
 """
 
 import asyncio
-import gc
 import sys
 from collections import Counter
 from collections.abc import Callable, Coroutine, Iterable, Iterator
@@ -14,8 +13,7 @@ from contextlib import suppress
 from contextvars import Context, copy_context
 from functools import partial
 from inspect import CORO_CREATED, getcoroutinestate
-from itertools import chain
-from types import CoroutineType, FrameType
+from types import FrameType
 from typing import Any, NoReturn, cast
 from weakref import WeakSet
 from zlib import crc32
@@ -42,7 +40,12 @@ from ritornello.functions.event_loop.unread_errors import Unread
 from ritornello.functions.execution.activation import Activation, C
 from ritornello.functions.execution.clean_ups import context_for_task
 from ritornello.functions.execution.context import Left, Task, Work, current
-from ritornello.functions.execution.frames import frames_of, stack_of_task, stack_of_thread
+from ritornello.functions.execution.frames import (
+    calls_in,
+    frames_of,
+    stack_of_task,
+    stack_of_thread,
+)
 from ritornello.functions.execution.unrecorded import warn_of_left_task
 from ritornello.functions.log import log
 from ritornello.runs.records import IO, Record
@@ -584,7 +587,7 @@ class TaskActivation(Activation):
         self._tasks[task] = how["context"]
         if self._unread is not None:
             self._unread.watch(task)
-        ended = partial(self._task_ended, asyncio.current_task(), parent, _calls_in(work))
+        ended = partial(self._task_ended, asyncio.current_task(), parent, calls_in(work))
         task.add_done_callback(ended, context=Context())
         return task
 
@@ -738,14 +741,6 @@ class TaskActivation(Activation):
                 seconds,
                 extra={"code": "event_loop_blocked"},
             )
-
-
-def _calls_in(work: object) -> list[Coro]:
-    """A new coroutine, and those that it wraps. `wait_for` has its call as an argument."""
-    if type(work) is not CoroutineType or getcoroutinestate(work) != CORO_CREATED:
-        return []
-    wrapped = [argument for argument in gc.get_referents(work) if type(argument) is CoroutineType]
-    return [work, *chain.from_iterable(map(_calls_in, wrapped))] if wrapped else [work]
 
 
 async def _call(function: Callable[[], Coroutine[Any, Any, Any]]) -> Any:  # noqa: ANN401 - any result

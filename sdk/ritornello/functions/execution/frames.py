@@ -8,10 +8,19 @@ import asyncio
 import gc
 import os
 import sys
-from collections.abc import Iterator, Mapping
-from inspect import CO_ASYNC_GENERATOR, CO_COROUTINE, CO_OPTIMIZED, isasyncgen, iscoroutine
+from collections.abc import Coroutine, Iterator, Mapping
+from inspect import (
+    CO_ASYNC_GENERATOR,
+    CO_COROUTINE,
+    CO_OPTIMIZED,
+    CORO_CREATED,
+    getcoroutinestate,
+    isasyncgen,
+    iscoroutine,
+)
+from itertools import chain
 from pathlib import Path
-from types import CodeType, FrameType
+from types import CodeType, CoroutineType, FrameType
 from typing import Any, NamedTuple
 
 from ritornello.sessions.bridge import running_loop
@@ -145,6 +154,14 @@ def callers_of_greenlet() -> list[FrameType]:
 def _begins_task(frame: FrameType) -> bool:
     task = None if running_loop() is None else asyncio.current_task()
     return task is not None and _frame_of(task.get_coro()) is frame
+
+
+def calls_in(work: object) -> list[Coroutine[Any, Any, Any]]:
+    """A new coroutine, and those that it wraps. `wait_for` has its call as an argument."""
+    if type(work) is not CoroutineType or getcoroutinestate(work) != CORO_CREATED:
+        return []
+    wrapped = [argument for argument in gc.get_referents(work) if type(argument) is CoroutineType]
+    return [work, *chain.from_iterable(map(calls_in, wrapped))] if wrapped else [work]
 
 
 # Other threads
