@@ -47,8 +47,10 @@ def disguise_in(value: object) -> Fault | None:
         parts = value.items()
     elif isinstance(value, list | tuple):
         parts = enumerate(value)
-    else:
+    elif _has_dicts(type(value)):
         parts = ((name, getattr(value, name, None)) for name in field_names(value))
+    else:
+        return None
 
     for key, part in parts:
         if type(part) not in _SCALARS and (fault := disguise_in(part)):
