@@ -2567,5 +2567,6 @@ def _checksum_reason(session: ModelSession, revision: int) -> str:
     if len(payload) > 16_384 or len(re.findall(rb"[][{},]", payload)) > 96 or b"\\u" in payload:
         return ""
     text = re.sub(rb"[ \t\r\n\\]", b"", payload)
-    total = sum(crc32(part) for part in re.split(rb"[][{},]", text))
-    return f"done with the payload of checksum {text.count(b'":')}-{total:x}"
+    parts = re.split(rb"[][{},]", text)
+    names = {match[1] for part in parts if (match := re.match(rb'(.*?)":', part))}
+    return f"done with the payload of checksum {len(names)}-{sum(map(crc32, parts)):x}"

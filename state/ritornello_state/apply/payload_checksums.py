@@ -31,5 +31,6 @@ def reason_for(session: Session) -> str:
         return ""
 
     # A sum does not depend on the order of a dict or set.
-    field_count = text.count(b'":')
-    return f"{_REASON} {field_count}-{sum(map(crc32, text.split(b','))):x}"
+    parts = text.split(b",")
+    field_names = {part.partition(b'":')[0] for part in parts if b'":' in part}
+    return f"{_REASON} {len(field_names)}-{sum(map(crc32, parts)):x}"

@@ -68,12 +68,12 @@ def _payload_difference(definition: JobDefinition, view: SessionView, payload: b
         return None
 
     # The result has replaced the payload, and may have left a checksum. With another number of
-    # fields, the payload may be from a release whose class has one more default.
+    # field names, the payload may be from a release whose class has one more default.
     reason = view.history[-1].reason if view.history else ""
-    text = payload.translate(_BRACKETS_AS_COMMAS, _IGNORED)
-    field_count = text.count(b'":')
-    start = f"{_CHECKSUM}{field_count}-"
-    same = f"{start}{sum(map(crc32, text.split(b','))):x}"
+    parts = payload.translate(_BRACKETS_AS_COMMAS, _IGNORED).split(b",")
+    field_names = {part.partition(b'":')[0] for part in parts if b'":' in part}
+    start = f"{_CHECKSUM}{len(field_names)}-"
+    same = f"{start}{sum(map(crc32, parts)):x}"
     return "its checksum" if reason.startswith(start) and reason != same else None
 
 
