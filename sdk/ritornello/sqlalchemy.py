@@ -15,7 +15,7 @@ from contextlib import AbstractContextManager, contextmanager, suppress
 from contextvars import ContextVar
 from functools import partial
 from typing import Any, ParamSpec
-from weakref import WeakKeyDictionary, ref
+from weakref import WeakKeyDictionary, WeakSet, ref
 
 import sqlalchemy as sql
 from sqlalchemy import Connection, Engine, event
@@ -321,6 +321,11 @@ class _Table:
 _Owners = list[ref[Session | Connection]]
 _in_run: ContextVar[_Owners] = ContextVar("ritornello.sqlalchemy.run")
 _in_step: ContextVar[_Owners] = ContextVar("ritornello.sqlalchemy.step")
+# Keeps a step's open transactions from the garbage collector, which would hide a lost write. The
+# reference is weak, because a copy of the context may outlive the step.
+_kept: ContextVar[ref[set[Session | Connection]]] = ContextVar("ritornello.sqlalchemy.kept")
+# `async_session` forgets a session as soon as its AsyncSession is dropped.
+_async_sessions: WeakSet[Session] = WeakSet()
 _LEFT_OPEN = (
     "{} has left a transaction of SQLAlchemy open, so it does not count as done. Use "
     "`with session.begin():` inside it"
@@ -386,21 +391,31 @@ def _rolling_back(outer: _Owners) -> Iterator[list[Session | Connection]]:
     """Roll back what a block leaves open. Adds the owners to `outer`, and to the yielded list."""
     owners: _Owners = []
     left_open: list[Session | Connection] = []
-    token = _in_step.set(owners)
+    kept: set[Session | Connection] = set()
     try:
-        yield left_open
+        with _in_step.set(owners), _kept.set(ref(kept)):
+            yield left_open
     finally:
-        _in_step.reset(token)
         left_open += _open_among(owners)
+        kept.clear()
         outer.extend(map(ref, left_open))
         for owner in left_open:
-            _roll_back(owner)
+            try:
+                _roll_back(owner)
+            except Exception:  # noqa: BLE001 - it must not replace the block's outcome
+                log.exception("TransactionGuard cannot roll back", extra={"code": "hook_failed"})
 
 
 def _on_begin(owner: Session | Connection, *_: object) -> None:
     owners = _in_step.get(_in_run.get(None))
-    if owners is not None:
-        owners.append(ref(owner))
+    if owners is None:
+        return
+    owners.append(ref(owner))
+    if isinstance(owner, Session) and async_session(owner):
+        _async_sessions.add(owner)
+    if (reference := _kept.get(None)) and (kept := reference()) is not None:
+        kept -= {other for other in kept.copy() if not other.in_transaction()}
+        kept.add(owner)
 
 
 def _open_among(owners: _Owners) -> list[Session | Connection]:
@@ -411,8 +426,13 @@ def _open_among(owners: _Owners) -> list[Session | Connection]:
 def _roll_back(owner: Session | Connection) -> None:
     """Roll back uncommitted writes, so that the next try or job does not commit them.
 
-    With asyncio, the function or handler must roll back by itself.
+    With asyncio, the function or handler must roll back by itself. If it has dropped the session,
+    it no longer can, so the session's own connections are closed, which needs no `await`.
     """
-    is_async = async_session(owner) if isinstance(owner, Session) else owner.dialect.is_async
-    if not is_async:
+    if isinstance(owner, Connection):
+        if not owner.dialect.is_async:
+            owner.rollback()
+    elif owner not in _async_sessions:
         owner.rollback()
+    elif not async_session(owner) and not isinstance(owner.bind, Connection):
+        owner.invalidate()

@@ -1,4 +1,5 @@
 import asyncio
+import gc
 import multiprocessing
 import subprocess
 import sys
@@ -296,6 +297,69 @@ def test_a_handlers_transaction_ends_with_its_call(ritornello_server, tmp_path, 
     with engine.begin() as connection:
         assert connection.scalars(text("SELECT note FROM notes")).all() == ["commits"] * 2
     engine.dispose()
+
+
+@pytest.mark.parametrize("place", ["step", "handler"])
+@pytest.mark.parametrize("mistake", ["no commit", "no commit, collected", "read after commit"])
+async def test_a_dropped_async_session_parks_at_once(ritornello_server, tmp_path, place, mistake):
+    from sqlalchemy import text
+    from sqlalchemy.ext.asyncio import AsyncSession, create_async_engine
+
+    from ritornello.sqlalchemy import TransactionGuard
+
+    app = ritornello.App(hooks=[TransactionGuard()])
+    engine = create_async_engine(f"sqlite+aiosqlite:///{tmp_path}/notes.db")
+    commits = mistake == "read after commit"
+    async with engine.begin() as connection:
+        await connection.execute(text("CREATE TABLE notes (note)"))
+
+    async def insert():
+        db = AsyncSession(engine)
+        await db.execute(text("INSERT INTO notes VALUES (1)"))
+        if commits:
+            await db.commit()
+            await db.execute(text("SELECT 1"))
+        if mistake == "no commit, collected":
+            del db
+            await asyncio.sleep(0.01)
+            gc.collect()
+
+    @app.handler("notes", max_attempts=2)
+    async def handler(_session, _payload):
+        await insert()
+
+    @app.function
+    async def function():
+        await app.step(insert)
+
+    async with ritornello_server.run(app):
+        job = await (function.start() if place == "step" else handler.new("note"))
+        with pytest.raises(RunParked, match="has left a transaction"):
+            await job.result()
+
+    assert engine.pool.checkedout() == 0
+    async with engine.begin() as connection:
+        deleted = await connection.execute(text("DELETE FROM notes"))  # needs the write lock
+        assert deleted.rowcount == int(commits)
+    await engine.dispose()
+
+
+def test_a_failed_rollback_still_parks_at_once(shop, ritornello_server, monkeypatch):
+    from sqlalchemy.orm import Session
+
+    from ritornello.sqlalchemy import TransactionGuard
+
+    app, sessions = ritornello.sync.App(hooks=[TransactionGuard()]), []
+    monkeypatch.setattr(Session, "rollback", lambda _: 1 / 0)
+
+    @app.handler("notes", max_attempts=2)
+    def begin(_session, _payload):
+        sessions.append(Session(shop.engine))
+        sessions[-1].begin()
+
+    with ritornello_server.run(app), pytest.raises(RunParked, match="has left a transaction"):
+        begin.new("note").result()
+    assert len(sessions) == 1
 
 
 async def test_concurrent_steps_can_each_have_a_transaction(ritornello_server):
