@@ -431,3 +431,9 @@ def test_new_says_that_bring_forward_keeps_the_priority(shell: Shell) -> None:
     new = "new", "urgent", "--key", "a", "--on-conflict", "bring_forward", "--priority"
     assert not shell.good(*new, 50).errors
     assert "--priority was ignored" in shell.good(*new, 1).errors
+
+
+def test_park_masks_credentials_in_its_reason(shell: Shell, client: Client, theme: int) -> None:
+    ((session_id,),) = shell.good("new", theme).rows
+    shell.good("sessions", "park", session_id, "--reason", "postgresql://app:hunter2@db/shop")
+    assert client.get(session_id).history[0].reason == "postgresql://app:***@db/shop"
