@@ -265,7 +265,7 @@ async def test_an_erasure_takes_the_messages_of_its_runs(http, query, count, has
         await http.post(f"/v1/sessions/{new['id']}/finish?received=", epoch=new["epoch"])
         if not has_history:
             assert (await http.delete(f"/v1/runs/{new['id']}/history")).status == 200
-    await park(http, b"no run")
+    await park(http, b"no run", query="key=cy")
 
     assert await erased_count(http, query.format(ids[0]), dry_run=True) == count
     assert await erased_count(http, query.format(ids[0])) == count

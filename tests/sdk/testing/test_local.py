@@ -130,7 +130,7 @@ def test_a_stopped_server_leaves_no_threads() -> None:
         held = client.new(THEME)
     client.close()
     assert held.id
-    assert set(threading.enumerate()) <= before
+    until_sync(lambda: set(threading.enumerate()) <= before)  # a closed loop joins no executor
 
 
 def test_servers_share_nothing(local: LocalServer, local_client: ritornello.sync.Client) -> None:
