@@ -50,6 +50,7 @@ def code_of(call: ast.Call) -> ast.expr | None:
     return None
 
 
+@pytest.mark.slow
 def test_each_logged_warning_has_a_code():
     coded = {call.func for _, call in calls() if code_of(call)}
     methods = [

@@ -58,7 +58,7 @@ def run(*arguments: str, hash_seed: str = "random") -> subprocess.CompletedProce
 
 
 @pytest.mark.parametrize(
-    "seed", [0, 1, *(pytest.param(seed, marks=pytest.mark.slow) for seed in range(2, SEEDS))]
+    "seed", [0, *(pytest.param(seed, marks=pytest.mark.slow) for seed in range(1, SEEDS))]
 )
 def test_every_promise_holds(seed: int) -> None:
     simulate(seed)
