@@ -167,3 +167,10 @@ def test_a_recorded_error_is_masked_and_keeps_the_types_of_its_attributes():
     back = error_of(with_shapes(raised_of(error), error), Refused)
     assert (type(back), back.args) == (Refused, ("/a?key=***", 7))
     assert vars(back) == {"output": b"\xff /a?key=***", "attempts": (Attempt("/a?key=***"),)}
+
+
+@pytest.mark.parametrize(
+    "text", ["user=app passwd='SEKRET'", "AccountName=a;AccountKey=SEKRET==;x=1"]
+)
+def test_passwords_of_mysql_and_azure_are_masked(text):
+    assert "SEKRET" not in mask_credentials(text)

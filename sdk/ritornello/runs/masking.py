@@ -18,8 +18,8 @@ _TOKEN_AS_USER = re.compile(rf"(https?:{_SLASH}{_SLASH})[^\s:/?@]{{1,2048}}(?=:?
 # HTTP libraries often name only the path, so a query needs no scheme before it.
 _QUERY = re.compile(r"\S[?#][^\s=?#&]+=")
 _PARAMETER = re.compile(r"([?#&][^\s=?#&]+=)(?!=)([^\s&\"]+)")
-# A connection string of libpq, JDBC or ODBC. The value may be in braces or quotes.
-_DSN_NAME = r"(?i:password|;pwd)="
+# A connection string of libpq, MySQL, JDBC, ODBC or Azure. Its value may be in braces or quotes.
+_DSN_NAME = r"(?i:password|passwd|accountkey|;pwd)="
 _DSN_PASSWORD = re.compile(rf"({_DSN_NAME}(?!=|{_QUOTE})\{{?)((?<=\{{)[^}}]{{1,256}}|[^\s;\"]+)")
 _AFTER_URL = "'`)]}>,.:;"
 
