@@ -413,8 +413,11 @@ def _on_begin(owner: Session | Connection, *_: object) -> None:
     owners.append(ref(owner))
     if isinstance(owner, Session) and async_session(owner):
         _async_sessions.add(owner)
-    if (reference := _kept.get(None)) and (kept := reference()) is not None:
-        kept -= {other for other in kept.copy() if not other.in_transaction()}
+
+    reference = _kept.get(None)
+    kept = None if reference is None else reference()
+    if kept is not None:
+        kept -= {earlier for earlier in kept.copy() if not earlier.in_transaction()}
         kept.add(owner)
 
 

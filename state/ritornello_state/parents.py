@@ -2,7 +2,7 @@
 
 A run has its parent in its call, but a job's payload belongs to its handler. A link would not do
 either, because it ends with the parent. So the parent's id follows the trace context in `trace`.
-That field stays with a result and reaches the history, and other sessions pay nothing for the id.
+A result and its history row keep `trace`, and a session without a parent needs no extra bytes.
 """
 
 import re

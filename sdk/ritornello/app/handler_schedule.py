@@ -67,7 +67,7 @@ def schedule_for(
 
 
 def _limit_groups(handler: HandlerDefinition) -> None:
-    """Scheduled jobs share a group. Its limit also holds for those that are unparked later."""
+    """Allow one active job per group, so that scheduled jobs never overlap, even if unparked."""
     if handler.defaults.get("max_active_per_group", 1) != 1:
         raise ValueError(
             f"the handler of {handler.name} has a schedule, whose jobs must not overlap: leave out "

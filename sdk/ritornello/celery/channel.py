@@ -23,7 +23,7 @@ from ritornello.runs.records import UNSTARTED
 EXCHANGE_KINDS = frozenset({"direct", "topic", "fanout"})
 
 _FAILED_CHORD = "If its group is a chord, Celery may have failed that: then send the chord again"
-_LINK_TIMEOUT_S = 120.0  # as long as Celery's four attempts to send a link would take
+_LINK_TIMEOUT_S = 120.0  # Celery's four attempts to send a link would take this long
 _DOUBT = "ritornello_doubt"  # the header that marks a link as possibly stored; it is never sent
 
 

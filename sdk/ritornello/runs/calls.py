@@ -95,7 +95,7 @@ class Argument:
         self._decode = json.JSONDecoder(parse_int=self._as_typed, parse_float=self._as_typed).decode
 
     def _lasting_parts(self) -> list[str]:
-        """Substrings, one of which is in each spelling without an exponent. The usual is first."""
+        """Each spelling without an exponent has one of these substrings, usually the first."""
         if self._number is not None:
             return [_digits_of(self._number), self._text]
         if _UUID.fullmatch(self._text):

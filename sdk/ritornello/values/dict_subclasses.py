@@ -39,7 +39,7 @@ def _has_dicts(kind: Kind) -> bool:
 
 
 def disguise_in(value: object) -> Fault | None:
-    """Describe the first dict that is not written as it appears. None if there is none."""
+    """Describe the first dict whose stored items differ from its visible items, if any."""
     parts: Iterable[tuple[object, object]]
     if isinstance(value, dict):
         if type(value) is not dict and not _shows_what_it_stores(value):
@@ -53,7 +53,9 @@ def disguise_in(value: object) -> Fault | None:
         return None
 
     for key, part in parts:
-        if type(part) not in _SCALARS and (fault := disguise_in(part)):
+        if type(part) in _SCALARS:  # saves the call
+            continue
+        if fault := disguise_in(part):
             step = f".{key}" if isinstance(key, str) else f"[{key}]"
             return fault._replace(where=f"${step}{fault.where[1:]}")
     return None

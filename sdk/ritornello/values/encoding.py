@@ -83,7 +83,7 @@ class NotKept(TypeError):
 
 
 class UnknownType:
-    """An annotation that cannot be evaluated. Any value is written, but only None is read."""
+    """An annotation that cannot be evaluated. Decoding fails for each value except None."""
 
     def __init__(self, why: str) -> None:
         self.why = why

@@ -32,7 +32,7 @@ class Fault(NamedTuple):
 
     where: str
     why: str
-    error: Exception | None = None  # of the reader or writer; its text precedes `why`
+    error: Exception | None = None  # the reader or writer raised it; its text precedes `why`
 
     def __str__(self) -> str:
         at = "" if self.where == "$" else f"at {self.where}: "

@@ -21,8 +21,8 @@ RunInExecutor = Callable[..., asyncio.Future[Any]]
 class OwnThreads:
     """Replaces the loop's default executor in one attempt of a handler that has a timeout.
 
-    That executor has only a few threads. Each retry of one session that hangs would take another of
-    them, until all handlers time out. Here, an abandoned call counts as a hung thread instead.
+    The default executor has few threads. Each retry of a session that hangs would take one more,
+    until all handlers time out. Here, an abandoned call counts as a hung thread instead.
     """
 
     def __init__(self, pool: Callable[[], Executor], threads_max: int, hung: HungThreads) -> None:

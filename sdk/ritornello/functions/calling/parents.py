@@ -17,7 +17,7 @@ enqueuer: ContextVar[Task | None] = ContextVar("ritornello_enqueuer", default=No
 
 
 def calling_run(access: Access) -> str:
-    """The id of the calling run; empty if there is none in the cluster of `access`."""
+    """The id of the calling run. Empty outside a run, and for a run of another cluster."""
     caller = current_step.get() or enqueuer.get()
     if caller is None or caller.activation.children.cluster_of(access):
         return ""

@@ -157,7 +157,7 @@ def _begins_task(frame: FrameType) -> bool:
 
 
 def calls_in(work: object) -> list[Coroutine[Any, Any, Any]]:
-    """A new coroutine, and those that it wraps. `wait_for` has its call as an argument."""
+    """An unstarted coroutine and the coroutines among its arguments, as in `wait_for(call)`."""
     if type(work) is not CoroutineType or getcoroutinestate(work) != CORO_CREATED:
         return []
     wrapped = [argument for argument in gc.get_referents(work) if type(argument) is CoroutineType]
