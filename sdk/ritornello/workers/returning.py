@@ -26,8 +26,8 @@ _REMOVE = Remove()
 _RESULT = "its result"
 _JSON_WORD = re.compile(r"\s*+(?:-?\d[\d.eE+-]*|true|false|null)?\s*")
 _AMBIGUOUS_TEXT = (
-    "has passed text to Finish that job.result() would read as a number, a bool or None. If that "
-    "is not meant, return the text itself, or add `str` to the handler's return annotation"
+    "has passed text to Finish that job.result() cannot tell from a number, a bool or None. If it "
+    "is meant as text, return the text itself, or add `str` to the handler's return annotation"
 )
 
 

@@ -117,10 +117,39 @@ def test_finish_stores_text_unchanged_without_an_annotation(app, ritornello_serv
         assert app.client().get(job.id).data == b"abc"
         assert not caplog.records
 
-        job = echo.new("1.10")
-        job.result()
-        assert app.client().get(job.id).data == b"1.10"
+        for text in ["1.10", "1e3", "-0", "42\n", "0.12345678901234567890", "1e999"]:
+            job = echo.new(text)
+            with pytest.raises(TypeError, match="return the value itself"):
+                job.result()
+            assert app.client().get(job.id).data == text.encode()
     assert [record.code for record in caplog.records] == ["result_ambiguous"]
+
+
+def test_a_function_gets_no_number_for_text_from_finish(app, ritornello_server):
+    version = app.handler("versions")(lambda _session, _payload: Finish("1.10"))
+
+    @app.function
+    def parent() -> str:
+        try:
+            return repr(version.new(1).result())
+        except TypeError:
+            return "refused"
+
+    with ritornello_server.run(app):
+        assert parent.start().result() == "refused"
+
+
+def test_a_number_is_a_result_if_it_is_returned_or_annotated(app, ritornello_server):
+    echo = app.handler("numbers")(lambda _session, number: number)
+
+    @app.handler("prices")
+    def price(_session, text: str) -> float | Finish:
+        return Finish(text)
+
+    numbers = [1.1, 1.0, 42, 1e22, 1e-7, -0.0, 2**70, True]
+    with ritornello_server.run(app):
+        assert repr(app.results(echo.new_many(numbers))) == repr(numbers)
+        assert price.new("1.10").result() == 1.1
 
 
 def test_result_does_not_guess_for_a_job_without_a_record(app, ritornello_server):

@@ -98,6 +98,13 @@ def must_await(method: Callable[P, Coroutine[Any, Any, T]]) -> Callable[P, Corou
     return call
 
 
+def _is_changed_by_decoding(data: bytes) -> bool:
+    """Whether JSON is a number, bool or null in a spelling that no `return` stores, as `1.10`."""
+    if data.lstrip().startswith((b"{", b"[", b'"')):
+        return False
+    return write(msgspec.json.decode(data)) != data
+
+
 class JobBase(CallerBase, Handle):
     """The base of jobs, with and without an event loop."""
 
@@ -272,7 +279,10 @@ class JobBase(CallerBase, Handle):
             return b"null"
         with suppress(msgspec.DecodeError, UnicodeDecodeError, RecursionError):
             msgspec.json.decode(data.decode(), type=Raw)
-            if kind == "value" or not data.startswith(_BYTES):
+            if kind == "value":
+                return data
+            is_text = self._definition.result_type is Any and _is_changed_by_decoding(data)
+            if not is_text and not data.startswith(_BYTES):
                 return data
         return write({"$bytes": data})
 
@@ -345,7 +355,7 @@ class Job(JobBase, Generic[R]):
         is not kept. A function can catch these errors. It needs no worker while it waits.
 
         Text or bytes from `Finish` need the handler's return annotation. Otherwise they are read as
-        JSON, and other text raises TypeError.
+        JSON. Other text raises TypeError, and so does a number that would change, such as `1.10`.
         """
         task = current.get()
         if task is not None:
