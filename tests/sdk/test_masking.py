@@ -1,8 +1,10 @@
-"""The credentials in the URLs and headers of errors are not stored."""
+"""The credentials in the URLs, headers and fields of errors are not stored."""
 
 import http.client
 import json
+import time
 from dataclasses import dataclass
+from itertools import product
 
 import aiohttp
 import h11
@@ -45,6 +47,12 @@ UUID = "123e4567-e89b-12d3-a456-426614174000"
         (f"https://h/{UUID}/fail", "https://h/***/fail"),
         (f"https://h/hooks/{UUID.upper()}@{UUID}/a", "https://h/hooks/***@***/a"),
         (f"with url: /ping/key-{UUID} (Caused", "with url: /ping/*** (Caused"),
+        ("open app:s3@tcp(db:3306)/shop: no", "open app:***@tcp(db:3306)/shop: no"),
+        ('{"dsn":"app:/s:@3@unix(/run/db)/shop"}', '{"dsn":"app:***@unix(/run/db)/shop"}'),
+        ("mysql://app:s3@tcp(db)/shop", "mysql://app:***@tcp(db)/shop"),
+        ("{'DB_PASSWORD': b's 3', 'n': 'a'}", "{'DB_PASSWORD': b'***', 'n': 'a'}"),
+        ('{"accessToken" : "s3"}', '{"accessToken" : "***"}'),
+        ("Config(secret='s3', api_key=\"s'3\")", "Config(secret='***', api_key=\"***\")"),
         ("Cookie: a=s3; b=s3\nHost: h", "Cookie: ***\nHost: h"),
         ("['curl', '-H', 'x-api-key: s3', 'h']", "['curl', '-H', 'x-api-key: ***', 'h']"),
         ('{"Private-Token":"s\\"3","n":1}', '{"Private-Token":"***","n":1}'),
@@ -76,6 +84,11 @@ def test_a_credential_is_masked(text, expected):
         'File ".venv/lib/python3.13/shop/PaymentProcessingService.py", line 3',
         r"http:\/\/h:8080\/users\/anna@example.org",
         "the Bearer token is missing; payment authorization: declined; invalid token: expired",
+        "unexpected token: '}'; no secret 'db'; KeyError: 'password'; token == 'a'",
+        "{'password': ['is required'], 'max_tokens': '5', 'secret_name': 'db', 'key': 'a'}",
+        "missing ('password', 'email') in Config(secret='', token=None, user='app')",
+        "url 'https://h/a?api_key=' is invalid",
+        "error: app@tcp(db:3306)/shop and app:@tcp(db:3306)/shop",
         "{'Idempotency-Key': 'order-1', 'missing': ['cookie', 'milk']}",
     ],
 )
@@ -95,6 +108,35 @@ def test_credentials_are_masked_in_nested_json(quote, depth):
         return text
 
     assert mask_credentials(nested("s3", TOKEN, 'Digest a="s3"')) == nested("***", "***", "***")
+
+
+@pytest.mark.parametrize(
+    "quotes", [(), *product([repr, json.dumps], repeat=2), [repr], [json.dumps]]
+)
+def test_secret_fields_are_masked_at_each_depth(quotes):
+    def nested(secret: str) -> str:
+        fields = {"password": secret, "client_secret": secret, "api_key": secret, "user": "app"}
+        text = f"{fields} {json.dumps(fields)} Config(secret={secret!r}, user='app')"
+        for quote in quotes:
+            text = quote(text)
+        return text
+
+    assert mask_credentials(nested("s 3")) == nested("***")
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("part", ["a:", "token", "secret=", "\\"])
+def test_a_long_text_takes_linear_time(part):
+    text = part * (200_000 // len(part)) + " @tcp("  # quadratic time would take minutes
+    started = time.process_time()
+    assert mask_credentials(text) == text
+    assert time.process_time() - started < 10
+
+
+def test_a_secret_field_in_an_argument_is_masked():
+    raised = raised_of(ValueError({"password": "s3", "user": "app"}, ("password", "email")))
+    assert "s3" not in raised.text
+    assert raised.args == [{"password": "***", "user": "app"}, ["password", "email"]]
 
 
 @pytest.mark.parametrize("url", [f"hooks.example/services/{TOKEN}", f"/services/{TOKEN}"])

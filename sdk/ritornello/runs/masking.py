@@ -1,4 +1,4 @@
-"""Masks the credentials in an error's URLs, DSNs and HTTP headers, before it is stored."""
+"""Masks the credentials in an error's URLs, DSNs, headers and fields, before it is stored."""
 
 import re
 
@@ -15,6 +15,8 @@ _PASSWORD = re.compile(
     r"(?:[^\s?]{1,2048}|[^\s@]{1,2048})(?=@)"
 )
 _TOKEN_AS_USER = re.compile(rf"(https?:{_SLASH}{_SLASH})[^\s:/?@]{{1,2048}}(?=:?@)")
+# Go's `app:secret@tcp(db)/shop`. Only a word's first user name is tried, to keep the time linear.
+_GO_PASSWORD = re.compile(rf"(?<!\S)((?>\S*?\w:(?!{_SLASH}{_SLASH})))\S+(?=@(?:tcp[46]?|unix)\()")
 # HTTP libraries often name only the path, so a query needs no scheme before it.
 _QUERY = re.compile(r"\S[?#][^\s=?#&]+=")
 _PARAMETER = re.compile(r"([?#&][^\s=?#&]+=)(?!=)([^\s&\"]+)")
@@ -36,11 +38,17 @@ _RANDOM = re.compile("[a-z0-9]{20}|[0-9a-f]{8}(?:-[0-9a-f]{4}){3}-[0-9a-f]{12}",
 _HEADER_END = r"(?i:-token|-secret|(?:api|access|auth|secret|subscription)-key|apikey)"
 _HEADER = rf"(?:(?i:authorization|cookie)|{_HEADER_END})"
 _HEADER_NAME = re.compile(rf"[\w-]{{0,64}}{_HEADER}")
+# The end of a secret's name in a dict, in JSON or in a `repr`
+_FIELD = r"(?i:passw(?:or)?d|passphrase|secret|token|(?:api|access|auth|private|secret)_?key)"
+_KEY_NAME = re.compile(rf"(?:{_HEADER}|{_FIELD})\Z")
+# An empty query parameter is no keyword argument: the quote after it ends the URL.
+_KEYWORD = rf"(?<![\w?&])\w*{_FIELD} ?= ?"
 # A tuple, or a list in a list. A single list of two words is rarely a header.
 _PAIR = rf"(?:\(|\[\[|\], ?\[)b?{_QUOTE}[\w-]{{0,64}}{_HEADER}{_QUOTE}, ?"
-# A header in a dict or a pair, or a value that a library rejects, often for a final line break
+_KEY = rf"(?:{_HEADER}|{_FIELD}){_QUOTE} ?: ?"
+# A value after a secret's name, or one that a library rejects, often for a final line break
 _QUOTED_VALUE = re.compile(
-    rf"((?:{_HEADER}{_QUOTE}: ?|{_PAIR}|header value:? |{_DSN_NAME})b?({_QUOTE}))(?:(?!\2)\\*+.)+"
+    rf"((?:{_KEY}|{_KEYWORD}|{_PAIR}|header value:? |{_DSN_NAME})b?({_QUOTE}))(?:(?!\2)\\*+.)+"
 )
 # In lower case, "authorization: declined" is more often a sentence than a header.
 _HEADER_LINE = re.compile(rf"((?:Authorization|Cookie|{_HEADER_END}): )[^\r\n'\"]+")
@@ -48,10 +56,11 @@ _BEARER = re.compile(r"([Bb]earer )(?![a-z]{1,15}(?![\w~+/=-]))[\w.~+/=-]+")
 
 
 def mask_credentials(text: str) -> str:
-    """Replace the passwords, query values and tokens in URLs, and the values of secret headers."""
+    """Replace the passwords, query values and tokens in URLs, and secret headers and fields."""
     if "@" in text:
         text = _TOKEN_AS_USER.sub(rf"\g<1>{MASK}", text)
         text = _PASSWORD.sub(rf"\g<1>{MASK}", text)
+        text = _GO_PASSWORD.sub(rf"\g<1>{MASK}", text)
     text = _PATH.sub(lambda path: path[1] + _LONG_WORD.sub(_mask_token, path[2]), text)
     for value in (_QUOTED_VALUE, _HEADER_LINE, _BEARER):
         text = value.sub(rf"\g<1>{MASK}", text)
@@ -67,9 +76,18 @@ def mask_credentials(text: str) -> str:
 
 
 def is_secret_header(name: object) -> bool:
+    return _HEADER_NAME.fullmatch(_text_of(name)) is not None
+
+
+def is_secret_key(name: object) -> bool:
+    """Whether a dict's key names a secret. In a pair, `password` is often just a field's name."""
+    return _KEY_NAME.search(_text_of(name)) is not None
+
+
+def _text_of(name: object) -> str:
     if isinstance(name, bytes):
-        name = name.decode("latin-1")
-    return isinstance(name, str) and _HEADER_NAME.fullmatch(name) is not None
+        return name.decode("latin-1")
+    return name if isinstance(name, str) else ""
 
 
 def _mask_token(long_word: re.Match[str]) -> str:

@@ -16,7 +16,7 @@ from msgspec.structs import replace
 
 from ritornello.functions.values.shapes import Restorer, Shape, full_name, shape_of
 from ritornello.runs.lines import error_line
-from ritornello.runs.masking import MASK, is_secret_header, mask_credentials
+from ritornello.runs.masking import MASK, is_secret_header, is_secret_key, mask_credentials
 from ritornello.runs.records import Raised
 
 Final = type[Exception] | tuple[type[Exception], ...]
@@ -235,17 +235,20 @@ def _mask_members(value: object) -> object:
             text = value.decode(errors="surrogateescape")
             return mask_credentials(text).encode(errors="surrogateescape")
         case tuple((name, member)):
-            return [_mask_members(name), _mask_entry(name, member)]
+            return [_mask_members(name), _mask_value(member, is_secret=is_secret_header(name))]
         case list() | tuple():
             # A list in a list may be a header too, as in JSON.
             return [_mask_members(tuple(item) if type(item) is list else item) for item in value]
         case dict():
-            return {_mask_members(key): _mask_entry(key, member) for key, member in value.items()}
+            return {
+                _mask_members(key): _mask_value(member, is_secret=is_secret_key(key))
+                for key, member in value.items()
+            }
         case _:
             return value
 
 
-def _mask_entry(key: object, value: object) -> object:
-    if isinstance(value, str | bytes) and is_secret_header(key):
+def _mask_value(value: object, *, is_secret: bool) -> object:
+    if is_secret and isinstance(value, str | bytes):
         return MASK if isinstance(value, str) else MASK.encode()
     return _mask_members(value)
