@@ -16,6 +16,7 @@ from ritornello_api.runs.history_search import HistorySearch
 from ritornello_api.runs.questions import Questions
 from ritornello_api.schemas.conversions import seconds_to_ms
 from ritornello_api.schemas.problems import Refusal, of_failure
+from ritornello_api.schemas.requests import Park, Request, Store
 from ritornello_api.security import Authenticator, Principal
 from ritornello_api.sessions.recent_events import RecentEvents
 from ritornello_api.sessions.theme_names import Names
@@ -30,6 +31,7 @@ from ritornello_api.telemetry.health import Health
 from ritornello_api.telemetry.metrics import Metrics
 from ritornello_api.telemetry.tracing import Tracing
 from ritornello_api.telemetry.warning_list import WarningList
+from ritornello_runs.masking import mask_credentials
 from ritornello_state import Failure, Result
 from ritornello_state.errors import SessionNotFound
 from ritornello_state.operations import Target
@@ -117,6 +119,12 @@ class FrontEnd:
     def wait_ms(self, asked: float | str) -> int:
         """How long to wait if a client has asked for this time. Raises `Refusal`."""
         return min(seconds_to_ms(asked), self.settings.long_poll_max_ms)
+
+    def mask_reason(self, asked: Request) -> None:
+        """Mask credentials in a reason. Masks may lengthen it, but not beyond the limit."""
+        if isinstance(asked, (Store, Park)) and asked.reason:
+            chars_max = max(len(asked.reason), self.gateway.state.limits.reason_chars)
+            asked.reason = mask_credentials(asked.reason)[:chars_max]
 
     # Permissions
 

@@ -100,6 +100,18 @@ async def test_the_whole_life_of_a_session(node: Running, protocol: str) -> None
     assert not node.front.consumers.holders
 
 
+@pytest.mark.parametrize("op", ["store", "park"])
+async def test_credentials_in_reasons_are_masked(ws: Client, op: str) -> None:
+    end = {"theme": THEME, "epoch": 1, "reason": "postgresql://app:hunter2@db/shop"}
+    for key in ("alone", "in-txn"):
+        await ws.ask("new", theme=THEME, key=key)
+    await ws.ask(op, key="alone", **end)
+    await ws.ask("txn", operations=[{"op": op, "key": "in-txn", **end}])
+    for key in ("alone", "in-txn"):
+        session = (await ws.ask("get", theme=THEME, key=key))["session"]
+        assert session["history"][0]["reason"] == "postgresql://app:***@db/shop"
+
+
 async def test_errors_explain_what_happened(ws: Client) -> None:
     created = await ws.ask("new", theme=THEME, key="k")
     error = await ws.error("new", theme=THEME, key="k")

@@ -306,7 +306,7 @@ async def transact(call: Call) -> web.Response:
     call.principal.require_themes(*requests.themes_of(request))
     await call.authorize(*request.targets)
     for operation in request.operations:
-        call.mask_reason(operation)
+        call.front.mask_reason(operation)
         if isinstance(operation, requests.New):
             _check_hold(operation)
     done: Done = await call.submit(
