@@ -90,9 +90,18 @@ def watch_executors(loop: asyncio.AbstractEventLoop) -> None:
         threads = handler_threads.get(None)
         if threads is None:
             return original(executor, func, *args)
+        if executor is None and threads.own is None:
+            executor = _default_interpreter_pool(loop)
         return threads.start(original, executor, func, *args)
 
     vars(loop).update(run_in_executor=run_in_executor, _ritornello_executors=True)
+
+
+def _default_interpreter_pool(loop: asyncio.AbstractEventLoop) -> Executor | None:
+    """A mirrored future cannot enter another interpreter, so calls go to such a pool directly."""
+    default = getattr(loop, "_default_executor", None)  # uvloop hides it
+    is_pool = any(base.__name__ == "InterpreterPoolExecutor" for base in type(default).__mro__)
+    return default if is_pool else None
 
 
 def _call_unless_cancelled(job: Future[object], call: Call, *args: object) -> object:

@@ -1,6 +1,7 @@
 """What only the handlers and the client of an app have."""
 
 import asyncio
+import concurrent.futures
 import threading
 from contextlib import contextmanager
 from urllib.request import Request, urlopen
@@ -114,6 +115,23 @@ async def test_threads_that_hang_after_a_timeout_delay_no_other_session(ritornel
                 assert (await client.get(created.id, wait=50)).phase == phase
     finally:
         released.set()
+
+
+@pytest.mark.live
+def test_the_default_executor_may_be_a_pool_of_interpreters(ritornello_server):
+    app = ritornello.App()
+
+    @app.handler("powers", max_attempts=1, keep="1h")
+    async def power(_session, base: int) -> int:
+        return await asyncio.get_running_loop().run_in_executor(None, pow, base, 3)
+
+    async def main():
+        pool = concurrent.futures.InterpreterPoolExecutor(1)
+        async with ritornello_server.run(app):
+            asyncio.get_running_loop().set_default_executor(pool)
+            return await (await power.new(2)).result()
+
+    assert asyncio.run(main(), loop_factory=asyncio.SelectorEventLoop) == 8
 
 
 def test_hooks_may_use_the_name_handling_until_the_app_has_handlers(app):
