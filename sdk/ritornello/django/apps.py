@@ -9,6 +9,7 @@ from django.db.backends.signals import connection_created
 from django.utils.module_loading import autodiscover_modules
 
 from ritornello.django import shared_connection
+from ritornello.django.async_to_sync import watch_async_to_sync
 from ritornello.django.checks import check
 from ritornello.django.conf import MODULE, add_own_hooks, imports, project_app
 from ritornello.django.connections import (
@@ -44,6 +45,7 @@ def _add_hooks() -> None:
     app = project_app()
     app.add_hooks(Connections())
     watch_tests(app)
+    watch_async_to_sync()
     app._parts.refuse_in_transaction = refuse_in_atomic
     if has_default_database():
         need = Need("Django's default database", ask_default_database, is_outage)

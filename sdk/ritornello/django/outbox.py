@@ -10,6 +10,7 @@ from django.core.exceptions import ImproperlyConfigured
 from django.db import DEFAULT_DB_ALIAS, IntegrityError, connections, transaction
 
 from ritornello.common.log import Log
+from ritornello.django.async_to_sync import aliases_in_atomic
 from ritornello.django.conf import project_app, setting
 from ritornello.django.connections import has_default_database
 from ritornello.django.internals import count_program_blocks, hide_shared_pools, is_testing
@@ -56,12 +57,11 @@ def start_on_commit(function: Startable[P], /, *args: P.args, **kwargs: P.kwargs
 
 def refuse_in_atomic(work: str, instead: str) -> None:
     """Raise RuntimeError if the program is in an `atomic` block. Ignores a test's transaction."""
-    for connection in connections.all(initialized_only=True):
-        if connection.in_atomic_block and is_open(connection):
-            raise RuntimeError(
-                f"the database {connection.alias!r} has an open transaction, so {work} could begin "
-                f"before the commit, or despite a rollback. Use {instead}"
-            )
+    if opened := aliases_in_atomic():
+        raise RuntimeError(
+            f"the database {opened[0]!r} has an open transaction, so {work} could begin "
+            f"before the commit, or despite a rollback. Use {instead}"
+        )
 
 
 class Outbox:

@@ -1,9 +1,10 @@
 """Tests as users write them. `test_users_tests.py` runs them with pytest-django."""
 
+import asyncio
 import threading
 
 import pytest
-from asgiref.sync import sync_to_async
+from asgiref.sync import async_to_sync, sync_to_async
 from django.db import IntegrityError, connections, transaction
 from django.test import TestCase
 
@@ -178,6 +179,42 @@ def test_a_job_cannot_be_changed_in_a_transaction():
                 change()
     assert app.client().get(job.id).revision == before.revision
     job.cancel()
+
+
+@pytest.mark.usefixtures("running")
+@pytest.mark.filterwarnings("ignore:async_to_sync was passed a non-async-marked callable")
+def test_async_to_sync_does_not_escape_a_transaction():
+    with transaction.atomic():
+        for create in (book.aio.start, remind.aio.new):
+            with pytest.raises(RuntimeError, match="Use start_on_commit"):
+                async_to_sync(create)("refused")
+    assert [*app.client().list()] == []
+
+    async_to_sync(book.aio.start)("allowed")
+    book.start("sync").result()
+
+
+@pytest.mark.usefixtures("running")
+def test_the_transaction_of_another_task_refuses_nothing():
+    entered, created = threading.Event(), threading.Event()
+
+    @transaction.atomic
+    def hold():
+        entered.set()
+        created.wait(50)
+
+    async def create():
+        await asyncio.to_thread(entered.wait, 50)
+        try:
+            return await remind.aio.new("call Ada", after="1d")
+        finally:
+            created.set()
+
+    @async_to_sync
+    async def both():
+        return await asyncio.gather(create(), sync_to_async(hold)())
+
+    assert both()[0].created
 
 
 def test_a_start_without_the_fixture():
