@@ -179,6 +179,8 @@ def new(
     on_conflict: OnConflict = "reject",
     trace: Trace | None = None,
     group: str | None = None,
+    checksum: str = "",
+    parent: str = "",
 ) -> Fields:
     """The fields of a `new` request. Arguments that have their defaults are left out."""
     fields: Fields = {"op": "new", "theme": theme_of(theme), "data": data_of(data)}
@@ -205,6 +207,10 @@ def new(
 
     if group is not None:
         fields["group"] = group_of(group)
+    if checksum:
+        fields["checksum"] = checksum
+    if parent:
+        fields["parent"] = parent
     return fields
 
 

@@ -47,7 +47,8 @@ DECLARATION_BYTES_MAX: Final = 64 * KIB
 LIVE_DECLARATIONS_MAX: Final = 100  # per function
 EARLIER_DECLARATIONS: Final = 8  # declarations without a worker that a function keeps
 REMOVED_CALL_BYTES_MAX: Final = 2 * KIB  # the call of a removed schedule is kept up to this size
-TRACE_BYTES_MAX: Final = 585  # W3C Trace Context, 3.2 and 3.3: 55 + 1 + 512; a parent: 1 + 16
+# W3C Trace Context, 3.2 and 3.3: 55 + 1 + 512; a checksum: 2 + 16; a parent: 1 + 16
+TRACE_BYTES_MAX: Final = 603
 
 # Overheads that are added to the bytes of data, keys, traces and reasons. They are constants, not
 # measurements, because nodes with different Python versions must get the same size.

@@ -105,7 +105,7 @@ class New(Operation):
     repeat_after_ms: int | None = None
     on_conflict: int = OnConflict.REJECT
     consumer: bytes | None = None
-    trace: bytes = b""  # the creator's W3C trace context and id (see `parents`); opaque
+    trace: bytes = b""  # opaque: the creator's W3C trace context, checksum and id (see `parents`)
     group: str = ""  # see `GROWN`
 
 

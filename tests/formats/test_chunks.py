@@ -6,8 +6,6 @@ from pathlib import Path
 
 import pytest
 
-import ritornello.sync
-
 pytestmark = pytest.mark.live
 
 SAVED = json.loads(Path(__file__).with_name("chunks-2.json").read_text(encoding="utf-8"))
@@ -33,20 +31,6 @@ def session(ritornello_server):
     with ritornello_server.sync_client() as client, client.new("a") as held:
         yield held
         held.remove()
-
-
-def test_a_finished_job_of_level_15_has_the_checksum_of_its_payload(ritornello_server):
-    """The cluster's text and the payload's bytes must stay, or a correct repeat would conflict."""
-    app = ritornello.sync.App()
-
-    @app.handler("charges")
-    def book(_session, _charged: Charged) -> None: ...
-
-    with ritornello_server.run(app):
-        job = book.new(Charged(7), key="k")
-        job.result()
-        end = app.client().get(job.id).history[-1]
-    assert end.reason == "done with the payload of checksum 1-9d6ef900"
 
 
 def test_a_chunk_without_a_mark_matches_each_class_that_fits(session):

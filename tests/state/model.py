@@ -10,14 +10,12 @@ From the real machine it uses only parts that other tests cover: operations, res
 """
 
 import copy
-import re
 from collections import Counter
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass, field, replace
 from itertools import dropwhile
 from math import ceil
 from typing import Any
-from zlib import crc32
 
 from ritornello_state import parked_messages
 from ritornello_state.apply.last_attempts import NEVER_CONFIRMED, UNCONFIRMED
@@ -1512,13 +1510,8 @@ class Model:
             self._emit(EventKind.DONE, session)
             return self._remove(session, Act.FINISH)
         before_bytes = self.size_bytes
-        revision = session.revision
         self._revise(session)
-        reason = ""
-        is_job = bool(session.chunks) and not self.is_run(session)
-        if is_job and session.key is not None and self.level >= PARKING_LEVEL:
-            reason = _checksum_reason(session, revision)
-        self._deactivate(session, Cause.REQUESTED, reason)
+        self._deactivate(session, Cause.REQUESTED, "")
         session.phase = Phase.DONE
         session.due_ms = self.now_ms + operation.keep_ms if operation.keep_ms else HELD_MS
         session.chunks = [operation.result] if operation.result else []
@@ -2558,15 +2551,3 @@ def _without_consumer_and_trace(operation: Operation) -> Operation:
             return Txn(tuple(map(_without_consumer_and_trace, operations)))
         case _:
             return operation
-
-
-def _checksum_reason(session: ModelSession, revision: int) -> str:
-    payload, *appended = session.chunks
-    if revision != 2 * session.attempts + len(appended):
-        return ""
-    if len(payload) > 16_384 or len(re.findall(rb"[][{},]", payload)) > 96 or b"\\u" in payload:
-        return ""
-    text = re.sub(rb"[ \t\r\n\\]", b"", payload)
-    parts = re.split(rb"[][{},]", text)
-    names = {match[1] for part in parts if (match := re.match(rb'(.*?)":', part))}
-    return f"done with the payload of checksum {len(names)}-{sum(map(crc32, parts)):x}"

@@ -20,7 +20,6 @@ from tests.state.processes import APPLY, READ, batches, run
 ALLOWED = {
     *("__future__", "array", "bisect", "collections", "dataclasses", "enum", "functools"),
     *("hashlib", "heapq", "itertools", "msgpack", "operator", "re", "sys", "types", "typing"),
-    "zlib",
 }
 
 FORBID = """

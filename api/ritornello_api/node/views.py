@@ -8,6 +8,7 @@ from msgspec import UNSET, UnsetType
 from ritornello_api.node.readonly import Message, Session, Value
 from ritornello_api.schemas import tracecontext
 from ritornello_api.schemas.identifiers import key_text, session_text
+from ritornello_api.schemas.payload_checksums import checksum_in
 from ritornello_api.schemas.responses import (
     AcquiredAnswer,
     Answer,
@@ -165,6 +166,7 @@ def view_of(
     phase = session.phase
     is_active = phase is ACTIVE
     traceparent, tracestate = tracecontext.unpack(session.trace) if session.trace else ("", "")
+    checksum = checksum_in(session.trace) if session.trace else ""
     return SessionView(
         id=session_text(session.session_id),
         theme=session.theme.theme_id,
@@ -185,6 +187,7 @@ def view_of(
         size_bytes=session.data_bytes,
         traceparent=traceparent or UNSET,
         tracestate=tracestate or UNSET,
+        checksum=checksum or UNSET,
         history=[
             CauseView(
                 cause=CAUSE_NAMES[entry.cause],

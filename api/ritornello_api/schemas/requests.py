@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Annotated, Any, ClassVar, Literal, NamedTuple,
 
 from msgspec import Meta, Struct
 
-from ritornello_api.schemas import tracecontext
+from ritornello_api.schemas import payload_checksums, tracecontext
 from ritornello_api.schemas.conversions import (
     SECONDS_MAX,
     chunk_of,
@@ -31,13 +31,14 @@ from ritornello_api.schemas.identifiers import (
     THEME_PATTERN,
     session_number,
 )
-from ritornello_api.schemas.problems import NoRecipient, bad_request, refusal
+from ritornello_api.schemas.problems import NoRecipient, bad_request, needs_level, refusal
 from ritornello_api.schemas.reserved import RESERVED_THEME, check_message
 from ritornello_api.schemas.times import TIME_PATTERN, is_date
 from ritornello_state import Cause, OnConflict, Operation, encode_fields
 from ritornello_state import operations as op
 from ritornello_state.codec import ARRAY_LENGTH_MAX
 from ritornello_state.errors import Failure, SessionNotFound, TxnAborted
+from ritornello_state.levels import PARKING_LEVEL
 from ritornello_state.limits import (
     DAY_MS,
     LINK_TARGETS_MAX,
@@ -101,8 +102,9 @@ Received = Annotated[
 MessageName = Annotated[str, Meta(min_length=1, max_length=4096)]
 Group = Annotated[str, Meta(min_length=1, max_length=NAME_CHARS_MAX)]
 ValueName = Annotated[str, Meta(min_length=1, max_length=NAME_CHARS_MAX)]
-# `tracecontext` checks the patterns, because Python's `$` allows a newline at the end.
+# Our own code checks these patterns, because Python's `$` allows a newline at the end.
 TraceParent = Annotated[str, Meta(extra_json_schema={"pattern": tracecontext.PARENT_PATTERN})]
+Checksum = Annotated[str, Meta(extra_json_schema={"pattern": payload_checksums.PATTERN})]
 TraceState = Annotated[
     str,
     Meta(
@@ -255,10 +257,18 @@ class New(Request, tag="new", kw_only=True):
     traceparent: TraceParent | None = None  # W3C Trace Context, which the session keeps
     tracestate: TraceState | None = None
     parent: SessionId | None = None  # the run whose erasure also erases this session
+    checksum: Checksum | None = None  # of the data, by the producer's own rule
 
     @property
     def may_have_date(self) -> bool:
         return may_be_date(self.repeat_after)
+
+    def fit_to(self, level: int) -> None:
+        """A node of 0.11.0 would show a parent or a checksum as the trace context."""
+        if level < PARKING_LEVEL:
+            self.checksum = None  # the session works without it
+            if self.parent is not None:
+                raise refusal("unknown_operation", needs_level("parent", PARKING_LEVEL))
 
     def fields(self, consumer: bytes | None) -> Fields:
         if self.until_used and self.idempotency_key is None:
@@ -269,6 +279,10 @@ class New(Request, tag="new", kw_only=True):
             raise refusal("forbidden", RESERVED_THEME)
         group = () if self.group is None else (self.group,)
         trace = trace_of(self.traceparent, self.tracestate or "")
+        if self.checksum is not None:
+            if not payload_checksums.is_checksum(self.checksum):
+                raise bad_request("`checksum` must have 16 hexadecimal digits, in lower case")
+            trace = payload_checksums.with_checksum(trace, self.checksum)
         return (
             self.theme,
             None if self.key is None else key_of(self.key),

@@ -77,9 +77,8 @@ class HandlerDefinition(JobDefinition):
     def result_type(self) -> Any:  # noqa: ANN401 - any type
         return self.keeping.result_type
 
-    @property
-    def has_many_spellings(self) -> bool:
-        return self.payload_type is not None and self.payload_type.has_many_spellings
+    def checksum_of(self, chunk: bytes) -> str:
+        return "" if self.payload_type is None else self.payload_type.checksum_of(chunk)
 
     @property
     def missing(self) -> str:

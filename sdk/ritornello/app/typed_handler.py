@@ -145,6 +145,9 @@ class TypedHandlerBase(CallerBase, MakesHandles, TakesPayload[T]):
         self._check_options(on_conflict)
         return self._themes[0], self._payload_type.write(payload)
 
+    def _checksum_of(self, payload: bytes) -> str:
+        return self._payload_type.checksum_of(payload)
+
     def _start_with(
         self,
         after: Seconds | None,

@@ -18,6 +18,7 @@ class JobDefinition(ABC):
     defaults: Mapping[str, int | str]  # of the theme's policy
     successor: Self | None = None  # a newer definition of the same handler or function
     has_warned = False  # whether the log already says that no worker takes its jobs
+    has_warned_of_repeat = False  # whether it says that a repeat could not be compared
 
     @property
     def newest(self) -> Self:
@@ -30,10 +31,9 @@ class JobDefinition(ABC):
     def now_ms(self) -> int:
         return self.access.backend.now_ms
 
-    @property
-    def has_many_spellings(self) -> bool:
-        """Whether equal payloads may differ in their JSON, as 19.9 and 19.90 do."""
-        return False
+    def checksum_of(self, chunk: bytes) -> str:  # noqa: ARG002 - a handler needs it
+        """What a job with a key keeps of its input. A run needs nothing: its history has it."""
+        return ""
 
     @property
     @abstractmethod

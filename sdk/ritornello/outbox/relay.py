@@ -307,7 +307,7 @@ class Relay:
                 call = opened_call(secrets, call)
             chunk = run(large.chunk_of(call, seal))
 
-        operation = build.new(
+        return build.new(
             definition.theme,
             chunk,
             key=start.key,
@@ -316,10 +316,9 @@ class Relay:
             on_conflict="reject" if start.key is None else "return_existing",
             trace=start.trace,
             group=start.group,
+            checksum="" if start.key is None else definition.checksum_of(chunk),
+            parent=start.parent,
         )
-        if start.parent:
-            operation["parent"] = start.parent
-        return operation
 
     def _send(
         self,

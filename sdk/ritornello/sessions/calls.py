@@ -33,6 +33,10 @@ class TakesPayload(Generic[T]):
     def _theme_and_data(self, payload: T, on_conflict: OnConflict) -> tuple[Theme, bytes]:
         """Check the arguments for a new session, and encode its payload."""
 
+    @abstractmethod
+    def _checksum_of(self, payload: bytes) -> str:
+        """What a job with a key keeps of its payload."""
+
 
 class Calls:
     """Builds the requests of one client."""
@@ -333,8 +337,11 @@ class Operations(LazyBase):
         Instead of a theme and data, you can pass a `TypedHandler` and its payload.
         """
         self._check_open()
+        checksum = ""
         if isinstance(theme, TakesPayload):
-            theme, data = theme._theme_and_data(data, on_conflict)
+            handler = theme
+            theme, data = handler._theme_and_data(data, on_conflict)
+            checksum = "" if key is None else handler._checksum_of(data)
         self._fields.append(
             build.new(
                 theme,
@@ -345,13 +352,12 @@ class Operations(LazyBase):
                 on_conflict=on_conflict,
                 trace=self._calls.trace(trace),
                 group=group,
+                checksum=checksum,
             )
         )
 
-    def _set_parent(self, parent: str) -> None:
-        """Let an erasure of the run `parent` erase all new sessions."""
-        for operation in self._fields:
-            operation["parent"] = parent
+    def _add_built(self, operations: Iterable[Fields]) -> None:
+        self._fields += operations
 
     def _link(self, parent: str, *, follows: bool) -> None:
         """Keep the results of all new sessions while `parent` is open.

@@ -15,7 +15,7 @@ from itertools import chain
 from operator import attrgetter
 from typing import Any, Final
 
-from ritornello_state.apply import histories, payload_checksums
+from ritornello_state.apply import histories
 from ritornello_state.apply.interruptions import (
     MADE_PROGRESS,
     is_interrupted,
@@ -752,8 +752,7 @@ class SessionOperations:
             return self._lifecycle.end(session)
 
         used_bytes = tables.used_bytes
-        reason = self._payload_checksum(session)
-        self._lifecycle.deactivate(session, _FINISH, DONE, Cause.REQUESTED, reason)
+        self._lifecycle.deactivate(session, _FINISH, DONE, Cause.REQUESTED, "")
         tables.open_count -= 1
         tables.histories_bytes -= session.history_bytes
         session.due_ms = tables.now_ms + keep_ms if keep_ms else HELD_MS
@@ -778,11 +777,3 @@ class SessionOperations:
             tables.expire_key(session)
         self._capacity.on_verdict(session.theme, used_bytes)
         return session.revision
-
-    def _payload_checksum(self, session: Session) -> str:
-        """The reason of a job's end. It lets a producer notice a key with another payload."""
-        if session.key is None or not session.chunks or self._tables.level < PARKING_LEVEL:
-            return ""
-        if self._inboxes.is_run(session):  # the history has its arguments
-            return ""
-        return payload_checksums.reason_for(session)

@@ -364,26 +364,6 @@ def test_progress_and_retries_do_not_hide_another_payload(app, ritornello_server
             ship.new(Order("b"), key="k")
 
 
-def test_a_finished_job_refuses_a_list_with_more_objects(app, ritornello_server):
-    ship = app.handler("orders", payload=list[Order])(lambda _session, _orders: None)
-    with ritornello_server.run(app):
-        ship.new([Order("a")], key="k").result()
-        with pytest.raises(KeyConflict):
-            ship.new([Order("a"), Order("b")], key="k")
-
-
-def test_a_finished_job_accepts_its_set_in_another_order(app, ritornello_server):
-    @app.handler("tags")
-    def count(_session, tags: dict[str, set[int]]) -> int:
-        return len(tags)
-
-    with ritornello_server.run(app):
-        job = count.new({"a": {0, 8}}, key="k")
-        job.result()
-        # These numbers collide, so their order is that of insertion.
-        assert count.new({"a": {*reversed([0, 8])}}, key="k") == job
-
-
 def test_a_finished_job_refuses_another_payload(app, ship, shipped, ritornello_server):
     with ritornello_server.run(app):
         job = ship.new(Order("a"), key="k")

@@ -18,7 +18,6 @@ from ritornello_api.schemas.problems import (
     Refusal,
     bad_request,
     check_bring_forward,
-    check_parents,
     refusal,
 )
 from ritornello_api.schemas.responses import SessionsAnswer, SessionView
@@ -45,8 +44,7 @@ async def create(call: Call) -> web.Response:
     theme = call.allowed_theme()
     request = await call.body(requests.New, theme=theme)
     check_enqueuing(call.front.gateway, call.principal, request)
-    if request.parent is not None:
-        check_parents(call.front.gateway.level, (request,))
+    request.fit_to(call.front.gateway.level)
     call.trace((request,))
     encoded = request.encoded(call.consumer)
     _check_hold(request)
@@ -301,13 +299,13 @@ async def transact(call: Call) -> web.Response:
     call.options()
     request = await call.body(requests.Txn)
     check_enqueuing(call.front.gateway, call.principal, request)
-    check_parents(call.front.gateway.level, request.operations)
     call.trace(operation for operation in request.operations if isinstance(operation, requests.New))
     call.principal.require_themes(*requests.themes_of(request))
     await call.authorize(*request.targets)
     for operation in request.operations:
         call.front.mask_reason(operation)
         if isinstance(operation, requests.New):
+            operation.fit_to(call.front.gateway.level)
             _check_hold(operation)
     done: Done = await call.submit(
         request.encoded(call.consumer),

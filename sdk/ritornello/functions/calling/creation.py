@@ -20,7 +20,7 @@ from ritornello.errors import (
     SessionNotFound,
     TxnAborted,
 )
-from ritornello.fields import Seconds, Target
+from ritornello.fields import Fields, Seconds, Target
 from ritornello.functions.backend.access import Access
 from ritornello.functions.backend.interface import RunBackend
 from ritornello.functions.backend.other_runs import read_all
@@ -323,20 +323,15 @@ class Start:
         return [(first, await large.chunk_of(cast("Call", first.call), seal)) for first in firsts]
 
     def _create_one(self, client: Client, first: First, chunk: bytes) -> Awaitable[Created]:
-        trace = self.trace or client._current_trace()
-        fields = build.new(self._definition.theme, chunk, trace=trace, **self._options_for(first))
-        if self._job_parent:
-            fields["parent"] = self._job_parent
+        fields = self._fields_for(first, chunk, self.trace or client._current_trace())
         if holder := holder_for(self.idempotency_key):
             return create_with_headroom(client, fields, holder, self.timeout)
         return client._created(fields, self.idempotency_key, self.timeout)
 
     def _txn_for(self, client: Client, page: Page) -> Txn:
         txn = client.txn(timeout=self.timeout)
-        for first, chunk in page:
-            txn.new(self._definition.theme, chunk, trace=self.trace, **self._options_for(first))
-        if self._job_parent:
-            txn._set_parent(self._job_parent)
+        trace = self.trace or client._current_trace()
+        txn._add_built(self._fields_for(first, chunk, trace) for first, chunk in page)
         if self._parent:
             txn._link(self._parent, follows=self._link_follows)
         return txn
@@ -395,15 +390,20 @@ class Start:
             return [await self._create_one(client, *page[0])]
         return await self._commit(client, page)
 
-    def _options_for(self, first: First) -> dict[str, Any]:
+    def _fields_for(self, first: First, chunk: bytes, trace: Trace | None) -> Fields:
         rejects = first.key is None or self._on_conflict == "reject"
-        return {
-            "key": first.key,
-            "after": self._after_s,
-            "priority": self._priority,
-            "group": first.group,
-            "on_conflict": "reject" if rejects else "return_existing",
-        }
+        return build.new(
+            self._definition.theme,
+            chunk,
+            key=first.key,
+            priority=self._priority,
+            after=self._after_s,
+            on_conflict="reject" if rejects else "return_existing",
+            trace=trace,
+            group=first.group,
+            checksum="" if first.key is None else self._definition.checksum_of(chunk),
+            parent=self._job_parent,
+        )
 
 
 def _with_calls(firsts: list[First], change: Callable[[Call], Call]) -> list[First]:

@@ -5,8 +5,8 @@ known to differ.
 """
 
 from typing import Literal, get_args
-from zlib import crc32
 
+from ritornello.common.log import Log
 from ritornello.errors import KeyConflict, Outcome, SessionNotFound
 from ritornello.functions.backend.routes import Answer, path_of
 from ritornello.functions.backend.unsealing import Unsealer
@@ -15,13 +15,13 @@ from ritornello.models import SessionView
 from ritornello.runs.records import CANCEL, Call, call_of
 from ritornello.sessions.client import Client
 from ritornello.transport.rest import Ask
+from ritornello.values.payload_checksums import have_same_type
 
 StartConflict = Literal["compare", "return_existing"]
 
 _START_CONFLICTS = get_args(StartConflict)
-_CHECKSUM = "done with the payload of checksum "  # the cluster's last reason for a finished job
-_BRACKETS_AS_COMMAS = bytes.maketrans(b"{}[]", b",,,,")
-_IGNORED = b" \t\r\n\\"
+
+_log = Log("ritornello")
 
 
 def check_on_conflict(on_conflict: StartConflict) -> None:
@@ -62,28 +62,34 @@ async def refuse_other_arguments(
 
 
 def _payload_difference(definition: JobDefinition, view: SessionView, payload: bytes) -> str | None:
-    if view.phase != "done":
-        return definition.difference(view.chunks[0], payload) if _has_first_payload(view) else None
-    if definition.has_many_spellings:
-        return None
+    checksum = definition.checksum_of(payload)
+    has_payload = _has_first_payload(view)
+    path = definition.difference(view.chunks[0], payload) if has_payload else None
+    if have_same_type(checksum, view.checksum):
+        return None if checksum == view.checksum else path or "its checksum"
 
-    # The result has replaced the payload, and may have left a checksum. With another number of
-    # field names, the payload may be from a release whose class has one more default.
-    reason = view.history[-1].reason if view.history else ""
-    parts = payload.translate(_BRACKETS_AS_COMMAS, _IGNORED).split(b",")
-    field_names = {part.partition(b'":')[0] for part in parts if b'":' in part}
-    start = f"{_CHECKSUM}{len(field_names)}-"
-    same = f"{start}{sum(map(crc32, parts)):x}"
-    return "its checksum" if reason.startswith(start) and reason != same else None
+    if not has_payload and not definition.has_warned_of_repeat:
+        definition.has_warned_of_repeat = True
+        _log.warning(
+            "a job of %s counts as a repeat of job %s by its key alone. Their payloads cannot be "
+            "compared, because that job was enqueued with another payload type, or without a "
+            "checksum",
+            definition.name,
+            view.id,
+            extra={"code": "repeat_not_compared"},
+        )
+    return path
 
 
 def _has_first_payload(view: SessionView) -> bool:
-    """Whether an open job is known to have the payload with which it was enqueued.
+    """Whether a job is known to have the payload with which it was enqueued.
 
     Each delivery, its end, and each chunk add a revision. Any other may be from `replace`.
     """
+    if view.phase == "done" or not view.chunks:
+        return False
     ended_attempts = view.attempts - 1 if view.phase == "active" else view.attempts
-    return bool(view.chunks) and view.revision == view.attempts + ended_attempts + len(view.chunks)
+    return view.revision == view.attempts + ended_attempts + len(view.chunks)
 
 
 async def first_call(client: Client, opener: Unsealer, view: SessionView) -> Call | None:
