@@ -1,8 +1,8 @@
 # mypy: disable-error-code="import-not-found, import-untyped, untyped-decorator"
 """PgQueuer on asyncpg, its faster driver, with durable tables.
 
-By default, a worker has no limit. `max_concurrent_tasks` limits the jobs that it holds, and must be
-at least twice the batch size. Finished jobs move to a log table.
+`max_concurrent_tasks` limits the jobs that a worker holds, to 100 by default. Batches have half
+that size: at a limit of 10, full ones were no faster. Finished jobs move to a log table.
 """
 
 import asyncio
