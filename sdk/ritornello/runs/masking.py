@@ -16,7 +16,7 @@ _PASSWORD = re.compile(
 )
 _TOKEN_AS_USER = re.compile(rf"(https?:{_SLASH}{_SLASH})[^\s:/?@]{{1,2048}}(?=:?@)")
 # Go's `app:secret@tcp(db)/shop`. Only a word's first user name is tried, to keep the time linear.
-_GO_PASSWORD = re.compile(rf"(?<!\S)((?>\S*?\w:(?!{_SLASH}{_SLASH})))\S+(?=@(?:tcp[46]?|unix)\()")
+_GO_PASSWORD = re.compile(rf"(?<!\S)((?>\S*?\w:(?!{_SLASH}{_SLASH})))\S+(?=@(?:\w+\(|/))")
 # HTTP libraries often name only the path, so a query needs no scheme before it.
 _QUERY = re.compile(r"\S[?#][^\s=?#&]+=")
 _PARAMETER = re.compile(r"([?#&][^\s=?#&]+=)(?!=)([^\s&\"]+)")
@@ -39,13 +39,15 @@ _HEADER_END = r"(?i:-token|-secret|(?:api|access|auth|secret|subscription)-key|a
 _HEADER = rf"(?:(?i:authorization|cookie)|{_HEADER_END})"
 _HEADER_NAME = re.compile(rf"[\w-]{{0,64}}{_HEADER}")
 # The end of a secret's name in a dict, in JSON or in a `repr`
-_FIELD = r"(?i:passw(?:or)?d|passphrase|secret|token|(?:api|access|auth|private|secret)_?key)"
+_LOGIN_FIELD = r"(?i:passw(?:or)?d(?:[0-9]|_?confirm(?:ation)?)?|passphrase|pwd)"
+_FIELD = rf"(?:{_LOGIN_FIELD}|(?i:secret|token|(?:api|access|auth|private|secret)_?key))"
 _KEY_NAME = re.compile(rf"(?:{_HEADER}|{_FIELD})\Z")
-# An empty query parameter is no keyword argument: the quote after it ends the URL.
-_KEYWORD = rf"(?<![\w?&])\w*{_FIELD} ?= ?"
+# In an empty query parameter, and in `"token=" + token`, the quote ends a text.
+_KEYWORD = rf"(?<![\w?&])\w*{_FIELD} ?= ?(?!{_QUOTE}[\s,)])"
 # A tuple, or a list in a list. A single list of two words is rarely a header.
 _PAIR = rf"(?:\(|\[\[|\], ?\[)b?{_QUOTE}[\w-]{{0,64}}{_HEADER}{_QUOTE}, ?"
-_KEY = rf"(?:{_HEADER}|{_FIELD}){_QUOTE} ?: ?"
+# JavaScript and Go quote no key, but "token: '}'" is a parser's message. A multidict has lists.
+_KEY = rf"(?:(?:{_HEADER}|{_FIELD}){_QUOTE}|{_LOGIN_FIELD}) ?: ?\[?"
 # A value after a secret's name, or one that a library rejects, often for a final line break
 _QUOTED_VALUE = re.compile(
     rf"((?:{_KEY}|{_KEYWORD}|{_PAIR}|header value:? |{_DSN_NAME})b?({_QUOTE}))(?:(?!\2)\\*+.)+"
