@@ -12,14 +12,15 @@ from typing import Any
 from asgiref.sync import AsyncToSync
 from django.db import connections
 
-from ritornello.django.internals import count_program_blocks
+from ritornello.django.internals import connections_of_thread, count_program_blocks
 
 _of_callers: ContextVar[Sequence[str]] = ContextVar("ritornello_atomic_aliases", default=())
 
 
 def aliases_in_atomic() -> list[str]:
     """The databases whose `atomic` blocks enclose this code. Ignores a test's transaction."""
-    own = [one for one in connections.all(initialized_only=True) if one.in_atomic_block]
+    opened = [*connections.all(initialized_only=True), *connections_of_thread()]
+    own = [one for one in opened if one.in_atomic_block]
     return [*_of_callers.get(), *(one.alias for one in own if count_program_blocks(one))]
 
 

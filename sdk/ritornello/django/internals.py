@@ -5,6 +5,7 @@ Besides these, `shared_connection.Guest` overrides the hooks of a database backe
 
 import sys
 
+from django.db import connections
 from django.db.backends.base.base import BaseDatabaseWrapper
 
 
@@ -22,6 +23,12 @@ def blocks_of_test(connection: BaseDatabaseWrapper) -> list[object]:
 def count_program_blocks(connection: BaseDatabaseWrapper) -> int:
     """The number of all other open `atomic` blocks."""
     return len(connection.atomic_blocks) - len(blocks_of_test(connection))
+
+
+def connections_of_thread() -> list[BaseDatabaseWrapper]:
+    """The thread's connections, which Django hides within `asyncio.run`."""
+    stored = vars(connections._connections._storage)
+    return [stored[alias] for alias in connections if alias in stored]
 
 
 def shared_pools() -> dict[str, object]:

@@ -188,6 +188,8 @@ def test_async_to_sync_does_not_escape_a_transaction():
         for create in (book.aio.start, remind.aio.new):
             with pytest.raises(RuntimeError, match="Use start_on_commit"):
                 async_to_sync(create)("refused")
+            with pytest.raises(RuntimeError, match="Use start_on_commit"):
+                asyncio.run(create("refused"))
     assert [*app.client().list()] == []
 
     async_to_sync(book.aio.start)("allowed")
