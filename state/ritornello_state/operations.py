@@ -105,7 +105,7 @@ class New(Operation):
     repeat_after_ms: int | None = None
     on_conflict: int = OnConflict.REJECT
     consumer: bytes | None = None
-    trace: bytes = b""  # opaque: the creator's W3C trace context, checksum and id (see `parents`)
+    trace: bytes = b""  # opaque: a W3C trace context, a payload's checksum, a parent's id
     group: str = ""  # see `GROWN`
 
 

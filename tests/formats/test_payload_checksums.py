@@ -21,7 +21,8 @@ class Shop(BaseModel):
 class Order:
     id: UUID
     prices: dict[int, Decimal]
-    tags: set[str]
+    name: str
+    sizes: set[int]
     weights: list[float]
     day: date | None
     paid: datetime
@@ -30,17 +31,18 @@ class Order:
 @pytest.mark.parametrize(
     ("payload", "checksum"),
     [
-        (Shop(url="http://shop.test"), "dee4e670a6b58451"),
+        (Shop(url="http://shop.test"), "515613d700a7def2"),
         (
             Order(
                 UUID(int=7),
                 {1: Decimal("19.90")},
-                {"é", "a"},
+                "é",
+                {10, 2},
                 [1.0, 0.1],
                 date(2020, 1, 2),
                 datetime(2020, 1, 1, tzinfo=UTC),
             ),
-            "275f78cbf35ef18f",
+            "c45ffb4fb0805d40",
         ),
     ],
 )

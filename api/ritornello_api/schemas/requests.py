@@ -264,9 +264,9 @@ class New(Request, tag="new", kw_only=True):
         return may_be_date(self.repeat_after)
 
     def fit_to(self, level: int) -> None:
-        """A node of 0.11.0 would show a parent or a checksum as the trace context."""
+        """Drop `checksum` and refuse `parent` while a node may take them for a trace context."""
         if level < PARKING_LEVEL:
-            self.checksum = None  # the session works without it
+            self.checksum = None
             if self.parent is not None:
                 raise refusal("unknown_operation", needs_level("parent", PARKING_LEVEL))
 

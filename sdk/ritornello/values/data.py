@@ -12,7 +12,7 @@ from ritornello.values.changes import dropped_fields
 from ritornello.values.encoding import check_kind, check_unions, encode_input
 from ritornello.values.exact_readers import reader_in_sessions
 from ritornello.values.faults import fault_in
-from ritornello.values.payload_checksums import type_checksum, value_checksum
+from ritornello.values.payload_checksums import content_checksum, type_checksum
 from ritornello.values.unset import write_without_unset
 
 # Other errors come from a bug in the user's class, and say nothing about the data.
@@ -80,7 +80,7 @@ class PayloadType:
     def checksum_of(self, chunk: bytes) -> str:
         """Empty if the payload cannot be read, or a part of it does not show its value."""
         with suppress(Exception):  # a user's class may raise anything
-            return self._type_checksum + value_checksum(self.read(chunk))
+            return self._type_checksum + content_checksum(chunk, self.read(chunk))
         return ""
 
     def write(self, payload: object) -> bytes:

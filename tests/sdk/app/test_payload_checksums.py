@@ -1,15 +1,16 @@
 """A repeated key conflicts exactly if its payload differs, whatever has happened to the job."""
 
-from dataclasses import dataclass, make_dataclass
-from datetime import UTC, datetime, timedelta, timezone
+from dataclasses import dataclass, field, make_dataclass
+from datetime import UTC, datetime, time, timedelta, timezone
 from decimal import Decimal
 from typing import Any
+from uuid import UUID, uuid4
 
 import msgspec
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
-from pydantic import BaseModel, HttpUrl
+from pydantic import BaseModel, HttpUrl, SecretStr, field_serializer
 
 import ritornello.sync
 from ritornello import Park
@@ -44,6 +45,26 @@ class Hook(BaseModel):
     url: HttpUrl
     prices: dict[int, Decimal] = {}
     note: str | None = None
+
+
+class Login(BaseModel, extra="allow"):
+    pin: SecretStr
+
+    @field_serializer("pin")
+    def reveal(self, pin):
+        return pin.get_secret_value()
+
+
+@dataclass
+class Event:
+    name: str
+    request: int = field(compare=False)
+
+
+@dataclass
+class Mail:
+    to: str
+    id: UUID = field(default_factory=uuid4)
 
 
 def handler_of(kind):
@@ -85,21 +106,28 @@ def conflicts(handler, payload, key="k"):
         (
             Hook,
             Hook(url="http://a.test"),
-            {"url": "http://a.test"},
-            Hook(url="http://a.test", note=None),
+            {"url": "http://a.test", "note": None},
+            Hook(url="http://a.test", note=""),
         ),
+        (Login, Login(pin="a"), Login(pin="a"), Login(pin="b")),
+        (Login, *(Login(pin="a", schema=number) for number in (1, 1, 2))),
+        (Event, Event("a", 1), Event("a", 2), Event("b", 1)),
+        (time, NOON.timetz(), time(13, tzinfo=PARIS), time(12, tzinfo=PARIS)),
+        (Decimal, "0.00", "-0", "0.01"),
+        (Mail, {"to": "a"}, {"to": "a"}, {"to": "b"}),
     ],
     ids=[
         *("dict", "list", "set", "float", "decimal", "zone", "large"),
-        *("swap", "tag", "model", "unset"),
+        *("swap", "tag", "model", "unset", "secret", "extra", "exempt", "time", "zero", "random"),
     ],
 )
-def test_a_finished_job_is_compared_by_value(ritornello_server, kind, first, equal, other):
+def test_a_job_is_compared_by_value(ritornello_server, kind, first, equal, other):
     app, ship = handler_of(kind)
     with ritornello_server.run(app):
-        ship.new(first, key="k").result()
-        assert not conflicts(ship, equal)
-        assert conflicts(ship, other)
+        job = ship.new(first, key="k", after="1h")
+        assert (conflicts(ship, equal), conflicts(ship, other)) == (False, True)
+        job.result()
+        assert (conflicts(ship, equal), conflicts(ship, other)) == (False, True)
 
 
 def test_generated_payloads_conflict_exactly_if_they_differ(ritornello_server):

@@ -15,7 +15,7 @@ from ritornello.models import SessionView
 from ritornello.runs.records import CANCEL, Call, call_of
 from ritornello.sessions.client import Client
 from ritornello.transport.rest import Ask
-from ritornello.values.payload_checksums import have_same_type
+from ritornello.values.payload_checksums import are_repeats
 
 StartConflict = Literal["compare", "return_existing"]
 
@@ -62,13 +62,11 @@ async def refuse_other_arguments(
 
 
 def _payload_difference(definition: JobDefinition, view: SessionView, payload: bytes) -> str | None:
-    checksum = definition.checksum_of(payload)
-    has_payload = _has_first_payload(view)
-    path = definition.difference(view.chunks[0], payload) if has_payload else None
-    if have_same_type(checksum, view.checksum):
-        return None if checksum == view.checksum else path or "its checksum"
+    if _has_first_payload(view):
+        return definition.difference(view.chunks[0], payload)
 
-    if not has_payload and not definition.has_warned_of_repeat:
+    is_repeat = are_repeats(view.checksum, definition.checksum_of(payload))
+    if is_repeat is None and not definition.has_warned_of_repeat:
         definition.has_warned_of_repeat = True
         _log.warning(
             "a job of %s counts as a repeat of job %s by its key alone. Their payloads cannot be "
@@ -78,7 +76,7 @@ def _payload_difference(definition: JobDefinition, view: SessionView, payload: b
             view.id,
             extra={"code": "repeat_not_compared"},
         )
-    return path
+    return "its checksum" if is_repeat is False else None
 
 
 def _has_first_payload(view: SessionView) -> bool:
