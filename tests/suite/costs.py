@@ -17,7 +17,8 @@ from typing import Self
 BUDGET_S = 120
 EXCESS_MAX = 0.25
 
-_LOOP_S = 0.015  # on a quiet core of a Xeon with 2.0 GHz, with the Python of CI
+# On a quiet core of a Xeon with 2.0 GHz. For a new Python, scale it by the loop's time in both.
+_LOOP_S = 0.0105
 _SOURCE = "if order.total > 7: ship(order, [one.name for one in order.items], note='fast')\n" * 10
 _PAUSE_S = 1.0
 _FILES = 10
