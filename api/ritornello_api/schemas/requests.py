@@ -257,7 +257,7 @@ class New(Request, tag="new", kw_only=True):
     traceparent: TraceParent | None = None  # W3C Trace Context, which the session keeps
     tracestate: TraceState | None = None
     parent: SessionId | None = None  # the run whose erasure also erases this session
-    checksum: Checksum | None = None  # of the data, by the producer's own rule
+    checksum: Checksum | None = None  # identifies the data; only producers compare it
 
     @property
     def may_have_date(self) -> bool:

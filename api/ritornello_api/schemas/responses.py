@@ -168,7 +168,7 @@ class SessionView(Struct, kw_only=True):
     size_bytes: int  # size of all chunks, messages and values
     traceparent: str | UnsetType = UNSET  # trace of the request that created the session, if known
     tracestate: str | UnsetType = UNSET
-    checksum: str | UnsetType = UNSET  # from the request that created the session, if any
+    checksum: str | UnsetType = UNSET  # absent unless the creator sent a checksum
     history: list[CauseView]
     payload: AsJson = NO_VALUE  # only over HTTP, like `result`
     result: AsJson = NO_VALUE

@@ -20,8 +20,12 @@ _of_callers: ContextVar[Sequence[str]] = ContextVar("ritornello_atomic_aliases",
 def aliases_in_atomic() -> list[str]:
     """The databases whose `atomic` blocks enclose this code. Ignores a test's transaction."""
     opened = [*connections.all(initialized_only=True), *connections_of_thread()]
-    own = [one for one in opened if one.in_atomic_block]
-    return [*_of_callers.get(), *(one.alias for one in own if count_program_blocks(one))]
+    own_aliases = [
+        connection.alias
+        for connection in opened
+        if connection.in_atomic_block and count_program_blocks(connection)
+    ]
+    return [*_of_callers.get(), *own_aliases]
 
 
 def watch_async_to_sync() -> None:

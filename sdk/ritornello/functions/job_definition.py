@@ -32,7 +32,7 @@ class JobDefinition(ABC):
         return self.access.backend.now_ms
 
     def checksum_of(self, chunk: bytes) -> str:  # noqa: ARG002 - a handler needs it
-        """What a job with a key keeps of its input. A run needs nothing: its history has it."""
+        """The checksum of a job's payload. Empty for a run, whose history keeps its arguments."""
         return ""
 
     @property

@@ -48,7 +48,7 @@ _KEYWORD = rf"(?<![\w?&])\w*{_FIELD} ?= ?(?!{_QUOTE}[\s,)])"
 _PAIR = rf"(?:\(|\[\[|\], ?\[)b?{_QUOTE}[\w-]{{0,64}}{_HEADER}{_QUOTE}, ?"
 # JavaScript and Go quote no key, but "token: '}'" is a parser's message. A multidict has lists.
 _KEY = rf"(?:(?:{_HEADER}|{_FIELD}){_QUOTE}|{_LOGIN_FIELD}) ?: ?\[?"
-# A value after a secret's name, or one that a library rejects, often for a final line break
+# The value of a secret field or header, or a header value in a library's validation error
 _QUOTED_VALUE = re.compile(
     rf"((?:{_KEY}|{_KEYWORD}|{_PAIR}|header value:? |{_DSN_NAME})b?({_QUOTE}))(?:(?!\2)\\*+.)+"
 )

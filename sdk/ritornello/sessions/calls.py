@@ -35,7 +35,7 @@ class TakesPayload(Generic[T]):
 
     @abstractmethod
     def _checksum_of(self, payload: bytes) -> str:
-        """What a job with a key keeps of its payload."""
+        """The checksum of an encoded payload, for a job with a key."""
 
 
 class Calls:

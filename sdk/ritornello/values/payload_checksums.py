@@ -64,7 +64,7 @@ def _digits_of(data: bytes, part: slice) -> str:
 
 
 def _class_names_in(kind: Kind) -> list[str]:
-    """They are sorted, because `typing` may reorder a union."""
+    """The names are sorted, because `typing` may reorder a union."""
     return sorted(getattr(class_of(part), "__name__", "") for part in parts_of(kind))
 
 

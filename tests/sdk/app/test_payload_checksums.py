@@ -1,4 +1,4 @@
-"""A repeated key conflicts exactly if its payload differs, whatever has happened to the job."""
+"""A repeated key conflicts if and only if its payload differs, in each phase of the job."""
 
 from dataclasses import dataclass, field, make_dataclass
 from datetime import UTC, datetime, time, timedelta, timezone
