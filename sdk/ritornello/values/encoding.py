@@ -34,6 +34,7 @@ _answers: WeakKeyDictionary[Callable[..., Any], Any] = WeakKeyDictionary()
 
 # If a value of these types can be written, it is the same when it is read back.
 _SAFE = {NoneType, bool, str}
+_SAFE_BITS = 63  # so is an int of this size
 
 # The standard library has no annotations. Class methods, such as `now`, return their class too.
 _STANDARD: dict[Any, type] = {
@@ -122,7 +123,8 @@ def encode_input(value: Any, kind: Any, what: str) -> msgspec.Raw:  # noqa: ANN4
 def _check_read_back(
     value: object, encoded: msgspec.Raw, kind: object, what: str, *, may_drop_keys: bool
 ) -> None:
-    if type(value) in _SAFE and (kind is Any or kind is type(value)):
+    is_safe = type(value) in _SAFE or (type(value) is int and value.bit_length() <= _SAFE_BITS)
+    if is_safe and (kind is Any or kind is type(value)):
         return
     if is_suspect(value, encoded, kind) and (fault := _run_search(disguise_in, value)):
         raise NotKept(what, fault, kind=kind)
