@@ -57,6 +57,11 @@ UUID = "123e4567-e89b-12d3-a456-426614174000"
         ("{ password: 's3', 'pwd': 's3' }", "{ password: '***', 'pwd': '***' }"),
         ('Config{User:"a", Password:"s3"}', 'Config{User:"a", Password:"***"}'),
         ("app:s3@/shop app:s3@cloudsql(p:r:i)/shop", "app:***@/shop app:***@cloudsql(p:r:i)/shop"),
+        ("Config(secret=s3, token=7)", "Config(secret=***, token=***)"),
+        ("AWS_SECRET_ACCESS_KEY=s/3 aws s3 ls", "AWS_SECRET_ACCESS_KEY=*** aws s3 ls"),
+        ("['up', '--api-key=s3', '-v']", "['up', '--api-key=***', '-v']"),
+        ("['up', '--db-password', 's 3', '-v']", "['up', '--db-password', '***', '-v']"),
+        ("{'password': 1234, 'n': 5}", "{'password': ***, 'n': 5}"),
         ("Cookie: a=s3; b=s3\nHost: h", "Cookie: ***\nHost: h"),
         ("['curl', '-H', 'x-api-key: s3', 'h']", "['curl', '-H', 'x-api-key: ***', 'h']"),
         ('{"Private-Token":"s\\"3","n":1}', '{"Private-Token":"***","n":1}'),
@@ -91,6 +96,7 @@ def test_a_credential_is_masked(text, expected):
         "unexpected token: '}'; no secret 'db'; KeyError: 'password'; token == 'a'",
         "{'max_tokens': '5', 'secret_name': 'db', 'key': 'a'}",
         "missing ('password', 'email') in Config(secret='', token=None, user='app')",
+        "['up', '--token-file', 'a', '--max-tokens=5']",
         "url 'https://h/a?api_key=' is invalid",
         "no value for 'token=' in the file, see docs",
         'log.info("token=" + token[:4], extra={"user": user})',
@@ -131,7 +137,7 @@ def test_secret_fields_are_masked_at_each_depth(quotes):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("part", ["a:", "token", "secret=", "\\"])
+@pytest.mark.parametrize("part", ["a:", "token", "secret= ", "--", "\\"])
 def test_a_long_text_takes_linear_time(part):
     text = part * (200_000 // len(part)) + " @tcp("  # quadratic time would take minutes
     started = time.process_time()
