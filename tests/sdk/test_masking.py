@@ -61,6 +61,10 @@ UUID = "123e4567-e89b-12d3-a456-426614174000"
         ("AWS_SECRET_ACCESS_KEY=s/3 aws s3 ls", "AWS_SECRET_ACCESS_KEY=*** aws s3 ls"),
         ("['up', '--api-key=s3', '-v']", "['up', '--api-key=***', '-v']"),
         ("['up', '--db-password', 's 3', '-v']", "['up', '--db-password', '***', '-v']"),
+        ("up --api-key='s 3' --private-key=s3", "up --api-key='***' --private-key=***"),
+        ("'up --password s3! --token \"s 3\"'", "'up --password *** --token \"***\"'"),
+        ("MYSQL_PWD=s3 password1=None-s3", "MYSQL_PWD=*** password1=***"),
+        ("Config(secret=')s3', token=', s3')", "Config(secret='***', token='***')"),
         ("{'password': 1234, 'n': 5}", "{'password': ***, 'n': 5}"),
         ("Cookie: a=s3; b=s3\nHost: h", "Cookie: ***\nHost: h"),
         ("['curl', '-H', 'x-api-key: s3', 'h']", "['curl', '-H', 'x-api-key: ***', 'h']"),
@@ -97,6 +101,7 @@ def test_a_credential_is_masked(text, expected):
         "{'max_tokens': '5', 'secret_name': 'db', 'key': 'a'}",
         "missing ('password', 'email') in Config(secret='', token=None, user='app')",
         "['up', '--token-file', 'a', '--max-tokens=5']",
+        "--token is required, and so is --password --verbose",
         "url 'https://h/a?api_key=' is invalid",
         "no value for 'token=' in the file, see docs",
         'log.info("token=" + token[:4], extra={"user": user})',
@@ -137,7 +142,7 @@ def test_secret_fields_are_masked_at_each_depth(quotes):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("part", ["a:", "token", "secret= ", "--", "\\"])
+@pytest.mark.parametrize("part", ["a:", "token", "secret= ", "--", " --token-", "\\"])
 def test_a_long_text_takes_linear_time(part):
     text = part * (200_000 // len(part)) + " @tcp("  # quadratic time would take minutes
     started = time.process_time()

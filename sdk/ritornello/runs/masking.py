@@ -37,29 +37,31 @@ _HEADER = rf"(?:(?i:authorization|cookie)|{_HEADER_END})"
 _HEADER_NAME = re.compile(rf"[\w-]{{0,64}}{_HEADER}")
 # The end of a secret's name in a dict, in JSON or in a `repr`
 _LOGIN_FIELD = r"(?i:passw(?:or)?d(?:[0-9]|_?confirm(?:ation)?)?|passphrase|pwd)"
-_SERVICE_FIELD = r"(?i:secret|token|(?:api|access|auth|private|secret)_?key)"
+_SERVICE_FIELD = r"(?i:secret|token|(?:api|access|auth|private|secret)[_-]?key)"
 _FIELD = rf"(?:{_LOGIN_FIELD}|{_SERVICE_FIELD})"
 _KEY_NAME = re.compile(rf"(?:{_HEADER}|{_FIELD})\Z")
 # In an empty query parameter, and in `"token=" + token`, the quote ends a text.
-_KEYWORD = rf"(?<![\w?&])\w*{_FIELD} ?= ?(?!{_QUOTE}[\s,)])"
+_KEYWORD = rf"(?<![\w?&])(?!(?<=['\"])\w*+ ?= ?{_QUOTE}[\s,)])\w*{_FIELD} ?= ?"
 # A tuple, or a list in a list. A single list of two words is rarely a header.
 _PAIR = rf"(?:\(|\[\[|\], ?\[)b?{_QUOTE}[\w-]{{0,64}}{_HEADER}{_QUOTE}, ?"
 # JavaScript and Go quote no key, but "token: '}'" is a parser's message. A multidict has lists.
 _KEY = rf"(?:(?:{_HEADER}|{_FIELD}){_QUOTE}|{_LOGIN_FIELD}) ?: ?\[?"
-# An option in the list of a command's arguments
-_SECRET_OPTION = rf"['\"]--[\w-]{{0,64}}(?:{_FIELD}|{_HEADER_END}){_QUOTE}, ?"
+_OPTION = rf"(?<![\w-])--[\w-]{{0,64}}{_FIELD}"
+# In a shell command. A word in lower case is more often text, as in "--token is required".
+_OPTION_VALUE = re.compile(rf"({_OPTION} )(?!-|[a-z]{{1,15}}(?![^\s.,:]))[^\s'\"\\]+")
+_OPTION_NAME = rf"{_OPTION}(?:{_QUOTE}, ?| )"  # in a list of arguments, or in a shell command
 # A connection string of libpq, MySQL, JDBC, ODBC or Azure
-_DSN_NAME = r"(?i:password|passwd|accountkey|;pwd)="
+_DSN_NAME = r"(?i:passw(?:or)?d[0-9]?|accountkey|[;_]pwd)="
 # Such a name, or that of an option or an environment variable
 _SETTING = rf"(?:{_DSN_NAME}|(?:(?i:passphrase)|{_SERVICE_FIELD}|{_HEADER_END})=)"
 # Its value may be in braces. A `repr` shows an unset field as None.
 _SETTING_VALUE = re.compile(
-    rf"({_SETTING}(?!=|b?{_QUOTE}|None\b)\{{?)((?<=\{{)[^}}]{{1,256}}|[^\s;\"]+)"
+    rf"({_SETTING}(?!=|b?{_QUOTE}|None(?![^\s,;)]))\{{?)((?<=\{{)[^}}]{{1,256}}|[^\s;\"]+)"
 )
 _NUMERIC_PASSWORD = re.compile(rf"({_LOGIN_FIELD}{_QUOTE} ?: ?)[0-9]+")
 # The value of a secret field or header, or a header value in a library's validation error
 _QUOTED_VALUE = re.compile(
-    rf"((?:{_KEY}|{_KEYWORD}|{_PAIR}|{_SECRET_OPTION}|header value:? |{_DSN_NAME})b?({_QUOTE}))"
+    rf"((?:{_KEY}|{_KEYWORD}|{_PAIR}|{_OPTION_NAME}|header value:? |{_DSN_NAME})b?({_QUOTE}))"
     r"(?:(?!\2)\\*+.)+"
 )
 # In lower case, "authorization: declined" is more often a sentence than a header.
@@ -74,7 +76,7 @@ def mask_credentials(text: str) -> str:
         text = _PASSWORD.sub(rf"\g<1>{MASK}", text)
         text = _GO_PASSWORD.sub(rf"\g<1>{MASK}", text)
     text = _PATH.sub(lambda path: path[1] + _LONG_WORD.sub(_mask_token, path[2]), text)
-    for value in (_QUOTED_VALUE, _NUMERIC_PASSWORD, _HEADER_LINE, _BEARER):
+    for value in (_QUOTED_VALUE, _OPTION_VALUE, _NUMERIC_PASSWORD, _HEADER_LINE, _BEARER):
         text = value.sub(rf"\g<1>{MASK}", text)
 
     if "=" not in text:
