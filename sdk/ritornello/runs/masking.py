@@ -52,17 +52,20 @@ _OPTION_VALUE = re.compile(rf"({_OPTION} )(?!-|[a-z]{{1,15}}(?![^\s.,:]))[^\s'\"
 _OPTION_NAME = rf"{_OPTION}(?:{_QUOTE}, ?| )"  # in a list of arguments, or in a shell command
 # A connection string of libpq, MySQL, JDBC, ODBC or Azure
 _DSN_NAME = r"(?i:passw(?:or)?d[0-9]?|accountkey|[;_]pwd)="
+_VARIABLE = r"[A-Z]_(?:PASS|KEY)="
 # Such a name, or that of an option or an environment variable
-_SETTING = rf"(?:{_DSN_NAME}|(?:(?i:passphrase)|{_SERVICE_FIELD}|{_HEADER_END})=)"
+_SETTING = rf"(?:{_DSN_NAME}|(?:(?i:passphrase)|{_SERVICE_FIELD}|{_HEADER_END})=|{_VARIABLE})"
 # Its value may be in braces. A `repr` shows an unset field as None.
 _SETTING_VALUE = re.compile(
     rf"({_SETTING}(?!=|b?{_QUOTE}|None(?![^\s,;)]))\{{?)((?<=\{{)[^}}]{{1,256}}|[^\s;\"]+)"
 )
+# In a list of arguments, its value ends only with the argument.
+_ARGUMENT = re.compile(rf"((?:\[|, )'[\w-]{{0,64}}{_SETTING})[^']{{1,256}}(?='[,\]])")
 _NUMERIC_PASSWORD = re.compile(rf"({_LOGIN_FIELD}{_QUOTE} ?: ?)[0-9]+")
 # The value of a secret field or header, or a header value in a library's validation error
 _QUOTED_VALUE = re.compile(
-    rf"((?:{_KEY}|{_KEYWORD}|{_PAIR}|{_OPTION_NAME}|header value:? |{_DSN_NAME})b?({_QUOTE}))"
-    r"(?:(?!\2)\\*+.)+"
+    rf"((?:{_KEY}|{_KEYWORD}|{_PAIR}|{_OPTION_NAME}|header value:? |{_DSN_NAME}|{_VARIABLE})"
+    rf"b?({_QUOTE}))(?:(?!\2)\\*+.)+"
 )
 # In lower case, "authorization: declined" is more often a sentence than a header.
 _HEADER_LINE = re.compile(rf"((?:Authorization|Cookie|{_HEADER_END}): )[^\r\n'\"]+")
@@ -81,6 +84,7 @@ def mask_credentials(text: str) -> str:
 
     if "=" not in text:
         return text
+    text = _ARGUMENT.sub(rf"\g<1>{MASK}", text)
     text = _SETTING_VALUE.sub(_mask_parameter, text)
     query = _QUERY.search(text)
     if query is None:
