@@ -90,8 +90,10 @@ def test_the_readme_of_the_npm_package_works(tmp_path):
     Path("package.json").write_text('{"type": "module"}')
     outside(f"npm install --offline --no-audit '{built('ritornello-npm-*')}'")
     program = tmp_path / "readme.ts"
-    program.write_text("".join(one.text for one in examples(SOURCES / "README.md")))
-    compile_in(tmp_path, program)
+    caller, worker = examples(SOURCES / "README.md")
+    program.write_text(caller.text)
+    (tmp_path / "worker.ts").write_text(worker.text)
+    compile_in(tmp_path, program, tmp_path / "worker.ts")
     function = next(one for one in examples(ROOT / "docs" / "runs.md") if one.file)
     calling = commands(
         "$ ritornello-server serve 2> server.log &\n"

@@ -168,13 +168,11 @@ def _key_id(token: str) -> str | None:
     return jwt.get_unverified_header(token).get("kid")
 
 
-def _bound_key(key: AllowedPublicKeys, token: str) -> jwt.Key | AllowedPublicKeys:
-    """The key, bound to the token's algorithm, because PyJWT 2.16 deprecates unbound keys.
+def _bound_key(key: AllowedPublicKeys, token: str) -> jwt.Key:
+    """The key, bound to the token's algorithm, because PyJWT deprecates unbound keys.
 
     The provider's `PyJWK` is no substitute: it can reject an algorithm that fits the key.
     """
-    if not hasattr(jwt, "Key"):  # before PyJWT 2.16
-        return key
     algorithm = jwt.get_unverified_header(token).get("alg")
     if algorithm not in _ALGORITHMS:
         raise jwt.InvalidAlgorithmError
