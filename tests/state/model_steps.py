@@ -310,6 +310,8 @@ class Writer:
         kinds = (
             (self.batch, 70),
             (self.converse, 14 if model.level >= SIGNED_LEVEL else 2),
+            (self.park_message, 2 if model.level >= PARKING_LEVEL else 0),
+            (self.cancel_run, 1.5 if model.level >= PARKING_LEVEL else 0),
             (self.interrupt, 4),
             (self.overflow, 4 if model.level >= OVERFLOW_LEVEL else 0),
             (self.tick, 9),
@@ -372,6 +374,36 @@ class Writer:
         ]
         [ending] = random.choices(endings, (6, 4, 2, 4, 3, 3, 1, 1, 0.3, 1, 1, 1, 0.5, 0.5))
         return self._send([*late, *ending])
+
+    def park_message(self) -> Step:
+        """The holder of a conversation parks a message, usually one that it has got."""
+        random = self.random
+        held = [one for one in self._sessions() if one.phase is Phase.ACTIVE and one.messages]
+        if not held:
+            target = self._theme(), b"k"
+            starts = random.choices((None, b"start"), k=2)
+            sends = [Send(target, "n", self._data(), start) for start in (b"", *starts)]
+            return self._send([*sends, AcquireSession(target)])
+
+        session = random.choice(held)
+        number = self.mostly(random.choice(tuple(session.messages)), 10, session.next_message)
+        epoch = self.mostly(session.epoch, 5, session.epoch - 1)
+        parking = op.ParkMessage(session.session_id, epoch, number, self._reason())
+        again = AcquireSession(session.session_id)
+        return self._send(
+            random.choice(([parking], [parking, again], self._in_full_state(parking)))
+        )
+
+    def cancel_run(self) -> Step:
+        """Cancel a run just before or after its worker puts it to sleep."""
+        runs = [one for one in self._sessions() if self.model.is_run(one)]
+        held = [run for run in runs if run.phase is Phase.ACTIVE]
+        if not held:
+            return self._send([NameTheme(1, "n"), New(1, data=_CALL)])
+
+        run = self.random.choice(held)
+        operations = [Send(run.session_id, CANCEL), Store(run.session_id, run.epoch, 300)]
+        return self._send(self.random.sample(operations, 2))
 
     def _verdict(self, session: ModelSession, late_count: int = 0) -> Operation:
         held = session.session_id, session.epoch

@@ -168,6 +168,8 @@ def _steered_jobs() -> Coverage:
         [op.Cancel(session_id) for session_id in ids],
         [op.Cancel(5, force=1), Store(6, 1), op.Park(7, 1), Await(8, 1, 0)],
         [Tick(100_000), Store(9, 1, cause=Cause.STALE)],
+        [New(1, b"k"), Finish(10, 1, b"", 1000)],
+        [New(1, b"k", on_conflict=OnConflict.BRING_FORWARD), op.Cancel(11, force=1)],
     ):
         run.do(step)
     assert run.model.state.sessions == {}
