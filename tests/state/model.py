@@ -1236,7 +1236,7 @@ class Model:
         self._renew_if_active(session)
         session.chunks = new.chunks
         session.generation = None
-        session.delete_messages({*operation.taken} - {session.next_message - 1})
+        session.delete_messages({*operation.taken} - {max(session.messages, default=0)})
         self._emit(EventKind.REPLACED, session)
         self._move(source, Act.REPLACE, session)
         return session.revision
@@ -1900,6 +1900,7 @@ class Model:
         self.state.handed_out += max(count, 0)
         for session_id in held[: max(count, 0)]:
             self._store(sessions[session_id], Act.STORE, None, cause, reason)
+            self._resend()  # a cancelled job ends here
         return len(held[max(count, 0) :])
 
     def _store(
