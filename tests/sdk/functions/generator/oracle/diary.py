@@ -55,7 +55,7 @@ class Page:
         self.first = self.kept = first  # `kept`: number of notes that the journal has replayed
         self.notes: list[tuple[str, int]] = []
         self.is_closed = False
-        self.steps: dict[Wait, Step] = {}  # new ones, until the function has their results
+        self.steps: dict[Wait, Step] = {}  # new ones, until their results are given and written
         self.dropped: set[Wait] = set()
         self.recorded: set[Wait] = set()
         self.continued: dict[Wait, int] = {}  # begun by earlier workers; with the `length` then
@@ -151,6 +151,13 @@ class WatchedOrder(EventScheduler):
         if isinstance(decision, Deliver) and decision.wait not in own.dropped:
             if decision.wait in own.recorded:
                 own.keep(own.length + 1)  # the next note tells when the function got the event
-            elif decision.wait.event is not None:
-                own.steps.pop(decision.wait, None)
+        self._forget_written_steps()
         return decision
+
+    def _forget_written_steps(self) -> None:
+        """The result of a start is given first, and written with the next wait."""
+        unwritten = {id(item.record) for item in self._unwritten.items}
+        for wait in [*self.page.steps]:
+            is_given = wait.state is State.OVER and wait.event is not None
+            if is_given and id(wait.event) not in unwritten:
+                del self.page.steps[wait]
