@@ -59,12 +59,23 @@ def test_a_run_finishes_wherever_its_worker_dies(seeds: range) -> None:
 
 @pytest.mark.slow
 def test_a_run_does_what_plain_asyncio_does() -> None:
-    _try(oracle.check, range(100))
+    _try(oracle.check, [*range(100), 1289])  # it dies after writing a start
 
 
 @pytest.mark.parametrize("seeds", SEEDS, ids=str)
 def test_a_run_ends_with_all_its_steps_done_or_undone(seeds: range) -> None:
     _try(endings.check, seeds)
+
+
+@pytest.mark.parametrize("wait", ["nap", "sleep"])
+@pytest.mark.parametrize("effect", ["hold", "child"])
+def test_a_cancel_after_a_crash_reaches_the_step_behind_a_wait(wait: str, effect: str) -> None:
+    times_ms = {"step": 500, wait: 500, effect: 500_000, "never": 1}
+    parts = [endings.Part(kind, kind, time_ms) for kind, time_ms in times_ms.items()]
+    tree = endings.Part("each", "all", 1, parts=tuple(parts))
+    for write in range(1, 6):
+        for seed in range(3):  # with a cancel, and with a deadline
+            endings.check_death(tree, 8000, write, seed)
 
 
 @pytest.mark.slow

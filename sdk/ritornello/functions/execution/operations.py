@@ -170,6 +170,9 @@ async def do(step: Wait) -> Any:  # noqa: ANN401 - any result
                     check_kind(work.kind, f"the result of the step {step.record.step}")
                 except TypeError as error:
                     activation.park(f"the step {step.record.step} was not done: {error}")
+                # After a crash, a cancel must reach this step, and not a timer before it.
+                if activation.scheduler.has_optional_write and _may_need_clean_up(activation, step):
+                    activation.scheduler.require_write()
             elif step.event is not None and step.event.exact != step.record.exact:
                 _note_other_arguments(activation, step, step.event)
             await activation.wait(step)
@@ -194,9 +197,13 @@ def _note_if_clean_up(activation: Activation, step: Wait) -> None:
     journal = activation.journal
     if journal.may_have_effects or activation.scheduler.length > journal.length:
         return
-    is_plain = activation.is_alone() and not step.is_spared and step.work.starts is None
-    if not is_plain or any(map(may_clean_up, callers())):
+    if _may_need_clean_up(activation, step):
         activation.scheduler.note(CLEANUP)
+
+
+def _may_need_clean_up(activation: Activation, step: Wait) -> bool:
+    is_plain = activation.is_alone() and not step.is_spared and step.work.starts is None
+    return not is_plain or any(map(may_clean_up, callers()))
 
 
 def _note_other_arguments(activation: Activation, step: Wait, recorded: Record) -> None:

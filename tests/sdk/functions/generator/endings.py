@@ -283,6 +283,13 @@ def check(seed: int) -> str:
     return "did all their steps" if isinstance(run.end, Finish) else "undid all their steps"
 
 
+def check_death(tree: Part, cancel_ms: int, write: int, seed: int) -> None:
+    """Let the worker die just before this write, and no other. Raises `Wrong`."""
+    run = _Run(tree, cancel_ms, seed)
+    run.weather = Weather(deaths={write: "before"}.get)
+    run.run_to_end()
+
+
 def explained(seed: int) -> str:
     """Find a smaller function that fails, and describe its run."""
     tree, cancel_ms = _trial_of(seed)
