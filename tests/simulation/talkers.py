@@ -223,7 +223,9 @@ class Talker(Caller):
 
         self.conversations.completed.add(turn)
         if fate is not None:
-            fate.session_id = max(fate.session_id, answer.results[-1].session_id)
+            sent = answer.results[-1]
+            fate.session_id = max(fate.session_id, sent.session_id)
+            fate.has_begun_session |= sent.created  # although the older messages go first
 
 
 def _covering(verdict: ask.Operation, handled: int | None) -> ask.Operation:

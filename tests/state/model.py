@@ -904,7 +904,7 @@ class Model:
             session_id, seen = self.state.seen.pop()
             session = self.state.sessions.get(session_id)
             for number in () if session is None else session.notices:
-                if session and number < min(seen, session.next_message - 1):
+                if session and number < min(seen, max(session.messages, default=0)):
                     session.delete_messages([number])
 
     def _drop_handled(self) -> None:
