@@ -67,6 +67,10 @@ def test_a_run_ends_with_all_its_steps_done_or_undone(seeds: range) -> None:
     _try(endings.check, seeds)
 
 
+def test_a_cancel_that_two_waits_hide_does_not_undo_the_step_between_them() -> None:
+    _try(endings.check, [1768])
+
+
 @pytest.mark.parametrize("wait", ["nap", "sleep"])
 @pytest.mark.parametrize("effect", ["hold", "child"])
 def test_a_cancel_after_a_crash_reaches_the_step_behind_a_wait(wait: str, effect: str) -> None:
