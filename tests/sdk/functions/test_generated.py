@@ -59,7 +59,7 @@ def test_a_run_finishes_wherever_its_worker_dies(seeds: range) -> None:
 
 @pytest.mark.slow
 def test_a_run_does_what_plain_asyncio_does() -> None:
-    _try(oracle.check, [*range(100), 1289])  # it dies after writing a start
+    _try(oracle.check, [*range(100), 1289, 2322])  # these die after writing a start
 
 
 @pytest.mark.parametrize("seeds", SEEDS, ids=str)

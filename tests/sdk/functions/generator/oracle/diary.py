@@ -148,9 +148,8 @@ class WatchedOrder(EventScheduler):
                 own.keep(length)
         own.continued.clear()
         decision = super().decide(now_ms, driver)
-        if isinstance(decision, Deliver) and decision.wait not in own.dropped:
-            if decision.wait in own.recorded:
-                own.keep(own.length + 1)  # the next note tells when the function got the event
+        if isinstance(decision, Deliver) and decision.wait in own.recorded - own.dropped:
+            own.keep(own.length + 1)  # the next note tells when the function got the event
         self._forget_written_steps()
         return decision
 

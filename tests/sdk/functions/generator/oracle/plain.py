@@ -50,6 +50,7 @@ class Plain(Clock):
         self._place = 0  # of the next note
         self._waits: list[_Wait] = []
         self._local: dict[str, Any] = {}  # the tasks in such waits, by the wait's name
+        self._beginnings: list[asyncio.Event] = []  # each is set once its step may begin
         self._cleaning: list[asyncio.Future[None]] = []
         self._unread = {n: (BEGIN_MS + at, name) for n, (at, name) in enumerate(script.messages)}
         self._cancel_ms = inf if script.cancel_ms is None else BEGIN_MS + script.cancel_ms
@@ -123,6 +124,8 @@ class Plain(Clock):
         waits = [one for one in self._waits if not one.is_doomed]
         for one in waits:
             if one.step is not None and one.step.overtakes and self._is_next(one):
+                for may_begin in self._beginnings:  # other steps may have begun with it
+                    may_begin.set()
                 one.future.set_result(None)
                 return
         first = min(waits, key=lambda one: one.due_ms(), default=None)
@@ -214,6 +217,7 @@ class Plain(Clock):
         if late_ms := self._run.unexcused_ms(called_ms, begun_ms):
             self._wrong.append(f"step {part.id} has begun {late_ms} ms late without a cause")
         may_begin = asyncio.Event()
+        self._beginnings.append(may_begin)
         super().call_at(called_ms, may_begin.set)  # after all earlier events
         try:
             await self._step()
