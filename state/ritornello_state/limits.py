@@ -104,10 +104,13 @@ FOLLOW_UPS_PERCENT: Final = 95
 # From level 13 on, holders have headroom above `state_bytes`: see `capacity`.
 HOLDERS_WORK_PERCENT: Final = 105  # for the sessions and messages in their transactions
 HOLDERS_PERCENT: Final = 110  # for their own data
-# A backlog of small sessions can grow by more than a tenth before any of them ends. Most of this
+# A backlog of small sessions can grow by more than a tenth before any of them ends. Some of this
 # growth fits into `SESSION_OVERHEAD_BYTES`, of which a stored session uses only about half.
-GROWTH_BYTES: Final = 512  # further headroom per open session
-GROWTH_MAX_PERCENT: Final = 50  # because holders can add sessions, and so add headroom
+GROWTH_BYTES: Final = 1_024  # further headroom per open session
+GROWTH_MAX_PERCENT: Final = 60  # because holders can add sessions, and so add headroom
+# Below level 15, few messages keep their `start`, so a backlog grows less.
+OLD_GROWTH_BYTES: Final = 512
+OLD_GROWTH_MAX_PERCENT: Final = 50
 # Idempotency keys expire by themselves, but would use up the headroom of a small state at once.
 EXEMPT_RECEIPTS_BYTES: Final = 16 * MIB
 

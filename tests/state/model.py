@@ -709,7 +709,8 @@ class Model:
         return self._holders_bound((105 if adds_work else 110) + 40 * has_overflow)
 
     def _holders_bound(self, percent: int = 110) -> int:
-        growth_bytes = min(512 * self.open_count, self.limits.state_bytes // 2)
+        each_bytes, most = (1024, 60) if self.level >= PARKING_LEVEL else (512, 50)
+        growth_bytes = min(each_bytes * self.open_count, self.limits.state_bytes * most // 100)
         exempt_bytes = self.receipts_bytes + self.histories_bytes
         return self.limits.state_bytes * percent // 100 + growth_bytes + exempt_bytes
 

@@ -169,9 +169,11 @@ class Capacity:
         """
         tables = self._tables
         state_bytes = tables.limits.state_bytes
-        growth_bytes = min(
-            tables.open_count * limits.GROWTH_BYTES, state_bytes * limits.GROWTH_MAX_PERCENT // 100
-        )
+        if tables.level >= PARKING_LEVEL:
+            each_bytes, max_percent = limits.GROWTH_BYTES, limits.GROWTH_MAX_PERCENT
+        else:
+            each_bytes, max_percent = limits.OLD_GROWTH_BYTES, limits.OLD_GROWTH_MAX_PERCENT
+        growth_bytes = min(tables.open_count * each_bytes, state_bytes * max_percent // 100)
         exempt_bytes = min(tables.receipts_bytes, limits.EXEMPT_RECEIPTS_BYTES)
         exempt_bytes += tables.histories_bytes
         return state_bytes * percent // 100 + growth_bytes + exempt_bytes

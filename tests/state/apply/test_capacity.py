@@ -120,7 +120,7 @@ def test_a_holder_cannot_add_headroom_for_ever() -> None:
     driver = small()
     fan_out = op.Txn((op.Touch(driver.new(), 1), *[op.New(NEXT, repeat_after_ms=0)] * 50))
     while not isinstance(driver.do(fan_out), Failure):
-        assert driver.machine.size_bytes <= 1.55 * MIB
+        assert driver.machine.size_bytes <= 1.65 * MIB
 
 
 def test_producers_are_admitted_as_at_level_12() -> None:

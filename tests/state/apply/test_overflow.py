@@ -288,7 +288,7 @@ def test_idempotency_keys_of_verdicts_are_bounded(*, in_txn: bool) -> None:
         verdicts = [op.Txn((store,)) if in_txn else store for store in stores]
         requests = [op.Idempotent(b"%200d" % next(keys), DAY_MS, verdict) for verdict in verdicts]
         assert not any(isinstance(result, Failure) for result in driver.results(*requests))
-    assert 16 * MIB < driver.machine.size_bytes < 18.1 * MIB
+    assert 16 * MIB < driver.machine.size_bytes < 18.4 * MIB
 
     driver.tick(DAY_MS)
     assert driver.succeed(op.Acquire((WORK,)))
