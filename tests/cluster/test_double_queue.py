@@ -426,9 +426,8 @@ def test_the_number_of_committed_batches_not_yet_applied_is_limited() -> None:
 class SessionBench(Bench):
     """A queue with a session, to which a test appends data."""
 
-    def __init__(self, *, may_order: bool = True) -> None:
+    def __init__(self) -> None:
         super().__init__()
-        self.queue.may_order = may_order
         self.send(0)
         self.apply(self.sent[0][0])
         self.told: list[str] = []
@@ -463,12 +462,11 @@ def chain(bench: SessionBench, *data: bytes) -> Waiting:
     return last[0]
 
 
-@pytest.mark.parametrize("may_order", [True, False])
 @pytest.mark.parametrize("is_sent", [True, False])
 def test_operations_behind_a_failure_are_skipped_and_all_others_applied_in_order(
-    *, may_order: bool, is_sent: bool
+    *, is_sent: bool
 ) -> None:
-    bench = SessionBench(may_order=may_order)
+    bench = SessionBench()
     before = bench.append(b"0")
     if is_sent:
         bench.run()

@@ -94,10 +94,8 @@ MISTAKES: dict[str, tuple[type, str, Callable[..., Any] | bool]] = {
 @pytest.mark.slow
 @pytest.mark.parametrize("mistake", MISTAKES)
 def test_the_model_detects_each_mistake(mistake: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    if MISTAKES[mistake][0] in {
-        ConsumerOperator,
-        Consumers,
-    } and consumer_operator.__file__.endswith(".so"):
+    is_compiled = consumer_operator.__file__.endswith(".so")
+    if is_compiled and MISTAKES[mistake][0] in {ConsumerOperator, Consumers, service}:
         pytest.skip("compiled methods stay as they are")
     monkeypatch.setattr(*MISTAKES[mistake])
     with pytest.raises(AssertionError):
