@@ -376,7 +376,7 @@ class Writer:
         return self._send([*late, *ending])
 
     def park_message(self) -> Step:
-        """The holder of a conversation parks a message, usually one that it has got."""
+        """The holder of a conversation parks a message, usually a delivered message."""
         random = self.random
         held = [one for one in self._sessions() if one.phase is Phase.ACTIVE and one.messages]
         if not held:

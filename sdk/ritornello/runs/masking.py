@@ -49,7 +49,7 @@ _KEY = rf"(?:(?:{_HEADER}|{_FIELD}){_QUOTE}|{_LOGIN_FIELD}) ?: ?\[?"
 _OPTION = rf"(?<![\w-])--[\w-]{{0,64}}{_FIELD}"
 # In a shell command. A word in lower case is more often text, as in "--token is required".
 _OPTION_VALUE = re.compile(rf"({_OPTION} )(?!-|[a-z]{{1,15}}(?![^\s.,:]))[^\s'\"\\]+")
-_OPTION_NAME = rf"{_OPTION}(?:{_QUOTE}, ?| )"  # in a list of arguments, or in a shell command
+_OPTION_NAME = rf"{_OPTION}(?:{_QUOTE}, ?| )"  # its value follows in a list, or after a space
 # A connection string of libpq, MySQL, JDBC, ODBC or Azure
 _DSN_NAME = r"(?i:passw(?:or)?d[0-9]?|accountkey|[;_]pwd)="
 _VARIABLE = r"[A-Z]_(?:PASS|KEY)="

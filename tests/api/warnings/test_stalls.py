@@ -308,7 +308,7 @@ async def polling(shop: Shop) -> None:
 async def reached_rate_limit(shop: Shop) -> None:
     await shop.policy(max_starts_per_minute=1)
     await shop.add(15)
-    await shop.add(15, query="")  # those that wait for their group's limit are not late
+    await shop.add(15, query="")  # a session that waits for its group's limit is not late
     await shop.stays_healthy(20, shop.work)
     await shop.work()
     assert await shop.warning("no_workers") == {}
