@@ -66,6 +66,7 @@ UUID = "123e4567-e89b-12d3-a456-426614174000"
         ("MYSQL_PWD=s3 password1=None-s3", "MYSQL_PWD=*** password1=***"),
         ("Config(secret=')s3', token=', s3')", "Config(secret='***', token='***')"),
         ("['env', 'DB_PASS=s; 3', 'up']", "['env', 'DB_PASS=***', 'up']"),
+        (f"['--private-key=a {TOKEN * 20}']", "['--private-key=***']"),
         ("STRIPE_KEY=s3 DB_PASS='s 3' up", "STRIPE_KEY=*** DB_PASS='***' up"),
         ("{'password': 1234, 'n': 5}", "{'password': ***, 'n': 5}"),
         ("Cookie: a=s3; b=s3\nHost: h", "Cookie: ***\nHost: h"),

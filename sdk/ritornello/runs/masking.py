@@ -60,7 +60,7 @@ _SETTING_VALUE = re.compile(
     rf"({_SETTING}(?!=|b?{_QUOTE}|None(?![^\s,;)]))\{{?)((?<=\{{)[^}}]{{1,256}}|[^\s;\"]+)"
 )
 # In a list of arguments, its value ends only with the argument.
-_ARGUMENT = re.compile(rf"((?:\[|, )'[\w-]{{0,64}}{_SETTING})[^']{{1,256}}(?='[,\]])")
+_ARGUMENT = re.compile(rf"((?:\[|, )'[\w-]{{0,64}}{_SETTING})[^']++(?='[,\]])")
 _NUMERIC_PASSWORD = re.compile(rf"({_LOGIN_FIELD}{_QUOTE} ?: ?)[0-9]+")
 # The value of a secret field or header, or a header value in a library's validation error
 _QUOTED_VALUE = re.compile(
