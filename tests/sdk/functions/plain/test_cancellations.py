@@ -214,6 +214,48 @@ async def test_a_try_that_follows_a_race_is_still_entered(app, ritornello_server
         assert await run.result() == "released"
 
 
+BETWEEN_WAITS = {
+    "nothing": lambda _: asyncio.sleep(0),
+    "step": lambda audit: audit(),
+    "named step": lambda audit: audit(name="audit"),
+    "step in a task": lambda audit: asyncio.gather(audit()),
+}
+
+
+@pytest.mark.parametrize("has_own_numbers", [False, True])
+@pytest.mark.parametrize("between", BETWEEN_WAITS)
+async def test_a_run_ends_as_cancelled_if_two_waits_hide_it(
+    app, ritornello_server, between, has_own_numbers
+):
+    done = []
+
+    async def audit(**options):
+        await app.step.options(always=True, **options)(done.append, "audit")
+
+    async def receive_in_task(name):
+        await app.receive(name)
+
+    receive = receive_in_task if has_own_numbers else app.receive
+
+    @app.function(max_attempts=1)
+    async def book() -> None:
+        try:
+            await asyncio.wait([asyncio.create_task(receive("a"))])
+            await BETWEEN_WAITS[between](audit)
+            await asyncio.wait([asyncio.create_task(receive("b"))])
+        except Cancelled:
+            done.append("caught")
+            raise
+
+    async with ritornello_server.run(app) as running:
+        run = await book.start()
+        await running.advance(0)
+        await run.cancel()
+        with pytest.raises(SessionNotFound):
+            await run.result()
+    assert done == (["caught"] if between == "nothing" else ["audit"])
+
+
 async def test_a_refund_in_an_except_block_is_not_interrupted(app, run_to_end):
     done = []
 
