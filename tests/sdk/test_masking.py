@@ -63,6 +63,13 @@ UUID = "123e4567-e89b-12d3-a456-426614174000"
         ("['up', '--db-password', 's 3', '-v']", "['up', '--db-password', '***', '-v']"),
         ("up --api-key='s 3' --private-key=s3", "up --api-key='***' --private-key=***"),
         ("'up --password s3! --token \"s 3\"'", "'up --password *** --token \"***\"'"),
+        ("up --password hunter --token island", "up --password *** --token ***"),
+        ("mysqldump -u app -ps3 shop", "mysqldump -u app -p*** shop"),
+        ("['mariadb', '-P', '1', '-ps3', 'shop']", "['mariadb', '-P', '1', '-p***', 'shop']"),
+        ("sshpass -p s3 ssh -p 22 h", "sshpass -p *** ssh -p 22 h"),
+        ("['redis-cli', '-p', '1', '-a', 's3']", "['redis-cli', '-p', '1', '-a', '***']"),
+        ("curl -u app:s3 --user 'app:s3' h", "curl -u app:*** --user 'app:***' h"),
+        ("['curl', '-u', 'app:s3', 'h']", "['curl', '-u', 'app:***', 'h']"),
         ("MYSQL_PWD=s3 password1=None-s3", "MYSQL_PWD=*** password1=***"),
         ("Config(secret=')s3', token=', s3')", "Config(secret='***', token='***')"),
         ("['env', 'DB_PASS=s; 3', 'up']", "['env', 'DB_PASS=***', 'up']"),
@@ -105,6 +112,7 @@ def test_a_credential_is_masked(text, expected):
         "missing ('password', 'email') in Config(secret='', token=None, user='app')",
         "['up', '--token-file', 'a', '--max-tokens=5']",
         "--token is required, and so is --password --verbose",
+        "mkdir -p a; mysql -p shop; python -u a.py; curl -u app http://h; up -u http://h",
         "url 'https://h/a?api_key=' is invalid",
         "no value for 'token=' in the file, see docs",
         'log.info("token=" + token[:4], extra={"user": user})',
@@ -145,7 +153,9 @@ def test_secret_fields_are_masked_at_each_depth(quotes):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("part", ["a:", "token", "secret= ", "--", " --token-", "\\"])
+@pytest.mark.parametrize(
+    "part", ["a:", "token", "secret= ", "--", " --token-", "\\", "mysql", " -u"]
+)
 def test_a_long_text_takes_linear_time(part):
     text = part * (200_000 // len(part)) + " @tcp("  # quadratic time would take minutes
     started = time.process_time()

@@ -47,9 +47,16 @@ _PAIR = rf"(?:\(|\[\[|\], ?\[)b?{_QUOTE}[\w-]{{0,64}}{_HEADER}{_QUOTE}, ?"
 # JavaScript and Go quote no key, but "token: '}'" is a parser's message. A multidict has lists.
 _KEY = rf"(?:(?:{_HEADER}|{_FIELD}){_QUOTE}|{_LOGIN_FIELD}) ?: ?\[?"
 _OPTION = rf"(?<![\w-])--[\w-]{{0,64}}{_FIELD}"
-# In a shell command. A word in lower case is more often text, as in "--token is required".
-_OPTION_VALUE = re.compile(rf"({_OPTION} )(?!-|[a-z]{{1,15}}(?![^\s.,:]))[^\s'\"\\]+")
-_OPTION_NAME = rf"{_OPTION}(?:{_QUOTE}, ?| )"  # its value follows in a list, or after a space
+_THEN = rf"(?:{_QUOTE}, ?| )"  # the next argument follows in a list, or after a space
+_OPTION_NAME = rf"{_OPTION}{_THEN}"
+# Short options mean a password only to certain programs.
+_LOGIN_OPTION = (
+    rf"(?:\b(?:mysql|mariadb)[\w-]*+[^\n]{{0,256}}?[ '\"]-p"
+    rf"|(?:\bsshpass{_THEN}(?:{_QUOTE})?-p|\bredis-cli[^\n]{{0,256}}?[ '\"]-a){_THEN}(?:{_QUOTE})?"
+    rf"|[ '\"](?:-u|--user){_THEN}(?:{_QUOTE})?[^\s:'\"]{{1,256}}:(?!{_SLASH}{_SLASH}))"
+)
+# In a shell command. Some words are text, as in "--token is required".
+_OPTION_VALUE = re.compile(rf"({_OPTION} (?!-|(?:is|or|and|must)\s)|{_LOGIN_OPTION})[^\s'\"\\]+")
 # A connection string of libpq, MySQL, JDBC, ODBC or Azure
 _DSN_NAME = r"(?i:passw(?:or)?d[0-9]?|accountkey|[;_]pwd)="
 _VARIABLE = r"[A-Z]_(?:PASS|KEY)="
