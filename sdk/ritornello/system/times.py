@@ -12,7 +12,8 @@ _UNIT = r"ms|s(ec(ond)?s?)?|m(in(ute)?s?)?|h(ours?)?|d(ays?)?|w(eeks?)?"
 # The OpenAPI document has the pattern too, and cannot ignore case with a flag.
 _UNIT = re.sub("[a-z]", lambda letter: f"[{letter[0]}{letter[0].upper()}]", _UNIT)
 _NUMBER = r"([0-9]+(\.[0-9]+)?|\.[0-9]+)"
-DURATION_PATTERN = rf"^({_NUMBER}|({_NUMBER} *({_UNIT}) *)+)$"
+_SECONDS = rf"{_NUMBER}([eE][+-]?[0-9]+)?"  # a client may print a float with an exponent
+DURATION_PATTERN = rf"^({_SECONDS}|({_NUMBER} *({_UNIT}) *)+)$"
 
 _DURATION = re.compile(DURATION_PATTERN)
 _PART = re.compile(r"([0-9.]+) *(ms|[a-z])")

@@ -190,7 +190,7 @@ async def test_an_invalid_timeout_is_refused(caller: Client, timeout_s: str) -> 
 
 
 async def test_a_timeout_may_be_long_or_have_a_unit(caller: Client) -> None:
-    for timeout_s in ("2.5", "999999999", "30s", "1 Min"):
+    for timeout_s in ("2.5", "999999999", "1e100", "30s", "1 Min"):
         answer = await caller.post(NEW, b"a", headers={"Ritornello-Timeout": timeout_s})
         assert answer.status == 201
 
