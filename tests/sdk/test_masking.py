@@ -70,6 +70,11 @@ UUID = "123e4567-e89b-12d3-a456-426614174000"
         ("['redis-cli', '-p', '1', '-a', 's3']", "['redis-cli', '-p', '1', '-a', '***']"),
         ("curl -u app:s3 --user 'app:s3' h", "curl -u app:*** --user 'app:***' h"),
         ("['curl', '-u', 'app:s3', 'h']", "['curl', '-u', 'app:***', 'h']"),
+        ("mysql --password s3 && mkdir -pv a", "mysql --password *** && mkdir -p*** a"),
+        ("mysqldump a | sshpass -ps3 ssh h", "mysqldump a | sshpass -p*** ssh h"),
+        ("mysql -p's 3'; curl -u app:\"s 3\"", "mysql -p'***'; curl -u app:\"***\""),
+        ("['sshpass', '-p', 's 3', 'ssh']", "['sshpass', '-p', '***', 'ssh']"),
+        ("up --token bearer s3", "up --token *** ***"),
         ("MYSQL_PWD=s3 password1=None-s3", "MYSQL_PWD=*** password1=***"),
         ("Config(secret=')s3', token=', s3')", "Config(secret='***', token='***')"),
         ("['env', 'DB_PASS=s; 3', 'up']", "['env', 'DB_PASS=***', 'up']"),
@@ -113,6 +118,7 @@ def test_a_credential_is_masked(text, expected):
         "['up', '--token-file', 'a', '--max-tokens=5']",
         "--token is required, and so is --password --verbose",
         "mkdir -p a; mysql -p shop; python -u a.py; curl -u app http://h; up -u http://h",
+        "['mysql', '-p', 'shop'] and 'mysql -p' failed",
         "url 'https://h/a?api_key=' is invalid",
         "no value for 'token=' in the file, see docs",
         'log.info("token=" + token[:4], extra={"user": user})',
@@ -154,7 +160,7 @@ def test_secret_fields_are_masked_at_each_depth(quotes):
 
 @pytest.mark.slow
 @pytest.mark.parametrize(
-    "part", ["a:", "token", "secret= ", "--", " --token-", "\\", "mysql", " -u"]
+    "part", ["a:", "token", "secret= ", "--", " --token-", "\\", "mysql-", " -u"]
 )
 def test_a_long_text_takes_linear_time(part):
     text = part * (200_000 // len(part)) + " @tcp("  # quadratic time would take minutes

@@ -48,15 +48,20 @@ _PAIR = rf"(?:\(|\[\[|\], ?\[)b?{_QUOTE}[\w-]{{0,64}}{_HEADER}{_QUOTE}, ?"
 _KEY = rf"(?:(?:{_HEADER}|{_FIELD}){_QUOTE}|{_LOGIN_FIELD}) ?: ?\[?"
 _OPTION = rf"(?<![\w-])--[\w-]{{0,64}}{_FIELD}"
 _THEN = rf"(?:{_QUOTE}, ?| )"  # the next argument follows in a list, or after a space
-_OPTION_NAME = rf"{_OPTION}{_THEN}"
-# Short options mean a password only to certain programs.
-_LOGIN_OPTION = (
-    rf"(?:\b(?:mysql|mariadb)[\w-]*+[^\n]{{0,256}}?[ '\"]-p"
-    rf"|(?:\bsshpass{_THEN}(?:{_QUOTE})?-p|\bredis-cli[^\n]{{0,256}}?[ '\"]-a){_THEN}(?:{_QUOTE})?"
-    rf"|[ '\"](?:-u|--user){_THEN}(?:{_QUOTE})?[^\s:'\"]{{1,256}}:(?!{_SLASH}{_SLASH}))"
+# What precedes a secret in a command. A short option means one only to certain programs.
+_SECRET_OPTIONS = (
+    rf"{_OPTION}{_THEN}(?!-|(?:is|or|and|must)\s)",  # "--token is required" is text
+    rf"\bsshpass{_THEN}(?:{_QUOTE})?-p{_THEN}?",
+    rf"[ '\"](?:-u|--user){_THEN}(?:{_QUOTE})?[^\s:'\"]{{1,256}}:(?!{_SLASH}{_SLASH})",
+    rf"\bredis-cli.{{0,256}}?[ '\"]-a{_THEN}",
+    rf"\b(?:mysql|mariadb).{{0,256}}?[ '\"]-p(?!{_QUOTE}[\s,\]])",
 )
-# In a shell command. Some words are text, as in "--token is required".
-_OPTION_VALUE = re.compile(rf"({_OPTION} (?!-|(?:is|or|and|must)\s)|{_LOGIN_OPTION})[^\s'\"\\]+")
+_UNTIL_QUOTE = r"(?:(?!\2)\\*+.)+"  # group 2 is the opening quote
+# Each has its own pass, because one may begin within the match of another.
+_OPTION_VALUES = [
+    re.compile(rf"({option}(?:b?({_QUOTE}))?)(?(2){_UNTIL_QUOTE}|[^\s'\"\\]+)")
+    for option in _SECRET_OPTIONS
+]
 # A connection string of libpq, MySQL, JDBC, ODBC or Azure
 _DSN_NAME = r"(?i:passw(?:or)?d[0-9]?|accountkey|[;_]pwd)="
 _VARIABLE = r"[A-Z]_(?:PASS|KEY)="
@@ -71,8 +76,8 @@ _ARGUMENT = re.compile(rf"((?:\[|, )'[\w-]{{0,64}}{_SETTING})[^']++(?='[,\]])")
 _NUMERIC_PASSWORD = re.compile(rf"({_LOGIN_FIELD}{_QUOTE} ?: ?)[0-9]+")
 # The value of a secret field or header, or a header value in a library's validation error
 _QUOTED_VALUE = re.compile(
-    rf"((?:{_KEY}|{_KEYWORD}|{_PAIR}|{_OPTION_NAME}|header value:? |{_DSN_NAME}|{_VARIABLE})"
-    rf"b?({_QUOTE}))(?:(?!\2)\\*+.)+"
+    rf"((?:{_KEY}|{_KEYWORD}|{_PAIR}|header value:? |{_DSN_NAME}|{_VARIABLE})"
+    rf"b?({_QUOTE})){_UNTIL_QUOTE}"
 )
 # In lower case, "authorization: declined" is more often a sentence than a header.
 _HEADER_LINE = re.compile(rf"((?:Authorization|Cookie|{_HEADER_END}): )[^\r\n'\"]+")
@@ -86,7 +91,7 @@ def mask_credentials(text: str) -> str:
         text = _PASSWORD.sub(rf"\g<1>{MASK}", text)
         text = _GO_PASSWORD.sub(rf"\g<1>{MASK}", text)
     text = _PATH.sub(lambda path: path[1] + _LONG_WORD.sub(_mask_token, path[2]), text)
-    for value in (_QUOTED_VALUE, _OPTION_VALUE, _NUMERIC_PASSWORD, _HEADER_LINE, _BEARER):
+    for value in (_QUOTED_VALUE, _NUMERIC_PASSWORD, _HEADER_LINE, _BEARER, *_OPTION_VALUES):
         text = value.sub(rf"\g<1>{MASK}", text)
 
     if "=" not in text:
