@@ -65,14 +65,17 @@ UUID = "123e4567-e89b-12d3-a456-426614174000"
         ("'up --password s3! --token \"s 3\"'", "'up --password *** --token \"***\"'"),
         ("up --password hunter --token island", "up --password *** --token ***"),
         ("mysqldump -u app -ps3 shop", "mysqldump -u app -p*** shop"),
-        ("['mariadb', '-P', '1', '-ps3', 'shop']", "['mariadb', '-P', '1', '-p***', 'shop']"),
+        ("['mariadb', '-P', '1', '-ps 3', 'shop']", "['mariadb', '-P', '1', '-p***', 'shop']"),
         ("sshpass -p s3 ssh -p 22 h", "sshpass -p *** ssh -p 22 h"),
         ("['redis-cli', '-p', '1', '-a', 's3']", "['redis-cli', '-p', '1', '-a', '***']"),
-        ("curl -u app:s3 --user 'app:s3' h", "curl -u app:*** --user 'app:***' h"),
-        ("['curl', '-u', 'app:s3', 'h']", "['curl', '-u', 'app:***', 'h']"),
+        ("curl -sSu app:s3 h; curl --user='app:s 3' h", "curl -sSu *** h; curl --user='***' h"),
+        ("['curl', '-u', 'app:s3', 'h']", "['curl', '-u', '***', 'h']"),
+        ("curl --user-agent a -uapp:s3 h", "curl --user-agent a -u*** h"),
+        ("redis-cli --pass s3 ping", "redis-cli --pass *** ping"),
+        ("mysqldump -h mysql -u root -p's3' shop", "mysqldump -h mysql -u root -p'***' shop"),
         ("mysql --password s3 && mkdir -pv a", "mysql --password *** && mkdir -p*** a"),
         ("mysqldump a | sshpass -ps3 ssh h", "mysqldump a | sshpass -p*** ssh h"),
-        ("mysql -p's 3'; curl -u app:\"s 3\"", "mysql -p'***'; curl -u app:\"***\""),
+        ("mysql -p's 3'; curl -u app:\"s 3\"", "mysql -p'***'; curl -u ***"),
         ("['sshpass', '-p', 's 3', 'ssh']", "['sshpass', '-p', '***', 'ssh']"),
         ("up --token bearer s3", "up --token *** ***"),
         ("MYSQL_PWD=s3 password1=None-s3", "MYSQL_PWD=*** password1=***"),
@@ -117,7 +120,8 @@ def test_a_credential_is_masked(text, expected):
         "missing ('password', 'email') in Config(secret='', token=None, user='app')",
         "['up', '--token-file', 'a', '--max-tokens=5']",
         "--token is required, and so is --password --verbose",
-        "mkdir -p a; mysql -p shop; python -u a.py; curl -u app http://h; up -u http://h",
+        "mkdir -p a; mysql -p shop; docker run -u 1:1; psql --no-password shop",
+        "the --password option is required",
         "['mysql', '-p', 'shop'] and 'mysql -p' failed",
         "url 'https://h/a?api_key=' is invalid",
         "no value for 'token=' in the file, see docs",
@@ -160,7 +164,7 @@ def test_secret_fields_are_masked_at_each_depth(quotes):
 
 @pytest.mark.slow
 @pytest.mark.parametrize(
-    "part", ["a:", "token", "secret= ", "--", " --token-", "\\", "mysql-", " -u"]
+    "part", ["a:", "token", "secret= ", "--", " --token-", "\\", "mysql-", "curl -s"]
 )
 def test_a_long_text_takes_linear_time(part):
     text = part * (200_000 // len(part)) + " @tcp("  # quadratic time would take minutes

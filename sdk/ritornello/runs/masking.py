@@ -46,22 +46,27 @@ _KEYWORD = rf"(?<![\w?&])(?!(?<=['\"])\w*+ ?= ?{_QUOTE}[\s,)])\w*{_FIELD} ?= ?"
 _PAIR = rf"(?:\(|\[\[|\], ?\[)b?{_QUOTE}[\w-]{{0,64}}{_HEADER}{_QUOTE}, ?"
 # JavaScript and Go quote no key, but "token: '}'" is a parser's message. A multidict has lists.
 _KEY = rf"(?:(?:{_HEADER}|{_FIELD}){_QUOTE}|{_LOGIN_FIELD}) ?: ?\[?"
-_OPTION = rf"(?<![\w-])--[\w-]{{0,64}}{_FIELD}"
+_OPTION = rf"(?<![\w-])--(?!no-)[\w-]{{0,64}}{_FIELD}"
 _THEN = rf"(?:{_QUOTE}, ?| )"  # the next argument follows in a list, or after a space
-# What precedes a secret in a command. A short option means one only to certain programs.
+# A short option means a secret only to certain programs. The last of their names counts, to keep
+# the time linear.
+_ARGUMENT_OF = r"\b{0}(?:(?!\b{0}).)*?[ '\"]".format
+_ARGUMENT_OF_MYSQL = _ARGUMENT_OF("(?:mysql|mariadb)")
 _SECRET_OPTIONS = (
-    rf"{_OPTION}{_THEN}(?!-|(?:is|or|and|must)\s)",  # "--token is required" is text
+    rf"{_OPTION}{_THEN}(?!-|(?:is|or|and|must|to|for|option)\s)",  # as in "--token is required"
     rf"\bsshpass{_THEN}(?:{_QUOTE})?-p{_THEN}?",
-    rf"[ '\"](?:-u|--user){_THEN}(?:{_QUOTE})?[^\s:'\"]{{1,256}}:(?!{_SLASH}{_SLASH})",
-    rf"\bredis-cli.{{0,256}}?[ '\"]-a{_THEN}",
-    rf"\b(?:mysql|mariadb).{{0,256}}?[ '\"]-p(?!{_QUOTE}[\s,\]])",
+    rf"{_ARGUMENT_OF('curl')}(?:-[fikLsSv]*+u|--user(?![\w-])=?){_THEN}?",
+    rf"{_ARGUMENT_OF('redis-cli')}(?:-a|--pass){_THEN}",
+    rf"{_ARGUMENT_OF_MYSQL}-p(?!{_QUOTE}[\s,\]])",
 )
 _UNTIL_QUOTE = r"(?:(?!\2)\\*+.)+"  # group 2 is the opening quote
+_QUOTED_REST = rf"(?:(?<=:)({_QUOTE})(?![\s,\]]).*?\3)?"  # as in `-u app:'s 3'`
 # Each has its own pass, because one may begin within the match of another.
 _OPTION_VALUES = [
-    re.compile(rf"({option}(?:b?({_QUOTE}))?)(?(2){_UNTIL_QUOTE}|[^\s'\"\\]+)")
+    re.compile(rf"({option}(?:b?({_QUOTE}))?)(?(2){_UNTIL_QUOTE}|[^\s'\"\\]+{_QUOTED_REST})")
     for option in _SECRET_OPTIONS
 ]
+_MYSQL_ARGUMENT = re.compile(rf"({_ARGUMENT_OF_MYSQL}(?<=, ')-p)[^']++(?='[,\]])")  # in a list
 # A connection string of libpq, MySQL, JDBC, ODBC or Azure
 _DSN_NAME = r"(?i:passw(?:or)?d[0-9]?|accountkey|[;_]pwd)="
 _VARIABLE = r"[A-Z]_(?:PASS|KEY)="
@@ -91,7 +96,8 @@ def mask_credentials(text: str) -> str:
         text = _PASSWORD.sub(rf"\g<1>{MASK}", text)
         text = _GO_PASSWORD.sub(rf"\g<1>{MASK}", text)
     text = _PATH.sub(lambda path: path[1] + _LONG_WORD.sub(_mask_token, path[2]), text)
-    for value in (_QUOTED_VALUE, _NUMERIC_PASSWORD, _HEADER_LINE, _BEARER, *_OPTION_VALUES):
+    in_commands = (_MYSQL_ARGUMENT, *_OPTION_VALUES)
+    for value in (_QUOTED_VALUE, _NUMERIC_PASSWORD, _HEADER_LINE, _BEARER, *in_commands):
         text = value.sub(rf"\g<1>{MASK}", text)
 
     if "=" not in text:
