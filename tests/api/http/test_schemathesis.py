@@ -91,9 +91,7 @@ def test_every_answer_conforms_to_the_document(
     # On a busy machine, the history cannot answer within a timeout of a few milliseconds.
     is_late = b"history_unavailable" in response.content and "Ritornello-Timeout" in case.headers
     excused = [not_a_server_error] if is_late else []
-    # A URL has only text, so a random value of a wrong type may arrive as a valid one, or not at
-    # all. The coverage phase checks each parameter.
-    phase = case.meta.phase
-    if phase.name == "fuzzing" and phase.data.parameter_location == "query":
+    # An empty object vanishes from a URL, so the server never sees that invalid value.
+    if {} in case.query.values():
         excused.append(negative_data_rejection)
     case.validate_response(response, checks=CHECKS, excluded_checks=excused)

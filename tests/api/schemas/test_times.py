@@ -1,5 +1,6 @@
 """Times and dates mean the same for the client, the server, `new-token` and the file of tokens."""
 
+import re
 import time
 from datetime import UTC, datetime
 
@@ -8,7 +9,7 @@ from click.testing import CliRunner
 
 from ritornello.common.times import seconds_of
 from ritornello_api.commands.new_token import new_token_command
-from ritornello_api.schemas.times import duration_ms, until_ms
+from ritornello_api.schemas.times import TIME_PATTERN, duration_ms, until_ms
 from ritornello_api.security.errors import FileError
 from ritornello_api.security.tokens_file import parse_file
 from tests.api.security.files import entry
@@ -53,6 +54,11 @@ def test_client_and_server_read_the_same_durations(text: str) -> None:
     except ValueError:
         expected = None
     assert until_ms(text) == expected
+
+
+@pytest.mark.parametrize("seconds", [2.5, 1e-05, 1e100])
+def test_the_openapi_pattern_allows_a_printed_float(seconds: float) -> None:
+    assert re.fullmatch(TIME_PATTERN, str(seconds))
 
 
 @pytest.mark.parametrize(
