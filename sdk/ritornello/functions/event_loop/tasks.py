@@ -222,8 +222,6 @@ class TaskActivation(Activation):
         """Close the function, whose main task has ended. False if other tasks must undo first."""
         raised = None if main.cancelled() else main.exception()
         if self._unread is not None and not isinstance(raised, Exception):
-            if self._cancellation is not None:
-                self._cancellation.repeat_if_overlooked(self._branch_of(main))
             if self.scheduler.has_undoing(self):
                 return False
             unread = self.unread() if self.is_open else None
@@ -406,7 +404,8 @@ class TaskActivation(Activation):
             return
         if self._cancellation is None:
             self._cancellation = Cancellation(self, self._unread, (self._main, *self._tasks))
-        self._cancellation.told.add(task or asyncio.current_task())
+        task = task or asyncio.current_task()
+        self._cancellation.tell(task, is_main=task is self._main)
 
     def _give(self, wait: Wait) -> None:
         self._caller = None

@@ -5,6 +5,7 @@ their runs end:
 
 - A run that returns has done each of its steps.
 - A cancelled run ends, even if it waits for ever. It has released each seat that it has reserved.
+- No `asyncio.wait` hides a cancellation.
 - Each `finally` block, and each exit of a context manager, has run to its end.
 - No child of a cancelled run continues, except those that a cleanup has started.
 - A start with the key of a cancelled child starts a new run.
@@ -23,6 +24,7 @@ import anyio
 import ritornello
 from ritornello import Cancelled
 from ritornello.common.interruptions import found_in
+from ritornello.functions.event_loop.internals import error_in
 from ritornello.runs.records import CANCEL
 from ritornello.verdicts import Finish, Park, Remove, Verdict
 from tests.sdk.functions.generator.clock import Wrong
@@ -148,7 +150,9 @@ class _Function:
 
     async def _wait(self, part: Part) -> None:
         """Nobody looks at the results."""
-        await asyncio.wait(self._tasks(part))
+        tasks, _ = await asyncio.wait(self._tasks(part))
+        if any(isinstance(error_in(one), Cancelled) for one in tasks):
+            self._run.wrong.append(f"the wait {part.id} has hidden the cancellation")
 
     async def _pool(self, part: Part) -> None:
         """As in the manual of asyncio."""

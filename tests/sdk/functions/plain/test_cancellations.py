@@ -196,55 +196,70 @@ async def test_each_task_undoes_its_steps_before_the_run_ends(
     assert done == ["reserve a", "reserve b", "release a", "release b"]
 
 
-async def test_a_try_that_follows_a_race_is_still_entered(app, ritornello_server):
-    @app.function
-    async def book() -> str:
-        tasks = [asyncio.create_task(app.receive(one)) for one in "ab"]
-        await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
-        try:
-            await app.step(str, "ship")
-        except Cancelled:
-            return await app.step(str, "released")
-        return "shipped"
-
-    async with ritornello_server.run(app) as running:
-        run = await book.start()
-        await running.advance(0)
-        await run.cancel()
-        assert await run.result() == "released"
+async def in_another_task(_, tasks):
+    await asyncio.create_task(asyncio.wait(tasks))
 
 
-BETWEEN_WAITS = {
-    "nothing": lambda _: asyncio.sleep(0),
-    "step": lambda audit: audit(),
-    "named step": lambda audit: audit(name="audit"),
-    "step in a task": lambda audit: asyncio.gather(audit()),
+async def in_two_waits(audit, tasks):
+    await asyncio.wait(tasks[:1])
+    await audit()
+    await asyncio.wait(tasks[1:])
+
+
+async def one_by_one(audit, tasks):
+    while tasks:
+        _, tasks = await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
+        await audit()
+
+
+def after_their_end(wait):
+    async def go(audit, tasks):
+        with suppress(Cancelled):
+            await asyncio.Event().wait()
+        while not all(task.done() for task in tasks):
+            await audit()
+        await wait(tasks)
+
+    return go
+
+
+# None of these reads the results of its tasks.
+HIDING = {
+    "wait": lambda _, tasks: asyncio.wait(tasks),
+    "gather": lambda _, tasks: asyncio.gather(*tasks, return_exceptions=True),
+    "wait in another task": in_another_task,
+    "two waits": in_two_waits,
+    "one by one": one_by_one,
+    "wait for a gather": lambda _, tasks: asyncio.wait([asyncio.gather(*tasks)]),
+    "wait for shields": lambda _, tasks: asyncio.wait([*map(asyncio.shield, tasks)]),
+    "late wait": after_their_end(asyncio.wait),
+    "late gather": after_their_end(lambda tasks: asyncio.gather(*tasks, return_exceptions=True)),
 }
 
 
-@pytest.mark.parametrize("has_own_numbers", [False, True])
-@pytest.mark.parametrize("between", BETWEEN_WAITS)
-async def test_a_run_ends_as_cancelled_if_two_waits_hide_it(
-    app, ritornello_server, between, has_own_numbers
-):
+@pytest.mark.parametrize("way", HIDING)
+async def test_a_wait_does_not_hide_the_cancellation_of_its_tasks(app, ritornello_server, way):
     done = []
 
-    async def audit(**options):
-        await app.step.options(always=True, **options)(done.append, "audit")
+    async def audit():
+        await app.step.options(always=True)(str, "audit")
 
-    async def receive_in_task(name):
-        await app.receive(name)
-
-    receive = receive_in_task if has_own_numbers else app.receive
+    async def seat():
+        tasks = [asyncio.create_task(app.receive(one)) for one in "ab"]
+        try:
+            await HIDING[way](audit, tasks)
+        except Cancelled:
+            await app.sleep("1m")  # the rest is a replay
+            await app.step(done.append, "release the seat")
+            raise
+        await app.step(done.append, "confirm")
 
     @app.function(max_attempts=1)
     async def book() -> None:
         try:
-            await asyncio.wait([asyncio.create_task(receive("a"))])
-            await BETWEEN_WAITS[between](audit)
-            await asyncio.wait([asyncio.create_task(receive("b"))])
+            await seat()
         except Cancelled:
-            done.append("caught")
+            await app.step(done.append, "refund")
             raise
 
     async with ritornello_server.run(app) as running:
@@ -253,7 +268,46 @@ async def test_a_run_ends_as_cancelled_if_two_waits_hide_it(
         await run.cancel()
         with pytest.raises(SessionNotFound):
             await run.result()
-    assert done == (["caught"] if between == "nothing" else ["audit"])
+    assert done == ["release the seat", "refund"]
+
+
+@pytest.mark.parametrize("way", ["wait", "gather"])
+@pytest.mark.parametrize("block", ["except", "finally"])
+async def test_a_cleanup_can_wait_for_cancelled_tasks(app, ritornello_server, way, block):
+    done = []
+
+    async def seat(name):
+        try:
+            await app.receive("paid")
+        finally:
+            await app.sleep("1m")
+            await app.step(done.append, f"release {name}")
+
+    async def clean_up(tasks):
+        await HIDING[way](None, tasks)
+        await app.sleep("1m")
+        await app.step(done.append, "refund")
+
+    @app.function(max_attempts=1)
+    async def book() -> None:
+        tasks = [asyncio.create_task(seat(name)) for name in "ab"]
+        try:
+            await app.receive("never")
+        except Cancelled:
+            if block == "except":
+                await clean_up(tasks)
+            raise
+        finally:
+            if block == "finally":
+                await clean_up(tasks)
+
+    async with ritornello_server.run(app) as running:
+        run = await book.start()
+        await running.advance(0)
+        await run.cancel()
+        with pytest.raises(SessionNotFound):
+            await run.result()
+    assert done == ["release a", "release b", "refund"]
 
 
 async def test_a_refund_in_an_except_block_is_not_interrupted(app, run_to_end):
