@@ -174,6 +174,8 @@ async def test_an_invalid_idempotency_key_is_refused(caller: Client) -> None:
     for key in ("", '""', "k" * 257):
         answer = await caller.post(NEW, b"a", headers={"Idempotency-Key": key})
         assert answer.problem == (400, "bad_request")
+        answer = await caller.post("/v1/runs/1/erase", headers={"Idempotency-Key": key})
+        assert answer.problem == (400, "bad_request")
     await caller.stored()
     answer = await caller.post("/v1/acquire?themes=7", headers={"Idempotency-Key": "k"})
     assert answer.problem == (400, "bad_request")
