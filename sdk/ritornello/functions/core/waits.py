@@ -23,7 +23,7 @@ class Branch:
     timers: dict[str, int] = field(default_factory=dict)  # number of timers, by label
     # The failed step of this task or of a child task, with its error
     failure: tuple[str, BaseException] | None = None
-    undoes: bool = False  # whether no later operation of this task raises `Cancelled`
+    undoes: bool = False  # whether the task has begun a cleanup for `Cancelled`, or began in one
     has_raised_cancelled: bool = False  # whether one of its waits has raised `Cancelled`
     is_aside: bool = False  # whether this task or an ancestor began in the main task's clean-up
 

@@ -7,7 +7,7 @@ new field there, and each new name to `EXPECTED_NAMES`.
 
 import asyncio
 import sys
-from collections.abc import Collection, Sequence
+from collections.abc import Sequence
 from contextvars import Context
 from functools import partial
 from types import FrameType
@@ -30,10 +30,10 @@ EXPECTED_NAMES = {
     "tasks.as_completed": {"fs", "_AsCompletedIterator"},
     "tasks._AsCompletedIterator.__init__": {"ensure_future"},  # see `_HELPERS`
     "tasks.ensure_future": {"create_task"},
-    "tasks.gather": {"done", "return_exceptions"},
+    "tasks.gather": {"done", "add_done_callback", "future_add_to_awaited_by"},
     "tasks.sleep": {"call_later", "futures", "_set_result_unless_cancelled"},
     "tasks.wait": {"_wait"},
-    "tasks._wait": {"fs", "done", "call_later", "_on_completion", "_release_waiter"},
+    "tasks._wait": {"fs", "add_done_callback", "call_later", "_on_completion", "_release_waiter"},
     "tasks.wait_for": {"fut", "timeout", "timeouts"},
     "tasks._cancel_and_wait": {"fut"},
     "timeouts.Timeout.__aenter__": {"reschedule"},
@@ -50,6 +50,11 @@ EXPECTED_NAMES = {
 def waiter_of(task: Task) -> asyncio.Future[Any] | None:
     """The future that a task awaits. It tells whether the task waits for an event of its run."""
     return getattr(task, "_fut_waiter", None)
+
+
+def awaiters_of(future: object) -> list[Task]:
+    """The tasks that wait for a future: directly, or with `gather`, `shield` or `wait`."""
+    return list(getattr(future, "_asyncio_awaited_by", None) or ())
 
 
 def gathered_by(future: object) -> Sequence[asyncio.Future[Any]]:
@@ -96,12 +101,16 @@ def raise_in(task: Task, error: BaseException) -> None:
         asyncio._enter_task(loop, running)
 
 
-def raise_if_cancelled(task: Task, error: BaseException) -> None:
-    """Raise an error in a task, instead of `CancelledError`, if its wait ends as cancelled."""
+def raise_after(task: Task, error: BaseException, *, if_cancelled: bool) -> None:
+    """Raise an error in a task when its wait ends.
+
+    If `if_cancelled` is true, raise only after a wait that was cancelled. If it is false, raise
+    only after a wait that ended in another way.
+    """
 
     def go_on(_: object) -> None:
         failure = error_in(future)  # a `gather` is cancelled in this way
-        if future.cancelled() or isinstance(failure, asyncio.CancelledError):
+        if if_cancelled == (future.cancelled() or isinstance(failure, asyncio.CancelledError)):
             _ = failure and future.exception()  # otherwise asyncio logs the error
             _wake_with(wake, error, future)
         else:
@@ -120,7 +129,7 @@ def _detach(task: Task) -> tuple[asyncio.Future[Any], Any, Context]:
 
 
 def is_attached(task: Task) -> bool:
-    """Whether a task awaits a future that is not done, and `_detach` has not taken it."""
+    """Whether a task awaits a future that is not done, and `raise_after` has not taken it."""
     return any(_is_of(callback, task) for callback, _ in _callbacks_of(waiter_of(task)))
 
 
@@ -200,18 +209,8 @@ def is_in_wait(frame: FrameType) -> bool:
     return is_of_tasks(frame) and qualified_name_of(frame).partition(".")[0] == "_wait"
 
 
-def in_wait_of(task: Task) -> Collection[asyncio.Future[Any]]:
-    """The futures that a task waits for in `asyncio.wait`."""
-    return next((variables_of(frame)["fs"] for frame in frames_of(task) if is_in_wait(frame)), ())
-
-
-def hides_errors(frame: FrameType) -> bool:
-    """Whether the caller of `Future.done` would not raise the future's error.
-
-    `wait` calls it when it ends, and `gather` when it begins. Both are then in the waiting task.
-    """
-    is_gather = is_of_tasks(frame) and name_of(frame) == "gather"
-    return bool(variables_of(frame)["return_exceptions"]) if is_gather else is_in_wait(frame)
+def is_in_gather(frame: FrameType) -> bool:
+    return is_of_tasks(frame) and name_of(frame) == "gather"
 
 
 def is_of_tasks(frame: FrameType) -> bool:

@@ -79,6 +79,7 @@ async def _check_tasks() -> None:
         await has_begun
         _expect("the future that a task awaits", internals.waiter_of(task), endless)
         _expect("the callback that wakes a task", internals.is_attached(task))
+        _expect("the tasks that await a future", internals.awaiters_of(endless), [task])
         _expect("the frames of a task", [*map(name_of, frames_of(task))], ["outer", "inner"])
         _expect("the error that a task handles", handled_in(task), error)
 

@@ -405,7 +405,9 @@ class TaskActivation(Activation):
         if self._cancellation is None:
             self._cancellation = Cancellation(self, self._unread, (self._main, *self._tasks))
         task = task or asyncio.current_task()
-        self._cancellation.tell(task, is_main=task is self._main)
+        self._cancellation.told.add(task)
+        if task is not self._main:
+            self._cancellation.note_rules()  # before the records of the task's cleanup
 
     def _give(self, wait: Wait) -> None:
         self._caller = None
@@ -602,9 +604,8 @@ class TaskActivation(Activation):
             self._excused = self._excused or []
             self._excused += (call for call in calls if getcoroutinestate(call) == CORO_CREATED)
         self._wake()
-        error = internals.error_in(task)
-        if self._cancellation is not None and isinstance(error, Cancelled):
-            self._cancellation.ended(task, error, parent, branch)
+        if self._cancellation is not None and isinstance(internals.error_in(task), Cancelled):
+            self._cancellation.ended(task, parent, branch)
 
     def read_clock(self, task: Task, real_s: float, caller: FrameType) -> float:
         # A timeout that has passed cancels its task without a timer.

@@ -19,6 +19,7 @@ from ritornello.functions.core.waits import (
 )
 from ritornello.functions.definition import Definition
 from ritornello.functions.execution.clean_ups import may_catch, works_for_clean_up
+from ritornello.functions.execution.frames import handled_by_callers
 from ritornello.functions.execution.left_waits import leaves_runs, mark_handled
 from ritornello.functions.execution.tries import Tries
 from ritornello.functions.log import log
@@ -59,15 +60,16 @@ class Left(BaseException):
 class Task(Branch):
     """A task of a function, in an activation."""
 
-    __slots__ = ("activation", "has_operations", "is_unordered")
+    __slots__ = ("activation", "began_undoing", "has_operations", "is_unordered")
 
     def __init__(self, activation: Activation, parent: Task | None = None) -> None:
         super().__init__(parent)
         self.activation = activation
         self.has_operations = False
         self.is_unordered = False  # whether the task may have another number in a replay
+        self.began_undoing = parent is not None and parent.is_undoing()
         if parent is not None:
-            self.undoes = parent.is_undoing()
+            self.undoes = self.began_undoing
             self.is_aside = parent.is_aside or (self.undoes and parent.parent is None)
             self.is_unordered = parent.is_unordered
 
@@ -111,7 +113,9 @@ class Task(Branch):
 
         While the function handles any exception, its steps may be undoing others.
         """
-        return self.handles_error() or self.undoes
+        if self.handles_error() or self.began_undoing:
+            return True
+        return self.undoes and follows(handled_by_callers(), Cancelled)
 
     def handles_error(self) -> bool:
         """Whether the task is in an `except` block. If that is for `Cancelled`, sets `undoes`.

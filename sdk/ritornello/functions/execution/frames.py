@@ -8,7 +8,7 @@ import asyncio
 import gc
 import os
 import sys
-from collections.abc import Coroutine, Iterator, Mapping
+from collections.abc import Coroutine, Iterable, Iterator, Mapping
 from inspect import (
     CO_ASYNC_GENERATOR,
     CO_COROUTINE,
@@ -199,7 +199,16 @@ def handled_in(task: asyncio.Task[Any]) -> BaseException | None:
 
     `sys.exception` knows only the running task. But the error is the last referent of a coroutine.
     """
-    referents = (gc.get_referents(coroutine)[-1] for coroutine in reversed([*_coroutines_of(task)]))
+    return _first_handled(reversed([*_coroutines_of(task)]))
+
+
+def handled_by_callers() -> BaseException | None:
+    """Like `handled_in`, for the running task, in which `sys.exception` may miss the error."""
+    return _first_handled(filter(None, (frame.f_generator for frame in callers())))
+
+
+def _first_handled(coroutines: Iterable[object]) -> BaseException | None:
+    referents = (gc.get_referents(coroutine)[-1] for coroutine in coroutines)
     return next((referent for referent in referents if isinstance(referent, BaseException)), None)
 
 

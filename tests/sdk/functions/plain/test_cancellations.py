@@ -196,8 +196,15 @@ async def test_each_task_undoes_its_steps_before_the_run_ends(
     assert done == ["reserve a", "reserve b", "release a", "release b"]
 
 
-async def in_another_task(_, tasks):
-    await asyncio.create_task(asyncio.wait(tasks))
+def gather_quietly(tasks):
+    return asyncio.gather(*tasks, return_exceptions=True)
+
+
+def in_another_task(wait):
+    async def go(tasks):
+        await wait(tasks)
+
+    return lambda _, tasks: asyncio.create_task(go(tasks))
 
 
 async def in_two_waits(audit, tasks):
@@ -226,14 +233,16 @@ def after_their_end(wait):
 # None of these reads the results of its tasks.
 HIDING = {
     "wait": lambda _, tasks: asyncio.wait(tasks),
-    "gather": lambda _, tasks: asyncio.gather(*tasks, return_exceptions=True),
-    "wait in another task": in_another_task,
+    "gather": lambda _, tasks: gather_quietly(tasks),
+    "wait in another task": in_another_task(asyncio.wait),
+    "gather in another task": in_another_task(gather_quietly),
     "two waits": in_two_waits,
     "one by one": one_by_one,
-    "wait for a gather": lambda _, tasks: asyncio.wait([asyncio.gather(*tasks)]),
+    "wait for a gather": lambda _, tasks: asyncio.wait([gather_quietly(tasks)]),
+    "gather of shields": lambda _, tasks: gather_quietly(map(asyncio.shield, tasks)),
     "wait for shields": lambda _, tasks: asyncio.wait([*map(asyncio.shield, tasks)]),
     "late wait": after_their_end(asyncio.wait),
-    "late gather": after_their_end(lambda tasks: asyncio.gather(*tasks, return_exceptions=True)),
+    "late gather": after_their_end(gather_quietly),
 }
 
 
@@ -308,6 +317,65 @@ async def test_a_cleanup_can_wait_for_cancelled_tasks(app, ritornello_server, wa
         with pytest.raises(SessionNotFound):
             await run.result()
     assert done == ["release a", "release b", "refund"]
+
+
+@pytest.mark.parametrize("way", ["wait", "gather"])
+@pytest.mark.parametrize(("begun", "expected"), [("before", "refund"), ("inside", "release")])
+async def test_an_except_block_is_interrupted_only_by_its_own_tasks(
+    app, ritornello_server, way, begun, expected
+):
+    done = []
+
+    @app.function(max_attempts=1)
+    async def book() -> None:
+        tasks = [asyncio.create_task(app.receive("paid"))] if begun == "before" else []
+        try:
+            try:
+                int("declined")
+            except ValueError:
+                await HIDING[way](None, tasks or [asyncio.create_task(app.receive("corrected"))])
+                await app.step(done.append, "refund")
+        except Cancelled:
+            await app.step(done.append, "release")
+
+    async with ritornello_server.run(app) as running:
+        run = await book.start()
+        await running.advance(0)
+        await run.cancel()
+        with suppress(SessionNotFound):
+            await run.result()
+    assert done == [expected]
+
+
+@pytest.mark.parametrize("way", ["step", "wait", "new task"])
+async def test_a_cancellation_is_raised_again_after_its_except_block(app, ritornello_server, way):
+    done = []
+
+    async def helper():
+        try:
+            await app.receive("paid")
+        except Cancelled:
+            await app.step(done.append, "release")
+
+    async def ship():
+        await app.step(done.append, "ship")
+
+    @app.function(max_attempts=1)
+    async def book() -> None:
+        listener = asyncio.create_task(app.receive("never"))
+        await helper()
+        if way == "wait":
+            await asyncio.wait([listener])
+            done.append("waited")
+        await (asyncio.create_task(ship()) if way == "new task" else ship())
+
+    async with ritornello_server.run(app) as running:
+        run = await book.start()
+        await running.advance(0)
+        await run.cancel()
+        with pytest.raises(SessionNotFound):
+            await run.result()
+    assert done == ["release"]
 
 
 async def test_a_refund_in_an_except_block_is_not_interrupted(app, run_to_end):
