@@ -46,27 +46,38 @@ _KEYWORD = rf"(?<![\w?&])(?!(?<=['\"])\w*+ ?= ?{_QUOTE}[\s,)])\w*{_FIELD} ?= ?"
 _PAIR = rf"(?:\(|\[\[|\], ?\[)b?{_QUOTE}[\w-]{{0,64}}{_HEADER}{_QUOTE}, ?"
 # JavaScript and Go quote no key, but "token: '}'" is a parser's message. A multidict has lists.
 _KEY = rf"(?:(?:{_HEADER}|{_FIELD}){_QUOTE}|{_LOGIN_FIELD}) ?: ?\[?"
-_OPTION = rf"(?<![\w-])--(?!no-)[\w-]{{0,64}}{_FIELD}"
-_THEN = rf"(?:{_QUOTE}, ?| )"  # the next argument follows in a list, or after a space
-# A short option means a secret only to certain programs. The last of their names counts, to keep
-# the time linear.
-_ARGUMENT_OF = r"\b{0}(?:(?!\b{0}).)*?[ '\"]".format
-_ARGUMENT_OF_MYSQL = _ARGUMENT_OF("(?:mysql|mariadb)")
+_AFTER_ESCAPE = r"(?<=\\[nt])"  # a stored reason has `\n` instead of a line break
+_OPTION = rf"(?:(?<![\w-])|{_AFTER_ESCAPE})--(?!no-)[\w-]{{0,64}}{_FIELD}"
+_THEN = rf"(?:{_QUOTE},\s*+|[ \t]|\\t)"  # the next argument follows in a list, or after a space
+
+
+def _argument_of(program: str) -> str:
+    """The text from a program's name to the start of one of its arguments.
+
+    A short option means a secret only to certain programs. The last name counts, to keep the time
+    linear. A line continues after a backslash or a comma.
+    """
+    name = rf"(?:(?<!\w)|{_AFTER_ESCAPE})(?i:{program})"
+    return rf"{name}(?:(?!{name})(?:.|(?<=[\\,])\n))*?(?:[ \t'\"]|\\t)"
+
+
+_CURL_OPTION = r"(?:-[fgiIkLNOsSv]*+[uU]|--(?:user|proxy-user|oauth2-bearer|cookie)(?![\w-])=?)"
+_ARGUMENT_OF_MYSQL = _argument_of("mysql|mariadb")
 _SECRET_OPTIONS = (
     rf"{_OPTION}{_THEN}(?!-|(?:is|or|and|must|to|for|option)\s)",  # as in "--token is required"
-    rf"\bsshpass{_THEN}(?:{_QUOTE})?-p{_THEN}?",
-    rf"{_ARGUMENT_OF('curl')}(?:-[fikLsSv]*+u|--user(?![\w-])=?){_THEN}?",
-    rf"{_ARGUMENT_OF('redis-cli')}(?:-a|--pass){_THEN}",
+    rf"sshpass{_THEN}(?:{_QUOTE})?-p{_THEN}?",
+    rf"{_argument_of('curl|--next')}{_CURL_OPTION}(?!:|{_QUOTE}\s){_THEN}?",
+    rf"{_argument_of('redis-cli')}(?:-a|--pass){_THEN}",
     rf"{_ARGUMENT_OF_MYSQL}-p(?!{_QUOTE}[\s,\]])",
 )
-_UNTIL_QUOTE = r"(?:(?!\2)\\*+.)+"  # group 2 is the opening quote
+_QUOTE_IN_SHELL = rf"(?:{_QUOTE}){{5}}"  # `shlex` writes a quote within quotes as '"'"'
+_UNTIL_QUOTE = rf"(?:{_QUOTE_IN_SHELL}|(?!\2)\\*+.)+"  # group 2 is the opening quote
 _QUOTED_REST = rf"(?:(?<=:)({_QUOTE})(?![\s,\]]).*?\3)?"  # as in `-u app:'s 3'`
 # Each has its own pass, because one may begin within the match of another.
 _OPTION_VALUES = [
     re.compile(rf"({option}(?:b?({_QUOTE}))?)(?(2){_UNTIL_QUOTE}|[^\s'\"\\]+{_QUOTED_REST})")
     for option in _SECRET_OPTIONS
 ]
-_MYSQL_ARGUMENT = re.compile(rf"({_ARGUMENT_OF_MYSQL}(?<=, ')-p)[^']++(?='[,\]])")  # in a list
 # A connection string of libpq, MySQL, JDBC, ODBC or Azure
 _DSN_NAME = r"(?i:passw(?:or)?d[0-9]?|accountkey|[;_]pwd)="
 _VARIABLE = r"[A-Z]_(?:PASS|KEY)="
@@ -76,8 +87,15 @@ _SETTING = rf"(?:{_DSN_NAME}|(?:(?i:passphrase)|{_SERVICE_FIELD}|{_HEADER_END})=
 _SETTING_VALUE = re.compile(
     rf"({_SETTING}(?!=|b?{_QUOTE}|None(?![^\s,;)]))\{{?)((?<=\{{)[^}}]{{1,256}}|[^\s;\"]+)"
 )
-# In a list of arguments, its value ends only with the argument.
-_ARGUMENT = re.compile(rf"((?:\[|, )'[\w-]{{0,64}}{_SETTING})[^']++(?='[,\]])")
+# If an option and its value are in one pair of quotes, the value ends only with them.
+_ARGUMENTS = [
+    re.compile(rf"({before}({_QUOTE}){name}){_UNTIL_QUOTE}(?=\2(?:[,\]\s'\"]|$))")
+    for before, name in (
+        (r"(?:\[|, )", rf"[\w-]{{0,64}}{_SETTING}"),
+        (" ", rf"-[\w-]{{0,64}}{_SETTING}"),
+        (_ARGUMENT_OF_MYSQL, "-p"),
+    )
+]
 _NUMERIC_PASSWORD = re.compile(rf"({_LOGIN_FIELD}{_QUOTE} ?: ?)[0-9]+")
 # The value of a secret field or header, or a header value in a library's validation error
 _QUOTED_VALUE = re.compile(
@@ -85,7 +103,9 @@ _QUOTED_VALUE = re.compile(
     rf"b?({_QUOTE})){_UNTIL_QUOTE}"
 )
 # In lower case, "authorization: declined" is more often a sentence than a header.
-_HEADER_LINE = re.compile(rf"((?:Authorization|Cookie|{_HEADER_END}): )[^\r\n'\"]+")
+_HEADER_LINE = re.compile(
+    rf"((?:Authorization|Cookie|{_HEADER_END}): |(?<=-H)(?:Authorization|Cookie):)[^\r\n'\"]+"
+)
 _BEARER = re.compile(r"([Bb]earer )(?![a-z]{1,15}(?![\w~+/=-]))[\w.~+/=-]+")
 
 
@@ -96,13 +116,12 @@ def mask_credentials(text: str) -> str:
         text = _PASSWORD.sub(rf"\g<1>{MASK}", text)
         text = _GO_PASSWORD.sub(rf"\g<1>{MASK}", text)
     text = _PATH.sub(lambda path: path[1] + _LONG_WORD.sub(_mask_token, path[2]), text)
-    in_commands = (_MYSQL_ARGUMENT, *_OPTION_VALUES)
+    in_commands = (*_ARGUMENTS, *_OPTION_VALUES)
     for value in (_QUOTED_VALUE, _NUMERIC_PASSWORD, _HEADER_LINE, _BEARER, *in_commands):
         text = value.sub(rf"\g<1>{MASK}", text)
 
     if "=" not in text:
         return text
-    text = _ARGUMENT.sub(rf"\g<1>{MASK}", text)
     text = _SETTING_VALUE.sub(_mask_parameter, text)
     query = _QUERY.search(text)
     if query is None:
