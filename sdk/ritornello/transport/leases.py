@@ -58,15 +58,15 @@ class Leases:
         next_s = now_s if self._clock is None else now_s + _period_s(held.lease_s)
         self._next_s = min(self._next_s, next_s)
 
-    def ends_s(self, lease_s: float, deadline_ms: int | None) -> float:
+    def ends_s(self, held: Held, deadline_ms: int | None) -> float:
         """The earliest time at which the lease of a new session can expire."""
         # The session came over this connection, so its lease began after the connection was opened.
-        earliest_s = self._begun_s + lease_s
+        earliest_s = self._begun_s + held.lease_s
         if self._clock is None or deadline_ms is None:
             return earliest_s
         asked_s, clock_ms = self._clock
         ends_s = asked_s + (deadline_ms - clock_ms) / 1000 - _CLOCK_STEP_S
-        return min(max(earliest_s, ends_s), self._now() + lease_s)
+        return min(max(earliest_s, ends_s), held.since_s + held.lease_s)
 
     def beat(self) -> float:
         """Send a heartbeat if it is due. Returns when the next heartbeat is due."""

@@ -8,7 +8,7 @@ import asyncio
 from collections.abc import Callable
 from concurrent.futures import Executor, Future
 from contextvars import ContextVar
-from functools import partial
+from functools import cached_property, partial
 from typing import Any
 
 from ritornello.workers.hung_threads import HungThreads
@@ -48,8 +48,9 @@ class HandlerThreads:
 
     own: OwnThreads | None = None
 
-    def __init__(self) -> None:
-        self._jobs: set[Future[Any]] = set()
+    @cached_property
+    def _jobs(self) -> set[Future[Any]]:
+        return set()  # few attempts need it
 
     def start(
         self, run_in_executor: RunInExecutor, executor: Executor | None, call: Call, *args: object
