@@ -140,13 +140,15 @@ class Session(HeldSession):
             return  # the task was also cancelled for another reason
         if self._was_cancelled and isinstance(error, asyncio.CancelledError):
             raise self._core_held.over() from None  # even if the loss interrupted a verdict
+        if self._core_held.is_detached:  # its verdict follows the block
+            return
 
         # Only `task.cancel()` on this task is a request to stop. Any other CancelledError, such as
         # that of a future, is a failure.
         was_told_to_stop = not isinstance(error, asyncio.CancelledError) or (
             task is not None and task.cancelling() > self._cancelling
         )
-        if await self._leave(error, was_told_to_stop=was_told_to_stop):
+        if await self._end_without_verdict(error, was_told_to_stop=was_told_to_stop):
             self._warn()
 
     async def _undo_cancel(self, task: asyncio.Task[Any], error: BaseException | None) -> bool:

@@ -34,5 +34,7 @@ class Session(HeldSession):
         return self
 
     def __exit__(self, kind: object, error: BaseException | None, trace: object) -> None:
-        if run(self._leave(error)):
+        if self._core_held.is_detached:  # its verdict follows the block
+            return
+        if run(self._end_without_verdict(error)):
             self._warn()

@@ -62,6 +62,7 @@ class Slots:
         self._unstarted: set[Held] = set()
         self.waiting: OrderedDict[Held, Arrival] = OrderedDict()
         self.waiting_bytes = 0
+        self._has_had_partial = False  # only workers of functions get partial sessions
 
     @property
     def wanted(self) -> int:
@@ -119,6 +120,7 @@ class Slots:
 
             self.waiting[arrival.held] = arrival
             self.waiting_bytes += arrival.size_bytes
+            self._has_had_partial |= arrival.is_partial
             if self.on_waiting is not None:
                 self.on_waiting(arrival)
             elif len(self.waiting) > 1:
@@ -228,7 +230,7 @@ class Slots:
 
     @property
     def _is_next_partial(self) -> bool:
-        return next(iter(self.waiting.values())).is_partial
+        return self._has_had_partial and next(iter(self.waiting.values())).is_partial
 
     def _start_waiting(self) -> None:
         while self.waiting and len(self._busy) < self._count:
