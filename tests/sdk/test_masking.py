@@ -83,6 +83,8 @@ UUID = "123e4567-e89b-12d3-a456-426614174000"
         ("curl -u 'app:a'\"'\"'s3' h", "curl -u '***' h"),
         (repr("mysql '-pa'\"'\"'s3' shop \""), repr("mysql '-p***' shop \"")),
         ("Command 'PGPASSWORD=s3 psql' failed", "Command 'PGPASSWORD=*** psql' failed"),
+        ("curl --cookie a=1 -U b:s2 -u:s3 h", "curl --cookie *** -U *** -u*** h"),
+        (repr(["mysql", "-pa s3\\"]), "['mysql', '-p***']"),
         ("curl --user-agent a -uapp:s3 h", "curl --user-agent a -u*** h"),
         ("redis-cli --pass s3 ping", "redis-cli --pass *** ping"),
         ("mysqldump -h mysql -u root -p's3' shop", "mysqldump -h mysql -u root -p'***' shop"),

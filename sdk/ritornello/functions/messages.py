@@ -48,7 +48,7 @@ def receive(
     record = Record(task.count(), task.path, receive=" or ".join(accepted))
     # A wait for a message may never end. So it is shielded from a cancellation only if the task is
     # already undoing its steps because of that cancellation, or is in `finally`.
-    wait = Wait(For.MESSAGE, task, record, None, task.is_undoing() and task.undoes, accepted)
+    wait = Wait(For.MESSAGE, task, record, None, task.is_undoing_for_cancel(), accepted)
     wait.refuses = partial(_refuses, task.activation.inbox, kinds)
     return _receive(task, wait, timeout, kinds, has_one=isinstance(names, str))
 

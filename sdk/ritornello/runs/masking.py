@@ -61,12 +61,18 @@ def _argument_of(program: str) -> str:
     return rf"{name}(?:(?!{name})(?:.|(?<=[\\,])\n))*?(?:[ \t'\"]|\\t)"
 
 
-_CURL_OPTION = r"(?:-[fgiIkLNOsSv]*+[uU]|--(?:user|proxy-user|oauth2-bearer|cookie)(?![\w-])=?)"
+_ARGUMENT_OF_CURL = _argument_of("curl|--next")
+_CURL_OPTIONS = (
+    r"-[fgiIkLNOsSv]*+u|--user(?![\w-])",
+    r"-U|--proxy-user",
+    r"--oauth2-bearer",
+    r"--cookie(?!-)",
+)
 _ARGUMENT_OF_MYSQL = _argument_of("mysql|mariadb")
 _SECRET_OPTIONS = (
     rf"{_OPTION}{_THEN}(?!-|(?:is|or|and|must|to|for|option)\s)",  # as in "--token is required"
     rf"sshpass{_THEN}(?:{_QUOTE})?-p{_THEN}?",
-    rf"{_argument_of('curl|--next')}{_CURL_OPTION}(?!:|{_QUOTE}\s){_THEN}?",
+    *(rf"{_ARGUMENT_OF_CURL}(?:{name})(?!:\s|{_QUOTE}\s)=?{_THEN}?" for name in _CURL_OPTIONS),
     rf"{_argument_of('redis-cli')}(?:-a|--pass){_THEN}",
     rf"{_ARGUMENT_OF_MYSQL}-p(?!{_QUOTE}[\s,\]])",
 )
@@ -89,7 +95,7 @@ _SETTING_VALUE = re.compile(
 )
 # If an option and its value are in one pair of quotes, the value ends only with them.
 _ARGUMENTS = [
-    re.compile(rf"({before}({_QUOTE}){name}){_UNTIL_QUOTE}(?=\2(?:[,\]\s'\"]|$))")
+    re.compile(rf"({before}({_QUOTE}){name}){_UNTIL_QUOTE}\\*(?=\2(?:[,\]\s'\"]|$))")
     for before, name in (
         (r"(?:\[|, )", rf"[\w-]{{0,64}}{_SETTING}"),
         (" ", rf"-[\w-]{{0,64}}{_SETTING}"),

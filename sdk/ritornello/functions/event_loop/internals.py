@@ -7,7 +7,7 @@ new field there, and each new name to `EXPECTED_NAMES`.
 
 import asyncio
 import sys
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from contextvars import Context
 from functools import partial
 from types import FrameType
@@ -53,7 +53,7 @@ def waiter_of(task: Task) -> asyncio.Future[Any] | None:
 
 
 def awaiters_of(future: object) -> list[Task]:
-    """The tasks that wait for a future: directly, or with `gather`, `shield` or `wait`."""
+    """The tasks that await a future, or have passed it to `gather`, `shield` or `wait`."""
     return list(getattr(future, "_asyncio_awaited_by", None) or ())
 
 
@@ -207,6 +207,11 @@ def is_in_task_group(frame: FrameType) -> bool:
 def is_in_wait(frame: FrameType) -> bool:
     """Whether a frame is of `asyncio.wait` or its callback. These raise no errors of tasks."""
     return is_of_tasks(frame) and qualified_name_of(frame).partition(".")[0] == "_wait"
+
+
+def in_wait_of(task: Task) -> Collection[object]:
+    """The futures that a task waits for in `asyncio.wait`."""
+    return next((variables_of(frame)["fs"] for frame in frames_of(task) if is_in_wait(frame)), ())
 
 
 def is_in_gather(frame: FrameType) -> bool:

@@ -481,7 +481,7 @@ class TaskActivation(Activation):
             self.scheduler.drop(wait, self.clock_ms)
             raise
         task = cast("Task", wait.branch)
-        wait.is_spared = task.handles_error() and task.undoes
+        wait.is_spared = task.handles_error() and task.is_undoing_for_cancel()
 
     def awaitable(self, call: C, name: str) -> C:
         if self._left is not None and self._left[id(asyncio.current_task())] > 2 * _LEFT_MAX:

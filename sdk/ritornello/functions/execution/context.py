@@ -113,9 +113,14 @@ class Task(Branch):
 
         While the function handles any exception, its steps may be undoing others.
         """
-        if self.handles_error() or self.began_undoing:
-            return True
-        return self.undoes and follows(handled_by_callers(), Cancelled)
+        return self.handles_error() or self.is_undoing_for_cancel()
+
+    def is_undoing_for_cancel(self) -> bool:
+        """Whether the task is in `except Cancelled`, or began in an `except` block."""
+        self.handles_error()
+        if self.began_undoing or not self.undoes:
+            return self.began_undoing
+        return any(follows(error, Cancelled) for error in (sys.exception(), *handled_by_callers()))
 
     def handles_error(self) -> bool:
         """Whether the task is in an `except` block. If that is for `Cancelled`, sets `undoes`.

@@ -199,17 +199,17 @@ def handled_in(task: asyncio.Task[Any]) -> BaseException | None:
 
     `sys.exception` knows only the running task. But the error is the last referent of a coroutine.
     """
-    return _first_handled(reversed([*_coroutines_of(task)]))
+    return next(_handled_in(reversed([*_coroutines_of(task)])), None)
 
 
-def handled_by_callers() -> BaseException | None:
-    """Like `handled_in`, for the running task, in which `sys.exception` may miss the error."""
-    return _first_handled(filter(None, (frame.f_generator for frame in callers())))
+def handled_by_callers() -> Iterator[BaseException]:
+    """All such errors of the running task, in which `sys.exception` may miss them."""
+    return _handled_in(filter(None, [frame.f_generator for frame in callers()]))
 
 
-def _first_handled(coroutines: Iterable[object]) -> BaseException | None:
+def _handled_in(coroutines: Iterable[object]) -> Iterator[BaseException]:
     referents = (gc.get_referents(coroutine)[-1] for coroutine in coroutines)
-    return next((referent for referent in referents if isinstance(referent, BaseException)), None)
+    return (referent for referent in referents if isinstance(referent, BaseException))
 
 
 def _coroutines_of(task: asyncio.Task[Any]) -> Iterator[Any]:

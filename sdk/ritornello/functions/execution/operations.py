@@ -384,7 +384,9 @@ async def await_runs(
     record = Record(n, task.path, step, args.checksums, None, *args[1:4], cluster=awaited.cluster)
 
     # A child may be what undoes steps after an error. But a deadline must end the wait for it.
-    is_spared = task.is_undoing() and (task.undoes or activation.deadline_ms is None)
+    is_spared = (
+        task.is_undoing() if activation.deadline_ms is None else task.is_undoing_for_cancel()
+    )
 
     text = awaited.text
     if text and awaited.cluster:  # ids repeat between clusters

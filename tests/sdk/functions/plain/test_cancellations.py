@@ -347,7 +347,7 @@ async def test_an_except_block_is_interrupted_only_by_its_own_tasks(
     assert done == [expected]
 
 
-@pytest.mark.parametrize("way", ["step", "wait", "new task"])
+@pytest.mark.parametrize("way", ["step", "wait", "new task", "other error"])
 async def test_a_cancellation_is_raised_again_after_its_except_block(app, ritornello_server, way):
     done = []
 
@@ -367,6 +367,11 @@ async def test_a_cancellation_is_raised_again_after_its_except_block(app, ritorn
         if way == "wait":
             await asyncio.wait([listener])
             done.append("waited")
+        if way == "other error":
+            try:
+                int("declined")
+            except ValueError:
+                await app.receive("corrected")
         await (asyncio.create_task(ship()) if way == "new task" else ship())
 
     async with ritornello_server.run(app) as running:
@@ -376,6 +381,26 @@ async def test_a_cancellation_is_raised_again_after_its_except_block(app, ritorn
         with pytest.raises(SessionNotFound):
             await run.result()
     assert done == ["release"]
+
+
+async def test_a_gather_does_not_raise_the_cancellation_of_other_tasks(app, ritornello_server):
+    async def pay():
+        try:
+            return await app.receive("paid")
+        except Cancelled:
+            await app.sleep("1m")
+            return "refunded"
+
+    @app.function
+    async def book() -> list[str]:
+        gather_quietly([app.receive("never")])
+        return await asyncio.gather(pay())
+
+    async with ritornello_server.run(app) as running:
+        run = await book.start()
+        await running.advance(0)
+        await run.cancel()
+        assert await run.result() == ["refunded"]
 
 
 async def test_a_refund_in_an_except_block_is_not_interrupted(app, run_to_end):
