@@ -3,6 +3,7 @@
 Each system has three nodes and one client process. They all run at the same time, and are loaded in
 turns, in short bursts. A speedup is the median ratio of bursts from the same round, with its
 standard error. Above 1, Ritornello is faster. docs/performance.md says what each system guarantees.
+The error is that of one start of the nodes, so repeat a run before you trust a small difference.
 
 Against the hand-written loops for Redis and NATS, Ritornello runs a bare `Worker`. With prefetch,
 the loops appear twice: they fetch their concurrency, or as many jobs as Ritornello prefetches.
