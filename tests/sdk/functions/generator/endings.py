@@ -7,7 +7,7 @@ their runs end:
 - A cancelled run ends, even if it waits for ever. It has released each seat that it has reserved.
 - No `asyncio.wait` hides a cancellation.
 - Each `finally` block, and each exit of a context manager, has run to its end.
-- No child of a cancelled run continues, except those that a cleanup has started.
+- A child of a cancelled run continues only if a cleanup has started it.
 - A start with the key of a cancelled child starts a new run.
 - No recorded step is done again, and no attempt fails without a failed step.
 """

@@ -230,7 +230,7 @@ def after_their_end(wait):
     return go
 
 
-# None of these reads the results of its tasks.
+# These waits ignore the results of their tasks.
 HIDING = {
     "wait": lambda _, tasks: asyncio.wait(tasks),
     "gather": lambda _, tasks: gather_quietly(tasks),
