@@ -7,7 +7,7 @@ new field there, and each new name to `EXPECTED_NAMES`.
 
 import asyncio
 import sys
-from collections.abc import Collection, Sequence
+from collections.abc import Collection, Generator, Sequence
 from contextvars import Context
 from functools import partial
 from types import FrameType
@@ -30,7 +30,8 @@ EXPECTED_NAMES = {
     "tasks.as_completed": {"fs", "_AsCompletedIterator"},
     "tasks._AsCompletedIterator.__init__": {"ensure_future"},  # see `_HELPERS`
     "tasks.ensure_future": {"create_task"},
-    "tasks.gather": {"done", "add_done_callback", "future_add_to_awaited_by"},
+    "tasks.gather": {"outer"},
+    "tasks.shield": {"outer"},
     "tasks.sleep": {"call_later", "futures", "_set_result_unless_cancelled"},
     "tasks.wait": {"_wait"},
     "tasks._wait": {"fs", "add_done_callback", "call_later", "_on_completion", "_release_waiter"},
@@ -118,6 +119,21 @@ def raise_after(task: Task, error: BaseException, *, if_cancelled: bool) -> None
 
     future, wake, context = _detach(task)
     future.add_done_callback(go_on, context=context)
+
+
+def await_through_wait(future: Any) -> None:  # noqa: ANN401 - any future
+    """Let the `await` of a finished `gather` use `asyncio.wait`, in which it can get an error."""
+    if gathered_by(future):
+        future.__class__ = _FinishedGather
+
+
+class _FinishedGather(vars(asyncio.tasks)["_GatheringFuture"]):  # type: ignore[misc]
+    def __await__(self) -> Generator[Any, None, Any]:
+        return self._wait().__await__()
+
+    async def _wait(self) -> Any:  # noqa: ANN401 - any results
+        await asyncio.wait([self])
+        return self.result()
 
 
 def _detach(task: Task) -> tuple[asyncio.Future[Any], Any, Context]:
@@ -214,8 +230,10 @@ def in_wait_of(task: Task) -> Collection[object]:
     return next((variables_of(frame)["fs"] for frame in frames_of(task) if is_in_wait(frame)), ())
 
 
-def is_in_gather(frame: FrameType) -> bool:
-    return is_of_tasks(frame) and name_of(frame) == "gather"
+def outer_future_in(frame: FrameType) -> asyncio.Future[Any] | None:
+    """The future of a `gather` or shield, if the frame is of the callback that completes it."""
+    is_of_wrapper = qualified_name_of(frame).startswith(("gather.", "shield."))
+    return variables_of(frame).get("outer") if is_of_wrapper and is_of_tasks(frame) else None
 
 
 def is_of_tasks(frame: FrameType) -> bool:

@@ -40,7 +40,7 @@ def _check_names() -> None:
         # Skip a function that a tracer or a mock has replaced.
         if getattr(function, "__globals__", {}).get("__name__", "").startswith("asyncio."):
             code = function.__code__
-            missing = expected - {*code.co_varnames, *code.co_names}
+            missing = expected - {*code.co_varnames, *code.co_cellvars, *code.co_names}
             _expect(f"{', '.join(sorted(missing))} in asyncio.{name}", not missing)
 
 

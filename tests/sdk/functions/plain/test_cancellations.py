@@ -2,6 +2,7 @@
 
 import asyncio
 from contextlib import asynccontextmanager, contextmanager, suppress
+from itertools import product
 
 import anyio
 import pytest
@@ -280,6 +281,71 @@ async def test_a_wait_does_not_hide_the_cancellation_of_its_tasks(app, ritornell
     assert done == ["release the seat", "refund"]
 
 
+WRAPPERS = {
+    "gather": asyncio.gather,
+    "quiet": lambda *futures: gather_quietly(futures),
+    "shield": lambda future, *_: asyncio.shield(future),
+}
+LATE_WAITS = {
+    "await": lambda future: future,
+    "wait": lambda future: asyncio.wait([future]),
+    "gather": lambda future: gather_quietly([future]),
+}
+
+
+@pytest.mark.parametrize("wrappers", [*WRAPPERS, *map(" ".join, product(WRAPPERS, repeat=2))])
+@pytest.mark.parametrize("way", LATE_WAITS)
+@pytest.mark.parametrize("ended_tasks", [1, 2])
+async def test_a_late_wait_for_wrapped_tasks_raises_only_outside_a_cleanup(
+    app, ritornello_server, wrappers, way, ended_tasks
+):
+    done = []
+    # The await of a finished shield cannot be seen. It returns the errors as results.
+    returns = (wrappers, way, ended_tasks) == ("quiet shield", "await", 2)
+
+    async def audit():
+        await app.step.options(always=True)(str, "audit")
+
+    async def listen(undo_steps):
+        try:
+            await app.receive("paid")
+        finally:
+            for _ in range(undo_steps):
+                await audit()
+
+    @app.function(max_attempts=1)
+    async def book() -> None:
+        tasks = [asyncio.create_task(listen(undo_steps)) for undo_steps in (0, 8)]
+        futures = tasks
+        for name in wrappers.split():
+            futures = [WRAPPERS[name](*futures)]
+
+        with suppress(Cancelled):
+            await asyncio.Event().wait()
+        while not all(task.done() for task in tasks[:ended_tasks]):
+            await audit()
+        await audit()
+
+        try:
+            await LATE_WAITS[way](*futures)
+        except Cancelled:
+            if way != "await" or wrappers.endswith("quiet"):
+                await LATE_WAITS[way](*futures)
+            await app.sleep("1m")  # the rest is a replay
+            await app.step(done.append, "release")
+            raise
+        done.append("returned")
+        await app.step(done.append, "confirm")
+
+    async with ritornello_server.run(app) as running:
+        run = await book.start()
+        await running.advance(0)
+        await run.cancel()
+        with pytest.raises(SessionNotFound):
+            await run.result()
+    assert done == ["returned" if returns else "release"]
+
+
 @pytest.mark.parametrize("way", ["wait", "gather"])
 @pytest.mark.parametrize("block", ["except", "finally"])
 async def test_a_cleanup_can_wait_for_cancelled_tasks(app, ritornello_server, way, block):
@@ -373,6 +439,27 @@ async def test_a_cancellation_is_raised_again_after_its_except_block(app, ritorn
             except ValueError:
                 await app.receive("corrected")
         await (asyncio.create_task(ship()) if way == "new task" else ship())
+
+    async with ritornello_server.run(app) as running:
+        run = await book.start()
+        await running.advance(0)
+        await run.cancel()
+        with pytest.raises(SessionNotFound):
+            await run.result()
+    assert done == ["release"]
+
+
+async def test_a_cleanup_can_await_the_gather_that_was_interrupted(app, ritornello_server):
+    done = []
+
+    @app.function(max_attempts=1)
+    async def book() -> None:
+        replies = gather_quietly([app.receive("paid"), app.receive("signed")])
+        try:
+            await replies
+        finally:
+            await replies
+            await app.step(done.append, "release")
 
     async with ritornello_server.run(app) as running:
         run = await book.start()
