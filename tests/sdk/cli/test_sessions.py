@@ -308,6 +308,7 @@ def test_ctrl_c_finishes_only_the_current_changes(
         with client.new(theme) as session:
             session.park()
     monkeypatch.setattr("ritornello.sessions.bulk._BATCH", 10)
+    monkeypatch.setattr("ritornello.cli.selection._FINISH_S", 60)
     change, pages = Client._ask_all, itertools.count(1)
 
     def interrupted(self: Client, changes: Any, **options: Any) -> Any:
@@ -323,6 +324,25 @@ def test_ctrl_c_finishes_only_the_current_changes(
     assert 0 < left < 40
     assert (result.status, result.out.split()[:3]) == (130, [f"{40 - left}", "of", "40"])
     assert "more may have been" not in result.errors
+
+
+@pytest.mark.usefixtures("is_interrupted")
+def test_ctrl_c_does_not_wait_for_a_node_that_hangs(shell, client, theme, monkeypatch):
+    with client.new(theme) as session:
+        session.park()
+    monkeypatch.setattr("ritornello.cli.selection._FINISH_S", 0.1)
+    has_exited = threading.Event()
+
+    async def hanging(*_: Any, **__: Any) -> Any:
+        os.kill(os.getpid(), signal.SIGINT)
+        has_exited.wait(60)
+        return []
+
+    monkeypatch.setattr(Client, "_ask_all", hanging)
+    result = shell("sessions", "unpark", "--parked", theme)
+    has_exited.set()
+    assert (result.status, result.out.split()[:3]) == (130, ["0", "of", "1"])
+    assert "more may have been unparked" in result.errors
 
 
 def test_a_count_that_may_be_too_low_is_noted(shell, client, theme, monkeypatch):
