@@ -7,9 +7,9 @@ new field there, and each new name to `EXPECTED_NAMES`.
 
 import asyncio
 import sys
-from collections.abc import Collection, Generator, Sequence
+from collections.abc import Collection, Sequence
 from contextvars import Context
-from functools import partial
+from functools import cache, partial
 from types import FrameType
 from typing import Any
 
@@ -102,6 +102,12 @@ def raise_in(task: Task, error: BaseException) -> None:
         asyncio._enter_task(loop, running)
 
 
+def raise_soon(task: Task, error: BaseException) -> None:
+    """Raise an error where a task waits. The future that it awaits is not cancelled."""
+    future, wake, context = _detach(task)
+    task.get_loop().call_soon(_wake_with, wake, error, future, context=context)
+
+
 def raise_after(task: Task, error: BaseException, *, if_cancelled: bool) -> None:
     """Raise an error in a task when its wait ends.
 
@@ -124,16 +130,16 @@ def raise_after(task: Task, error: BaseException, *, if_cancelled: bool) -> None
 def await_through_wait(future: Any) -> None:  # noqa: ANN401 - any future
     """Let the `await` of a finished `gather` use `asyncio.wait`, in which it can get an error."""
     if gathered_by(future):
-        future.__class__ = _FinishedGather
+        future.__class__ = _with_wait(future.__class__)
 
 
-class _FinishedGather(vars(asyncio.tasks)["_GatheringFuture"]):  # type: ignore[misc]
-    def __await__(self) -> Generator[Any, None, Any]:
-        return self._wait().__await__()
+@cache
+def _with_wait(kind: type) -> type:
+    async def wait(future: asyncio.Future[Any]) -> Any:  # noqa: ANN401 - any results
+        await asyncio.wait([future])
+        return future.result()
 
-    async def _wait(self) -> Any:  # noqa: ANN401 - any results
-        await asyncio.wait([self])
-        return self.result()
+    return type(kind.__name__, (kind,), {"__await__": lambda future: wait(future).__await__()})
 
 
 def _detach(task: Task) -> tuple[asyncio.Future[Any], Any, Context]:

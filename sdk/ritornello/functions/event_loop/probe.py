@@ -9,10 +9,11 @@ import platform
 from asyncio.tasks import Task, gather, shield  # imported early: a test may mock them later
 from collections.abc import AsyncGenerator
 from functools import reduce
+from typing import Any
 
 from ritornello.errors import RitornelloError
 from ritornello.functions.event_loop import internals
-from ritornello.functions.execution.frames import frames_of, handled_in, name_of
+from ritornello.functions.execution.frames import caller, frames_of, handled_in, name_of
 
 
 async def check_python() -> None:
@@ -45,10 +46,16 @@ def _check_names() -> None:
 
 
 def _check_futures() -> None:
-    future = asyncio.get_running_loop().create_future()
+    future: Any = asyncio.get_running_loop().create_future()
     _expect("the futures of a gather", [*internals.gathered_by(gather(future))], [future])
     _expect("the callback of a shield", internals.is_shield(shield(future)))
     future.set_result(None)
+
+    outer: set[object] = set()
+    future.cancelled = lambda: outer.add(internals.outer_future_in(caller()))
+    _expect("the gather around a future", {gather(future)}, outer)
+    del future.cancelled
+
     if make_eager := getattr(asyncio, "create_eager_task_factory", None):
         _expect("the code of an eager task factory", internals.is_eager(make_eager(Task)))
 
