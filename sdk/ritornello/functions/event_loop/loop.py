@@ -10,6 +10,7 @@ from collections.abc import Callable, Coroutine
 from contextvars import Context
 from typing import TYPE_CHECKING, Any, cast
 
+from ritornello.functions.core.interruptions import Cancelled
 from ritornello.functions.event_loop import internals
 from ritornello.functions.execution.context import Task, current
 from ritornello.functions.execution.frames import (
@@ -20,7 +21,15 @@ from ritornello.sessions.bridge import running_loop
 if TYPE_CHECKING:
     from ritornello.functions.event_loop.tasks import TaskActivation
 
-_METHODS = ("call_at", "call_later", "create_task", "get_task_factory", "run_in_executor", "time")
+_METHODS = (
+    "call_at",
+    "call_exception_handler",
+    "call_later",
+    "create_task",
+    "get_task_factory",
+    "run_in_executor",
+    "time",
+)
 _SPINS = 1_000  # rounds of the event loop after which a task is taken to poll with `sleep(0)`
 
 Callback = Callable[..., object]
@@ -49,6 +58,7 @@ class WatchedLoop:
         self._call_soon = loop.call_soon
         self._call_later = loop.call_later
         self._call_at = loop.call_at
+        self._call_exception_handler = loop.call_exception_handler
         self._create_task = loop.create_task
         self._get_task_factory = loop.get_task_factory
         self._run_in_executor = loop.run_in_executor
@@ -127,6 +137,15 @@ class WatchedLoop:
             return job
         return _activation(task).start_thread(task, asyncio.ensure_future(job))
 
+    def call_exception_handler(self, context: dict[str, Any]) -> None:
+        """A cancelled or suspended function may leave a `gather` unread. That is no error."""
+        error = context.get("exception")
+        is_interruption = isinstance(error, Cancelled) or (
+            isinstance(error, asyncio.CancelledError) and _is_of_function(context.get("future"))
+        )
+        if not (is_interruption and "future" in context):
+            self._call_exception_handler(context)
+
     async def rest(self, activation: TaskActivation) -> None:
         """Return when the function has no callback left. The loop calls them in order."""
         self._resting += 1
@@ -147,6 +166,13 @@ class WatchedLoop:
         if task is not None:
             _activation(task).is_stirred = True
         return self._call_soon(callback, *args, context=context)
+
+
+def _is_of_function(future: object) -> bool:
+    """Whether a future is a task of a function, or a `gather` with such a task."""
+    if isinstance(future, asyncio.Task):
+        return future.get_context().get(current) is not None
+    return any(map(_is_of_function, internals.gathered_by(future)))
 
 
 def _activation(task: Task) -> TaskActivation:

@@ -353,6 +353,10 @@ class TaskActivation(Activation):
             [] if self._main is None else [frames_of(task) for task in (self._main, *self._tasks)]
         )
 
+    def awaiting_frames(self) -> Iterable[FrameType]:
+        awaits = self._main and internals.waiter_of(self._main) is asyncio.current_task()
+        return self.main_frames() if awaits else ()
+
     def main_frames(self) -> Iterable[FrameType]:
         if self._is_simple or self._main is None or self._main is asyncio.current_task():
             return ()

@@ -267,7 +267,7 @@ def event_of(activation: Activation, wait: Wait) -> Record:
 
 def _warn_if_clean_up(activation: Activation, operation: Record) -> None:
     """Warn if an operation in a cleanup raises `Cancelled`, as in a loop around `finally`."""
-    frame = next(filter(cleans_up, chain(callers(), *activation.frames()[:1])), None)
+    frame = next(filter(cleans_up, chain(callers(), activation.awaiting_frames())), None)
     if frame is not None:
         log.warning(
             _SKIPPED,

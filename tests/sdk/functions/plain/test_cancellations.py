@@ -1,6 +1,8 @@
 """A cancellation reaches the function wherever it waits, and no clean-up is skipped in silence."""
 
 import asyncio
+import gc
+import logging
 from contextlib import asynccontextmanager, contextmanager, suppress
 from itertools import product
 
@@ -468,6 +470,103 @@ async def test_a_cleanup_can_await_the_gather_that_was_interrupted(app, ritornel
         with pytest.raises(SessionNotFound):
             await run.result()
     assert done == ["release"]
+
+
+@pytest.mark.parametrize("depth", [1, 2])
+async def test_a_gather_raises_before_its_other_tasks_have_cleaned_up(
+    app, ritornello_server, depth
+):
+    done = []
+
+    async def seat():
+        try:
+            await app.receive("signed")
+        finally:
+            await app.sleep("1h")
+            await app.step(done.append, "release")
+
+    @app.function(max_attempts=1)
+    async def book() -> None:
+        try:
+            async with asyncio.timeout(1800):
+                replies = gather_quietly([app.receive("paid"), seat()])
+                await (replies if depth == 1 else gather_quietly([replies]))
+        except Cancelled:
+            await app.step(done.append, "refund")
+            raise
+
+    async with ritornello_server.run(app) as running:
+        run = await book.start()
+        await running.advance(0)
+        await run.cancel()
+        with pytest.raises(SessionNotFound):
+            await run.result()
+    assert done == ["refund", "release"]
+
+
+async def test_a_gather_keeps_its_error_from_before_the_cancellation(app, ritornello_server):
+    async def decline():
+        raise ValueError("declined")
+
+    @app.function(max_attempts=1)
+    async def book() -> str:
+        replies = asyncio.gather(decline(), listener := asyncio.create_task(app.receive("paid")))
+        with suppress(Cancelled):
+            await listener
+        try:
+            await replies
+        except ValueError as error:
+            return str(error)
+
+    async with ritornello_server.run(app) as running:
+        run = await book.start()
+        await running.advance(0)
+        await run.cancel()
+        assert await run.result() == "declined"
+
+
+@pytest.mark.parametrize("is_early", [False, True])
+async def test_a_cancelled_gather_beside_a_cleanup_logs_nothing(
+    app, ritornello_server, caplog, is_early
+):
+    @app.function
+    async def book() -> None:
+        try:
+            sleeps = asyncio.gather(app.sleep("1d"), app.sleep("1d"))
+            if is_early:
+                await app.sleep("2d")
+            await sleeps
+        finally:
+            await app.step(str, "release")
+
+    async with ritornello_server.run(app) as running:
+        run = await book.start()
+        await running.advance("1h")
+        await run.cancel()
+        with pytest.raises(SessionNotFound):
+            await run.result()
+    gc.collect()
+    assert [record.message for record in caplog.records if record.levelno >= logging.WARNING] == []
+
+
+async def test_a_cleanup_that_awaits_a_cancelled_task_gets_a_warning(
+    app, ritornello_server, caplog
+):
+    @app.function
+    async def book() -> None:
+        audit = asyncio.create_task(app.sleep("1d"))
+        try:
+            await app.sleep("1m")
+        finally:
+            await audit
+
+    async with ritornello_server.run(app) as running:
+        run = await book.start()
+        await running.advance("1h")
+        await run.cancel()
+        with pytest.raises(SessionNotFound):
+            await run.result()
+    assert "raises Cancelled in a clean-up" in caplog.text
 
 
 async def test_a_gather_does_not_raise_the_cancellation_of_other_tasks(app, ritornello_server):
