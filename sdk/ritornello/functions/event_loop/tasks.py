@@ -608,7 +608,7 @@ class TaskActivation(Activation):
             self._excused = self._excused or []
             self._excused += (call for call in calls if getcoroutinestate(call) == CORO_CREATED)
         self._wake()
-        if self._cancellation is not None and isinstance(internals.error_in(task), Cancelled):
+        if self._cancellation is not None:
             self._cancellation.ended(task, parent, branch)
 
     def read_clock(self, task: Task, real_s: float, caller: FrameType) -> float:

@@ -504,6 +504,47 @@ async def test_a_gather_raises_before_its_other_tasks_have_cleaned_up(
     assert done == ["refund", "release"]
 
 
+JOINS = {
+    "plain gather": lambda _, tasks: asyncio.gather(*tasks),
+    **{way: HIDING[way] for way in ("gather", "wait", "gather of shields", "wait for a gather")},
+}
+
+
+@pytest.mark.parametrize("way", JOINS)
+@pytest.mark.parametrize("failure", ["step", "final step", "raise", "caught"])
+async def test_a_failed_cleanup_in_a_task_parks_the_run(app, ritornello_server, way, failure):
+    def refund():
+        raise (LookupError if failure == "final step" else ConnectionError)("no refund")
+
+    async def pay():
+        try:
+            await app.receive("paid")
+        finally:
+            await app.sleep("1m")
+            if "step" in failure:
+                await app.step(refund)
+            else:
+                refund()
+
+    @app.function(max_attempts=2, final=LookupError)
+    async def book() -> None:
+        tasks = [asyncio.create_task(app.receive("signed")), asyncio.create_task(pay())]
+        try:
+            await JOINS[way](None, tasks)
+        finally:
+            if failure == "caught":
+                with suppress(ConnectionError):
+                    await tasks[1]
+
+    async with ritornello_server.run(app) as running:
+        run = await book.start()
+        await running.advance(0)
+        await run.cancel()
+        expected = (SessionNotFound, "cancelled") if failure == "caught" else (RunParked, "refund")
+        with pytest.raises(expected[0], match=expected[1]):
+            await run.result()
+
+
 async def test_a_gather_keeps_its_error_from_before_the_cancellation(app, ritornello_server):
     async def decline():
         raise ValueError("declined")
@@ -529,6 +570,9 @@ async def test_a_gather_keeps_its_error_from_before_the_cancellation(app, ritorn
 async def test_a_cancelled_gather_beside_a_cleanup_logs_nothing(
     app, ritornello_server, caplog, is_early
 ):
+    gc.collect()  # the tasks of earlier tests may log their errors
+    caplog.clear()
+
     @app.function
     async def book() -> None:
         try:
