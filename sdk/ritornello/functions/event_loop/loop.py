@@ -138,7 +138,7 @@ class WatchedLoop:
         return _activation(task).start_thread(task, asyncio.ensure_future(job))
 
     def call_exception_handler(self, context: dict[str, Any]) -> None:
-        """A cancelled or suspended function may leave a `gather` unread. That is no error."""
+        """Do not log a future whose only error is its function's cancellation or suspension."""
         error = context.get("exception")
         is_interruption = isinstance(error, Cancelled) or (
             isinstance(error, asyncio.CancelledError) and _is_of_function(context.get("future"))

@@ -512,7 +512,10 @@ JOINS = {
 
 @pytest.mark.parametrize("way", JOINS)
 @pytest.mark.parametrize("failure", ["step", "final step", "raise", "caught"])
-async def test_a_failed_cleanup_in_a_task_parks_the_run(app, ritornello_server, way, failure):
+@pytest.mark.parametrize("returns", [False, True])
+async def test_a_failed_cleanup_in_a_task_parks_the_run(
+    app, ritornello_server, way, failure, returns
+):
     def refund():
         raise (LookupError if failure == "final step" else ConnectionError)("no refund")
 
@@ -531,6 +534,9 @@ async def test_a_failed_cleanup_in_a_task_parks_the_run(app, ritornello_server, 
         tasks = [asyncio.create_task(app.receive("signed")), asyncio.create_task(pay())]
         try:
             await JOINS[way](None, tasks)
+        except Cancelled:
+            if not returns or failure == "caught":
+                raise
         finally:
             if failure == "caught":
                 with suppress(ConnectionError):
