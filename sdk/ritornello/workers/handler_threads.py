@@ -5,6 +5,8 @@ calls before it frees its key and its group's slot.
 """
 
 import asyncio
+import gc
+import sys
 from collections.abc import Callable
 from concurrent.futures import Executor, Future
 from contextvars import ContextVar
@@ -100,9 +102,15 @@ def watch_executors(loop: asyncio.AbstractEventLoop) -> None:
 
 def _default_interpreter_pool(loop: asyncio.AbstractEventLoop) -> Executor | None:
     """A mirrored future cannot enter another interpreter, so calls go to such a pool directly."""
-    default = getattr(loop, "_default_executor", None)  # uvloop hides it
-    is_pool = any(base.__name__ == "InterpreterPoolExecutor" for base in type(default).__mro__)
-    return default if is_pool else None
+    module = sys.modules.get("concurrent.futures.interpreter")  # loaded on first use
+    if module is None:
+        return None
+
+    # uvloop has no attribute for its default executor, and refers to no other executor.
+    has_attribute = isinstance(loop, asyncio.BaseEventLoop)
+    held = [vars(loop)["_default_executor"]] if has_attribute else gc.get_referents(loop)
+    pools = (value for value in held if isinstance(value, module.InterpreterPoolExecutor))
+    return next(pools, None)
 
 
 def _call_unless_cancelled(job: Future[object], call: Call, *args: object) -> object:

@@ -7,6 +7,7 @@ from contextlib import contextmanager
 from urllib.request import Request, urlopen
 
 import pytest
+import uvloop
 
 import ritornello.sync
 from ritornello import Finish, Hooks, Park, Remove, Store
@@ -118,7 +119,8 @@ async def test_threads_that_hang_after_a_timeout_delay_no_other_session(ritornel
 
 
 @pytest.mark.live
-def test_the_default_executor_may_be_a_pool_of_interpreters(ritornello_server):
+@pytest.mark.parametrize("make_loop", [asyncio.SelectorEventLoop, uvloop.new_event_loop])
+def test_the_default_executor_may_be_a_pool_of_interpreters(ritornello_server, make_loop):
     app = ritornello.App()
 
     @app.handler("powers", max_attempts=1, keep="1h")
@@ -131,7 +133,7 @@ def test_the_default_executor_may_be_a_pool_of_interpreters(ritornello_server):
             asyncio.get_running_loop().set_default_executor(pool)
             return await (await power.new(2)).result()
 
-    assert asyncio.run(main(), loop_factory=asyncio.SelectorEventLoop) == 8
+    assert asyncio.run(main(), loop_factory=make_loop) == 8
 
 
 def test_hooks_may_use_the_name_handling_until_the_app_has_handlers(app):
