@@ -29,6 +29,7 @@ from ritornello.functions.event_loop.blocked import Blocked, blocked_from, outsi
 from ritornello.functions.event_loop.cancelling import Cancellation
 from ritornello.functions.event_loop.loop import Coro, WatchedLoop
 from ritornello.functions.event_loop.step_context import in_context
+from ritornello.functions.event_loop.stuck_gathers import watch_gathers
 from ritornello.functions.event_loop.thread_steps import (
     THREADS_PER_RUN,
     InThread,
@@ -258,6 +259,7 @@ class TaskActivation(Activation):
                 wait.future.cancel()
         self._waiting.clear()
 
+        watch_gathers((main, *self._tasks))
         steps = [*self._steps.values()]
         for task in dict.fromkeys((main, *steps, *stranded)):
             task.cancel()

@@ -1,8 +1,8 @@
 """Finds the errors that have ended tasks, and that the function has not read.
 
 asyncio has a flag for that. But `Task.cancel` clears it, and so does `asyncio.wait` when it looks
-for the first exception. After these, an error is read once it is raised again, or once the
-function itself calls `exception`.
+for the first exception. A `gather` clears it too, which must not hide a failed cleanup. After
+these, an error is read once it is raised again, or once the function itself calls `exception`.
 """
 
 import asyncio
@@ -11,6 +11,7 @@ from functools import partial
 from types import TracebackType
 from typing import Any, NamedTuple
 
+from ritornello.functions.core.interruptions import Cancelled, follows
 from ritornello.functions.event_loop import internals
 from ritornello.functions.execution.frames import (
     caller,
@@ -53,6 +54,8 @@ class Unread:
         skimmed = self._tasks.get(task)
         if internals.is_in_wait(frame):
             self._skim(task, is_cancelled=skimmed is not None and skimmed.is_cancelled)
+        elif internals.is_of_tasks(frame) and failed_cleanup_in(internals.error_in(task)):
+            self._skim(task, is_cancelled=True)
         # After `cancel`, a `gather` only waits for the end of the tasks.
         elif skimmed is not None and not (internals.is_of_tasks(frame) and skimmed.is_cancelled):
             self._tasks[task] = None
@@ -75,3 +78,10 @@ class Unread:
                 map(id, causes_of(error))
             ):
                 yield task, error
+
+
+def failed_cleanup_in(error: BaseException | None) -> Exception | None:
+    """The error itself if it was raised during a cancellation, or such an error in its group."""
+    if isinstance(error, BaseExceptionGroup):
+        return next(filter(None, map(failed_cleanup_in, error.exceptions)), None)
+    return error if isinstance(error, Exception) and follows(error, Cancelled) else None

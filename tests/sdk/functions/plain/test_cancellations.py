@@ -3,7 +3,7 @@
 import asyncio
 import gc
 import logging
-from contextlib import asynccontextmanager, contextmanager, suppress
+from contextlib import asynccontextmanager, contextmanager, nullcontext, suppress
 from itertools import product
 
 import anyio
@@ -766,3 +766,132 @@ async def test_a_cancellation_reaches_each_task_in_a_condition(app, ritornello_s
         await run.cancel()
         await running.advance("30m")
     assert sorted(undone) == [0, 1, 2]
+
+
+@pytest.mark.parametrize("needs", ["lock", "event"])
+@pytest.mark.parametrize("place", ["main task", "other task"])
+async def test_a_gathered_cleanup_that_needs_its_parent_does_not_stall_a_suspension(
+    app, ritornello_server, caplog, needs, place
+):
+    undone = []
+
+    async def pay(lock, left):
+        try:
+            await app.receive("paid")
+        finally:
+            await asyncio.sleep(0)
+            if needs == "event":
+                await left.wait()
+            async with lock:
+                pass
+
+    async def collect():
+        lock, left = asyncio.Lock(), asyncio.Event()
+        try:
+            async with lock if needs == "lock" else nullcontext():
+                await asyncio.gather(pay(lock, left), app.sleep("1d"), return_exceptions=True)
+        finally:
+            left.set()
+
+    @app.function(max_attempts=1)
+    async def book() -> None:
+        try:
+            await (collect() if place == "main task" else asyncio.create_task(collect()))
+        except Cancelled:
+            await app.step(undone.append, "booking")
+            raise
+
+    async with ritornello_server.run(app) as running:
+        run = await book.start()
+        await running.advance(0)
+        await run.cancel()
+        with pytest.raises(SessionNotFound, match="cancelled"):
+            await run.result()
+    assert undone == ["booking"]
+    assert "must not catch" not in caplog.text
+
+
+async def test_a_suspension_waits_for_a_slow_gathered_cleanup(app, ritornello_server):
+    ended = []
+
+    async def pay():
+        try:
+            await app.receive("paid")
+        finally:
+            await asyncio.sleep(1.2)  # beyond the first check for a deadlock
+            ended.append("task")
+
+    @app.function
+    async def book() -> None:
+        try:
+            await asyncio.gather(pay(), app.sleep("1d"), return_exceptions=True)
+        finally:
+            ended.append("parent")
+
+    async with ritornello_server.run(app) as running:
+        await book.start()
+        await running.advance(0)
+    assert ended[:2] == ["task", "parent"]
+
+
+async def catching_from_group(signed, paid):
+    with suppress(ConnectionError):  # like `except*`
+        await in_group(signed, paid)
+
+
+async def reading_the_error(signed, paid):
+    task = asyncio.create_task(paid)
+    try:
+        await signed
+    finally:
+        await asyncio.wait([task])
+        assert isinstance(task.exception(), ConnectionError)
+
+
+async def gathering_in_anyio(signed, paid):
+    async with anyio.create_task_group():
+        await asyncio.gather(signed, paid)
+
+
+async def gathering_a_group(signed, paid):
+    await asyncio.gather(signed, in_group(paid))
+
+
+@pytest.mark.parametrize(
+    ("join", "is_handled"),
+    [
+        (catching_from_group, True),
+        (reading_the_error, True),
+        (gathering_in_anyio, False),
+        (gathering_a_group, False),
+    ],
+)
+@pytest.mark.parametrize("is_step", [False, True])
+async def test_a_failed_cleanup_parks_the_run_only_if_nothing_handles_its_error(
+    app, ritornello_server, join, is_handled, is_step
+):
+    def refund():
+        raise ConnectionError("no refund")
+
+    async def pay():
+        try:
+            await app.receive("paid")
+        finally:
+            await app.sleep("1m")
+            if is_step:
+                await app.step(refund)
+            else:
+                refund()
+
+    @app.function(max_attempts=2, final=ConnectionError)
+    async def book() -> None:
+        await join(app.receive("signed"), pay())
+        await app.sleep(0)
+
+    async with ritornello_server.run(app) as running:
+        run = await book.start()
+        await running.advance(0)
+        await run.cancel()
+        expected = (SessionNotFound, "cancelled") if is_handled else (RunParked, "refund")
+        with pytest.raises(expected[0], match=expected[1]):
+            await run.result()
