@@ -90,6 +90,34 @@ def test_a_stop_lets_work_finish_and_returns_the_rest(run, client, kind, ritorne
     assert (view.phase, view.attempts) == ("ready", 0)
 
 
+INTERRUPTED_HANDLER = """
+import asyncio
+
+@app.handler("nap", max_attempts=1)
+async def nap(session):
+    logging.info("napping")
+    if session.key == "raises":
+        raise asyncio.CancelledError
+    await asyncio.sleep(600)
+"""
+
+
+@pytest.mark.parametrize("kind", KINDS[:1], ids=str)
+@pytest.mark.parametrize("key", ["cancelled", "raises"])
+def test_an_earlier_cancelled_error_does_not_fail_a_clean_stop(run, client, key):
+    with run(more=INTERRUPTED_HANDLER) as process:
+        job = client.new("nap", key=key, after=0).id
+        wait_for_line(process, "napping")
+        if key == "cancelled":
+            client.cancel(job)
+        until_sync(lambda: not client.theme("nap").active)
+        process.terminate()
+        output = process.communicate(timeout=LONG_S)[0]
+
+    assert process.returncode == 0
+    assert "unfinished" not in output
+
+
 def test_the_work_of_a_killed_worker_is_due_at_once(run, client, ritornello_server):
     ritornello_server.clock.freeze()  # no lease expires
     job = start(client, "long")

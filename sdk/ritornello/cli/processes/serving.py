@@ -341,7 +341,8 @@ class Runs:
         if isinstance(error, Exception):
             self._memory.release_soon()
         elif isinstance(error, asyncio.CancelledError) and not session.is_lost:
-            self._given_back += 1
+            # A cancelled job, or a handler that awaits a cancelled task, raises this error too.
+            self._given_back += session._core_held.is_told_to_stop
 
     @contextmanager
     def _alone(self, session: HeldSession) -> Iterator[bool]:
