@@ -220,6 +220,11 @@ def is_in_lock(frame: FrameType) -> bool:
     return module_of(frame) in _OF_LOCKS
 
 
+def is_in_socket(frame: FrameType) -> bool:
+    """Whether a frame is of a socket of anyio, which waits for data with an event."""
+    return is_of_anyio(frame) and "Socket" in qualified_name_of(frame)
+
+
 def is_in_task_group(frame: FrameType) -> bool:
     if is_of_anyio(frame):
         return name_of(frame) == "__aexit__"

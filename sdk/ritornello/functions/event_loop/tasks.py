@@ -37,7 +37,7 @@ from ritornello.functions.event_loop.thread_steps import (
     may_block,
 )
 from ritornello.functions.event_loop.timers import Timers
-from ritornello.functions.event_loop.unread_errors import Unread
+from ritornello.functions.event_loop.unread_errors import Unread, failed_cleanup_in
 from ritornello.functions.execution.activation import Activation, C
 from ritornello.functions.execution.clean_ups import context_for_task
 from ritornello.functions.execution.context import Left, Task, Work, current
@@ -222,6 +222,10 @@ class TaskActivation(Activation):
     def _try_close(self, main: asyncio.Task[Any]) -> bool:
         """Close the function, whose main task has ended. False if other tasks must undo first."""
         raised = None if main.cancelled() else main.exception()
+        if self._cancellation is not None and failed_cleanup_in(raised):
+            self._cancellation.defers_failure = self.scheduler.has_undoing(self)
+            if self._cancellation.defers_failure:
+                return False
         if self._unread is not None and not isinstance(raised, Exception):
             if self.scheduler.has_undoing(self):
                 return False

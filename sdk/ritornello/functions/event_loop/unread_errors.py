@@ -82,6 +82,8 @@ class Unread:
 
 def failed_cleanup_in(error: BaseException | None) -> Exception | None:
     """The error itself if it was raised during a cancellation, or such an error in its group."""
+    if isinstance(error, Exception) and follows(error, Cancelled):
+        return error
     if isinstance(error, BaseExceptionGroup):
         return next(filter(None, map(failed_cleanup_in, error.exceptions)), None)
-    return error if isinstance(error, Exception) and follows(error, Cancelled) else None
+    return None

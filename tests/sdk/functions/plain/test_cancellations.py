@@ -811,27 +811,36 @@ async def test_a_gathered_cleanup_that_needs_its_parent_does_not_stall_a_suspens
     assert "must not catch" not in caplog.text
 
 
-async def test_a_suspension_waits_for_a_slow_gathered_cleanup(app, ritornello_server):
+@pytest.mark.parametrize("way", ["sleep", "shield", "lock"])
+async def test_a_suspension_waits_for_slow_gathered_cleanups(app, ritornello_server, way):
     ended = []
+    total_s = 2.4  # beyond two checks for a deadlock
+    lock = asyncio.Lock()
 
     async def pay():
         try:
             await app.receive("paid")
         finally:
-            await asyncio.sleep(1.2)  # beyond the first check for a deadlock
+            if way == "lock":
+                async with lock:
+                    await asyncio.sleep(total_s / 2)
+            elif way == "shield":
+                await asyncio.shield(asyncio.sleep(total_s))
+            else:
+                await asyncio.sleep(total_s)
             ended.append("task")
 
     @app.function
     async def book() -> None:
         try:
-            await asyncio.gather(pay(), app.sleep("1d"), return_exceptions=True)
+            await asyncio.gather(pay(), pay(), return_exceptions=True)
         finally:
             ended.append("parent")
 
     async with ritornello_server.run(app) as running:
         await book.start()
         await running.advance(0)
-    assert ended[:2] == ["task", "parent"]
+    assert ended[:3] == ["task", "task", "parent"]
 
 
 async def catching_from_group(signed, paid):
@@ -857,6 +866,23 @@ async def gathering_a_group(signed, paid):
     await asyncio.gather(signed, in_group(paid))
 
 
+async def gathering_a_cleanup_with_a_group(signed, paid):
+    async def clean_up_in_group():
+        try:
+            await signed
+        finally:
+            await in_group(fail())
+
+    async def fail():
+        raise ConnectionError("no refund")
+
+    async def ignore_error():
+        with suppress(ConnectionError):
+            await paid
+
+    await asyncio.gather(ignore_error(), clean_up_in_group(), return_exceptions=True)
+
+
 @pytest.mark.parametrize(
     ("join", "is_handled"),
     [
@@ -864,6 +890,7 @@ async def gathering_a_group(signed, paid):
         (reading_the_error, True),
         (gathering_in_anyio, False),
         (gathering_a_group, False),
+        (gathering_a_cleanup_with_a_group, False),
     ],
 )
 @pytest.mark.parametrize("is_step", [False, True])
@@ -895,3 +922,47 @@ async def test_a_failed_cleanup_parks_the_run_only_if_nothing_handles_its_error(
         expected = (SessionNotFound, "cancelled") if is_handled else (RunParked, "refund")
         with pytest.raises(expected[0], match=expected[1]):
             await run.result()
+
+
+@pytest.mark.parametrize("way", JOINS)
+# The retries of a step do not wait for a sleep, but an unpark continues such a run.
+@pytest.mark.parametrize(
+    ("failure", "sleeps"), [("step", False), *product(["final step", "raise"], [False, True])]
+)
+async def test_a_failed_cleanup_lets_the_other_tasks_finish_theirs(
+    app, ritornello_server, way, failure, sleeps
+):
+    released = []
+
+    def refund():
+        raise (LookupError if failure == "final step" else ConnectionError)("no refund")
+
+    async def pay():
+        try:
+            await app.receive("paid")
+        finally:
+            if "step" in failure:
+                await app.step(refund)
+            else:
+                refund()
+
+    async def reserve():
+        try:
+            await app.receive("signed")
+        finally:
+            await app.step(released.append, "car")
+            if sleeps:
+                await app.sleep("1h")
+            await app.step(released.append, "hotel")
+
+    @app.function(max_attempts=2, final=LookupError)
+    async def book() -> None:
+        await JOINS[way](None, [asyncio.create_task(pay()), asyncio.create_task(reserve())])
+
+    async with ritornello_server.run(app) as running:
+        run = await book.start()
+        await running.advance(0)
+        await run.cancel()
+        with pytest.raises(RunParked, match="refund"):
+            await run.result()
+    assert released == ["car", "hotel"]
