@@ -160,19 +160,25 @@ async def test_a_thread_that_hangs_does_not_keep_a_cancelled_job_forever(app, cl
 
 
 @pytest.mark.parametrize("batch", [None, 5])
-async def test_a_def_handler_that_sees_the_cancellation_ends_as_cancelled(app, client, http, batch):
+@pytest.mark.parametrize("force", [False, True])
+async def test_a_def_handler_that_sees_the_cancellation_ends_as_cancelled(
+    app, client, http, batch, force
+):
     has_begun = threading.Event()
+    has_seen = threading.Event()
 
     @app.sync.handler("ship", batch=batch)
     def ship(delivered):
         has_begun.set()
         while not (delivered[0] if batch else delivered).is_cancelled:
             time.sleep(0.01)
+        has_seen.set()
 
     job = await client.new("ship", key="a", after=0)
     async with working(app):
         await until(has_begun.is_set)
-        await client.cancel(JOB)
+        await client.cancel(JOB, force=force)
+        await until(has_seen.is_set)
         assert await outcome_of(http, client, job.id) == "cancelled"
 
 
