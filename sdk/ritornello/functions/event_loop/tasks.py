@@ -222,10 +222,8 @@ class TaskActivation(Activation):
     def _try_close(self, main: asyncio.Task[Any]) -> bool:
         """Close the function, whose main task has ended. False if other tasks must undo first."""
         raised = None if main.cancelled() else main.exception()
-        if self._cancellation is not None and failed_cleanup_in(raised):
-            self._cancellation.defers_failure = self.scheduler.has_undoing(self)
-            if self._cancellation.defers_failure:
-                return False
+        if failed_cleanup_in(raised) and self.scheduler.has_undoing(self):
+            return False
         if self._unread is not None and not isinstance(raised, Exception):
             if self.scheduler.has_undoing(self):
                 return False

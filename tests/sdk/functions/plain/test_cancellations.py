@@ -924,7 +924,7 @@ async def test_a_failed_cleanup_parks_the_run_only_if_nothing_handles_its_error(
             await run.result()
 
 
-@pytest.mark.parametrize("way", JOINS)
+@pytest.mark.parametrize("way", [*JOINS, "task group"])
 # The retries of a step do not wait for a sleep, but an unpark continues such a run.
 @pytest.mark.parametrize(
     ("failure", "sleeps"), [("step", False), *product(["final step", "raise"], [False, True])]
@@ -957,7 +957,10 @@ async def test_a_failed_cleanup_lets_the_other_tasks_finish_theirs(
 
     @app.function(max_attempts=2, final=LookupError)
     async def book() -> None:
-        await JOINS[way](None, [asyncio.create_task(pay()), asyncio.create_task(reserve())])
+        if way == "task group":
+            await in_group(pay(), reserve())
+        else:
+            await JOINS[way](None, [asyncio.create_task(pay()), asyncio.create_task(reserve())])
 
     async with ritornello_server.run(app) as running:
         run = await book.start()
