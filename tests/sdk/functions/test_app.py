@@ -745,8 +745,8 @@ async def test_a_message_that_arrives_as_a_run_ends_is_not_lost(app: ritornello.
             found.append(item)
         if len(sent) < 3:  # as if another program sent a message right now
             sent.append(len(sent))
-            with within(None):
-                await collect.send(key, "item", sent[-1])
+            with within(None):  # without an `await`, after which the message may be parked
+                collect.sync.send(key, "item", sent[-1])
         return found
 
     async with working(app):
