@@ -7,6 +7,7 @@ import pytest
 
 import ritornello
 from ritornello.errors import RunNotFound
+from ritornello.functions.execution.context import within
 from tests.sdk.functions.working import working
 from tests.sdk.unreceived import parked
 from tests.support.waiting import until
@@ -293,3 +294,24 @@ async def test_a_clean_up_keeps_the_large_arguments_of_the_next_run(ritornello_s
         await measure.send("a", "go", start=("",))
         await running.advance("1m")
         assert await (await measure.get("a")).result() == 2_000_000
+
+
+@pytest.mark.parametrize("delay_s", [0, 0.05])
+async def test_a_message_during_a_last_await_is_received_or_parked(app, parked_messages, delay_s):
+    sent = []
+
+    @app.function
+    async def collect(key: str) -> list[int]:
+        found = []
+        while (item := await app.receive("item", timeout=0)) is not None:
+            found.append(item)
+        if len(sent) < 3:  # as if another program sent a message right now
+            sent.append(len(sent))
+            with within(None):
+                await collect.send(key, "item", sent[-1])
+                await asyncio.sleep(delay_s)
+        return found
+
+    async with working(app):
+        received = await (await collect.start("all", key="all")).result(timeout=60)
+    assert received + [int(data) for _, data in await parked_messages()] == sent
