@@ -33,6 +33,7 @@ from ritornello.functions.calling.function import Function
 from ritornello.functions.calling.job import Job, as_step, check_value_name, step_for, until_ms_of
 from ritornello.functions.calling.lists import RunFilter, RunSummary, checked_queries, list_runs
 from ritornello.functions.calling.results import Ends, results_of
+from ritornello.functions.calling.stray_starts import check_write
 from ritornello.functions.core.interruptions import Cancelled
 from ritornello.functions.definition import Definition
 from ritornello.functions.event_loop.loop import WatchedLoop
@@ -286,6 +287,8 @@ class App(AppBase):
         fields = {"action": action, target_field: to, "force": force, "dry_run": dry_run, "id": id}
         if keep is not None:
             fields["keep_ms"] = round(duration_of(keep, "keep") * 1000)
+        if not dry_run:
+            check_write(self._parts)
         routes = Routes(self._access.client)
         return await change_runs(routes, query, fields, per_second, progress)
 

@@ -47,16 +47,7 @@ class _AppCalls(Calls):
 
     def once(self, fields: Fields, key: str | None, timeout: Seconds | None) -> Request:
         self._on_write()
-        if _enqueues(fields):
-            self._parts.refuse_in_transaction("a new session", "transaction.on_commit(...)")
         return super().once(fields, key, timeout)
-
-
-def _enqueues(fields: Fields) -> bool:
-    """Whether a request creates a session for a worker."""
-    if fields["op"] == "txn":
-        return any(map(_enqueues, fields["operations"]))
-    return "start" in fields or (fields["op"] == "new" and "repeat_after" in fields)
 
 
 class AppClientBase(ClientBase[S]):

@@ -59,7 +59,7 @@ def refuse_in_atomic(work: str, instead: str) -> None:
     """Raise RuntimeError if the program is in an `atomic` block. Ignores a test's transaction."""
     if opened := aliases_in_atomic():
         raise RuntimeError(
-            f"the database {opened[0]!r} has an open transaction, so {work} could begin "
+            f"the database {opened[0]!r} has an open transaction, so {work} could take effect "
             f"before the commit, or despite a rollback. Use {instead}"
         )
 

@@ -29,6 +29,7 @@ from ritornello.fields import Seconds
 from ritornello.functions.backend.access import Access
 from ritornello.functions.backend.other_runs import linked_of
 from ritornello.functions.backend.testing import VirtualTimeTest
+from ritornello.functions.calling.stray_starts import check_write
 from ritornello.functions.core.waits import Wait
 from ritornello.functions.execution.awaited import One
 from ritornello.functions.execution.context import Task, current, refuse
@@ -312,10 +313,7 @@ class JobBase(CallerBase, Handle):
         """Change the job. In a function, this is a step."""
         task = current.get()
         if task is None:
-            if self._definition.noun == "job":  # programs may rely on changing a run at once
-                self._access.backend.refuse_in_transaction(
-                    f"the call job.{name}()", "transaction.on_commit(...)"
-                )
+            check_write(self._access.backend)
             await work()
             return
 

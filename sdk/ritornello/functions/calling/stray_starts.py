@@ -21,6 +21,7 @@ def check_start(backend: AppBackend, definition: JobDefinition) -> None:
 def check_write(backend: AppBackend) -> None:
     """Call this before any other write of an app."""
     _check_cluster(backend, "writes to")
+    backend.refuse_in_transaction("this change", "transaction.on_commit(...)")
 
 
 def _check_cluster(backend: AppBackend, action: str) -> None:
