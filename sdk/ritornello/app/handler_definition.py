@@ -2,7 +2,6 @@
 
 import inspect
 from collections.abc import Callable, Mapping
-from contextlib import suppress
 from functools import cached_property
 from typing import Any, Literal, get_args
 
@@ -15,9 +14,7 @@ from ritornello.functions.backend.access import Access
 from ritornello.functions.job_definition import JobDefinition
 from ritornello.functions.options import choice_of, defaults_of, refuse_unknown
 from ritornello.models import PolicyChanges
-from ritornello.values.changes import differing_field
-from ritornello.values.class_marks import split_mark
-from ritornello.values.data import InvalidPayload, PayloadType
+from ritornello.values.data import PayloadType
 from ritornello.workers.batches.collector import Batching
 from ritornello.workers.returning import Keeping
 
@@ -77,9 +74,6 @@ class HandlerDefinition(JobDefinition):
     def result_type(self) -> Any:  # noqa: ANN401 - any type
         return self.keeping.result_type
 
-    def checksum_of(self, chunk: bytes) -> str:
-        return "" if self.payload_type is None else self.payload_type.checksum_of(chunk)
-
     @property
     def missing(self) -> str:
         return (
@@ -94,18 +88,6 @@ class HandlerDefinition(JobDefinition):
             "was cancelled or removed, or its result has expired. To keep results longer, set "
             f'keep= in @app.handler("{self.name}")'
         )
-
-    def difference(self, first: bytes, second: bytes) -> str | None:
-        if first == second or self.payload_type is None:
-            return None
-        with suppress(Exception):  # the payload's class may raise anything
-            try:
-                old = self.payload_type.read(split_mark(first)[1])
-            except InvalidPayload:  # another producer has written it
-                return "its type"
-            if old != (new := self.payload_type.read(second)):
-                return "payload" + differing_field(old, new)
-        return None
 
     def replace(self, before: HandlerDefinition, *, has_worker: bool) -> None:
         """Replace an earlier definition of the same handler, as a repeated notebook cell does."""

@@ -11,7 +11,7 @@ from ritornello.app.handler_definition import HandlerDefinition
 from ritornello.app.parts import AppParts
 from ritornello.common.times import seconds_of
 from ritornello.fields import Seconds, Theme
-from ritornello.functions.calling.creation import First, Start
+from ritornello.functions.calling.creation import First, Start, check_group
 from ritornello.functions.calling.job import (
     CallerBase,
     Job,
@@ -22,13 +22,15 @@ from ritornello.functions.calling.job import (
 from ritornello.functions.calling.parents import calling_run
 from ritornello.functions.calling.repeats import StartConflict, check_on_conflict
 from ritornello.functions.calling.starter import Prepared, Startable
-from ritornello.functions.execution.context import current, refuse
+from ritornello.functions.execution.context import current, current_step, refuse
+from ritornello.functions.execution.leaks import refuse_plain_job
 from ritornello.models import Created, Trace
 from ritornello.sessions.calls import TakesPayload
 from ritornello.sessions.session import Session
 from ritornello.sessions.session_base import HeldSession
 from ritornello.values.data import PayloadType
 from ritornello.values.encoding import name_of, set_type_of_answer
+from ritornello.values.kinds import is_model
 from ritornello.values.writers import MakesHandles
 from ritornello.verdicts import Park, Verdict
 
@@ -40,6 +42,10 @@ R = TypeVar("R", default=Any)  # so `TypedHandler[Order]` is a valid type
 
 JobConflict = Literal["compare", "return_existing", "reject"]
 _CONFLICTS = get_args(JobConflict)
+_NO_CHILD = (
+    'between steps, {0}.new takes neither idempotency_key nor on_conflict="reject". If you mean '
+    "that, use app.step({0}.new, ...)"
+)
 
 # The class of each style, by `is_async` and `is_batch`. Subclasses add themselves, to avoid a
 # circular import.
@@ -109,7 +115,7 @@ class TypedHandlerBase(CallerBase, MakesHandles, TakesPayload[T]):
         check_on_conflict(on_conflict)
 
         def prepare(payload: T) -> Prepared:
-            _, data = self._theme_and_data(payload, on_conflict)
+            _, data = self._theme_and_data(payload, on_conflict, group)
             after_s = seconds_of(after, "after", self._definition.now_ms / 1000)
             trace = trace_for(self._parts, None)
             parent = calling_run(self._access)
@@ -140,13 +146,14 @@ class TypedHandlerBase(CallerBase, MakesHandles, TakesPayload[T]):
         if on_conflict not in _CONFLICTS:
             raise ValueError(f"on_conflict is {on_conflict!r}; use one of {', '.join(_CONFLICTS)}")
 
-    def _theme_and_data(self, payload: T, on_conflict: str) -> tuple[Theme, bytes]:
+    def _theme_and_data(
+        self, payload: T, on_conflict: str, group: str | None
+    ) -> tuple[Theme, bytes]:
         """Check the arguments for a new session, and encode its payload."""
         self._check_options(on_conflict)
+        check_group(self._definition, group)
+        refuse_plain_job(self, self.__name__)
         return self._themes[0], self._payload_type.write(payload)
-
-    def _checksum_of(self, payload: bytes) -> str:
-        return self._payload_type.checksum_of(payload)
 
     def _start_with(
         self,
@@ -161,12 +168,11 @@ class TypedHandlerBase(CallerBase, MakesHandles, TakesPayload[T]):
     ) -> Start:
         """Check the options of `new` or `new_many`."""
         self._check_options(on_conflict)
-        if (task := current.get()) is not None:
-            run = task.activation
-            if run.definition.is_sealed or run.run_backend.seal is not None:
-                self._refuse_child("would store values of a sealed run in clear")
-            if idempotency_key is not None or on_conflict == "reject":
-                self._refuse_child('takes neither idempotency_key nor on_conflict="reject"')
+        is_child = current.get() is not None
+        if is_child or current_step.get() is not None:  # saves the call
+            refuse_plain_job(self, self.__name__)
+        if is_child and (idempotency_key is not None or on_conflict == "reject"):
+            refuse(Park(_NO_CHILD.format(self.__name__)))
 
         after_s = seconds_of(after, "after", self._definition.now_ms / 1000) if after else 0.0
         return Start(
@@ -179,14 +185,6 @@ class TypedHandlerBase(CallerBase, MakesHandles, TakesPayload[T]):
             trace=trace_for(self._parts, trace),
             idempotency_key=idempotency_key,
             timeout=timeout,
-        )
-
-    def _refuse_child(self, why: str) -> None:
-        name = self.__name__
-        refuse(
-            Park(
-                f"between steps, {name}.new {why}. If you mean that, use app.step({name}.new, ...)"
-            )
         )
 
     def _call(self, session: object, payload: T) -> Any:  # noqa: ANN401 - a verdict or a coroutine
@@ -247,8 +245,9 @@ class TypedHandler(TypedHandlerBase[T], Generic[T, R]):
         """Enqueue a job: create a session with this payload, due now or at `after`.
 
         If a job with this `key` is open, or is still kept, returns that job. Its `created` is then
-        False. If it has another payload, raises `KeyConflict` instead, unless you pass
-        `on_conflict="return_existing"`. With `"reject"`, any taken key raises that error.
+        False. If it is parked, or is not known to have the same payload, raises `KeyConflict`
+        instead, unless you pass `on_conflict="return_existing"`. With `"reject"`, any taken key
+        raises that error.
 
         Raises TypeError if the payload does not fit the handler's annotation. `Client.new` explains
         the other arguments. Between the steps of a durable function, this starts a child.
@@ -297,10 +296,10 @@ class TypedHandler(TypedHandlerBase[T], Generic[T, R]):
         gets a payload, and returns its group. The other arguments are the same as in `new`, but
         `timeout` is for each request.
 
-        All payloads are checked first. After any other error, some jobs may exist. With keys, it is
-        safe to repeat the call.
+        All payloads, keys and groups are checked first. After an error whose `outcome` is unknown,
+        some jobs may exist. With keys, it is safe to repeat the call.
         """
-        if isinstance(payloads, str | bytes):
+        if isinstance(payloads, str | bytes) or is_model(type(payloads)):  # these can be iterated
             raise TypeError(
                 "new_many takes a list of payloads, or a dict of them: use `new` for one"
             )

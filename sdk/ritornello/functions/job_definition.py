@@ -18,7 +18,6 @@ class JobDefinition(ABC):
     defaults: Mapping[str, int | str]  # of the theme's policy
     successor: Self | None = None  # a newer definition of the same handler or function
     has_warned = False  # whether the log already says that no worker takes its jobs
-    has_warned_of_repeat = False  # whether it says that a repeat could not be compared
 
     @property
     def newest(self) -> Self:
@@ -30,10 +29,6 @@ class JobDefinition(ABC):
     @property
     def now_ms(self) -> int:
         return self.access.backend.now_ms
-
-    def checksum_of(self, chunk: bytes) -> str:  # noqa: ARG002 - a handler needs it
-        """The checksum of a job's payload. Empty for a run, whose history keeps its arguments."""
-        return ""
 
     @property
     @abstractmethod
@@ -49,7 +44,3 @@ class JobDefinition(ABC):
     def missing_with_key(self) -> str:
         """Like `missing`, for a job that is known to have had a key."""
         return self.missing
-
-    @abstractmethod
-    def difference(self, first: Any, second: Any) -> str | None:  # noqa: ANN401 - calls or payloads
-        """The first parameter or field in which the input of two jobs is known to differ."""

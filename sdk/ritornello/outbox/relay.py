@@ -19,7 +19,6 @@ relay's host name and the table's address. Steps 2 and 4 concern only the rows o
 place. One table can have many places, so step 3 deletes each row that it finds in the receipt.
 """
 
-from contextlib import suppress
 from hashlib import sha256
 from socket import gethostname
 
@@ -46,14 +45,14 @@ from ritornello.errors import (
 from ritornello.fields import Fields
 from ritornello.functions.backend.large_values import LARGE_BYTES
 from ritornello.functions.backend.other_runs import read_all
-from ritornello.functions.calling.repeats import refuse_other_arguments
+from ritornello.functions.calling.repeats import check_repeat, input_checksum
 from ritornello.functions.definition import Definition
 from ritornello.functions.job_definition import JobDefinition
 from ritornello.functions.values.sealing import Seal, opened_call
 from ritornello.limits import pages_of
 from ritornello.models import SessionView
 from ritornello.outbox.marks import UNKNOWN, Marker, error_of, mark_in
-from ritornello.outbox.rows import TABLE, Row, Start, Table, name_row, start_in, wall_ms
+from ritornello.outbox.rows import TABLE, Row, Table, name_row, start_in, wall_ms
 from ritornello.runs.records import Call
 from ritornello.runs.values import is_sealed
 from ritornello.sessions.bridge import run
@@ -66,6 +65,7 @@ _OTHER_PLACES = 32  # a receipt keeps the places that started rows most recently
 _TIMEOUT_S = 10.0
 _ROW_PAUSE_MS = 30_000  # after a refusal that concerns one row
 _KEY_PAUSE_MS = 1_000  # while a cancelled run still has the key of a row
+_NEVER_MS = 2**62  # the `retry_ms` of a row whose key has another job
 _FUNCTION_PAUSE_S = 1.0  # after a refusal that concerns all rows of a function
 _STRANDED_MS = 600_000  # longer than most deployments
 _REPEAT_S = 60.0  # the least time between log lines about the same problem
@@ -256,36 +256,31 @@ class Relay:
         return page
 
     def _before_conflict(self, page: list[tuple[Row, Fields]]) -> list[tuple[Row, Fields]]:
-        """End a page at the first row whose key has a run with other arguments, and refuse it."""
+        """End a page at the first row that does not repeat the job of its key, and refuse it."""
         client = self._app._parts.sync.client
         starts = [start_in(row.start) for row, _ in page]
         keys = [(operation["theme"], operation.get("key", "")) for _, operation in page]
         compared = {key: None for key, start in zip(keys, starts, strict=True) if start.compares}
         views = dict(zip(compared, run(read_all([(client, key) for key in compared])), strict=True))
 
-        new_calls: dict[tuple[int, str], msgspec.Raw] = {}
-        for position, ((row, _), start, key) in enumerate(zip(page, starts, keys, strict=True)):
-            view = views.get(key)
-            if view is None:
-                if new_calls.setdefault(key, start.call) != start.call and start.compares:
-                    return page[:position]  # it is compared once the earlier row has its run
-            elif start.compares:
+        new_checksums: dict[tuple[int, str], str] = {}
+        for position, (row, operation) in enumerate(page):
+            key = keys[position]
+            checksum = operation.get("checksum", "")
+            if not starts[position].compares:
+                new_checksums.setdefault(key, checksum)
+            elif (view := views[key]) is not None:
                 try:
-                    definition = self._definition_of(row)
-                    is_run = isinstance(definition, Definition)
-                    call = self._unseal_call(start) if is_run else bytes(start.call)
-                    run(refuse_other_arguments(definition, view, call, client))
+                    check_repeat(view, checksum, self._definition_of(row).noun, row.function)
                 except KeyConflict as error:
                     self._refuse(row, error)
                     return page[:position]
+            elif key not in new_checksums:
+                new_checksums[key] = checksum
+                operation["on_conflict"] = "reject"  # another producer may take the key first
+            elif not checksum or new_checksums[key] != checksum:
+                return page[:position]  # it is compared once the earlier row has its job
         return page
-
-    def _unseal_call(self, start: Start) -> Call:
-        """The call of a row. It stays sealed if this program cannot open it."""
-        call = msgspec.json.decode(start.call, type=Call)
-        with suppress(SealBroken, SecretMissing):
-            return opened_call(self._app._parts.secrets, call) if is_sealed(call.args) else call
-        return call
 
     def _definition_of(self, row: Row) -> JobDefinition:
         (definition,) = (
@@ -297,15 +292,20 @@ class Relay:
         definition = self._definition_of(row)
         start = start_in(row.start)
         chunk = bytes(start.call)
-        if len(chunk) > LARGE_BYTES and isinstance(definition, Definition):
-            large = self._app._parts.sync.large_of(definition.name)
+        call: Call | bytes = chunk
+        seal = None
+        key = start.key
+        if isinstance(definition, Definition):
             call = msgspec.json.decode(chunk, type=Call)
-            seal = None
-            if is_sealed(call.args):
-                secrets = self._app._parts.secrets
-                seal = Seal(secrets.of(call.function, str(call.args)), call.function)
-                call = opened_call(secrets, call)
-            chunk = run(large.chunk_of(call, seal))
+            is_large = len(chunk) > LARGE_BYTES
+            try:
+                call, seal = self._unsealed(call)
+            except SealBroken, SecretMissing:
+                if is_large:
+                    raise
+                key = None  # the run can start without the secret, but gets no checksum
+            if is_large:
+                chunk = run(self._app._parts.sync.large_of(definition.name).chunk_of(call, seal))
 
         return build.new(
             definition.theme,
@@ -316,9 +316,16 @@ class Relay:
             on_conflict="reject" if start.key is None else "return_existing",
             trace=start.trace,
             group=start.group,
-            checksum="" if start.key is None else definition.checksum_of(chunk),
+            checksum=input_checksum(key, call, seal),
             parent=start.parent,
         )
+
+    def _unsealed(self, call: Call) -> tuple[Call, Seal | None]:
+        if not is_sealed(call.args):
+            return call, None
+        secrets = self._app._parts.secrets
+        seal = Seal(secrets.of(call.function, str(call.args)), call.function)
+        return opened_call(secrets, call), seal
 
     def _send(
         self,
@@ -351,7 +358,8 @@ class Relay:
             if position:
                 if position > 1:
                     return position - 1
-                self._refuse(page[0][0], cause)
+                if not _is_final_conflict(cause):  # the next round compares the key's new job
+                    self._refuse(page[0][0], cause)
             elif not isinstance(cause, RevisionMismatch):
                 # A revision mismatch is harmless: it only means that another relay was faster.
                 raise cause from None
@@ -367,19 +375,20 @@ class Relay:
         return _PAGE_ROWS
 
     def _refuse(self, row: Row, error: Exception) -> None:
-        """Keep a row for later, so that it does not block the others."""
+        """Put a row aside, so that it does not block the others."""
         why = text_of(error)
         is_general = _affects_all_rows(error)
-        waits_for_key = isinstance(error, KeyConflict) and error.phase == "cancelled"
+        is_final = _is_final_conflict(error)
+        waits_for_key = isinstance(error, KeyConflict) and not is_final
 
         pause_ms = _KEY_PAUSE_MS if waits_for_key else _ROW_PAUSE_MS
         retry_ms = max(wall_ms(), self._due_ms) + pause_ms  # the clock can go back
+        pause: dict[str, object] = {"retry_ms": None if is_general else retry_ms}
+        if is_final:  # in a lane of its own, it does not hold back its group
+            pause = {"retry_ms": _NEVER_MS, "lane": row.uid}
         in_ascii = why.encode("ascii", "backslashreplace").decode()  # fits any character set
         self._table.update(
-            [row.uid],
-            row.error,
-            error=error_of(in_ascii, mark_in(row.error)),
-            retry_ms=None if is_general else retry_ms,
+            [row.uid], row.error, error=error_of(in_ascii, mark_in(row.error)), **pause
         )
 
         if is_general:
@@ -392,7 +401,7 @@ class Relay:
         self.complain(
             row.function,
             f"a run of {row.function} cannot start: {why}. It stays in {TABLE} with the uid "
-            f"{row.uid}, and is tried again",
+            f"{row.uid}, " + ("until you delete it" if is_final else "and is tried again"),
             code="outbox_row_rejected",
         )
 
@@ -418,6 +427,11 @@ def text_of(error: Exception) -> str:
     """An error in one line."""
     lines = str(error).replace("\0", " ").splitlines()
     return f"{type(error).__name__}: {lines[0][:500]}" if lines else type(error).__name__
+
+
+def _is_final_conflict(error: Exception) -> bool:
+    """Only a cancelled job is waited for. After any other, the key's work would be done twice."""
+    return isinstance(error, KeyConflict) and error.phase != "cancelled"
 
 
 def _affects_all_rows(error: Exception) -> bool:

@@ -30,7 +30,7 @@ _ESCAPES = re.compile(r"\\\\|((?:\\u(?!00[0-7])[0-9a-f]{4})+)")  # skips an esca
 
 
 class Row(NamedTuple):
-    """A row as it was read. Only `error` can change. The table also has `id` and `retry_ms`."""
+    """A row as it was read. The table also has `id` and `retry_ms`."""
 
     uid: str  # unlike `id`, it is never used again
     function: str  # or the theme of a handler
@@ -51,7 +51,7 @@ class Start(msgspec.Struct, frozen=True, omit_defaults=True):
     priority: int | None = None
     group: str | None = None
     trace: Trace | None = None
-    compares: bool = False  # format 5: a run with the key must have the same arguments
+    compares: bool = False  # format 5: a job with the key must have the same input
     parent: str = ""  # format 6: the id of the run that has enqueued this job
 
 
@@ -142,9 +142,6 @@ def row_of(
     trace = start.trace or (None if current_trace is None else current_trace())
 
     is_sealed = isinstance(definition, Definition) and definition.newest.is_sealed
-    is_task = isinstance(definition, Definition) and definition.for_run is not None
-    # A task's key is made from its arguments. A repeated step may pass a new id or time.
-    may_differ = is_task or current_step.get() is not None
     written = Start(
         _SEALED_FORMAT if is_sealed else _FORMAT,
         msgspec.Raw(call),
@@ -153,7 +150,7 @@ def row_of(
         start.priority,
         start.group,
         trace,
-        compares=start.key is not None and start.on_conflict == "compare" and not may_differ,
+        compares=start.key is not None and start.on_conflict == "compare",
         parent=start.parent,
     )
 

@@ -17,6 +17,7 @@ from ritornello.errors import (
 from ritornello.fields import Fields, OnConflict, Seconds, Target, Theme, Value
 from ritornello.limits import Options
 from ritornello.models import Created, SessionView, Stored, Trace
+from ritornello.runs.repeats import checksum_of
 from ritornello.sessions.bridge import Bridge
 from ritornello.sessions.session_base import VERDICT_OPS, HeldSession
 from ritornello.transport.core import Core
@@ -30,12 +31,10 @@ class TakesPayload(Generic[T]):
     """What a transaction needs of a `TypedHandler`, which is in a higher layer."""
 
     @abstractmethod
-    def _theme_and_data(self, payload: T, on_conflict: OnConflict) -> tuple[Theme, bytes]:
+    def _theme_and_data(
+        self, payload: T, on_conflict: OnConflict, group: str | None
+    ) -> tuple[Theme, bytes]:
         """Check the arguments for a new session, and encode its payload."""
-
-    @abstractmethod
-    def _checksum_of(self, payload: bytes) -> str:
-        """The checksum of an encoded payload, for a job with a key."""
 
 
 class Calls:
@@ -339,9 +338,8 @@ class Operations(LazyBase):
         self._check_open()
         checksum = ""
         if isinstance(theme, TakesPayload):
-            handler = theme
-            theme, data = handler._theme_and_data(data, on_conflict)
-            checksum = "" if key is None else handler._checksum_of(data)
+            theme, data = theme._theme_and_data(data, on_conflict, group)
+            checksum = "" if key is None else checksum_of(data)
         self._fields.append(
             build.new(
                 theme,

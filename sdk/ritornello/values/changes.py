@@ -103,17 +103,6 @@ def with_advice(refusal: str, advice: str) -> str:
     return _ADVICE.sub(lambda match: advice.format(match[1]), refusal)
 
 
-def differing_field(first: object, second: object) -> str:
-    """The path to the first field in which two values differ. It has only declared names."""
-    if type(first) is type(second):
-        for name in fields_in(type(first)):
-            first_part = getattr(first, name, None)
-            second_part = getattr(second, name, None)
-            if first_part != second_part:
-                return f".{name}{differing_field(first_part, second_part)}"
-    return ""
-
-
 def dropped_fields(plain: object, back: object, kind: Kind) -> Iterator[str]:
     """The keys in plain JSON that no field has taken when it was read as `back`."""
     for step, part_kind, before, after in _pairs(plain, back, kind) or ():

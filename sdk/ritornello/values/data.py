@@ -3,7 +3,6 @@
 from codecs import BOM_UTF8
 from collections.abc import Mapping
 from contextlib import suppress
-from functools import cached_property
 from typing import Any, ClassVar, Protocol
 
 import msgspec
@@ -12,7 +11,6 @@ from ritornello.values.changes import dropped_fields
 from ritornello.values.encoding import check_kind, check_unions, encode_input
 from ritornello.values.exact_readers import reader_in_sessions
 from ritornello.values.faults import fault_in
-from ritornello.values.payload_checksums import content_checksum, type_checksum
 from ritornello.values.unset import write_without_unset
 
 # Other errors come from a bug in the user's class, and say nothing about the data.
@@ -72,16 +70,6 @@ class PayloadType:
         check_kind(kind, self._what)
         check_unions(kind, self._what)
         self._decode = reader_in_sessions(kind).decode
-
-    @cached_property
-    def _type_checksum(self) -> str:
-        return type_checksum(self.kind)
-
-    def checksum_of(self, chunk: bytes) -> str:
-        """Empty if the payload cannot be read, or a part of it does not show its value."""
-        with suppress(Exception):  # a user's class may raise anything
-            return self._type_checksum + content_checksum(chunk, self.read(chunk))
-        return ""
 
     def write(self, payload: object) -> bytes:
         """Encode a payload. Raises TypeError if the handler would not get the same value."""

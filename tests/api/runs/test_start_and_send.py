@@ -300,9 +300,9 @@ async def test_a_repeated_start_with_other_arguments_is_refused(
         return order["cents"] + express
 
     async def check() -> None:
-        same = {"key": "k", "kwargs": {"order": {"lamps": 2, "cents": 100}, "express": False}}
+        same = {"key": "k", "args": [{"cents": 100, "lamps": 2}]}
         assert (await http.post(START, json=same)).status == 200
-        other = {"key": "k", "kwargs": {"order": {"lamps": 2, "cents": 900}}}
+        other = same | {"kwargs": {"express": True}}
         refused = await http.post(START, json=other)
         assert refused.problem == (409, "key_conflict")
         assert "set on_conflict to return_existing" in refused.json["detail"]

@@ -30,6 +30,7 @@ TOKENS = (
 )
 FORBIDDEN = (403, "forbidden")
 OPEN_ROUTES = {
+    "cluster_show_limits",
     "runs_send",
     "runs_send_by_key",
     "runs_start",

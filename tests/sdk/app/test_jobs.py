@@ -5,7 +5,6 @@ import re
 import subprocess
 import sys
 from dataclasses import dataclass
-from decimal import Decimal
 from typing import Any, get_args
 
 import pytest
@@ -283,16 +282,14 @@ def test_a_batch_has_no_progress(app, ritornello_server, count):
 
 def test_a_key_deduplicates_unless_the_payload_differs(app, ship, shipped, ritornello_server):
     with ritornello_server.run(app):
-        first = app.client().new("orders", '{ "address": "a" }', key="k", after="1h")
+        first = ship.new(Order("a"), key="k", after="1h")
         job = ship.new(Order("a"), key="k")
         assert (job.id, job.created) == (first.id, False)
 
-        with pytest.raises(
-            KeyConflict, match=r"another payload: payload\.address differs"
-        ) as raised:
+        with pytest.raises(KeyConflict, match="other input") as raised:
             ship.new(Order("b"), key="k")
         assert raised.value.holder == job.id
-        with pytest.raises(KeyConflict, match="another payload"):
+        with pytest.raises(KeyConflict, match="other input"):
             ship.new_many({"k": Order("b")})
         with pytest.raises(KeyConflict):
             ship.new(Order("a"), key="k", on_conflict="reject")
@@ -302,27 +299,6 @@ def test_a_key_deduplicates_unless_the_payload_differs(app, ship, shipped, ritor
 
         assert job.result() == Label("a")
     assert shipped == ["a"]
-
-
-@pytest.mark.parametrize(
-    ("kind", "first", "repeat"),
-    [
-        (dict, {"a": 1, "b": [{"c": 2, "d": 3}]}, {"b": [{"d": 3, "c": 2}], "a": 1}),
-        (Order, {"address": "a"}, Order("a")),
-        (Order, {"address": "a", "count": 1, "newer": None}, Order("a")),
-        (Order, '{ "count": 1, "address": "a\\/b" }', Order("a/b")),
-        (Order, '{"address":"\\u00e9","count":1}', Order("\u00e9")),
-        (list[Decimal], '["19.90"]', [Decimal("19.9")]),
-    ],
-    ids=["order", "added field", "rollback", "spaces", "escape", "digits"],
-)
-def test_an_equal_payload_in_other_bytes_is_a_repeat(app, ritornello_server, kind, first, repeat):
-    ship = app.handler("orders", payload=kind)(lambda _session, _order: None)
-    with ritornello_server.run(app):
-        created = app.client().new("orders", first, key="k", after="1h")
-        job = ship.new(repeat, key="k")
-        job.result()
-        assert job.id == ship.new(repeat, key="k").id == created.id
 
 
 @pytest.mark.parametrize("uses_state", [False, True])
@@ -368,10 +344,10 @@ def test_a_finished_job_refuses_another_payload(app, ship, shipped, ritornello_s
     with ritornello_server.run(app):
         job = ship.new(Order("a"), key="k")
         job.result()
-        with pytest.raises(KeyConflict, match="another payload: its checksum differs") as raised:
+        with pytest.raises(KeyConflict, match="other input") as raised:
             ship.new(Order("b"), key="k")
         assert (raised.value.holder, raised.value.phase) == (job.id, "done")
-        with pytest.raises(KeyConflict, match="another payload"):
+        with pytest.raises(KeyConflict, match="other input"):
             ship.new_many({"other": Order("c"), "k": Order("b")})
 
         assert ship.new(Order("b"), key="k", on_conflict="return_existing") == job
@@ -519,7 +495,7 @@ def test_a_child_that_cannot_keep_its_promise_is_refused(ritornello_server, seal
         mail.new("ann", **options)
 
     with ritornello_server.run(app):
-        with pytest.raises(RunParked, match=r"between steps.*use app\.step"):
+        with pytest.raises(RunParked, match=r"use app\.step"):
             parent.start().result()
         assert not [*app.client().list("mail")]
 

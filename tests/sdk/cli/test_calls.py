@@ -252,7 +252,7 @@ def test_a_repeated_start_with_other_arguments_is_refused(shell: Shell) -> None:
     (id,) = shell.good(*start, "a").rows[0]
     refused = shell(*start, "b")
     assert refused.status != 0
-    assert "has this key, and other arguments" in refused.errors
+    assert "has this key, and other input" in refused.errors
     again = shell.good(*start, "b", "--on-conflict", "return_existing")
     assert again.rows == [[id, "already exists"]]
 
@@ -267,5 +267,5 @@ def test_sealed_arguments_are_compared_too(
     start = ("runs", "start", "invert", "--key", "k", "--after", "1h")
     with ritornello_server.run(app):
         (id,) = shell.good(*start, "2").rows[0]
-        assert shell.good(*start, "--arg", "number=2").rows == [[id, "already exists"]]
-        assert "pass --on-conflict return_existing" in shell(*start, "4").errors
+        assert shell.good(*start, "2").rows == [[id, "already exists"]]
+        assert "has this key, and other input" in shell(*start, "4").errors

@@ -1,8 +1,6 @@
 """Starts with `options`. tests/sdk/typing checks their types."""
 
-from dataclasses import dataclass, field
 from datetime import time
-from uuid import UUID, uuid4
 from zoneinfo import ZoneInfo
 
 import pytest
@@ -88,7 +86,7 @@ async def test_a_repeated_start_with_other_arguments_is_refused(ritornello_serve
             await first.result()
         assert await pay.start(cents, key=first.key, on_conflict="return_existing") == first
         try:
-            return await (await pay.start(cents=cents, currency="EUR", key=first.key)).result()
+            return await (await pay.start(cents=cents, key=first.key)).result()
         except KeyConflict as error:
             return str(error)
 
@@ -108,24 +106,6 @@ async def test_a_repeated_start_with_other_arguments_is_refused(ritornello_serve
         ]
     assert same == 1
     assert 'pass on_conflict="return_existing"' in other
-
-
-@dataclass
-class Order:
-    cents: int
-    id: UUID = field(default_factory=uuid4)
-
-
-def test_the_refusal_names_the_field_that_differs(ritornello_server):
-    app = ritornello.sync.App()
-
-    @app.function
-    def pay(currency: str, order: Order) -> None: ...
-
-    with ritornello_server.run(app):
-        pay.start("EUR", Order(1), key="a")
-        with pytest.raises(KeyConflict, match=r"other arguments: order\.id differs\. Use"):
-            pay.start("EUR", Order(1), key="a")
 
 
 async def test_an_open_run_can_change_to_the_values_that_arrived(run_to_end, monkeypatch):
@@ -151,19 +131,12 @@ async def test_an_open_run_can_change_to_the_values_that_arrived(run_to_end, mon
     assert len(started) > 1
 
 
-def test_each_run_of_start_many_is_compared_but_no_start_in_a_step(ritornello_server):
+def test_each_run_of_start_many_is_compared(ritornello_server):
     app = ritornello.sync.App()
 
     @app.function
     def pay(cents: int) -> int:
         return cents
-
-    def pay_more() -> bool:
-        return pay.start(900, key="0").created
-
-    @app.function
-    def parent() -> bool:
-        return app.step(pay_more)
 
     calls = {str(number): (number,) for number in range(30)}
     with ritornello_server.run(app):
@@ -174,10 +147,9 @@ def test_each_run_of_start_many_is_compared_but_no_start_in_a_step(ritornello_se
         assert raised.value.holder == runs[-1].id
         assert pay.start(1, key="new").created
         assert pay.start_many(calls | {"29": (900,)}, on_conflict="return_existing") == runs
-        assert parent.start().result() is False
 
 
-def test_a_run_that_has_restarted_is_not_compared(ritornello_server):
+def test_a_run_that_has_restarted_is_compared_with_its_first_arguments(ritornello_server):
     app = ritornello.sync.App()
 
     @app.function
@@ -188,7 +160,9 @@ def test_a_run_that_has_restarted_is_not_compared(ritornello_server):
 
     with ritornello_server.run(app):
         assert count.start(0, key="k").result() == 1
-        assert count.start(0, key="k").result() == 1
+        assert not count.start(0, key="k").created
+        with pytest.raises(KeyConflict):
+            count.start(1, key="k")
 
 
 def test_an_option_that_may_be_meant_for_a_parameter_is_refused(ritornello_server):

@@ -47,7 +47,7 @@ def test_a_row_with_a_taken_key_and_another_payload_is_kept(opened):
         greet.new("Ann", key="k")
         with shop.transaction():
             shop.start(greet.options(key="k"), "Bob")
-        until_sync(lambda: "another payload" in (shop.rows("error")[0] or ""))
+        until_sync(lambda: "other input" in (shop.rows("error")[0] or ""))
         assert payloads(shop) == ["Ann"]
 
 
@@ -63,7 +63,7 @@ def test_a_row_that_repeats_a_finished_job_is_dropped(opened, replaces):
         with shop.app.working():
             greet.new({"to": "Ann", "sent": False}, key="k").result()
         with shop.transaction():
-            shop.start(greet.options(key="k"), {"sent": False, "to": "Ann"})
+            shop.start(greet.options(key="k"), {"to": "Ann", "sent": False})
         until_sync(lambda: not shop.rows())
         assert [view.phase for view in shop.client.list("mail")] == ["done"]
 

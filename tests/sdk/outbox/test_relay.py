@@ -11,6 +11,7 @@ from ritornello import Options
 from ritornello.models import Trace
 from ritornello.outbox import relay
 from tests.sdk.django.projects import ROOT
+from tests.sdk.outbox.relaying import drain
 from tests.sdk.outbox.shops import RolledBack
 from tests.support.waiting import until_sync
 
@@ -230,7 +231,7 @@ def test_only_a_step_can_start_on_commit(shop, ritornello_server):
             parent.start(in_step=False).result()
 
 
-def test_a_row_waits_while_its_key_has_a_run_with_other_arguments(shop, caplog):
+def test_a_row_is_rejected_if_its_key_has_a_run_with_other_arguments(shop, caplog):
     with shop.transaction():
         shop.start(shop.pay.options(key="k"), 100)
         shop.start(shop.pay.options(key="k"), 100)
@@ -240,7 +241,38 @@ def test_a_row_waits_while_its_key_has_a_run_with_other_arguments(shop, caplog):
 
     with relaying(shop):
         until_sync(lambda: shop.rows() == ["pay"] and len(shop.runs()) == 2)
-    assert "has this key, and other arguments" in caplog.text
+    assert "has this key, and other input" in caplog.text
+
+
+@pytest.mark.parametrize("holder", ["other input", "is parked"])
+def test_a_conflict_never_starts_and_does_not_block_its_group(shop, monkeypatch, holder):
+    monkeypatch.setattr(relay, "_ROW_PAUSE_MS", 0)
+    first = shop.post.options(key="k", group="ann").start(100 if holder == "is parked" else 1)
+    if holder == "is parked":
+        shop.client.take(first.id).park("an outage")
+    with shop.transaction():
+        shop.start(shop.post.options(key="k", group="ann"), 100)
+        shop.start(shop.post.options(key="next", group="ann"), 2)
+    until_sync(lambda: len(shop.rows()) == 1)
+    assert holder in shop.rows("error")[0]
+
+    shop.client.remove(first.id)
+    drain(shop)
+    assert (shop.runs("post"), shop.rows()) == ([2], ["post"])
+
+
+def test_a_start_that_overtakes_a_row_is_compared_too(shop, monkeypatch):
+    marked = relay.Relay._marked
+
+    def overtaken(self, page, cluster):
+        shop.pay.start(1, key="k")
+        return marked(self, page, cluster)
+
+    monkeypatch.setattr(relay.Relay, "_marked", overtaken)
+    with shop.transaction():
+        shop.start(shop.pay.options(key="k"), 900)
+    until_sync(lambda: any("other input" in (error or "") for error in shop.rows("error")))
+    assert shop.runs() == [1]
 
 
 def test_the_job_of_a_stored_row_is_erased_with_its_parent(shop):
@@ -262,5 +294,5 @@ def test_stored_rows_are_compared(shop, caplog):
     for row in json.loads((ROOT / "tests/formats/outbox-5.json").read_text()):
         shop.insert(row)
     with relaying(shop):
-        until_sync(lambda: "has this key, and other arguments" in caplog.text)
+        until_sync(lambda: "has this key, and other input" in caplog.text)
     assert (shop.runs(), shop.rows()) == ([100], ["pay"])

@@ -58,6 +58,7 @@ CLUSTER_ROUTES = (
         limits.show_limits,
         Reply(200, limits.LimitsAnswer),
         CONSISTENCY,
+        allows_enqueue=True,
         problems=READ_PROBLEMS,
     ),
     Route(

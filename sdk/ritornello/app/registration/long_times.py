@@ -3,24 +3,18 @@
 from concurrent.futures import Future
 from math import inf
 
-from msgspec import Struct
-
 from ritornello.functions.definition import Definition, time_text
 from ritornello.functions.log import log
 from ritornello.sessions.client import Client
-from ritornello.transport.rest import Ask
+from ritornello.sessions.rest_calls import LIMITS, Limits
 
 _TIMEOUT_S = 60.0
-
-
-class _Limits(Struct):
-    limits: dict[str, int]
 
 
 def log_long_times(client: Client, definitions: list[Definition]) -> None:
     """Log times that the cluster would refuse only at the end of a run."""
 
-    def on_answer(answer: Future[_Limits]) -> None:
+    def on_answer(answer: Future[Limits]) -> None:
         if answer.cancelled() or answer.exception() is not None:
             return  # nothing is hidden: the errors of the runs will name the cause
 
@@ -43,5 +37,4 @@ def log_long_times(client: Client, definitions: list[Definition]) -> None:
                         extra={"code": "duration_over_limit"},
                     )
 
-    request = Ask("GET", "/v1/cluster/limits")
-    client._core.rest(request, _Limits, _TIMEOUT_S).add_done_callback(on_answer)
+    client._core.rest(LIMITS, Limits, _TIMEOUT_S).add_done_callback(on_answer)

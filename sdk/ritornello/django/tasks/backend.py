@@ -254,6 +254,7 @@ class Backend(BaseTaskBackend):
             after=task.run_after.astimezone() if task.run_after else 0,
             priority=_USUAL_PRIORITY - enqueued.priority,
             group=enqueued.task[-_NAME_CHARS:].lstrip("."),
+            on_conflict="return_existing",  # the key is made from the arguments
         )
         if alias := alias_for_task(enqueued.task):
             Outbox(alias)._add(starter, enqueued)

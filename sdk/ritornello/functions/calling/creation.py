@@ -1,10 +1,12 @@
 """Starts jobs. In a function, that is a step, and the jobs are children of the function's run."""
 
 from collections import deque
-from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping, Sequence
 from concurrent.futures import Future
+from contextlib import contextmanager
 from dataclasses import dataclass
 from functools import partial
+from itertools import batched
 from typing import Any, Literal, NamedTuple, TypeVar, cast
 
 from msgspec.structs import replace
@@ -16,6 +18,8 @@ from ritornello.errors import (
     Forbidden,
     KeyConflict,
     LimitExceeded,
+    Outcome,
+    RequestError,
     RitornelloError,
     SessionNotFound,
     TxnAborted,
@@ -27,7 +31,12 @@ from ritornello.functions.backend.other_runs import read_all
 from ritornello.functions.calling.headroom import create_with_headroom, holder_for
 from ritornello.functions.calling.job import JobBase, step_for
 from ritornello.functions.calling.parents import calling_run, with_parent
-from ritornello.functions.calling.repeats import StartConflict, refuse_other_arguments
+from ritornello.functions.calling.repeats import (
+    StartConflict,
+    check_repeat,
+    input_checksum,
+    key_conflict,
+)
 from ritornello.functions.calling.stray_starts import check_start
 from ritornello.functions.core.ending import last_end
 from ritornello.functions.core.interruptions import Later
@@ -45,9 +54,11 @@ from ritornello.functions.hooks import carried_by
 from ritornello.functions.job_definition import JobDefinition
 from ritornello.limits import pages_of
 from ritornello.models import Created, Trace
+from ritornello.runs.groups import setting_for_groups
 from ritornello.runs.records import SCHEDULE, WAITS_FOR_KEY, Call
 from ritornello.sessions.calls import created_of
 from ritornello.sessions.client import Client, Txn
+from ritornello.sessions.rest_calls import LIMITS, Limits
 from ritornello.transport.frames import Message
 from ritornello.transport.requests import Request
 
@@ -55,6 +66,7 @@ from ritornello.transport.requests import Request
 _PAGE_RUNS = 127
 _PAGE_BYTES = 1 << 20
 _PAGES_IN_FLIGHT = 16
+_SMALL_BYTES = 4096  # no useful limit is lower, so such a chunk is not worth a request
 _READS_IN_FLIGHT = 4_096
 _LISTED_MAX = 20_000  # more ids are recorded as ranges
 # The pause between two tries of a start whose key a cancelled run has
@@ -83,14 +95,20 @@ class _SentPage(NamedTuple):
     answer: Future[Message | RitornelloError]
 
 
-def check_key(definition: Definition, key: str | None) -> None:
-    if key == SCHEDULE and definition.schedule is not None:
+def check_key(definition: JobDefinition, key: str | None) -> None:
+    if key == SCHEDULE and isinstance(definition, Definition) and definition.schedule is not None:
         raise ValueError(f"the key {SCHEDULE!r} is reserved for the schedule of {definition.name}")
+    if key is not None:
+        build.key_of(key)
 
 
-def check_group(definition: Definition, group: str | None) -> None:
-    if not group and definition.defaults.get("in_order"):
-        raise ValueError(f"{definition.name} has in_order=True, so start its runs with group=...")
+def check_group(definition: JobDefinition, group: str | None) -> None:
+    if not group and (setting := setting_for_groups(definition.defaults.get)):
+        raise ValueError(
+            f"{definition.name} has {setting}, so start its {definition.noun}s with group=..."
+        )
+    if group is not None:
+        build.group_of(group)
 
 
 def delay_of(definition: Definition, after: Seconds) -> float:
@@ -134,6 +152,7 @@ class Start:
         make: Callable[..., R],
     ) -> list[R]:
         """Start the jobs. A function recognises the step by `args` and `kwargs`."""
+        self._check(firsts)
         task = current.get()
         if task is None:
             return await self._without_parent(firsts, make)
@@ -173,11 +192,12 @@ class Start:
 
             started = task.activation.children.started
             repeats = [
-                (job.id, first.call)
+                (job.id, first)
                 for first, job in pairs
                 if first.key and (not job.created or make(job.id, first.key) in started)
             ]
-            await self._compare(repeats)
+            with _partly_applied(if_any=any(job.created for job in outcomes) and not self.is_one):
+                await self._compare(repeats)
             return outcomes[0].id if self.is_one else _pack_ids([job.id for job in outcomes])
 
         name = ("new" if function is None else "start") + ("" if self.is_one else "_many")
@@ -212,6 +232,16 @@ class Start:
         self._adopt(task, runs, is_clean_up=is_clean_up)
         return runs
 
+    def _check(self, firsts: list[First]) -> None:
+        for position, first in enumerate(firsts):
+            try:
+                check_key(self._definition, first.key)
+                check_group(self._definition, first.group)
+            except (TypeError, ValueError) as error:
+                if not self.is_one:
+                    error.add_note(f"It is at position {position}. Nothing was started")
+                raise
+
     async def _create_children(
         self, task: Task, firsts: list[First], keys: list[str]
     ) -> list[Created]:
@@ -231,20 +261,20 @@ class Start:
         """Create one job or run, outside of a function. This is the producers' hot path."""
         if first.key is None:
             refuse_elsewhere()
+        else:
+            check_key(self._definition, first.key)
+        check_group(self._definition, first.group)
         check_start(self._access.backend, self._definition)
-        is_in_step = current_step.get() is not None
         if isinstance(first.call, bytes):
             chunk = first.call
-            if is_in_step:
+            if current_step.get() is not None:
                 self._job_parent = calling_run(self._access)
         else:
-            with_origin = First(first.key, with_parent(first.call, self._access), first.group)
-            ((_, chunk),) = await self._chunks_of([with_origin])
+            first = First(first.key, with_parent(first.call, self._access), first.group)
+            ((_, chunk),) = await self._chunks_of([first])
 
         job = await self._create_one(self._access.client, first, chunk)
-        if not job.created and not is_in_step:
-            await self._compare([(job.id, first.call)])
-        return job
+        return job if job.created else (await self._confirm([first], [job], set()))[0]
 
     async def _without_parent(self, firsts: list[First], make: Callable[..., R]) -> list[R]:
         if any(first.key is None for first in firsts):  # a replay finds only runs with a key
@@ -255,39 +285,62 @@ class Start:
         else:
             firsts = _with_calls(firsts, partial(with_parent, access=self._access))
 
-        # A step that is repeated may pass a new id or time, and that is no mistake.
-        compares = current_step.get() is None
-        compared: set[str] = set()
-        if compares and len(firsts) > 1:  # a conflict must start none of the other jobs
+        repeated: set[str] = set()
+        if len(firsts) > 1:  # a conflict must start none of the other jobs
             theme = self._definition.theme
-            compared = await self._compare([((theme, key), call) for key, call, _ in firsts if key])
+            keyed = [((theme, first.key), first) for first in firsts if first.key]
+            repeated = await self._compare(keyed)
 
-        pairs = [*zip(firsts, await self._create(firsts), strict=True)]
-        existing = [(job.id, first.call) for first, job in pairs if not job.created]
-        if compares and existing:
-            await self._compare([(id, call) for id, call in existing if id not in compared])
+        jobs = await self._create(firsts)
+        with _partly_applied(if_any=any(job.created for job in jobs)):
+            jobs = await self._confirm(firsts, jobs, repeated)
         return [
             make(job.id, first.key, created=job.created, revision=job.revision)
-            for first, job in pairs
+            for first, job in zip(firsts, jobs, strict=True)
         ]
 
-    async def _compare(self, repeats: Sequence[tuple[Target, Call | bytes]]) -> set[str]:
-        """Raise `KeyConflict` if a job has other input than its call. Returns the jobs' ids."""
-        function = self._function
-        is_task = function is not None and function.for_run is not None
-        if self._on_conflict != "compare" or is_task:  # a task's key is made from its arguments
+    async def _confirm(
+        self, firsts: list[First], jobs: list[Created], repeated: set[str]
+    ) -> list[Created]:
+        """Compare the jobs that existed already, except those whose ids are in `repeated`.
+
+        A job that is gone cannot be compared. But it has freed its key, so start it again.
+        """
+        if self._on_conflict != "compare":
+            return jobs
+        unknown = [at for at, job in enumerate(jobs) if not job.created and job.id not in repeated]
+        while unknown:
+            found = await self._compare([(jobs[at].id, firsts[at]) for at in unknown])
+            gone = [at for at in unknown if jobs[at].id not in found]
+            if gone and self.idempotency_key is not None:  # a repeat would get the same response
+                detail = f"job {jobs[0].id} had this key, and has ended: use a new idempotency_key"
+                raise key_conflict(detail, jobs[0].id, "done")
+
+            for at, job in zip(gone, await self._create([firsts[at] for at in gone]), strict=True):
+                jobs[at] = job
+            unknown = [at for at in gone if not jobs[at].created]
+        return jobs
+
+    async def _compare(self, starts: Sequence[tuple[Target, First]]) -> set[str]:
+        """Raise `KeyConflict` unless each start repeats its job, if any. Returns the jobs' ids."""
+        if self._on_conflict != "compare":
             return set()
 
         client = self._access.client
+        definition = self._definition
         ids: set[str] = set()
-        for start in range(0, len(repeats), _READS_IN_FLIGHT):
-            page = repeats[start : start + _READS_IN_FLIGHT]
+        for start in range(0, len(starts), _READS_IN_FLIGHT):
+            page = starts[start : start + _READS_IN_FLIGHT]
             views = await read_all([(client, target) for target, _ in page])
-            for view, (_, call) in zip(views, page, strict=True):
+            for view, (_, first) in zip(views, page, strict=True):
                 if view is not None:
-                    await refuse_other_arguments(self._definition, view, call, client)
+                    check_repeat(view, self._checksum_of(first), definition.noun, definition.name)
                     ids.add(view.id)
         return ids
+
+    def _checksum_of(self, first: First) -> str:
+        function = self._function
+        return input_checksum(first.key, first.call, None if function is None else function.seal)
 
     def _adopt(self, task: Task, runs: list[R], *, is_clean_up: bool) -> None:
         """Note new runs as children of the current one, so that its cancellation reaches them."""
@@ -308,7 +361,24 @@ class Start:
         pages = list(pages_of(chunks, lambda pair: len(pair[1]), _PAGE_RUNS, _PAGE_BYTES))
         if len(pages) == 1:
             return await self._commit(client, pages[0])
+        await self._check_sizes(client, chunks)
         return await self._commit_concurrently(client, pages)
+
+    async def _check_sizes(self, client: Client, chunks: Page) -> None:
+        """Refuse a chunk that the cluster would refuse only after it has accepted earlier pages."""
+        if all(len(chunk) <= _SMALL_BYTES for _, chunk in chunks):
+            return
+        limits = (await client._rest(LIMITS, Limits, self.timeout)).limits
+        limit = min("chunk_bytes", "session_bytes", key=limits.__getitem__)
+        for position, (_, chunk) in enumerate(chunks):
+            if len(chunk) > limits[limit]:
+                detail = (
+                    f"the input at position {position} has {len(chunk):,} bytes, and the limit "
+                    f"{limit} is {limits[limit]:,}. Nothing was started"
+                )
+                fields = {"limit": limit, "bound": limits[limit], "value": len(chunk)}
+                fields |= {"detail": detail, "outcome": Outcome.NOT_APPLIED.value}
+                raise LimitExceeded({"code": "limit_exceeded", **fields})
 
     async def _chunks_of(self, firsts: list[First]) -> Page:
         function = self._function
@@ -349,20 +419,21 @@ class Start:
         outcomes: list[Created] = []
         sent: deque[_SentPage] = deque()
         try:
-            for page in pages:
-                groups = {first.group for first, _ in page if first.group}
-                # A retry could change the order of concurrent pages, which a group may rely on.
-                while len(sent) == _PAGES_IN_FLIGHT or any(
-                    groups & earlier.groups for earlier in sent
-                ):
-                    outcomes += await self._finish_oldest(client, sent)
+            with _partly_applied(if_any=True):
+                for page in pages:
+                    groups = {first.group for first, _ in page if first.group}
+                    # A retry could change the order of concurrent pages, which a group may rely on.
+                    while len(sent) == _PAGES_IN_FLIGHT or any(
+                        groups & earlier.groups for earlier in sent
+                    ):
+                        outcomes += await self._finish_oldest(client, sent)
 
-                is_linked = bool(self._parent)
-                request = self._txn_for(client, page)._close()
-                answer = client._core.submit(request)
-                sent.append(_SentPage(page, groups, is_linked, request, answer))
-            while sent:
-                outcomes += await self._finish_oldest(client, sent)
+                    is_linked = bool(self._parent)
+                    request = self._txn_for(client, page)._close()
+                    answer = client._core.submit(request)
+                    sent.append(_SentPage(page, groups, is_linked, request, answer))
+                while sent:
+                    outcomes += await self._finish_oldest(client, sent)
         finally:
             for unanswered in sent:
                 client._core.cancel(unanswered.request)
@@ -378,7 +449,13 @@ class Start:
     async def _recover(
         self, client: Client, page: Page, error: RitornelloError, *, is_linked: bool
     ) -> list[Created]:
-        """Repeat a page without its link, which may have been refused. Or else raise the error."""
+        """Repeat a page in smaller ones, or without its link. Or else raise the error."""
+        if isinstance(error, LimitExceeded) and error.limit == "txn_operations" and len(page) > 1:
+            jobs_max = max((error.bound or 0) - 1, 1)  # one operation may be the link
+            return await self._commit_concurrently(
+                client, [*map(list, batched(page, jobs_max, strict=False))]
+            )
+
         error = _cause_of(error)
         is_refused = isinstance(error, BadRequest | Forbidden | LimitExceeded | TxnAborted)
         is_parent_cancelled = isinstance(getattr(error, "cause", None), SessionNotFound)
@@ -401,9 +478,22 @@ class Start:
             on_conflict="reject" if rejects else "return_existing",
             trace=trace,
             group=first.group,
-            checksum="" if first.key is None else self._definition.checksum_of(chunk),
+            checksum="" if first.key is None else self._checksum_of(first),
             parent=self._job_parent,
         )
+
+
+@contextmanager
+def _partly_applied(*, if_any: bool) -> Iterator[None]:
+    """Once some jobs may exist, no error may say that the call was not applied."""
+    try:
+        yield
+    except RitornelloError as error:
+        if if_any:
+            error.outcome = Outcome.UNKNOWN
+            if isinstance(error, RequestError):
+                error.fields["outcome"] = Outcome.UNKNOWN.value
+        raise
 
 
 def _with_calls(firsts: list[First], change: Callable[[Call], Call]) -> list[First]:

@@ -7,7 +7,7 @@ from ritornello.fields import Seconds
 from ritornello.functions.backend.access import Access
 from ritornello.functions.backend.routes import Routes
 from ritornello.functions.calling.actions import change_runs
-from ritornello.functions.calling.creation import First, Start, check_group, check_key, delay_of
+from ritornello.functions.calling.creation import First, Start, check_group, delay_of
 from ritornello.functions.calling.job import (
     as_step,
     if_missing,
@@ -18,6 +18,7 @@ from ritornello.functions.calling.lists import RunFilter, RunSummary, list_runs
 from ritornello.functions.calling.repeats import StartConflict, check_on_conflict
 from ritornello.functions.calling.run import Run, SenderBase, poster
 from ritornello.functions.calling.starter import StartBase, Starter
+from ritornello.functions.calling.stray_starts import check_write
 from ritornello.functions.definition import Definition
 from ritornello.functions.execution.context import current
 from ritornello.functions.execution.leaks import refuse_plain_caller
@@ -117,8 +118,8 @@ class Function(FunctionBase, StartBase[P, Coroutine[Any, Any, Run[R]]], Generic[
         `calls` maps each run's key to a tuple of arguments: `{"order-1": (order,)}`. For runs
         without keys, pass a list of tuples. `group` can be a function that gets the arguments of a
         run, and returns its group: `group=lambda order: order.customer`. The other arguments are
-        the same as in `start`. After an error, some runs may have started. With keys, it is safe to
-        repeat the call.
+        the same as in `start`. After an error whose `outcome` is unknown, some runs may have
+        started. With keys, it is safe to repeat the call.
         """
         check_on_conflict(on_conflict)
         keyed_calls = (
@@ -126,14 +127,12 @@ class Function(FunctionBase, StartBase[P, Coroutine[Any, Any, Run[R]]], Generic[
         )
         firsts: list[First] = []
         for key, args in keyed_calls:
-            check_key(self._definition, key)
             if not isinstance(args, tuple):
                 kind = type(args).__name__
                 raise TypeError(
                     f'the arguments of a run must be a tuple, such as ("order-1",), not {kind}'
                 )
             own_group = group(*args) if callable(group) else group
-            check_group(self._definition, own_group)
             firsts.append(First(key, self._definition.call_with(args, {}), own_group))
 
         compared = tuple((key, *args) for key, args in keyed_calls)
@@ -193,6 +192,7 @@ class Function(FunctionBase, StartBase[P, Coroutine[Any, Any, Run[R]]], Generic[
 
         Raises `WrongPhase` if that run has begun, and `RunNotFound` if no run is planned.
         """
+        check_write(self._access.backend)
         path = f"/v1/functions/{self.__name__}/run_now"
         await as_step(self._access, f"{self.__name__}.run_now", poster(self._access, path))
 
@@ -207,6 +207,7 @@ class Function(FunctionBase, StartBase[P, Coroutine[Any, Any, Run[R]]], Generic[
         """
 
         async def cancel() -> int:
+            check_write(self._access.backend)
             fields = {"action": "cancel", "force": force, "dry_run": False, "id": None}
             report = None if progress is None else lambda changes: progress(changes.count)
             routes = Routes(self._access.client)

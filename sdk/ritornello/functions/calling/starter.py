@@ -71,6 +71,8 @@ class StarterBase(CallerBase, Generic[P]):
     def _prepare(self, /, *args: P.args, **kwargs: P.kwargs) -> Prepared:
         """Check and encode a start, for an outbox."""
         prepared = self._check_and_encode(args, kwargs)
+        check_key(self._definition, prepared.key)
+        check_group(self._definition, prepared.group)
         refuse_plain_receiver(self._definition)
         call = with_parent(cast("Call", prepared.call), self._access)
         return prepared._replace(call=call.with_context(carried_by(self._definition.hooks)))
@@ -79,8 +81,6 @@ class StarterBase(CallerBase, Generic[P]):
         definition = self._definition
         key, after, priority, group, on_conflict = self._options
         check_on_conflict(on_conflict)
-        check_key(definition, key)
-        check_group(definition, group)
 
         try:
             call = definition.call_with(args, kwargs)
@@ -196,9 +196,10 @@ class StartBase(Generic[P, T]):
         """Start a run on any worker. Returns as soon as the cluster has stored the run.
 
         If a run with this `key` is open, or its result is still kept, returns that run. Its
-        `created` is then False. If its arguments differ, raises `KeyConflict` instead, unless you
-        pass `on_conflict="return_existing"`. `after`, `priority` and `group` are the same as in
-        `Client.new`. Raises TypeError if the arguments do not match the function's signature.
+        `created` is then False. If it is parked, or is not known to have the same arguments, raises
+        `KeyConflict` instead, unless you pass `on_conflict="return_existing"`. `after`, `priority`
+        and `group` are the same as in `Client.new`. Raises TypeError if the arguments do not match
+        the function's signature.
 
         Raises `KeyConflict` if the run with this key is cancelled, and has not ended yet. In a
         function, the call waits for its end instead.

@@ -9,13 +9,17 @@ from ritornello.functions.backend.interface import Interrupted
 from ritornello.functions.core.divergence import HAND_BACK
 from ritornello.functions.definition import Definition
 from ritornello.functions.execution.activation import Activation
-from ritornello.functions.execution.context import current, current_step
+from ritornello.functions.execution.context import current, current_step, refuse
 from ritornello.functions.log import log
 from ritornello.functions.values.sealing import PLAIN_RECEIVER
 from ritornello.verdicts import Park
 
 _HANDED_BACK = "sealed runs of {0} wait for a worker whose code has sealed=True for {0}"
 _GETS = "a run of {0} that is not sealed gets {1}, and may store sealed data in clear"
+_PLAIN_JOB = (
+    "{0}.new would store values of a sealed run in clear. If you mean that, use "
+    "app.step({0}.new, ...)"
+)
 _CLEAR = (
     "a sealed run of {0} gets a message that is stored in clear. Send it from Python code that has "
     "the run's secret and sealed=True for {0}, or with `ritornello runs send`"
@@ -66,11 +70,26 @@ def refuse_plain_receiver(receiver: Definition) -> None:
         return
 
     activation = caller.activation
-    if activation.definition.is_sealed or activation.run_backend.seal is not None:
+    if _is_sealed(activation):
         reason = PLAIN_RECEIVER.format(receiver.name)
         if work is not None:
             raise Park(reason)  # a step may be in another thread
         activation.park(reason)
+
+
+def refuse_plain_job(handler: object, name: str) -> None:
+    """Park a sealed run before it stores a payload, except in `app.step(handler.new, …)`."""
+    work = current_step.get()
+    caller = work or current.get()
+    if caller is None or not _is_sealed(caller.activation):
+        return
+    step_function = None if work is None else getattr(work.call, "func", None)
+    if getattr(step_function, "__self__", None) is not handler:
+        refuse(Park(_PLAIN_JOB.format(name)))
+
+
+def _is_sealed(activation: Activation) -> bool:
+    return activation.definition.is_sealed or activation.run_backend.seal is not None
 
 
 def warn_if_plain_run(activation: Activation, what: str) -> None:

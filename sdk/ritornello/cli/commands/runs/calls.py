@@ -8,6 +8,7 @@ from typing import Any
 import click
 import msgspec
 from msgspec import Raw
+from msgspec.structs import asdict
 
 from ritornello import errors
 from ritornello import fields as build
@@ -23,11 +24,10 @@ from ritornello.functions.backend.routes import (
     path_of,
     segment,
 )
-from ritornello.functions.backend.unsealing import Unsealer
-from ritornello.functions.calling.repeats import first_call
+from ritornello.functions.calling.repeats import check_repeat, input_checksum
 from ritornello.functions.values.sealing import Seal
 from ritornello.functions.values.secrets import Secrets
-from ritornello.runs.arguments import differ
+from ritornello.runs.groups import setting_for_groups
 from ritornello.runs.records import Call
 from ritornello.runs.values import is_sealed
 from ritornello.sessions.bridge import run
@@ -72,7 +72,7 @@ def own_secrets() -> Secrets:
 @click.option(
     "--on-conflict",
     type=click.Choice(["compare", "return_existing"]),
-    help="If a run has the key and other arguments: fail (compare, the default), or use that run.",
+    help="If the key's run is parked or differs: fail (compare, the default), or use that run.",
 )
 @click.option("--group", callback=utf8, help="The run's group, such as a customer.")
 @click.option("--priority", type=click.IntRange(0, 65_535), help="Lower numbers run first.")
@@ -119,7 +119,7 @@ def start(
         fields["check"] = False
 
     if declaration.get("sealed"):
-        answer = _start_sealed(routes, function, fields, declaration)
+        answer = _start_sealed(routes, function, fields)
     else:
         answer = run(routes.post(f"{path}/runs", Raw, msgspec.json.encode(fields)))
 
@@ -136,36 +136,23 @@ def start(
         output.say(started.id if started.created else f"{started.id}\talready exists")
 
 
-def _start_sealed(
-    routes: Routes, function: str, fields: dict[str, Any], declaration: dict[str, Any]
-) -> Raw:
+def _start_sealed(routes: Routes, function: str, fields: dict[str, Any]) -> Raw:
     """Start a run with encrypted arguments. The server cannot read or check them."""
     key = fields.get("key")
     group = fields.get("group")
-    if not group and run(routes.client.theme(function)).policy.in_order:
-        raise click.UsageError(f"the runs of {function} are done in order, so each needs a --group")
+    setting = setting_for_groups(asdict(run(routes.client.theme(function)).policy).get)
+    if not group and setting:
+        raise click.UsageError(f"{function} has {setting}, so each run needs a --group")
 
     seal = Seal(own_secrets().first(function), function)
     call = Call(function, fields["args"], fields["kwargs"])
     chunk = msgspec.json.encode(seal.call(call))
     options = {"after": fields.get("after", 0), "priority": fields.get("priority"), "group": group}
     options["on_conflict"] = "reject" if key is None else "return_existing"
+    options["checksum"] = checksum = input_checksum(key, call, seal)
     session = run(routes.client._once(build.new(function, chunk, key=key, **options), None))
-
     if not session.created and fields.get("on_conflict") != "return_existing":
-        view = run(routes.client.get(session.id))
-        first = run(first_call(routes.client, Unsealer(own_secrets(), function), view))
-        parameters = declaration["parameters"]
-        names = [
-            parameter["name"]
-            for parameter in parameters
-            if parameter["kind"] in {"positional", "either"}
-        ]
-        if first is not None and differ(first, call, names):
-            raise click.ClickException(
-                f"run {session.id} has this key, and other arguments. Use another key, or pass "
-                "--on-conflict return_existing to get that run"
-            )
+        check_repeat(run(routes.client.get(session.id)), checksum, "run", function)
 
     answer = run(routes.get(path_of(session.id), dict[str, Raw]))
     return Raw(msgspec.json.encode(answer | {"created": session.created}))

@@ -2,6 +2,7 @@
 
 import asyncio
 import threading
+from functools import partial
 
 import pytest
 from asgiref.sync import async_to_sync, sync_to_async
@@ -170,15 +171,28 @@ def remind(_session, _text: str): ...
 
 
 @pytest.mark.usefixtures("running")
-def test_a_job_cannot_be_changed_in_a_transaction():
+def test_nothing_can_be_changed_in_a_transaction():
     job = remind.new("call Ada", after="1d")
-    before = app.client().get(job.id)
+    run = book.start("later", key="later", after="1d")
+    client = app.client()
+    before = [*client.list()]
     with transaction.atomic():
-        for change in (job.cancel, job.bring_forward, job.unpark, lambda: job.set_priority(1)):
+        for change in (
+            *(job.cancel, job.bring_forward, job.unpark, lambda: job.set_priority(1)),
+            *(run.cancel, run.bring_forward, run.erase, lambda: run.send("paid")),
+            *(book.cancel_all, book.run_now, lambda: book.send("later", "paid")),
+            *(partial(method, job.id) for method in (client.cancel, client.bring_forward)),
+            lambda: client.remove(job.id),
+            lambda: client.send(job.id, "paid"),
+            lambda: client.change_sessions("remove", "reminders"),
+            lambda: app.change_runs("cancel", "book"),
+        ):
             with pytest.raises(RuntimeError, match=r"Use transaction\.on_commit"):
                 change()
-    assert app.client().get(job.id).revision == before.revision
+        assert app.change_runs("cancel", "book", dry_run=True).count == 1
+    assert [view.revision for view in client.list()] == [view.revision for view in before]
     job.cancel()
+    run.cancel(force=True)
 
 
 @pytest.mark.usefixtures("running")

@@ -1,0 +1,42 @@
+"""Decides whether a start with a taken key repeats the start of the job that has the key.
+
+It does only if the inputs are known to be equal, and that job is not parked. The cluster keeps a
+checksum of the input's bytes with the job, so no release may change how it is computed.
+"""
+
+from hashlib import blake2b
+
+import msgspec
+
+from .records import Call, call_of
+
+_FORMAT = "0002"
+_IN_FORMAT_1 = slice(4, 10)  # the other digits of that format stand for a type and a value
+
+
+def checksum_of(data: bytes) -> str:
+    """The checksum of a job's payload, or of `arguments_in` a call."""
+    return _FORMAT + blake2b(data, digest_size=8).hexdigest()[len(_FORMAT) :]
+
+
+def arguments_in(call: Call) -> bytes:
+    return msgspec.json.encode((call.args, sorted(call.kwargs.items())))
+
+
+def checksum_of_call(first_chunk: bytes) -> str:
+    """The checksum of the input in a run's first chunk. Empty if the chunk does not show it."""
+    call = call_of(first_chunk)
+    if call is None or call.restarted or isinstance(call.args, str):  # large or sealed
+        return ""
+    return checksum_of(arguments_in(call))
+
+
+def why_no_repeat(phase: str, stored: str, checksum: str) -> str:
+    """What sets the job with the `stored` checksum apart from a start. Empty for a repeat."""
+    if phase == "parked":
+        return "is parked. Unpark or cancel it"
+    if not stored or not checksum:
+        return "its input cannot be compared. Use another key"
+
+    digits = slice(None) if stored.startswith(_FORMAT) else _IN_FORMAT_1
+    return "" if stored[digits] == checksum[digits] else "other input. Use another key"
