@@ -16,6 +16,7 @@ EXAMPLES = (
     "tests/sdk/docs/test_answers.py",
     "tests/sdk/docs/test_clusters.py",
     "tests/sdk/docs/test_conversations.py",
+    "tests/sdk/docs/test_digest.py",
     "tests/sdk/docs/test_job_recipes.py",
     "tests/sdk/docs/test_pages.py",
     "tests/sdk/docs/test_tutorial.py",
@@ -23,15 +24,12 @@ EXAMPLES = (
     "tests/sdk/testing/test_docs.py",
 )
 _PAGES = ("README.md", "docs", "sdk/README.md")
-_HELPERS = ("tests/sdk/docs", "tests/sdk/testing/projects.py")
+_HELPERS = ("tests/sdk/docs", "tests/sdk/testing/projects.py", "tests/support/waiting.py")
 _PORTS = "sdk/ritornello/testing/ports.py"
 _NODE_MODULES = "tests/clients/node_modules"
 _PRIVATE_IMPORT = re.compile(r"from (tests\.api|ritornello_api|ritornello\.testing\.ports)\S* ")
 # Only a test that runs no example needs these private names.
 _UNUSED_IMPORT = re.compile(r"from ritornello\.cli.*")
-# This page shows the ids 1 to 7, which only the server of the release's tests gave.
-_PAGE_WITH_IDS = "docs/python/cli.md"
-_ID = re.compile(r"^[1-7](?=\t|$)|(?<=\t)[1-7](?=\torder-)", re.MULTILINE)
 _SETTINGS = """
 [pytest]
 addopts = --import-mode=importlib --tb=short --disable-warnings -p stand_ins -p no:django
@@ -48,11 +46,7 @@ def unpack_manual(folder: Path) -> None:
     unpack_commit(RELEASE, folder, *_PAGES, *_HELPERS, *files, _PORTS)
     for path in (folder / file for file in files):
         source = _UNUSED_IMPORT.sub("", path.read_text(encoding="utf-8"))
-        source = source.replace('"--ritornello-strict", ', "")  # that is the default now
         path.write_text(_PRIVATE_IMPORT.sub("from stand_ins ", source), encoding="utf-8")
-    (folder / "tests/sdk/docs/conftest.py").unlink()  # it only sets the same option
-    page = folder / _PAGE_WITH_IDS
-    page.write_text(_ID.sub("…", page.read_text(encoding="utf-8")), encoding="utf-8")
 
     (folder / _PORTS).rename(folder / "ports.py")
     shutil.copy(Path(__file__).with_name("stand_ins.py"), folder)

@@ -1,6 +1,5 @@
 """The released manual holds for today's code, except where the changelog has an upgrade step."""
 
-from importlib.metadata import version
 from pathlib import Path
 
 import pytest
@@ -13,36 +12,7 @@ from tests.support.releases import RELEASE
 pytestmark = pytest.mark.needs("history")
 
 # The name of each released test that must fail, and a quote from its upgrade step.
-EXCEPTIONS: dict[str, str] = {
-    f"test_the_output_of_a_recipe_for_functions_is_correct[{title}]": "Remove the options `undo`"
-    for title in (
-        "Compensation: undo a cancelled run",
-        "Start again after a cancel",
-        "Cancel children",
-        "Cancel all descendants",
-        "Stop a long step",
-    )
-} | {
-    "test_pages_can_be_followed_with_one_server[runs]": "Each cancel is now a request",
-    "test_pages_can_be_followed_with_one_server[sessions]": "no longer fail with `unseen_messages`",
-}
-EXCEPTIONS |= dict.fromkeys(
-    (
-        *(
-            f"test_the_output_of_a_recipe_for_functions_is_correct[{title}]"
-            for title in (
-                "Retry a step",
-                "Failure callbacks: when a run gives up",
-                "Let parked runs expire",
-                "Failed attempts",
-            )
-        ),
-        "test_pages_can_be_followed_with_one_server[incidents]",
-    ),
-    "rename `attempts` to `max_attempts`",
-)
-if not version("django").startswith("5."):  # otherwise that page is skipped
-    EXCEPTIONS["test_pages_can_be_followed_with_one_server[django-tasks]"] = "rename `attempts`"
+EXCEPTIONS: dict[str, str] = {}
 
 STEPS = upgrade_steps((ROOT / "CHANGELOG.md").read_text(encoding="utf-8"))
 INTERFACE = "tests/sdk/interface.txt"
@@ -72,4 +42,3 @@ def test_each_name_of_the_reference_exists_or_has_an_upgrade_step(tmp_path: Path
     released = (tmp_path / INTERFACE).read_text(encoding="utf-8")
     today = (ROOT / INTERFACE).read_text(encoding="utf-8")
     assert unexplained_removals(released, today, STEPS) == []
-    assert "ritornello.sync.Client.unpark_all" in unexplained_removals(released, today, [])

@@ -1,4 +1,5 @@
-"""The release whose programs must keep working. `archives.unpack_commit` unpacks its files."""
+"""Commits of releases. `archives.unpack_commit` unpacks their files."""
 
-VERSION = "0.11.0"
-RELEASE = "fca757fd"  # its commit
+VERSION = "0.12.0"  # the programs of its manual must keep working
+RELEASE = "2d1b7aea"
+OLDEST_SERVED = "fca757fd"  # 0.11.0, whose workers and nodes can still join a cluster

@@ -16,7 +16,7 @@ from ritornello import Later, Park
 from ritornello.errors import RunNotFound, RunParked, WrongPhase
 from tests.sdk.functions.working import working
 from tests.support.archives import unpack_commit
-from tests.support.releases import RELEASE
+from tests.support.releases import OLDEST_SERVED
 from tests.support.waiting import until, until_sync
 
 pytestmark = pytest.mark.live
@@ -401,7 +401,7 @@ def test_a_released_worker_hands_a_cancelled_run_back(ritornello_server, tmp_pat
         is_busy.set()
         assert may_go_on.wait(120)
 
-    unpack_commit(RELEASE, tmp_path, "sdk")
+    unpack_commit(OLDEST_SERVED, tmp_path, "sdk")
     command = [sys.executable, "-c", RELEASED_WORKER, ritornello_server.url, str(pause_s)]
     environment = os.environ | {"PYTHONPATH": str(tmp_path / "sdk")}
     worker = Popen(command, env=environment, stdin=PIPE, stdout=PIPE)  # noqa: S603
@@ -432,7 +432,7 @@ def test_beside_a_released_worker_a_cancel_still_waits_for_the_step(ritornello_s
     def hold() -> None:
         app.step(lambda: has_begun.set() or may_end.wait(120))
 
-    unpack_commit(RELEASE, tmp_path, "sdk")
+    unpack_commit(OLDEST_SERVED, tmp_path, "sdk")
     command = [sys.executable, "-c", RELEASED_WORKER, ritornello_server.url, "0"]
     environment = os.environ | {"PYTHONPATH": str(tmp_path / "sdk")}
     with app.working(concurrency=1), ritornello_server.sync_client() as client:
@@ -458,7 +458,7 @@ def test_a_cancel_takes_a_child_from_a_released_worker(ritornello_server, tmp_pa
     def order() -> None:
         hold.start(key="a").result()
 
-    unpack_commit(RELEASE, tmp_path, "sdk")
+    unpack_commit(OLDEST_SERVED, tmp_path, "sdk")
     command = [sys.executable, "-c", RELEASED_WORKER, ritornello_server.url, "3"]
     environment = os.environ | {"PYTHONPATH": str(tmp_path / "sdk")}
     with app.working():
