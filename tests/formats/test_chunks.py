@@ -36,8 +36,7 @@ def session(ritornello_server):
 def test_a_chunk_without_a_mark_matches_each_class_that_fits(session):
     for chunk in SAVED["1"]:
         session.append(chunk)
-    assert Charged(7) in session.chunks
-    assert Mailed(7) in session.chunks
+    assert session.saved(Mailed) == [Mailed(7), Mailed(8)]
     assert session.saved(Charged) == [Charged(7), Charged(8)]
     assert session.json() == [{"order": 7}, {"$class": "org.shop.Order", "order": 8}]
 
@@ -45,8 +44,6 @@ def test_a_chunk_without_a_mark_matches_each_class_that_fits(session):
 def test_a_chunk_with_a_mark_matches_only_its_class(session):
     for chunk in SAVED["2"]:
         session.append(chunk)
-    assert Charged(7) in session.chunks
-    assert Mailed(7) not in session.chunks
     assert session.saved(Mailed | Charged | Done) == [Charged(7), Done()]
 
 

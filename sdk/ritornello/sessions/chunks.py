@@ -1,15 +1,15 @@
-"""A session's chunks, which can be searched for the text or value that was appended."""
+"""A session's chunks, which can be searched for the text or JSON that was appended."""
 
 from collections.abc import Callable
 from typing import Any, SupportsIndex
 
 from ritornello.fields import data_of
-from ritornello.values.class_marks import class_name_of, split_mark
-from ritornello.values.data import is_structured, is_structured_class, read
+from ritornello.values.class_marks import split_mark
+from ritornello.values.data import is_structured_class, read
 
 
 class Chunks(tuple[bytes, ...]):
-    """A tuple of bytes whose `in`, `count` and `index` accept all that `append` accepts.
+    """A tuple of bytes whose `in`, `count` and `index` accept text, dicts and lists.
 
     In a plain tuple, `"paid" in chunks` is silently false, so each retry would pay again.
     """
@@ -36,18 +36,23 @@ class Chunks(tuple[bytes, ...]):
     def _comparable(self, chunk: object) -> object:
         if isinstance(chunk, str):
             return chunk.encode(errors="surrogatepass")
-        if isinstance(chunk, type) and is_structured_class(chunk):
-            raise TypeError(f"search for a value, or call session.saved({chunk.__name__})")
-        if isinstance(chunk, bytes) or not is_structured(chunk):
-            return chunk
-        return _Sought(chunk, self._payload())
+        if isinstance(chunk, dict | list):
+            return _Sought(chunk, self._payload())
+        # After a rename of the class, a search would miss its chunks, and the work would repeat.
+        kind = chunk if isinstance(chunk, type) else type(chunk)
+        if is_structured_class(kind):
+            raise TypeError(
+                f"cannot search the chunks for a {kind.__name__}: search "
+                f"session.saved({kind.__name__}) instead, and name each class that you append"
+            )
+        return chunk
 
     def _payload(self) -> bytes | None:
         return None
 
 
 class ChunksWithPayload(Chunks):
-    """No value matches the first chunk: `Paid(id=7)` has the same JSON as `Order(id=7)`."""
+    """No dict or list matches the first chunk, because the payload is no progress."""
 
     __slots__ = ()
 
@@ -84,39 +89,20 @@ class WatchedChunks(ChunksWithPayload):
 
 
 class _Sought:  # noqa: PLW1641 - it is only compared
-    """Equals each chunk that has a value's JSON, or that `saved` would read as that value."""
+    """Equals each chunk that has the JSON of a dict or list, in any order of its keys."""
 
-    def __init__(self, value: Any, payload: bytes | None) -> None:  # noqa: ANN401 - any value
+    def __init__(self, value: Any, payload: bytes | None) -> None:  # noqa: ANN401 - any JSON
         self._payload = payload
-        self._value = value
-        self._class_name = class_name_of(value)
         self._plain = read(data_of(value), Any, "the value")
 
     def __eq__(self, chunk: object) -> bool:
-        if not isinstance(chunk, bytes):
-            return NotImplemented
-        class_name, json = split_mark(chunk)
-        is_other_class = class_name and self._class_name and class_name != self._class_name
-        if chunk is self._payload or is_other_class:
+        if not isinstance(chunk, bytes) or chunk is self._payload:
             return False
         try:
-            return self._matches(json, is_marked=class_name is not None)
-        except Exception:  # noqa: BLE001 - the chunk is text, or a user's class refuses it
+            plain = read(split_mark(chunk)[1], Any, "the chunk")
+        except ValueError:  # the chunk is text
             return False
-
-    def _matches(self, json: bytes, *, is_marked: bool) -> bool:
-        plain = read(json, Any, "the chunk")
-        if _has_bool_for_number(plain, self._plain):
-            return False
-        if plain == self._plain:
-            return True
-
-        is_unrelated = isinstance(plain, dict) and plain and plain.keys().isdisjoint(self._plain)
-        if is_unrelated and not is_marked:
-            return False  # a class whose fields all have defaults would accept any object
-        # The chunk may be from a version of the class with fewer or more fields. And each process
-        # writes a set in another order.
-        return bool(read(json, type(self._value), "the chunk") == self._value)
+        return plain == self._plain and not _has_bool_for_number(plain, self._plain)
 
 
 def _has_bool_for_number(one: object, other: object) -> bool:

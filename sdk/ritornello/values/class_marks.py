@@ -16,22 +16,16 @@ _MARK = re.compile(re.escape(_START) + rb'([^"]*)",?')
 _CLASSLESS = (Any, object, dict, Mapping)  # these types read an object of any class
 
 
-def class_name_of(value: object) -> str | None:
-    """The name in the mark of a dataclass or model. Other values have none."""
-    has_class = is_structured(value) and not isinstance(value, dict | list)
-    return _name_of(type(value)) if has_class else None
-
-
 def _name_of(kind: object) -> str:
     """Leave out the module, the enclosing function and type arguments, which vary for one class."""
     return getattr(kind, "__qualname__", "").partition("[")[0].rpartition("<locals>.")[2]
 
 
 def with_mark(chunk: bytes, value: object) -> bytes:
-    """Add the mark of a value to its chunk, if that is a JSON object."""
-    name = class_name_of(value)
-    if name is None or not chunk.startswith(b"{"):
+    """Add the mark of a dataclass or model to its chunk, if that is a JSON object."""
+    if not is_structured(value) or isinstance(value, dict | list) or not chunk.startswith(b"{"):
         return chunk
+    name = _name_of(type(value))
     return _START + name.encode() + (b'"}' if chunk == b"{}" else b'",' + chunk[1:])
 
 

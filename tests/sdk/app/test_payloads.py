@@ -282,8 +282,7 @@ def test_new_stores_plain_json_with_its_options(ritornello_server):
 def test_a_retry_finds_the_saved_values(app, ritornello_server):
     @app.handler("a", max_attempts=1)
     def pay(session, order: Order):
-        if Label(7) not in session.chunks:
-            assert session.saved(Label) == []
+        if Label(7) not in session.saved(Label):
             session.append(Label(7))
             return Store(0)
 
@@ -299,18 +298,11 @@ def test_a_retry_finds_the_saved_values(app, ritornello_server):
 
 
 @pytest.mark.live
-def test_chunks_match_values_in_any_order(ritornello_server):
-    @dataclass
-    class Sent:
-        to: set[int]
-
+def test_chunks_match_dicts_in_any_order(ritornello_server):
     with ritornello.sync.Client(ritornello_server.url) as client, client.new("a", "x") as session:
         session.append({"a": 1, "b": [2]})
-        session.append('{"to":[2,1]}')
-        session.append({"number": 8, "other": 1})
         assert session.chunks.index({"b": [2], "a": 1}) == 1
-        assert session.chunks.count(Sent({1, 2})) == 1
-        assert Label(7) not in session.chunks
+        assert session.chunks.count({"a": 1}) == 0
         session.remove()
 
 
@@ -403,9 +395,9 @@ def test_progress_with_the_fields_of_the_payload_is_not_found_in_it(ritornello_s
 
     @app.handler("labels")
     def print_label(session, label: Label):
-        found.append(Printed(label.number) in session.chunks)
+        found.append({"number": label.number} in session.chunks)
         session.append(Printed(label.number))
-        found.append(session.chunks.index(Printed(label.number)))
+        found.append(session.chunks.index({"number": label.number}))
         return Remove()
 
     with ritornello_server.run(app) as running:

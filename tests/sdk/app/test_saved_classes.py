@@ -77,15 +77,12 @@ def session(ritornello_server):
 )
 def test_each_class_finds_only_its_own_chunks(session, value, ritornello_server):
     session.replace(Charged(7))
-    assert value not in session.chunks
-    assert value not in session.chunks[:1]
     with pytest.raises(ValueError, match="its class is Charged"):
         session.saved(type(value))
 
     with ritornello.sync.Client(ritornello_server.url) as client:
         append_in_txn(client, session, value)
         assert client.get(session.id).json(type(value) | Charged) == [Charged(7), value]
-    assert (session.chunks.index(value), session.chunks.count(Charged(7))) == (1, 1)
     assert session.saved(type(value) | Charged) == [Charged(7), value]
 
 
@@ -104,7 +101,7 @@ def test_a_retry_on_a_new_worker_does_the_remaining_work(ritornello_server):
 
         @app.handler("a", max_attempts=1)
         def notify(session):
-            if step not in session.chunks:
+            if step not in session.saved(Charged | Mailed):
                 done.append(step)
                 session.append(step)
             return verdict
@@ -132,7 +129,6 @@ def test_the_error_of_saved_shows_what_to_write(session):
         ({"page": 1}, {"page": True}),
         ({"pages": [{"ok": False}]}, {"pages": [{"ok": 0}]}),
         ([1.0], [True]),
-        (Strict(id=1), Strict(id=True)),
     ],
 )
 def test_a_bool_is_no_number(session, saved, sought):
@@ -184,16 +180,12 @@ def test_progress_is_found_after_its_class_has_changed(session, added, is_rollba
     versions = [make_dataclass("Paid", [("id", int), *more]) for more in ([], [added])]
     writer, reader = reversed(versions) if is_rollback else versions
     session.append(writer(7))
-    assert reader(7) in session.chunks
-    assert reader(8) not in session.chunks
+    assert session.saved(reader) == [reader(7)]
 
 
-def test_a_search_for_a_class_is_refused(session):
-    with pytest.raises(TypeError, match=r"saved\(Charged\)"):
-        _ = Charged in session.chunks
-
-
-def test_a_class_with_only_defaults_matches_no_other_object(session):
-    done = make_dataclass("Done", [("ok", bool, True)])
-    session.append({"charged": 1})
-    assert done() not in session.chunks
+@pytest.mark.parametrize("sought", [Charged, Charged(7), Larger(id=7), Renamed(7)], ids=repr)
+@pytest.mark.parametrize("search", ["__contains__", "count", "index"])
+def test_a_search_for_a_class_or_its_instance_is_refused(session, search, sought):
+    for chunks in (session.chunks, session.chunks[1:]):
+        with pytest.raises(TypeError, match=r"session\.saved\((Charged|Larger|Renamed)\)"):
+            getattr(chunks, search)(sought)

@@ -118,7 +118,7 @@ class Order:
 
 
 @pytest.mark.parametrize("attempts", [1, 2])
-@pytest.mark.parametrize("progress", ["paid", Settings()])
+@pytest.mark.parametrize("progress", ["paid", {"paid": True}])
 def test_a_search_for_progress_reads_no_payload(app, progress, attempts):
     @app.handler("ship")
     def ship(session, _order: Order):
