@@ -42,6 +42,24 @@ async def test_lists_have_pages_and_filters(http):
     assert first["expires_ms"] - first["parked_ms"] == 30 * DAY_MS
 
 
+async def test_a_message_of_a_parked_session_is_set_aside(http):
+    epoch = (await http.post("/v1/themes/chat/sessions?key=ann&hold=true")).json["epoch"]
+    for text in (b"bad", b"good"):
+        await http.post(f"{ANN}/send?name=said", text)
+    assert (await http.post(f"{ANN}/park_message?number=0")).status == 409
+    await http.post(f"{ANN}/park", epoch=epoch)
+
+    assert (await http.post(f"{ANN}/park_message")).status == 400
+    assert (await http.post(f"{ANN}/park_message?number=2")).problem == (404, "message_not_found")
+    assert (await http.post(f"{ANN}-2/park_message?number=0")).status == 404
+    assert (await http.get(ANN)).json["phase"] == "parked"
+
+    assert (await http.post(f"{ANN}/park_message?number=0")).status == 200
+    session = (await http.get(ANN)).json
+    assert (session["phase"], [one["number"] for one in session["messages"]]) == ("ready", [1])
+    assert await parked_data(http) == [b"bad"]
+
+
 async def test_a_refused_resend_loses_nothing(http):
     await park(http, b"paid")
     (path,) = await paths(http)

@@ -35,7 +35,7 @@ _TAGS = {
     "access": "Your permissions, and browser sign-in.",
     "themes": "Queues of sessions, and their policies.",
     "questions": "Human approval: the questions that runs ask.",
-    "messages": "Parked messages, which were invalid, or outlived their session.",
+    "messages": "Parked messages, which were set aside, or outlived their session.",
     "consumers": "Holders of sessions, and their heartbeats.",
     "events": "A stream of changes to sessions and themes.",
     "cluster": "Status, activity, limits, leadership and backups.",

@@ -21,8 +21,8 @@ _REVOKED = "revoked"  # the name of the message with which the broker for Celery
 
 # The texts have no keys, names or data, which an erasure could not remove from the log.
 _TEXTS = {
-    "parked": "theme %s has parked %d message(s) that were invalid, or not received before their "
-    "session ended (last session: %s). `ritornello messages list` shows them",
+    "parked": "theme %s has parked %d message(s) that were set aside, or not received before "
+    "their session ended (last session: %s). `ritornello messages list` shows them",
     "expired": "theme %s has lost %d parked message(s), because they have expired (last session: "
     "%s)",
     "evicted": "theme %s has lost %d parked message(s), because the state reached `state_bytes` "

@@ -46,3 +46,18 @@ def test_delete(shell: Shell, theme: int, ids: list[str]) -> None:
     assert [row[0] for row in shell.good("messages", "list", theme).rows] == ids[2:]
     missing = shell("messages", "delete", ids[0])
     assert (missing.status, "no such parked message" in missing.errors) == (3, True)
+
+
+def test_park(shell: Shell, client: Client, theme: int) -> None:
+    with client.new(theme, key="ada") as session:
+        for data in ("book", "?", "pen"):
+            client.send((theme, "ada"), "add", data)
+        refused = shell("messages", "park", f"{theme}/ada", "1")
+        assert (refused.status, "active" in refused.errors) == (4, True)
+        session.park()
+
+    assert shell("messages", "park", session.id, "3").status == 3
+    assert "continues" in shell.good("messages", "park", f"{theme}/ada", "1").out
+    view = client.get(session.id)
+    assert (view.phase, [message.data for message in view.messages]) == ("ready", [b"book", b"pen"])
+    assert len(shell.good("messages", "list", theme).rows) == 1

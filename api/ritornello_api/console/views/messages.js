@@ -2,20 +2,20 @@
 
 import { html, useState } from "../vendor/preact.js";
 import { Data, decoded } from "../app/data.js";
-import { Dialog } from "../app/dialogs.js";
+import { Confirm, Dialog } from "../app/dialogs.js";
 import { Field } from "../app/fields.js";
 import { mistakeIn } from "../app/json.js";
 import { Act, Time } from "../app/parts.js";
 
-/** @param {{ messages: Api.MessageView[], isFailing: boolean }} props */
-export function Messages({ messages, isFailing }) {
+/** @param {{ messages: Api.MessageView[], isFailing: boolean, park: ((number: number) => Promise<any>) | false }} props */
+export function Messages({ messages, isFailing, park }) {
   if (!messages.length) return null;
   return html`<section>
     <h2>Messages</h2>
     ${
       isFailing &&
-      html`<p class="note">These messages are redelivered on each retry. If one of them causes the failure, let the
-        ${" "}handler catch its error inside the loop, or read it with message.json, which parks an invalid message.</p>`
+      html`<p class="note">These messages are redelivered on each retry. If one of them causes the failure, fix the
+        ${" "}handler, or set that message aside while the session is parked.</p>`
     }
     <ol class="steps">
       ${messages.map(
@@ -26,6 +26,12 @@ export function Messages({ messages, isFailing }) {
             }</span></p>
           </div>
           <${Data} chunks=${[decoded(one.data)]} label=${`Message ${one.name}`} />
+          ${
+            park &&
+            html`<div class="buttons"><${Confirm} question=${`Set message ${one.number} (${one.name}) aside?`} verb="Set aside and unpark"
+              text="It moves to the parked messages. The session continues immediately, with its other messages."
+              act=${() => park(one.number)} done=${`Message ${one.number} is parked`}>Set aside…<//></div>`
+          }
         </li>`,
       )}
     </ol>

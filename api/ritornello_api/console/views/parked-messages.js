@@ -1,4 +1,4 @@
-// Messages that were invalid, or not received before their session or run ended.
+// Messages that were set aside, or not received before their session or run ended.
 
 import { html, useState } from "../vendor/preact.js";
 import { change, get, may, path } from "../app/api.js";
@@ -26,7 +26,7 @@ export default function ParkedMessages() {
       <h1>Parked messages${theme && ` to ${theme}`}</h1>
       ${theme && html`<a href=${href(["messages"])}>Show all</a>`}
     </div>
-    <p class="note">Their sessions or runs ended without receiving them.</p>
+    <p class="note">They were set aside, or their sessions or runs ended without receiving them.</p>
     <${Loaded} live=${list}>${({ pages, cursor }) => {
       const messages = pages.flatMap((page) => page.messages);
       if (!messages.length && !cursor) return html`<${Empty} title="No parked messages" />`;

@@ -103,6 +103,7 @@ function Found({ session, isRun, reload }) {
   useEffect(() => {
     document.title = `${title} · Ritornello`;
   }, [title]);
+  const parkMessage = (number) => change("POST", path`v1/sessions/${session.id}/park_message?number=${number}`).finally(reload);
   return html`<${Subject.Provider} value=${[["Theme", theme], ["Id", session.id]]}><section class="session-head">
       <p class="where"><a href=${href(["themes", theme])}>${theme}</a></p>
       <div class="title">
@@ -128,7 +129,8 @@ function Found({ session, isRun, reload }) {
               <${Data} chunks=${chunks} label=${session.phase === "done" ? "The result" : "The data"} />
             </section>`
         }
-        <${Messages} messages=${session.messages ?? []} isFailing=${!isRun && failuresOf(session) > 0} />
+        <${Messages} messages=${session.messages ?? []} isFailing=${!isRun && failuresOf(session) > 0}
+          park=${!isRun && session.phase === "parked" && may("operate") && parkMessage} />
       </div>
       <div>
         <${History} session=${session} />

@@ -1,16 +1,18 @@
-"""Lists, reads, resends and deletes parked messages. Each belongs to the theme it was sent to."""
+"""Parks, lists, reads, resends and deletes messages. Each belongs to the theme it was sent to."""
 
 from aiohttp import web
 from msgspec import UNSET, Struct, UnsetType
 
-from ritornello_api.http.calls import Call, number_in
+from ritornello_api.http.calls import NOT_FOUND, Call, number_in
 from ritornello_api.http.cursors import cursor_in, cursor_text
 from ritornello_api.http.json_fields import json_in
+from ritornello_api.node.gateway import Gateway
 from ritornello_api.node.views import answer_of
+from ritornello_api.runs.causes import is_run
 from ritornello_api.schemas import requests
 from ritornello_api.schemas.conversions import key_of
 from ritornello_api.schemas.identifiers import key_text, session_number, session_text
-from ritornello_api.schemas.problems import Refusal, bad_request, refusal
+from ritornello_api.schemas.problems import Refusal, bad_request, needs_level, refusal
 from ritornello_api.schemas.responses import AsJson
 from ritornello_api.sessions import parked_messages
 from ritornello_api.sessions.parked_messages import Parked
@@ -18,10 +20,13 @@ from ritornello_api.telemetry.audit import DONE
 from ritornello_runs.answers import NO_VALUE
 from ritornello_runs.records import call_of
 from ritornello_state import Done
+from ritornello_state.operations import ParkMessage, Target
 from ritornello_state.parked_messages import ParkedMessage
 
 _PAGE = 100
 _PAGE_MAX = 1000
+_NUMBER_MAX = 2**53
+_PARKING_S = 60.0  # keeps workers away from a session between its unpark and its take
 _NO_RECIPIENT = (
     "no open session takes the message, so it stays parked. Name another session, or pass `start` "
     "to create one"
@@ -29,7 +34,7 @@ _NO_RECIPIENT = (
 
 
 class ParkedMessageView(Struct, kw_only=True):
-    """A message that was invalid, or outlived its session. Lists omit its data and `start`."""
+    """A message that was set aside, or outlived its session. Lists omit its data and `start`."""
 
     id: str
     session: str  # the id of the ended session
@@ -64,6 +69,41 @@ class ResendFields(Struct, kw_only=True, forbid_unknown_fields=True):
     theme: requests.Theme | None = None
     key: requests.Key | None = None
     start: bytes | None = None
+
+
+async def park(call: Call) -> web.Response:
+    """Park one message of a parked session, and unpark the session with its other messages."""
+    number = number_in(await call.no_body("number"), "number", -1, 0, _NUMBER_MAX)
+    if number < 0:
+        raise bad_request("send the message's `number` in the query")
+    await call.authorize(call.target)
+    unpark = requests.Unpark()
+    target = await call.match(call.target, unpark)
+    await call.catch_up()
+    session_id = _find_recipient(call.front.gateway, target, number)
+
+    # Only a holder can park a message, and a take in a transaction gets no messages.
+    unpark.id = session_text(session_id)
+    txn = requests.Txn(operations=[unpark, requests.Store(id=unpark.id, repeat_after=_PARKING_S)])
+    await call.submit(txn.encoded(None), weight=txn.weight, asked=txn)
+    taken = await call.submit(requests.Take().encoded_on(session_id, None))
+    reason = f"message {number} was set aside"
+    store = requests.Store(epoch=taken.epoch, cause="shutdown", reason=reason, park_message=number)
+    return call.result(await call.submit(store.encoded_on(session_id, None)))
+
+
+def _find_recipient(gateway: Gateway, target: Target, number: int) -> int:
+    """The id of a session. Raises `Refusal` unless its message with this number can be parked."""
+    session = gateway.state.session(target)
+    if session is None:
+        raise Refusal(NOT_FOUND)
+    if gateway.level < ParkMessage.since:
+        raise refusal("unknown_operation", needs_level("park_message", ParkMessage.since))
+    if is_run(session):
+        raise bad_request("this is a run: let its function catch `InvalidMessage`, and unpark it")
+    if all(message.number != number for message in gateway.state.messages(session.session_id)):
+        raise refusal("message_not_found", f"the session has no pending message {number}")
+    return session.session_id
 
 
 async def show_all(call: Call) -> web.Response:

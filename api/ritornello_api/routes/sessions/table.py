@@ -196,6 +196,15 @@ def _of_a_session(path: str) -> list[Route]:
             problems=_STORING,
             gives=SESSION,
         ),
+        Route(
+            f"POST {path}/park_message",
+            "sessions_park_message",
+            parked_messages.park,
+            Scope.OPERATE,
+            options=(Option("number", requests.WholeNumber, "The message's number. Required."),),
+            replies=(Reply(200, StoredAnswer, "The session is due now.", _REVISED),),
+            problems=_STORING,
+        ),
         *(
             Route(
                 f"POST {path}/{verb}",

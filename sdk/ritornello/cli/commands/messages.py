@@ -45,7 +45,7 @@ class _Sent(Struct):
 def messages() -> None:
     """Show, resend and delete parked messages.
 
-    A message is parked if its session or run has ended without receiving it.
+    A message is parked if its session or run has ended without receiving it, or by `park`.
 
     \b
     Examples:
@@ -91,6 +91,26 @@ def show(routes: Routes, *, id: str, is_json: bool) -> None:
         if message.start is not None:
             rows.append(("start", output.text_of(message.start)))
         output.table(("field", "value"), rows)
+
+
+@messages.command()
+@click.argument("session", callback=utf8)
+@click.argument("number", type=click.IntRange(min=0))
+@with_routes
+def park(routes: Routes, *, session: str, number: int, is_json: bool) -> None:
+    """Set one message of a parked session aside, and unpark the session.
+
+    SESSION is an ID or THEME/KEY. `ritornello sessions show` has the NUMBER of each message.
+
+    \b
+    Example:
+      ritornello messages park cart/ann 3
+    """
+    with about(session):
+        id = run(routes.client.get(target_of(session))).id
+        path = f"/v1/sessions/{id}/park_message"
+        run(routes.ask(Ask("POST", path, {"number": str(number)}, is_unsafe_to_retry=True), Raw))
+    _say(str(number), f"parked, and session {id} continues", is_json=is_json)
 
 
 @messages.command()
