@@ -62,13 +62,6 @@ class Store:
         note_made(self)
 
 
-@dataclass(frozen=True, slots=True)
-class ParkMessage(Store):
-    """A worker's verdict: park the message with this number, and redeliver the others."""
-
-    number: int = field(kw_only=True)
-
-
 @dataclass(unsafe_hash=True)
 class Park(Exception):
     """Verdict: dead-letter the session. It keeps its data until it is unparked or removed.

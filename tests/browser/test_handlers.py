@@ -51,7 +51,7 @@ async def test_the_first_page_leads_to_a_bad_message(
         await expect(page.get_by_role("region", name="Workers")).to_contain_text("cart")
         await page.get_by_role("link", name="See why").click()
         await expect(page.get_by_text("number 0, arrived")).to_be_visible()
-        await expect(page.get_by_text("parks an invalid message")).to_be_visible()
+        await expect(page.get_by_text("set that message aside")).to_be_visible()
 
     other = App(running.url)
 
@@ -61,6 +61,28 @@ async def test_the_first_page_leads_to_a_bad_message(
     async with working(other):
         await tabs.first.click()
         await expect(tabs).to_have_count(7)
+
+
+async def test_an_invalid_message_is_set_aside(
+    page: Page, running: Running, app: App, client: Client
+) -> None:
+    @app.handler("cart")
+    async def cart(session):
+        return sum(message.json(int) for message in session.receive())
+
+    for amount in ("1", "?", "4"):
+        await client.send(("cart", "ada"), "add", amount, start="")
+    async with working(app):
+        await page.goto(f"{running.url}/#/themes/cart/keys/ada")
+        await expect(page.locator(".error-text")).to_contain_text("invalid message 1 ('add')")
+        await page.get_by_role("button", name="Set aside…").nth(1).click()
+        dialog = page.get_by_role("dialog")
+        await expect(dialog).to_contain_text("Set message 1 (add) aside?")
+        await dialog.get_by_role("button", name="Set aside and unpark").click()
+        await expect(page.get_by_label("The result")).to_have_text("5")
+
+    await page.goto(f"{running.url}/#/messages")
+    await expect(page.get_by_role("main")).to_contain_text("add to cart/ada")
 
 
 async def test_a_quiet_session_from_its_wait_to_its_history(

@@ -91,7 +91,7 @@ class Programs:
     # One key is renewed again and again, and its results are kept.
 
     async def renewal(self, session: Session) -> Finish:
-        numbers = [int(message.data) for message in session.messages]
+        numbers = [int(message.data) for message in session.receive()]
         # Large results would fill the cluster, unless they are evicted.
         padding = "x" * LARGE_CHARS * (self.directory / "large").exists()
         return Finish(json.dumps([numbers, padding]), keep="30d")
@@ -114,6 +114,7 @@ class Programs:
     async def approvals(self, session: Session) -> Store | None:
         if len(session.messages) < 3:
             return Store(after="1d", seen=len(session.messages))
+        session.receive()
         async with self.client.txn() as txn:
             txn.new(self.theme("shipped"), session.data, after="1d")
             txn.remove(session)
@@ -233,7 +234,7 @@ class Programs:
         return Remove()
 
     async def pipeline(self, session: Session) -> None:
-        data = b" ".join(message.data for message in session.messages)
+        data = b" ".join(message.data for message in session.receive())
         async with self.client.txn() as txn:
             txn.new(self.theme("reply"), data, after=0)
             txn.remove(session)

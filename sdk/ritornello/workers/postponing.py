@@ -1,14 +1,13 @@
-"""The verdict for a handler that has raised `Later`, or could not read a message.
+"""The verdict for a handler that has raised `Later`.
 
 Its cause is `shutdown`, as for a hand-back. A plain `Store` means that the delivery has succeeded:
 it would delete the received messages, and reset the failure count.
 """
 
 from ritornello.common.interruptions import LaterBase, delay_of, only_in
-from ritornello.models import UnreadableMessage
 from ritornello.runs.records import continues_later
 from ritornello.sessions.session_base import HeldSession
-from ritornello.verdicts import ParkMessage, Store, Verdict
+from ritornello.verdicts import Store, Verdict
 
 _DELAY_MIN_S = 1.0  # the date of a `Retry-After` header may have passed
 
@@ -19,14 +18,9 @@ _NO_GROUP = (
 
 
 def store_for(error: BaseException | None, session: HeldSession) -> Store | None:
-    """The verdict if the handler has raised only such an error, and still has its session."""
+    """The verdict if the handler has raised only `Later`, and still has its session."""
     if error is None or not session._has_handler or not session.is_held:
         return None
-
-    unreadable = only_in(error, UnreadableMessage)
-    # An equal message may belong to another session.
-    if unreadable and any(message is unreadable.message for message in session._view.messages):
-        return ParkMessage(None, str(unreadable), "shutdown", number=unreadable.message.number)
 
     later = only_in(error, LaterBase)
     if later is None:

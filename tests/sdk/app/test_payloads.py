@@ -196,7 +196,7 @@ def test_mistakes_fail_before_anything_is_sent(app, mistake, message):
 def test_a_fault_names_the_field_and_no_value(kind, data, fault):
     with pytest.raises(ValueError, match="invalid message") as raised:
         SessionMessage(number=0, name="a", data=data).json(kind)
-    assert str(raised.value) == f"invalid message: {fault}"
+    assert str(raised.value) == f"invalid message 0 ('a'): {fault}"
     assert raised.value.__context__ is None
 
 

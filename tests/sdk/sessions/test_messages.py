@@ -2,7 +2,7 @@
 
 import asyncio
 import random
-from contextlib import AsyncExitStack
+from contextlib import AsyncExitStack, suppress
 from copy import deepcopy
 from itertools import islice
 
@@ -18,6 +18,7 @@ from tests.sdk.functions.working import in_a_task
 from tests.sdk.proxy import proxy
 from tests.sdk.transport.nodes import kill
 from tests.sdk.unreceived import parked
+from tests.support.profiles import SEED
 from tests.support.waiting import PATIENCE_S, until_sync
 
 pytestmark = pytest.mark.live
@@ -64,10 +65,9 @@ def warnings_in(caplog):
     return [record.getMessage() for record in caplog.records if record.name == "ritornello"]
 
 
-@pytest.mark.parametrize("reads", ["receive", "messages"])
 @pytest.mark.parametrize("verdict", [Remove(), Finish("bye", keep=60)], ids=repr)
-def test_a_later_message_with_start_begins_a_new_session(client, caplog, verdict, reads):
-    ended = one_turn(client, verdict, reads=reads, later=True, start="new")
+def test_a_later_message_with_start_begins_a_new_session(client, caplog, verdict):
+    ended = one_turn(client, verdict, later=True, start="new")
     assert state_of(client) == ("ready", b"new", [b"later"])
     if isinstance(verdict, Finish):
         assert client.get(ended.session_id).data == b"bye"
@@ -75,9 +75,8 @@ def test_a_later_message_with_start_begins_a_new_session(client, caplog, verdict
 
 
 @pytest.mark.quick
-@pytest.mark.parametrize("reads", ["receive", "messages"])
-def test_a_later_message_without_start_is_parked_and_the_result_stays(client, reads):
-    outcome = one_turn(client, Finish("receipt", keep=60), reads=reads, later=True)
+def test_a_later_message_without_start_is_parked_and_the_result_stays(client):
+    outcome = one_turn(client, Finish("receipt", keep=60), later=True)
     assert (outcome.verdict, outcome.error) == (Finish("receipt", keep=60), None)
     assert state_of(client)[:2] == ("done", b"receipt")
     assert parked(client) == [("said", b"later")]
@@ -89,10 +88,11 @@ def test_a_second_checkout_makes_no_second_order(client):
     assert parked(client) == [("said", b"later")]
 
 
+@pytest.mark.parametrize("reads", [None, "messages"])
 @pytest.mark.parametrize("verdict", [Remove(), Finish()], ids=repr)
-def test_unread_messages_are_sent_again_or_parked(client, verdict):
+def test_unreceived_messages_are_sent_again_or_parked(client, verdict, reads):
     client.send(ANN, "said", "second", start="new")
-    one_turn(client, verdict, reads=None, later=True)
+    one_turn(client, verdict, reads=reads, later=True)
     assert state_of(client) == ("ready", b"new", [b"second", b"later"])
     assert parked(client) == [("said", b"first")]
 
@@ -117,11 +117,11 @@ def test_logging_all_messages_does_not_cover_those_after_a_loop(client):
     assert parked(client) == [("said", b"second")]
 
 
-def test_a_resumed_session_covers_the_messages_that_it_has_read(client):
+def test_a_resumed_session_covers_the_messages_that_it_has_received(client):
     session = client.acquire("chat").__enter__()
     client.send(ANN, "said", "second")
     with client.resume(session.id, session.epoch) as resumed:
-        assert [message.data for message in resumed.messages] == [b"first", b"second"]
+        assert [message.data for message in resumed.receive()] == [b"first", b"second"]
         resumed.remove()
     session.__exit__(ValueError, ValueError(), None)
     assert parked(client) == []
@@ -129,8 +129,7 @@ def test_a_resumed_session_covers_the_messages_that_it_has_read(client):
 
 READS = {
     "a whole loop": (list, 3),
-    "a loop that is left": (lambda got: any(message.data == b"second" for message in got), 2),
-    "a second loop": (lambda got: ([*got], next(iter(got))), 3),
+    "a loop over a slice": (lambda got: [*got[:2]], 2),
     "truth": (bool, 3),
     "length": (len, 3),
     "nothing": (lambda _: None, 3),
@@ -159,6 +158,90 @@ def test_receive_covers_the_messages_that_were_reached(client, verdict, read, co
         assert [data for _, data in parked(client)] == rest
     else:
         assert state_of(client) == ("ready" if rest else "stored", b"old", rest)
+
+
+def test_an_end_in_a_loop_over_a_slice_keeps_the_rest_of_the_slice(client):
+    client.send(ANN, "said", "second")
+    with client.acquire("chat") as session:
+        for _ in session.receive()[:2]:
+            session.remove()
+            break
+    assert parked(client) == [("said", b"second")]
+
+
+@pytest.mark.parametrize("in_transaction", [False, True])
+def test_a_store_after_a_break_changes_nothing(client, in_transaction):
+    def handle():
+        with client.acquire("chat") as session:
+            for _ in session.receive():
+                break
+            if in_transaction:
+                with client.txn() as txn:
+                    txn.replace(session, "new")
+                    txn.store(session)
+            else:
+                session.store(state="new")
+
+    with pytest.raises(ValueError, match="was left at message 0"):
+        handle()
+    assert state_of(client) == ("parked", b"old", [b"first"])
+
+
+def loop_over(messages, chance, handled):
+    """Handle messages in a loop, which may be left before or after one of them."""
+    for message in messages:
+        if chance.random() < 0.1:
+            return message
+        if chance.random() < 0.05:
+            raise KeyError
+        handled.append(message.data)
+        if chance.random() < 0.1:
+            break
+    return None
+
+
+def random_turn(session, chance):
+    """Give a verdict. Returns the data of the messages that the program has meant to delete."""
+    handled = []
+    in_hand = None
+    match chance.choice(["look", "loop", "slice", "slices", "index", "length"]):
+        case "look":
+            assert len(session.messages) == len([*session.messages])
+        case "loop":
+            in_hand = loop_over(session.receive(), chance, handled)
+        case "slice":
+            in_hand = loop_over(session.receive()[: chance.randint(0, 4)], chance, handled)
+        case "slices":
+            in_hand = loop_over(session.receive()[:4][:-1], chance, handled)
+        case "index":
+            handled.append(session.receive()[0].data)
+        case "length":
+            messages = session.receive()
+            handled += [messages[index].data for index in range(len(messages) // 2 + 1)]
+
+    if chance.random() < 0.5:
+        session.store(0)
+        return handled
+    session.remove()
+    return [*handled, in_hand.data] if in_hand else handled  # like "bye", it has caused the end
+
+
+def test_each_message_is_handled_once_or_kept(ritornello_sync_client):
+    client = ritornello_sync_client
+    chance = random.Random(SEED)
+    sent = []
+    handled = []
+    for turn in range(120):
+        key = ("chat", str(turn))
+        for position in range(chance.randint(1, 6)):
+            sent.append(b"%d" % len(sent))
+            start = chance.choice(["", None]) if position else ""
+            client.send(key, "said", sent[-1], start=start)
+        with suppress(KeyError, ValueError), client.take(key) as session:
+            handled += random_turn(session, chance)
+
+    pending = [one.data for view in client.list("chat") for one in client.get(view.id).messages]
+    assert sorted([*handled, *pending, *(data for _, data in parked(client))]) == sorted(sent)
 
 
 @pytest.mark.parametrize("verdict", [Remove(), Store("1h")], ids=repr)
