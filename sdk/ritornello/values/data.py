@@ -11,7 +11,7 @@ from ritornello.values.changes import dropped_fields
 from ritornello.values.encoding import check_kind, check_unions, encode_input
 from ritornello.values.exact_readers import reader_in_sessions
 from ritornello.values.faults import fault_in
-from ritornello.values.unset import write_without_unset
+from ritornello.values.unset import write_marking_unset
 
 # Other errors come from a bug in the user's class, and say nothing about the data.
 _UNREADABLE = (msgspec.DecodeError, UnicodeDecodeError, RecursionError)
@@ -79,7 +79,7 @@ class PayloadType:
         """The names of the fields that `read` ignores, at any depth."""
         with suppress(Exception):  # a user's class may raise anything
             payload = self.read(chunk)
-            if write_without_unset(payload) != chunk:  # saves the search
+            if write_marking_unset(payload) != chunk:  # saves the search
                 return sorted({*dropped_fields(read(chunk, Any, self._what), payload, self.kind)})
         return []
 

@@ -26,7 +26,7 @@ from ritornello.values.exact_readers import reader_in_runs
 from ritornello.values.faults import Fault
 from ritornello.values.readers import fault_of
 from ritornello.values.unions import ambiguity_in
-from ritornello.values.unset import write_marking_unset, write_without_unset
+from ritornello.values.unset import write_marking_unset
 from ritornello.values.writers import write
 
 # Return annotations by function, because reading them is slow.
@@ -103,19 +103,9 @@ def encode(value: Any, kind: Any, what: str) -> msgspec.Raw:  # noqa: ANN401 - a
 def encode_input(value: Any, kind: Any, what: str) -> msgspec.Raw:  # noqa: ANN401 - any value
     """Encode a payload or an argument, like `encode`, but exactly as its caller gave it.
 
-    An undeclared key is refused, or a misspelt one would silently become a default. Unset fields of
-    models stay unset, or a partial update would overwrite data.
+    An undeclared key is refused, or a misspelt one would silently become a default.
     """
-    try:
-        encoded = msgspec.Raw(write_without_unset(value))
-        _check_read_back(value, encoded, kind, what, may_drop_keys=False)
-    except Exception:  # noqa: BLE001, S110 - the second check raises the error
-        pass
-    else:
-        return encoded
-
-    # The reader may need all fields, as when a model is passed for a dict.
-    encoded = msgspec.Raw(write_plain(value, what))
+    encoded = msgspec.Raw(write_plain(value, what, write_marking_unset))
     _check_read_back(value, encoded, kind, what, may_drop_keys=False)
     return encoded
 

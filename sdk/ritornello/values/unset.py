@@ -1,42 +1,45 @@
 """Keeps the unset fields of Pydantic models unset, so that a partial update overwrites nothing.
 
-A reader that is known to have the class gets no such field. Any other reader may need its value, so
-it is written after `UNSET_MARK`. That is white space, which all other JSON parsers skip.
+The reader may have another default, or no class at all, so the value is written too, after
+`UNSET_MARK`. That is white space, which all other JSON parsers skip.
 """
 
 from collections.abc import Collection, Iterator
 from contextlib import suppress
 from functools import lru_cache
+from types import NoneType
 from typing import Any, Literal, NamedTuple
 
 import msgspec
 
-from ritornello.values.kinds import Kind, arguments_of, class_of, fields_in, is_model, parts_of
+from ritornello.values.kinds import (
+    Kind,
+    arguments_of,
+    class_of,
+    fields_in,
+    is_model,
+    members_of,
+    parts_of,
+)
 from ritornello.values.writers import dump, key_of, write
 
 UNSET_MARK = b"\t \t"
 _MARKED_KEY_END = b'":' + UNSET_MARK
 
 
-def _dump_without_unset(value: Any) -> Any:  # noqa: ANN401 - a hook of msgspec
-    dumped = dump(value)
-    for model, name, fields, key in _defaults_in(value, dumped):
-        if name not in model.__pydantic_fields_set__:
-            fields.pop(key, None)
-    return dumped
-
-
 def _dump_marking_unset(value: Any) -> Any:  # noqa: ANN401 - a hook of msgspec
     dumped = dump(value)
     with suppress(Exception):  # a user's class may raise anything
         for model, name, fields, key in _defaults_in(value, dumped):
-            if name not in model.__pydantic_fields_set__ and key in fields:
+            if name in model.__pydantic_fields_set__ or key not in fields:
+                continue
+            if fields[key] is None and name in _layout_of(type(model)).never_none:
+                del fields[key]
+            else:
                 fields[key] = msgspec.Raw(UNSET_MARK + write(fields[key]))
     return dumped
 
 
-# Pydantic's `exclude_unset` would also drop tags, and the results of factories.
-write_without_unset = msgspec.json.Encoder(enc_hook=_dump_without_unset).encode
 write_marking_unset = msgspec.json.Encoder(enc_hook=_dump_marking_unset).encode
 
 
@@ -56,13 +59,14 @@ def unset_marked(value: object, json: bytes) -> None:
 class _Layout(NamedTuple):
     """Where to look for unset fields in a class."""
 
-    defaults: list[tuple[str, str, object]]  # name, key and default of each field that can go
+    defaults: list[tuple[str, str, object]]  # name, key and default of each field that can be unset
     nested: list[tuple[str, str]]  # name and key of each field that can contain a model
+    never_none: set[str]  # with `name: str = None`, no reader would accept the default
 
 
 @lru_cache(1024)
 def _layout_of(owner: type) -> _Layout:
-    layout = _Layout([], [])
+    layout = _Layout([], [], set())
     for name, field in fields_in(owner).items():
         if any(is_model(class_of(part)) for part in parts_of(field.kind)):
             layout.nested.append((name, key_of(owner, field.keys[0])))
@@ -70,6 +74,8 @@ def _layout_of(owner: type) -> _Layout:
         is_tag = class_of(info.annotation) is Literal and len(arguments_of(info.annotation)) == 1
         if not (info.is_required() or info.default_factory or is_tag):
             layout.defaults.append((name, key_of(owner, name), info.default))
+        if all(kind not in (NoneType, Any, object) for kind in members_of(info.annotation)):
+            layout.never_none.add(name)
     return layout
 
 
@@ -85,7 +91,7 @@ def _defaults_in(value: Any, plain: Any) -> Iterator[tuple[Any, str, dict[str, A
             yield from _defaults_in(element, plain.get(key, part))
     elif type(plain) is dict:
         owner: Kind = type(value)
-        defaults, nested = _layout_of(owner)
+        defaults, nested, _ = _layout_of(owner)
         for name, key, default in defaults:
             if getattr(value, name) == default:
                 yield value, name, plain, key

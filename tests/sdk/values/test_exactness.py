@@ -110,7 +110,7 @@ class Account(pydantic.BaseModel):
 class Shift(pydantic.BaseModel):
     begins: time = time(9)
     level: Level | int = 0
-    hours: float = 8
+    hours: float = 8.0
 
 
 @dataclass
@@ -327,6 +327,19 @@ def test_fields_stay_unset_in_a_run(ritornello_server: Any) -> None:
         run.send("patch", PATCH)
         assert run.result() == [["active", "labels"]] * 4
         assert unset_in(child.start().result()) == [["active", "labels"]]
+
+
+def test_an_unset_field_keeps_its_value_if_a_deployment_changes_the_default() -> None:
+    changed = pydantic.create_model("Patch", __base__=Patch, active=(bool, False))
+    assert PayloadType(changed, "ship").read(PayloadType(Patch, "ship").write(PATCH)).active
+
+
+def test_a_default_of_none_that_its_type_forbids_stays_unset() -> None:
+    class Update(pydantic.BaseModel):
+        name: str = None
+        age: int = None
+
+    assert described(arrived(Update, Update(age=7))) == described(Update(age=7))
 
 
 def test_the_stored_mark_of_an_unset_field_never_changes_its_value() -> None:
