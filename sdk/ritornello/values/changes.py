@@ -58,7 +58,7 @@ def unwritable(value: Any, error: Exception) -> Fault:  # noqa: ANN401 - any val
             wrong = cause.object[cause.start]
             return Fault(where, f"the text has {wrong!a}, which is not valid Unicode: use bytes")
         except Exception as cause:  # noqa: BLE001 - a user's class may raise anything
-            if isinstance(part, dict):
+            if isinstance(part, dict | frozendict):
                 return Fault(where, "the keys of a dict must be text or numbers")
             own_text = no_data(type(part))
             return Fault(where, own_text) if str(cause) == own_text else Fault(where, "", cause)
@@ -287,11 +287,11 @@ def _pairs(value: Any, back: Any, kind: Kind) -> _Pairs | None:  # noqa: ANN401
     if isinstance(value, list | tuple | set | frozenset):
         is_array = isinstance(back, list | tuple | set | frozenset)
         return _pairs_of_arrays(value, back, kind) if is_array else None
-    if isinstance(value, dict) and isinstance(back, dict):
+    if isinstance(value, dict | frozendict) and isinstance(back, dict | frozendict):
         return _pairs_of_dicts(value, back, kind)
-    if isinstance(value, dict) and has_fields(type(back)):
+    if isinstance(value, dict | frozendict) and has_fields(type(back)):
         return _pairs_of_dict_and_object(value, back, kind)
-    if has_fields(type(value)) and isinstance(back, dict):
+    if has_fields(type(value)) and isinstance(back, dict | frozendict):
         return _pairs_of_object_and_dict(value, back, kind)
     if has_fields(type(value)) and _generic_class_of(value) is _generic_class_of(back):
         # A model has validated its fields already, so they must come back unconverted.
@@ -320,12 +320,17 @@ def _member_for(back: object, kind: Kind) -> Kind:
     members = members_of(kind)
     for member in members:
         if is_typed_dict(member):
-            is_alone = len(members) == 1
-            if isinstance(back, dict) and (is_alone or back.keys() <= fields_in(member).keys()):
+            if isinstance(back, dict) and (len(members) == 1 or _fits(back, member)):
                 return member
         elif class_of(member) not in (Any, object) and _is_instance(back, class_of(member)):
             return member
     return type(back)
+
+
+def _fits(back: dict[str, Any], typed_dict: Kind) -> bool:
+    shape = shape_of(typed_dict)
+    tags = {key: write(back[key]) for key in shape.tags if key in back}
+    return back.keys() <= shape.keys and shape.allows(tags)
 
 
 def _is_instance(value: object, owner: Kind) -> bool:
@@ -362,7 +367,7 @@ def _kind_of_key(member: Kind, key: object) -> Kind:
     return (Any, *arguments_of(member))[-1] if is_subclass(member, Mapping) else Any
 
 
-def _pairs_of_dicts(value: dict[Any, Any], back: dict[Any, Any], kind: Kind) -> _Pairs:
+def _pairs_of_dicts(value: Mapping[Any, Any], back: Mapping[Any, Any], kind: Kind) -> _Pairs:
     member = _member_for(back, kind)
     # A key can change too, as from 1 to "1". Then only its position identifies it.
     in_order = dict(zip(value, back, strict=True)) if len(value) == len(back) else {}
@@ -390,7 +395,7 @@ def _names_by_key(kind: Kind) -> dict[str, str | None]:
     return names
 
 
-def _pairs_of_dict_and_object(value: dict[Any, Any], back: object, kind: Kind) -> _Pairs:
+def _pairs_of_dict_and_object(value: Mapping[Any, Any], back: object, kind: Kind) -> _Pairs:
     member = _member_for(back, kind)
     fields = fields_in(member)
     names = _names_by_key(member)
@@ -406,7 +411,7 @@ def _pairs_of_dict_and_object(value: dict[Any, Any], back: object, kind: Kind) -
                 yield _item(key), fields[name].kind, part, after
 
 
-def _pairs_of_object_and_dict(value: Any, back: dict[str, Any], kind: Kind) -> _Pairs | None:  # noqa: ANN401
+def _pairs_of_object_and_dict(value: Any, back: Mapping[str, Any], kind: Kind) -> _Pairs | None:  # noqa: ANN401
     member = _member_for(back, kind)
     if member is dict and dict not in members_of(kind):
         return None  # without an annotation, an object does not come back
@@ -424,7 +429,7 @@ def _pairs_of_object_and_dict(value: Any, back: dict[str, Any], kind: Kind) -> _
 
 def _parts(value: Any, where: str, *, in_models: bool = False) -> Iterator[tuple[str, Any]]:  # noqa: ANN401
     """Yield the path and value of each part, the innermost first, and then of the whole value."""
-    if isinstance(value, dict):
+    if isinstance(value, dict | frozendict):
         for key, member in value.items():
             yield from _parts(key, where, in_models=in_models)
             yield from _parts(member, where + _item(key), in_models=in_models)

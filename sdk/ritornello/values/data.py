@@ -8,7 +8,7 @@ from typing import Any, ClassVar, Protocol
 import msgspec
 
 from ritornello.values.changes import dropped_fields
-from ritornello.values.encoding import check_kind, check_unions, encode_input
+from ritornello.values.encoding import check_kind, check_supported, check_unions, encode_input
 from ritornello.values.exact_readers import reader_in_sessions
 from ritornello.values.faults import fault_in
 from ritornello.values.unset import write_marking_unset
@@ -47,6 +47,7 @@ def is_structured_class(kind: type) -> bool:
 
 def read(data: bytes, kind: Any, what: str) -> Any:  # noqa: ANN401 - any value
     """Decode JSON as a type. Raises ValueError, which quotes no data."""
+    check_supported(kind, "the value")
     data = data.removeprefix(BOM_UTF8)
     try:
         return reader_in_sessions(kind).decode(data)

@@ -45,6 +45,8 @@ def disguise_in(value: object) -> Fault | None:
         if type(value) is not dict and not _shows_what_it_stores(value):
             return Fault("$", _advice_for(type(value)))
         parts = value.items()
+    elif isinstance(value, frozendict):
+        parts = value.items()
     elif isinstance(value, list | tuple):
         parts = enumerate(value)
     elif _has_dicts(type(value)):

@@ -8,23 +8,26 @@ text, numbers, lists and so on. In plain data, a tuple becomes a list, and a mem
 
 import inspect
 import uuid
+from annotationlib import Format, get_annotations
 from collections.abc import Awaitable, Callable, Coroutine
 from contextlib import suppress
 from datetime import date, datetime, time, timedelta
 from decimal import Decimal
 from functools import partial
 from types import FunctionType, NoneType
-from typing import Any, TypeVar, get_args, get_origin, get_type_hints
+from typing import Any, TypeVar, get_type_hints
 from weakref import WeakKeyDictionary
 
 import msgspec
 
+from ritornello.values.annotations import evaluate
 from ritornello.values.changes import change, unreadable, unwritable, with_advice
 from ritornello.values.dict_subclasses import disguise_in, is_suspect
 from ritornello.values.equality import equality_for
 from ritornello.values.exact_readers import reader_in_runs
 from ritornello.values.faults import Fault
-from ritornello.values.readers import fault_of
+from ritornello.values.kinds import arguments_of, class_of, resolved, with_self
+from ritornello.values.readers import fault_of, unsupported_in
 from ritornello.values.unions import ambiguity_in
 from ritornello.values.unset import write_marking_unset
 from ritornello.values.writers import write
@@ -160,6 +163,13 @@ def check_kind(kind: Any, what: str) -> None:  # noqa: ANN401 - any type
         raise TypeError(f"{what} could not be read back: {fault}")
 
 
+def check_supported(kind: Any, what: str) -> None:  # noqa: ANN401 - any type
+    """Raise TypeError if a type has a form that its reader does not know."""
+    with suppress(NameError):  # the type of a field is not defined yet
+        if form := unsupported_in(kind):
+            raise TypeError(f"{what} could not be read back: {form}")
+
+
 def check_unions(kind: Any, what: str) -> None:  # noqa: ANN401 - any type
     """Raise TypeError if one member of a union could be read as another."""
     try:
@@ -186,7 +196,7 @@ def types_of(call: Callable[..., Any]) -> dict[str, Any]:
     """Read the annotations of a function. Raises TypeError for undefined names."""
     try:
         return get_type_hints(call, include_extras=True)
-    except NameError as error:
+    except (AttributeError, ImportError, NameError) as error:
         raise TypeError(
             f"cannot read the annotations of {name_of(call)}: {error}. Is this name imported only "
             "for type checkers, or defined in a function?"
@@ -196,14 +206,18 @@ def types_of(call: Callable[..., Any]) -> dict[str, Any]:
 def type_of_answer(call: Callable[..., Any]) -> Any:  # noqa: ANN401 - any type
     """Return the annotated type of a function's result, after `await`, or `Any` if unknown."""
     call = _within(call)
-    call = getattr(call, "__func__", call)  # unwrap a bound method
+    function = getattr(call, "__func__", call)  # unwrap a bound method
     try:
-        return _answers[call]
-    except KeyError, TypeError:  # TypeError: `call` is not hashable
-        kind = _type_of_answer(call)
-    with suppress(TypeError):
-        _answers[call] = kind
-    return kind
+        kind = _answers[function]
+    except KeyError, TypeError:  # TypeError: `function` is not hashable
+        kind = _type_of_answer(function)
+        with suppress(TypeError):
+            _answers[function] = kind
+
+    if not inspect.ismethod(call):
+        return kind
+    owner = call.__self__
+    return with_self(kind, owner if isinstance(owner, type) else type(owner))
 
 
 def set_type_of_answer(call: Callable[..., Any], kind: type) -> None:
@@ -219,12 +233,12 @@ def _type_of_answer(call: Callable[..., Any]) -> Any:  # noqa: ANN401 - any type
     if not (inspect.isroutine(call) or inspect.isclass(call)):
         call = type(call).__call__
     try:
-        kind = get_type_hints(call, include_extras=True).get("return", Any)
-    except NameError, TypeError:  # ignored, because the function may be from a library
+        annotations = get_annotations(call, format=Format.FORWARDREF)
+        kind = evaluate(annotations["return"], call) if "return" in annotations else Any
+        if class_of(awaitable := resolved(kind)) in (Awaitable, Coroutine):
+            kind = (Any, *arguments_of(awaitable))[-1]
+    except AttributeError, NameError, TypeError:  # the function may be from a library
         return Any
-
-    if get_origin(kind) in {Awaitable, Coroutine}:
-        kind = get_args(kind)[-1]
     return Any if isinstance(kind, TypeVar) else kind
 
 

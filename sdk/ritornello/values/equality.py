@@ -42,7 +42,7 @@ def _may_hide_loss(value: object, ambiguous_enums: set[type]) -> bool:
     """Whether a part of a value can equal something that is not the same."""
     if isinstance(value, time):
         return has_named_zone(value)
-    if isinstance(value, dict):
+    if isinstance(value, dict | frozendict):
         parts = [*value, *value.values()]
     elif isinstance(value, list | tuple | set | frozenset):
         parts = [*value]

@@ -11,9 +11,12 @@ from typing import (
     Final,
     Literal,
     NamedTuple,
+    Never,
     NewType,
+    NoExtraItems,
     NotRequired,
     Required,
+    Self,
     TypeVar,
     Union,
     get_args,
@@ -98,6 +101,8 @@ def resolved(kind: Kind) -> Kind:
         return resolved(get_args(kind)[0])
 
     if type(origin or kind).__name__ == "TypeAliasType":  # from a `type` statement
+        if (kind.__module__, kind.__name__) == ("pydantic.types", "JsonValue"):
+            return Any  # it means the same, and only Pydantic can evaluate its definition
         variables = (origin or kind).__type_params__
         return resolved(_substitute(kind.__value__, variables, get_args(kind)))
     if isinstance(kind, NewType):
@@ -115,6 +120,14 @@ def _substitute(hint: Kind, variables: tuple[Kind, ...], arguments: tuple[Kind, 
     if replacements and _origin_of(hint) and getattr(hint, "__parameters__", ()):
         return hint[tuple(replacements.get(variable, variable) for variable in hint.__parameters__)]
     return hint
+
+
+def with_self(hint: Kind, owner: Kind) -> Kind:
+    """Replace `Self` in a hint."""
+    if hint is Self:
+        return owner
+    arguments = tuple(with_self(argument, owner) for argument in get_args(hint))
+    return hint if arguments == get_args(hint) else _origin_of(hint)[arguments]
 
 
 def is_union(kind: Kind) -> bool:
@@ -153,7 +166,8 @@ def fields_in(kind: Kind) -> dict[str, Field]:
     elif has_fields(owner):
         hints = _hints_of(kind)
         for name, key, is_required in _declared_by(owner, hints):
-            fields.append(Field(name, resolved(hints.get(name, Any)), is_required, (key,)))
+            hint = with_self(resolved(hints.get(name, Any)), kind)
+            fields.append(Field(name, hint, is_required, (key,)))
     return {field.name: field for field in fields}
 
 
@@ -167,7 +181,10 @@ def _pydantic_field(name: str, info: Any) -> Field:  # noqa: ANN401 - Pydantic's
 
 def _hints_of(kind: Kind) -> dict[str, Kind]:
     owner = class_of(kind)
-    hints = get_type_hints(owner, include_extras=True)
+    try:
+        hints = get_type_hints(owner, include_extras=True)
+    except (AttributeError, ImportError) as error:  # such as a lazy import, in a cycle
+        raise NameError(str(error)) from error
     for base in vars(owner).get("__orig_bases__", ()):
         if has_fields(base):
             inherited = _hints_of(base)
@@ -207,6 +224,29 @@ def fields_of(kind: Kind) -> Any:  # noqa: ANN401 - their own descriptions
     )
 
 
+def open_variables_of(kind: Kind) -> list[Kind]:
+    """The type variables that a type leaves to their defaults."""
+    # A class without arguments has its variables in its bases, such as `Generic[T]`.
+    generics = [kind] if arguments_of(kind) else getattr(class_of(kind), "__orig_bases__", ())
+    variables = (variable for base in generics for variable in getattr(base, "__parameters__", ()))
+    return [variable for variable in variables if variable.has_default()]
+
+
+def extra_items_of(kind: Kind) -> list[Kind]:
+    """The types that a `TypedDict` and its bases declare for other keys. `Never` if closed."""
+    if not is_typed_dict(kind):
+        return []
+    owner = class_of(kind)
+    own = getattr(owner, "__extra_items__", NoExtraItems)
+    if own is not NoExtraItems:
+        return [own]
+    if getattr(owner, "__closed__", False):
+        return [Never]
+    return [
+        extra for base in getattr(owner, "__orig_bases__", ()) for extra in extra_items_of(base)
+    ]
+
+
 def parts_of(kind: Kind, stops_at: Callable[[Kind], bool] | None = None) -> Iterator[Kind]:
     """Yield a type and each type within it once, except those within a part that it `stops_at`."""
     parts = [resolved(kind)]  # the loop extends it; no set, because types need not be hashable
@@ -215,7 +255,9 @@ def parts_of(kind: Kind, stops_at: Callable[[Kind], bool] | None = None) -> Iter
         if class_of(part) in (Literal, type) or (stops_at is not None and stops_at(part)):
             continue
         fields = [field.kind for field in fields_in(part).values()]
-        for inner in map(resolved, fields or arguments_of(part)):
+        defaults = [variable.__default__ for variable in open_variables_of(part)]
+        inners = [*(fields or arguments_of(part)), *defaults, *extra_items_of(part)]
+        for inner in map(resolved, inners):
             if inner is not ... and inner not in parts:
                 parts.append(inner)
 

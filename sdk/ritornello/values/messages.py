@@ -39,7 +39,7 @@ def write_message(data: object, what: str) -> bytes:
 
 def _without_objects(data: object, what: str) -> object:
     """Check each dataclass or model against its own annotations, and replace it with None."""
-    if isinstance(data, dict):
+    if isinstance(data, dict | frozendict):
         return {key: _without_objects(value, what) for key, value in data.items()}
     if isinstance(data, list | tuple):
         return [_without_objects(value, what) for value in data]

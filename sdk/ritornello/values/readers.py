@@ -11,7 +11,17 @@ from enum import Enum
 from functools import cached_property, partial
 from itertools import repeat
 from types import NoneType
-from typing import Annotated, Any, Literal, Never, NoReturn, NotRequired, Protocol, TypedDict
+from typing import (
+    Annotated,
+    Any,
+    Literal,
+    Never,
+    NoReturn,
+    NotRequired,
+    Protocol,
+    Self,
+    TypedDict,
+)
 
 import msgspec
 import msgspec.inspect
@@ -22,6 +32,7 @@ from ritornello.values.kinds import (
     Kind,
     arguments_of,
     class_of,
+    extra_items_of,
     fields_in,
     fields_of,
     has_fields,
@@ -33,6 +44,7 @@ from ritornello.values.kinds import (
     is_union,
     members_of,
     name_of_kind,
+    open_variables_of,
     parts_of,
     remembered,
     resolved,
@@ -91,6 +103,8 @@ def fault_of(kind: Kind) -> str | None:
     if kind is NoReturn or kind is Never:  # the function never returns a value
         return None
     try:
+        if form := unsupported_in(kind):
+            return form
         for part in parts_of(kind, stops_at=_is_read_whole):
             reader_of(part)
         for model in filter(is_model, parts_of(kind, stops_at=is_model)):
@@ -98,6 +112,37 @@ def fault_of(kind: Kind) -> str | None:
         return _unstorable_in(resolved(kind), [])
     except Exception as error:  # noqa: BLE001 - a user's class may raise anything
         return str(error)
+
+
+@remembered
+def unsupported_in(kind: Kind) -> str | None:
+    """Describe a form that msgspec would ignore or fail on, and the way out. Raises NameError.
+
+    `reader_of` does not ask, because open runs must replay the values that they have recorded.
+    """
+    for part in parts_of(kind, stops_at=_is_for_pydantic):
+        if not _is_for_pydantic(part) and (form := _unsupported_form_of(part)):
+            return form
+    return None
+
+
+def _unsupported_form_of(kind: Kind) -> str | None:
+    name = name_of_kind(kind)
+    if kind is Self:
+        return "`Self` is unknown here: name the class"
+    inners = () if has_fields(kind) else arguments_of(kind)  # a class may contain itself
+    if any(kind in parts_of(inner, stops_at=has_fields) for inner in inners):
+        return f"the recursive alias in {name} needs a Pydantic model around it. Or use Any"
+    if extra_items_of(kind):
+        return (
+            f"`closed` and `extra_items` of {name} need a Pydantic model around it. Or remove "
+            "them, and declare each key"
+        )
+    for variable in open_variables_of(kind):
+        if resolved(variable.__default__) != resolved(variable):
+            default = name_of_kind(variable.__default__)
+            return f"{name} relies on the default of {variable}: write the argument [{default}]"
+    return None
 
 
 def _unstorable_in(kind: Kind, seen: list[Kind]) -> str | None:
@@ -145,6 +190,8 @@ def _is_for_msgspec(kind: Kind) -> bool:
         msgspec.json.Decoder(kind)
     except TypeError:
         return False
+    except RecursionError as error:
+        raise TypeError(unsupported_in(kind) or error) from None
     return not any(
         _is_pydantic_dataclass(part) or (has_pydantic_marks(part) and _is_for_pydantic(part))
         for part in parts_of(kind, stops_at=is_model)
@@ -338,15 +385,16 @@ class _Dict:
     def __init__(self, kind: Kind) -> None:
         key, self._value = arguments_of(kind)
         self._key = None if _is_for_msgspec(key) else reader_of(key)
+        self._create: Any = frozendict if class_of(kind) is frozendict else dict
         outer: Any = dict
         self._outer = _decoder(_with_marks(outer[str if self._key else key, Raw], kind))
 
-    def decode(self, data: Json) -> dict[Any, Any]:
+    def decode(self, data: Json) -> Any:  # noqa: ANN401 - any value
         reader = reader_of(self._value)
         parts = self._outer.decode(data)
         keys = parts if self._key is None else map(self._read_key, repeat(self._key), parts)
         values = (_read_part(reader, part, "[...]") for part in parts.values())
-        return dict(zip(keys, values, strict=True))
+        return self._create(zip(keys, values, strict=True))
 
     @staticmethod
     def _read_key(reader: Reader, key: str) -> object:

@@ -33,7 +33,8 @@ def _dump_marking_unset(value: Any) -> Any:  # noqa: ANN401 - a hook of msgspec
         for model, name, fields, key in _defaults_in(value, dumped):
             if name in model.__pydantic_fields_set__ or key not in fields:
                 continue
-            if fields[key] is None and name in _layout_of(type(model)).never_none:
+            owner: Kind = type(model)
+            if fields[key] is None and name in _layout_of(owner).never_none:
                 del fields[key]
             else:
                 fields[key] = msgspec.Raw(UNSET_MARK + write(fields[key]))
@@ -67,8 +68,9 @@ class _Layout(NamedTuple):
 @lru_cache(1024)
 def _layout_of(owner: type) -> _Layout:
     layout = _Layout([], [], set())
+    is_generic = bool(getattr(owner, "__parameters__", ()))  # a variable may stand for a model
     for name, field in fields_in(owner).items():
-        if any(is_model(class_of(part)) for part in parts_of(field.kind)):
+        if is_generic or any(is_model(class_of(part)) for part in parts_of(field.kind)):
             layout.nested.append((name, key_of(owner, field.keys[0])))
     for name, info in getattr(owner, "model_fields", {}).items():
         is_tag = class_of(info.annotation) is Literal and len(arguments_of(info.annotation)) == 1
@@ -86,7 +88,7 @@ def _defaults_in(value: Any, plain: Any) -> Iterator[tuple[Any, str, dict[str, A
     """
     if getattr(value, "__pydantic_root_model__", False):
         yield from _defaults_in(value.root, plain)
-    elif type(plain) is dict and isinstance(value, dict):
+    elif type(plain) is dict and isinstance(value, dict | frozendict):
         for (key, element), part in zip(value.items(), plain.values(), strict=False):
             yield from _defaults_in(element, plain.get(key, part))
     elif type(plain) is dict:

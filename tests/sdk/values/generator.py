@@ -8,7 +8,7 @@ from decimal import Decimal
 from enum import Enum, IntEnum, StrEnum
 from itertools import count
 from random import Random
-from typing import Annotated, Any, Literal, NamedTuple, NewType, TypeAliasType, TypedDict
+from typing import Annotated, Any, Literal, NamedTuple, NewType, Self, TypeAliasType, TypedDict
 from uuid import UUID
 from zoneinfo import ZoneInfo
 
@@ -48,6 +48,8 @@ LEAVES: list[tuple[Any, list[Any]]] = [
     (Speed, [*Speed]),
     (Color, [*Color]),
     (Any, [None, "a", [1, {"b": True}]]),
+    (pydantic.JsonValue, [None, 1.5, {"a": [1, "b"]}]),
+    (pydantic.PositiveInt, [1]),
 ]
 # Values that their types allow, but JSON does not keep.
 LOSSY: list[tuple[Any, list[Any]]] = [
@@ -71,7 +73,7 @@ class Generator:
     def typed(self, depth: int, *, in_pydantic: bool = False) -> Typed:
         if depth == 0:
             return self._leaf()
-        forms = [self._container, self._alias, self._class, self._class, self._union]
+        forms = [self._container, self._alias, self._class, self._class, self._union, self._generic]
         return self._random.choice(forms)(depth - 1, in_pydantic=in_pydantic)
 
     def _leaf(self) -> Typed:
@@ -88,6 +90,7 @@ class Generator:
                 Typed(tuple[kind, ...], lambda: (make(),)),
                 Typed(tuple[int, kind], lambda: (1, make())),
                 Typed(dict[str, kind], lambda: {"a b": make()}),
+                Typed(frozendict[str, kind], lambda: frozendict(a=make())),
                 Typed(dict[int, kind], lambda: {7: make()}),
                 Typed(kind | None, lambda: self._random.choice([None, make()])),
             ]
@@ -98,6 +101,47 @@ class Generator:
         name = f"Alias{next(self._numbers)}"
         aliases = [TypeAliasType(name, kind), NewType(name, kind), Annotated[kind, "a note"]]
         return Typed(self._random.choice(aliases), make)
+
+    def _generic(self, depth: int, *, in_pydantic: bool) -> Typed:
+        """Forms with type variables or `Self`, and those that msgspec lacks."""
+        kind, make = self.typed(depth, in_pydantic=in_pydantic)
+
+        @dataclasses.dataclass
+        class Box[T = kind]:
+            content: T
+
+        @dataclasses.dataclass
+        class Chain:
+            content: kind
+            rest: Self | None = None
+
+        class Extra(TypedDict, extra_items=kind):
+            n: int
+
+        class Closed(TypedDict, closed=True):
+            content: kind
+
+        type Many[T = kind] = list[T]
+        type Tree = dict[str, Tree] | tuple[kind]
+
+        if self._random.random() < 0.7:
+            return self._random.choice(
+                [
+                    Typed(Box[kind], lambda: Box(make())),
+                    Typed(Many[kind], lambda: [make()]),
+                    Typed(Chain, lambda: Chain(make(), Chain(make()))),
+                ]
+            )
+        self.is_doubtful = True
+        return self._random.choice(
+            [
+                Typed(Box, lambda: Box(make())),
+                Typed(Many, lambda: [make()]),
+                Typed(Extra, lambda: {"n": 1, "other": make()}),
+                Typed(Closed, lambda: {"content": make()}),
+                Typed(Tree, lambda: {"a": {"b": (make(),)}}),
+            ]
+        )
 
     def _union(self, depth: int, *, in_pydantic: bool) -> Typed:
         difference = self._random.choice(["tag", "tag", "tag", "keys", "keys", "none"])
@@ -157,6 +201,8 @@ def described(value: Any) -> Any:
         return type(value), described(vars(value))
     if attrs.has(type(value)):
         return type(value), described(attrs.asdict(value, recurse=False))
+    if isinstance(value, frozendict):
+        return frozendict, described(dict(value))
     if isinstance(value, dict):
         return {repr(key): described(part) for key, part in value.items()}
     if isinstance(value, list | tuple):

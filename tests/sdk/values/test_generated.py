@@ -8,6 +8,7 @@ from typing import Any, Literal
 import pytest
 
 from ritornello.values.data import PayloadType
+from ritornello.values.encoding import check_kind, decode, encode, type_of_answer
 from tests.sdk.values.generator import Generator, described
 from tests.suite.tiers import slow_except
 
@@ -39,7 +40,7 @@ def test_a_value_arrives_unchanged_or_is_refused(seed: int) -> None:
     check_values(Generator(seed), depth=1 + seed % 4)
 
 
-@pytest.mark.parametrize("seed", slow_except(range(150), *range(30)))
+@pytest.mark.parametrize("seed", slow_except([*range(150), 706, 893, 1173], *range(30)))
 def test_a_small_lossy_value_arrives_unchanged_or_is_refused(seed: int) -> None:
     """In a large type, the refusal of one part would hide the loss of another."""
     check_values(Generator(seed, lossy_share=0.5), depth=1)
@@ -57,6 +58,24 @@ def check_values(generator: Generator, depth: int) -> None:
                 raise
         else:
             assert described(payload.read(chunk)) == described(value)
+
+
+@pytest.mark.parametrize("seed", slow_except(range(100), *range(20)))
+def test_a_result_of_a_step_arrives_unchanged_or_is_refused(seed: int) -> None:
+    generator = Generator(seed)
+    kind, make = generator.typed(depth=1 + seed % 2)
+    value = make()
+
+    def step(_connection: ForTypeCheckers) -> kind: ...  # noqa: F821
+
+    try:
+        check_kind(found := type_of_answer(step), "it")
+        encoded = encode(value, found, "it")
+    except TypeError:
+        if not generator.is_doubtful:
+            raise
+    else:
+        assert described(decode(encoded, found, "it")) == described(value)
 
 
 @pytest.mark.parametrize("seed", range(20))

@@ -5,17 +5,19 @@ annotations of the error's class, and enums that are loaded. So a journal cannot
 call any other class.
 """
 
+from annotationlib import Format
 from collections.abc import Iterable, Iterator
 from contextlib import suppress
 from datetime import date, datetime, time, timedelta
 from decimal import Decimal
 from enum import Enum
 from types import NoneType
-from typing import Any, get_args, get_type_hints
+from typing import Any, get_type_hints
 from uuid import UUID
 
 import msgspec
 
+from ritornello.values.kinds import arguments_of, class_of, parts_of
 from ritornello.values.readers import read_member, reader_of
 from ritornello.values.writers import write
 
@@ -50,8 +52,8 @@ class Restorer:
     def __init__(self, error: type[Exception]) -> None:
         hints: list[object] = [*_STANDARD]
         for annotated in (error, error.__init__):
-            with suppress(Exception):  # a name may be imported only for type checkers
-                hints += get_type_hints(annotated).values()
+            with suppress(Exception):  # a user's annotation may raise anything
+                hints += get_type_hints(annotated, format=Format.FORWARDREF).values()
         self._classes = {full_name(kind): kind for kind in _classes_in(hints)}
         self._enums = {full_name(kind): kind for kind in _subclasses_of(Enum)}
 
@@ -80,7 +82,10 @@ class Restorer:
 
 def _classes_in(hints: Iterable[object]) -> Iterator[type]:
     for hint in hints:
-        yield from [hint] if isinstance(hint, type) else _classes_in(get_args(hint))
+        with suppress(Exception):  # an alias may name a class that only type checkers import
+            for part in parts_of(hint, stops_at=lambda part: not arguments_of(part)):
+                if isinstance(class_of(part), type) and not arguments_of(part):
+                    yield class_of(part)
 
 
 def _subclasses_of(kind: type[Enum]) -> Iterator[type[Enum]]:
