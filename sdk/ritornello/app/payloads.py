@@ -1,27 +1,24 @@
 """Finds the types of a handler's payload and result, and passes the payload to the handler."""
 
 import inspect
-import sys
-from annotationlib import Format
 from collections.abc import Callable, Collection, Iterable, Sequence
 from contextlib import suppress
-from functools import partial, wraps
-from types import NoneType, SimpleNamespace, UnionType
-from typing import Any, NoReturn, Union, get_args, get_origin, get_type_hints
+from functools import wraps
+from types import NoneType, UnionType
+from typing import Any, NoReturn, Union, get_args
 
 from ritornello.common.interruptions import LaterBase
 from ritornello.common.log import Log
 from ritornello.fields import Theme
 from ritornello.sessions.session_base import HeldSession
+from ritornello.values.annotations import evaluate, signature_of
 from ritornello.values.class_marks import split_mark
 from ritornello.values.data import InvalidPayload, PayloadType, is_structured_class
-from ritornello.values.encoding import UnknownType, encode, name_of
+from ritornello.values.encoding import UnknownType, check_supported, encode, name_of
+from ritornello.values.kinds import arguments_of, class_of, resolved
 from ritornello.verdicts import Park, Verdict
 
 _log = Log("ritornello.worker")
-
-# Annotations, such as `Session`, may be imported only for type checkers.
-signature_of = partial(inspect.signature, annotation_format=Format.FORWARDREF)
 
 
 def payload_type_of(
@@ -33,6 +30,7 @@ def payload_type_of(
     """
     name = name_of(call)
     signature = signature_of(call, follow_wrapped=False)
+    check_supported(_annotated_result_of(call, is_batch=is_batch), f"the result of {name}")
 
     if is_batch:
         _check_sessions(call, signature)
@@ -40,8 +38,8 @@ def payload_type_of(
         # A wrapper may turn the session into the argument that its function expects.
         _check_session(call, signature)
 
-    # A default value or a wrapper may supply a second argument. Such a handler has no payload.
-    if given is None and _accepts(signature, 1):
+    if given is None and _accepts(signature, 1) and _second_parameter(signature) is None:
+        _check_wrapper(call, signature)
         return None
     if not _accepts(signature, 2):
         if given is not None:
@@ -58,8 +56,23 @@ def payload_type_of(
     return PayloadType(_element_of(annotation, name) if is_batch else annotation, name)
 
 
+def _second_parameter(signature: inspect.Signature) -> inspect.Parameter | None:
+    later = [*signature.parameters.values()][1:]
+    return next((one for one in later if one.kind <= one.POSITIONAL_OR_KEYWORD), None)
+
+
+def _check_wrapper(call: Callable[..., Any], signature: inspect.Signature) -> None:
+    """A wrapper with `*args` may supply the second argument. If not, a default would hide that."""
+    second = _second_parameter(signature_of(call))
+    if second is not None and second.default is not second.empty and _accepts(signature, 2):
+        raise TypeError(
+            f"a decorator hides whether {second.name} is the payload of {name_of(call)}: pass its "
+            f"type as payload=, or write (session, *, {second.name}=...)"
+        )
+
+
 def _is_list(annotation: object) -> bool:
-    return (get_origin(annotation) or annotation) in (list, Sequence, Collection, Iterable)
+    return class_of(annotation) in (list, Sequence, Collection, Iterable)
 
 
 def _list_in_first_place(call: Callable[..., Any], signature: inspect.Signature) -> object:
@@ -84,7 +97,7 @@ def _check_session(call: Callable[..., Any], signature: inspect.Signature) -> No
 
 def _check_sessions(call: Callable[..., Any], signature: inspect.Signature) -> None:
     """Refuse a batch handler that expects its payloads in the place of its sessions."""
-    for kind in get_args(_list_in_first_place(call, signature)):
+    for kind in arguments_of(_list_in_first_place(call, signature)):
         if isinstance(kind, type) and is_structured_class(kind):
             raise TypeError(
                 f"the first parameter of {name_of(call)} gets the sessions: write (sessions, "
@@ -101,7 +114,7 @@ def _element_of(annotation: object, name: str) -> object:
         raise TypeError(
             f"with batch=, {name} gets a list of payloads: annotate it as list[{single}]"
         )
-    return next(iter(get_args(annotation)), Any)
+    return next(iter(arguments_of(annotation)), Any)
 
 
 def _accepts(signature: inspect.Signature, count: int) -> bool:
@@ -122,8 +135,8 @@ def _annotation_of(call: Callable[..., Any], signature: inspect.Signature, posit
         return Any
 
     try:
-        return _evaluate(payload.annotation, call)
-    except NameError as error:
+        return resolved(evaluate(payload.annotation, call))
+    except (AttributeError, NameError) as error:
         raise TypeError(
             f"cannot read the type of the payload of {name_of(call)}: {error}. Define or import "
             "it at the top of the module, or pass it as payload="
@@ -131,24 +144,33 @@ def _annotation_of(call: Callable[..., Any], signature: inspect.Signature, posit
 
 
 def result_type_of(call: Callable[..., Any], *, is_batch: bool) -> object:
-    """The type of one job's result: the handler's return annotation, without its verdicts."""
+    """The type of one job's result."""
+    kind = _annotated_result_of(call, is_batch=is_batch)
+    try:
+        check_supported(kind, "its type")  # its class may have been defined after the handler
+    except TypeError as error:
+        return UnknownType(f"it is kept, but {error}")
+    return kind
+
+
+def _annotated_result_of(call: Callable[..., Any], *, is_batch: bool) -> object:
+    """The handler's return annotation, without its verdicts."""
     annotation = signature_of(call).return_annotation
     if annotation is inspect.Signature.empty:
         return Any
     try:
-        kinds = _members_of(_evaluate(annotation, call))
-    except (AttributeError, NameError, TypeError) as error:
-        # It may name only verdicts, so the handler must still run.
+        kinds = _members_of(evaluate(annotation, call))
+        if is_batch:
+            elements = [_element_of(kind, name_of(call)) for kind in kinds if _is_list(kind)]
+            if NoneType in kinds:  # it applies to each job
+                elements.append(NoneType)
+            kinds = [kind for element in elements for kind in _members_of(element)]
+    except Exception as error:  # noqa: BLE001 - it may name only verdicts, so the handler must run
         return UnknownType(
             f"it is kept, but the return annotation of {name_of(call)} cannot be read: {error}. If "
             "a name is imported only for type checkers, use `lazy import` or `lazy from` instead"
         )
 
-    if is_batch:
-        elements = [_element_of(kind, name_of(call)) for kind in kinds if _is_list(kind)]
-        if NoneType in kinds:  # it applies to each job
-            elements.append(NoneType)
-        kinds = [kind for element in elements for kind in _members_of(element)]
     results = [kind for kind in kinds if kind not in get_args(Verdict) and not _is_later(kind)]
     if results in ([], [NoneType]) or Any in results or object in results:
         return Any
@@ -178,19 +200,15 @@ def explain_missing_new(call: Callable[..., Any], theme: Theme) -> None:
 
 
 def _members_of(kind: object) -> Sequence[object]:
-    return get_args(kind) if get_origin(kind) in (Union, UnionType) else [kind]
+    """Unlike `members_of`, this keeps a union whole if it has metadata, such as a discriminator."""
+    kind = resolved(kind)
+    if not isinstance(kind, UnionType):
+        return [kind]
+    return [member for argument in get_args(kind) for member in _members_of(argument)]
 
 
 def _is_later(kind: object) -> bool:
     return isinstance(kind, type) and issubclass(kind, LaterBase)
-
-
-def _evaluate(annotation: object, call: Callable[..., Any]) -> object:
-    """Evaluate one of a handler's annotations in its module. Raises NameError."""
-    function = inspect.unwrap(call.func if isinstance(call, partial) else call)
-    names = getattr(function, "__globals__", None) or vars(sys.modules[function.__module__])
-    only_one = SimpleNamespace(__annotations__={"value": annotation})
-    return get_type_hints(only_one, names, include_extras=True)["value"]
 
 
 def with_payload(call: Callable[..., Any], payload_type: PayloadType) -> Callable[[Any], Any]:

@@ -83,7 +83,7 @@ def ended(app, created):
 
 @pytest.mark.live
 def test_a_handler_that_one_argument_can_call_stays_a_function(app):
-    def with_default(session, order: Order | None = None): ...
+    def with_default(session, *, order: Order | None = None): ...
 
     @wraps(ship)
     def injecting(*args):

@@ -16,7 +16,6 @@ import msgspec
 from asgiref.sync import sync_to_async
 from msgspec.structs import replace
 
-from ritornello.app.payloads import signature_of
 from ritornello.django.tasks.library import (
     Task,
     TaskContext,
@@ -47,6 +46,7 @@ from ritornello.functions.for_tasks import (
     outside_of_run,
 )
 from ritornello.sessions.bridge import run
+from ritornello.values.annotations import signature_of
 
 T = TypeVar("T")
 
