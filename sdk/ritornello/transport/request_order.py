@@ -27,6 +27,7 @@ from ritornello.errors import (
     SessionNotFound,
     TxnAborted,
     WrongPhase,
+    _with_unknown_outcome,
 )
 from ritornello.transport.frames import Message
 from ritornello.transport.requests import Held, Request, Stage, own_error
@@ -80,9 +81,11 @@ class RequestOrder:
         self._go_on_without(request)
 
     def on_late(self, request: Request) -> None:
-        """Handle a request after its deadline. If it may have been done, it stays in the queue."""
+        """Handle a request after its deadline. If it may yet be done, it stays in the queue."""
         error = self._host.too_late(request)
-        if request.may_be_done or request.is_unconditional:
+        if request.is_verdict:
+            self._host.answer(request, _with_unknown_outcome(error))
+        elif request.may_be_done:
             self._host.answer(request, error)
         else:
             self._recall_from(request)

@@ -5,6 +5,7 @@ import json
 import os
 import signal
 import time
+from contextlib import suppress
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
@@ -13,6 +14,7 @@ import pytest
 
 from ritornello.cli import UNREAD
 from ritornello.cli.commands import work
+from ritornello.errors import LimitExceeded
 from ritornello.sync import App, Client
 from ritornello_api.security.tokens import new_token
 from tests.api.process_table import is_alive
@@ -139,6 +141,19 @@ def test_too_much_output_does_not_change_the_verdict(shell, client, theme, statu
     result = run(shell, theme, f"head -c 3000000 /dev/zero; exit {status}")
     assert result.rows[0][2] == expected
     assert "more than 1 MiB, so it is not appended" in result.errors
+
+
+def test_a_full_session_does_not_repeat_its_command(
+    shell: Shell, client: Client, theme: int
+) -> None:
+    job = client.new(theme, after="1h")
+    with suppress(LimitExceeded):
+        while True:
+            client.append(job.id, bytes(2**20))
+    client.store(job.id, 0)
+    result = run(shell, theme, "head -c 1048576 /dev/zero")
+    assert result.rows[0][2] == "removed"
+    assert "the output is not appended: session_bytes" in result.errors
 
 
 def test_a_command_that_cannot_be_run_is_reported(

@@ -445,7 +445,7 @@ async def test_the_body_is_cancelled_if_its_verdict_fails_as_the_session_is_lost
             with pytest.raises(LeaseLost):
                 await task
     assert not task.cancelling()
-    assert seen == [Outcome.NOT_APPLIED, True]
+    assert seen == [Outcome.UNKNOWN, True]
 
 
 # Options

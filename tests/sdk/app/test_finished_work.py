@@ -1,0 +1,103 @@
+"""Finished work is never repeated without need."""
+
+import asyncio
+import threading
+from contextlib import asynccontextmanager, suppress
+
+import pytest
+
+import ritornello
+import ritornello.sync
+from ritornello import Finish, WorkerOptions
+from ritornello.errors import DeadlineExceeded, Outcome
+from ritornello.limits import Options
+from tests.support.waiting import PATIENCE_S, until
+
+pytestmark = pytest.mark.live
+
+WORKERS = [
+    f"{style} {kind}"
+    for style in ("async", "threads")
+    for kind in ("app", "prefetch", "batch", "bare")
+]
+
+
+@asynccontextmanager
+async def working(kind, server, work, *, client_options=None, **limits):
+    """Run a worker whose handler calls `work` in a thread, for each session of the theme `job`."""
+
+    def handle(given):
+        return [*map(work, given)] if isinstance(given, list) else work(given)
+
+    async def handle_async(given):
+        return await asyncio.to_thread(handle, given)
+
+    is_async = "async" in kind
+    style = ritornello if is_async else ritornello.sync
+    handler = handle_async if is_async else handle
+    options = WorkerOptions(prefetch=8 if "prefetch" in kind else 0, **limits)
+    if "bare" in kind:
+        client = style.Client(server.url, options=client_options)
+        worker = style.Worker(client, options=options)
+        worker.handler("job")(handler)
+    else:
+        app = style.App(server.url, options=client_options)
+        app.handler("job", batch=4 if "batch" in kind else None)(handler)
+        client = app.client()
+        worker = app.worker(options=options)
+
+    task = asyncio.ensure_future(worker.run() if is_async else asyncio.to_thread(worker.run))
+    try:
+        yield client
+    finally:
+        worker.stop()
+        await task
+
+
+@pytest.fixture
+def client(ritornello_server):
+    with ritornello_server.sync_client() as client:
+        client.set_policy("job", lease_ms=300_000, repeat_ms=0, max_attempts=20)
+        yield client
+
+
+async def end_of(client, id):
+    await until(lambda: client.get(id).phase in {"done", "parked"})
+    return client.get(id)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("kind", WORKERS)
+async def test_a_verdict_outlasts_an_outage_within_its_lease(ritornello_server, client, kind):
+    faults = ritornello_server.faults
+    calls = []
+    cut_off = threading.Event()
+
+    def work(session):
+        calls.append(session)
+        cut_off.wait(PATIENCE_S)
+        return "sent"
+
+    job = client.new("job", after=0)
+    async with working(kind, ritornello_server, work, client_options=Options(timeout_s=1)):
+        await until(lambda: calls)
+        with faults.refuse() as outage:
+            faults.cut()
+            await until(lambda: outage.happened)
+            cut_off.set()
+            await asyncio.sleep(1.3)  # beyond the timeout of calls
+        view = await end_of(client, job.id)
+    assert (view.phase, view.data, len(calls)) == ("done", b'"sent"', 1)
+
+
+async def test_a_holders_verdict_is_retried_after_its_timeout(ritornello_server, client):
+    faults = ritornello_server.faults
+    job = client.new("job", after=0)
+    session = client.take(job.id)
+    with faults.refuse() as outage:
+        faults.cut()
+        await until(lambda: outage.happened)
+        with pytest.raises(DeadlineExceeded) as late, session:
+            session.park("checked", timeout=0.05)
+    assert late.value.outcome is Outcome.UNKNOWN
+    assert (await end_of(client, job.id)).history[-1].reason == "checked"
