@@ -3,8 +3,7 @@
 from dataclasses import dataclass, field
 
 from ritornello.common.made_verdicts import note_made
-from ritornello.fields import Seconds, StoreCause, Value, data_of
-from ritornello.values.data import is_structured
+from ritornello.fields import Seconds, StoreCause, Value
 
 
 @dataclass(frozen=True, slots=True)
@@ -28,9 +27,6 @@ class Finish:
 
     def __post_init__(self) -> None:
         note_made(self)
-        # Fail in the handler, so that the failure has its location and traceback.
-        if not isinstance(self.result, bytes | str) and is_structured(self.result):
-            data_of(self.result)
 
 
 @dataclass(frozen=True, slots=True)

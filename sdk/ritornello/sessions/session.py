@@ -79,7 +79,7 @@ class Session(HeldSession):
     @handler_must_await
     async def remove(self, *, timeout: Seconds | None = None) -> None:
         """Verdict: acknowledge the work as done, and delete the session."""
-        await self._end(self._verdict_request(Remove(), timeout))
+        await self._end_with(Remove(), timeout)
 
     @handler_must_await
     async def store(
@@ -100,7 +100,7 @@ class Session(HeldSession):
         To get the same messages again, use the cause `failed`. For `state`, see `Store`.
         """
         verdict = Store(after, reason, cause, state=state)
-        message = await self._end(self._verdict_request(verdict, timeout))
+        message = await self._end_with(verdict, timeout)
         return Stored(
             id=self.id, revision=message.revision, due_ms=message.due_ms, parked=message.parked
         )
@@ -108,7 +108,7 @@ class Session(HeldSession):
     @handler_must_await
     async def park(self, reason: str = "", *, timeout: Seconds | None = None) -> None:
         """Verdict: dead-letter the session. It keeps its data until it is unparked or removed."""
-        await self._end(self._verdict_request(Park(reason), timeout))
+        await self._end_with(Park(reason), timeout)
 
     # The `async with` block
 

@@ -129,7 +129,6 @@ def _finish_with(result: object, session: HeldSession, keeping: Keeping) -> Fini
             data = bytes(encode(result, keeping.result_type, _RESULT))
     except NotKept as error:
         return session._park_for_result(error.reason)
-    session._has_result = True
     return Finish(data, keeping.keep_s)
 
 

@@ -2,13 +2,13 @@
 
 import asyncio
 import threading
-from contextlib import asynccontextmanager, suppress
+from contextlib import asynccontextmanager
 
 import pytest
 
 import ritornello
 import ritornello.sync
-from ritornello import Finish, WorkerOptions
+from ritornello import Finish, Store, WorkerOptions
 from ritornello.errors import DeadlineExceeded, Outcome
 from ritornello.limits import Options
 from tests.support.waiting import PATIENCE_S, until
@@ -101,3 +101,45 @@ async def test_a_holders_verdict_is_retried_after_its_timeout(ritornello_server,
             session.park("checked", timeout=0.05)
     assert late.value.outcome is Outcome.UNKNOWN
     assert (await end_of(client, job.id)).history[-1].reason == "checked"
+
+
+def store_itself(session):
+    session.store(state=bytes(2**20 + 1))
+
+
+# What a handler does at its end, and a part of the reason
+NEVER_ACCEPTED = [
+    (lambda _: Store(state=bytes(2**20 + 1)), "chunk_bytes cannot be 1048577"),
+    (lambda _: Store(state=bytes(2**23)), "the limit is"),
+    (lambda _: Store(state="x", after="4000d"), "the limit is 315360000000"),
+    (lambda _: Store(state=""), "state is empty"),
+    (lambda _: Store(state={"private": object()}), "type object cannot be stored"),
+    (lambda _: Store("soon"), "after"),
+    (lambda _: Finish("x", keep="4000d"), "the limit is 315360000000"),
+    (lambda _: Finish(bytes(2**20 + 1)), "chunk_bytes cannot be 1048577"),
+    (lambda _: Finish({"private": object()}), "type object cannot be stored"),
+    (lambda _: Finish("private \ud800"), "not valid Unicode"),
+    (lambda _: Finish(42), "not int"),
+]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("kind", WORKERS)
+async def test_a_verdict_that_can_never_be_accepted_parks_at_once(ritornello_server, client, kind):
+    cases = NEVER_ACCEPTED if "async" in kind else [*NEVER_ACCEPTED, (store_itself, "chunk_bytes")]
+    calls = []
+
+    def work(session):
+        calls.append(session.key)
+        list(session.receive())
+        return cases[int(session.key)][0](session)
+
+    async with working(kind, ritornello_server, work):
+        for number, (_, reason) in enumerate(cases):
+            job = ("job", str(number))
+            client.send(job, "said", start="old")
+            view = await end_of(client, job)
+            assert (view.phase, view.data, len(view.messages)) == ("parked", b"old", 1)
+            assert reason in view.history[-1].reason
+            assert "private" not in view.history[-1].reason
+    assert len(calls) == len(cases)

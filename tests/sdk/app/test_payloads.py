@@ -146,7 +146,6 @@ def unstorable(session, order: ritornello.Client): ...
         (lambda app: app.handler("a")(app.handler("b")(ship)).new(Order("a")), "so name one"),
         (lambda app: app.handler("a")(ship).new({"address": "a", "dya": None}), "no field 'dya'"),
         (lambda app: app.handler("a")(ship).new({"address": "a", "count": 2}), "no field 'count'"),
-        (lambda _: Finish({"day": date.min}), "into a dataclass"),
         (lambda app: app.client().new(app.handler("a")(ship), Order("a")), "its own `new`"),
         (lambda app: app.client().new("a", {"day": date.min}), "put it into a dataclass"),
         (lambda app: app.client().new("a", Order), "bytes or text"),

@@ -11,7 +11,7 @@ import pytest
 import ritornello
 import ritornello.sync
 from ritornello import Finish, Options, Park, Remove, Store, WorkerOptions
-from ritornello.errors import SessionNotFound, UnseenMessages
+from ritornello.errors import SessionNotFound
 from tests.api.processes import processes
 from tests.sdk.apps import connections_of
 from tests.sdk.functions.working import in_a_task
@@ -357,7 +357,7 @@ def test_a_later_message_is_no_failure_of_finish_with_seen(client):
     outcome = one_turn(client, Finish(seen=1), reads="messages", later=True)
     assert (outcome.verdict, outcome.error) == (Store(seen=1), None)
     assert state_of(client) == ("ready", b"old", [b"first", b"later"])
-    assert isinstance(one_turn(client, Finish(seen=1), reads="messages").error, UnseenMessages)
+    assert isinstance(one_turn(client, Finish(seen=1), reads="messages").verdict, Park)
 
 
 def test_a_failure_with_seen_is_a_failure(ritornello_server, client):

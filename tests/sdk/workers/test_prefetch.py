@@ -10,7 +10,7 @@ import pytest
 
 import ritornello
 import ritornello.sync
-from ritornello import Finish, Remove, Store, WorkerOptions
+from ritornello import Remove, Store, WorkerOptions
 from ritornello.transport import prefetch, slots
 from tests.sdk.app.commits import Commits, fill
 from tests.support.waiting import until
@@ -202,20 +202,6 @@ async def test_slow_handlers_get_no_spare_sessions(node, client, is_async, monke
     async with working(node, is_async, blocker):
         await blocker.until_blocked(node, active=1)
         blocker.release.set()
-
-
-async def test_a_refused_verdict_is_a_failure(node, client, is_async, caplog):
-    await client.set_policy("job", repeat_ms=3_600_000)
-    await fill(client, 3)
-    too_large = Finish(bytes(2 << 20), keep="1h")
-    async with working(node, is_async, lambda _: too_large, failures_max=3) as worker:
-        with pytest.raises(ritornello.TooManyFailures):
-            await worker.task
-
-    views = [view async for view in client.list("job")]
-    assert [view.phase for view in views] == ["stored"] * 3
-    assert (await client.get(views[0].id)).history[-1].reason == "LimitExceeded"
-    assert caplog.text.count("handler failed") == 3
 
 
 async def test_a_quick_removal_passes_a_later_message_on(node, client, is_async):
