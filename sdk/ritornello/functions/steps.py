@@ -187,7 +187,7 @@ IN_THREADS = Step(None, Tries(in_thread=True))  # `App.step` with `thread_steps`
 async def _do_without_run(work: Callable[[], Any], tries: Tries) -> Any:  # noqa: ANN401 - any result
     """Do a step outside of a run: the function was called directly."""
     if tries.in_thread and may_block(work):
-        return await InThread(work, nullcontext()).result(None)
+        return await InThread(work, nullcontext()).result(())
 
     async with asyncio.timeout(tries.timeout_s):
         returned = work()

@@ -7,13 +7,15 @@ calls before it frees its key and its group's slot.
 import asyncio
 import gc
 import sys
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from concurrent.futures import Executor, Future
 from contextvars import ContextVar
 from functools import cached_property, partial
 from typing import Any
 
+from ritornello.sessions.session_base import HeldSession
 from ritornello.workers.hung_threads import HungThreads
+from ritornello.workers.left_threads import thread_calls
 from ritornello.workers.tracebacks import exit_error
 
 Call = Callable[..., object]
@@ -50,6 +52,9 @@ class HandlerThreads:
 
     own: OwnThreads | None = None
 
+    def __init__(self, sessions: Sequence[HeldSession]) -> None:
+        self._sessions = sessions
+
     @cached_property
     def _jobs(self) -> set[Future[Any]]:
         return set()  # few attempts need it
@@ -73,6 +78,8 @@ class HandlerThreads:
 
         self._jobs.add(job)
         job.add_done_callback(self._jobs.discard)
+        thread_calls.add(self._sessions, job)
+        job.add_done_callback(partial(thread_calls.discard, self._sessions))
         return answer
 
     async def wait(self) -> None:

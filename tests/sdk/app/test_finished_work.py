@@ -143,3 +143,28 @@ async def test_a_verdict_that_can_never_be_accepted_parks_at_once(ritornello_ser
             assert reason in view.history[-1].reason
             assert "private" not in view.history[-1].reason
     assert len(calls) == len(cases)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("kind", WORKERS)
+async def test_a_retry_waits_for_its_timed_out_thread(ritornello_server, client, kind):
+    client.set_policy("job", max_attempts=0)
+    calls = []
+    released = threading.Event()
+
+    def work(_session):
+        calls.append(released.is_set())
+        released.wait(PATIENCE_S)
+        return "exported"
+
+    def has_waited():
+        return any("earlier attempt" in end.reason for end in client.get(job.id).history)
+
+    job = client.new("job", after=0)
+    async with working(kind, ritornello_server, work, handler_timeout_s=0.3):
+        try:
+            await until(lambda: has_waited() or len(calls) > 1)
+        finally:
+            released.set()
+        assert (await end_of(client, job.id)).phase == "done"
+    assert calls.count(False) == 1

@@ -30,12 +30,7 @@ from ritornello.functions.event_loop.cancelling import Cancellation
 from ritornello.functions.event_loop.loop import Coro, WatchedLoop
 from ritornello.functions.event_loop.step_context import in_context
 from ritornello.functions.event_loop.stuck_gathers import watch_gathers
-from ritornello.functions.event_loop.thread_steps import (
-    THREADS_PER_RUN,
-    InThread,
-    left_by,
-    may_block,
-)
+from ritornello.functions.event_loop.thread_steps import THREADS_PER_RUN, InThread, may_block
 from ritornello.functions.event_loop.timers import Timers
 from ritornello.functions.event_loop.unread_errors import Unread, failed_cleanup_in
 from ritornello.functions.execution.activation import Activation, C
@@ -52,6 +47,7 @@ from ritornello.functions.log import log
 from ritornello.runs.records import IO, Record
 from ritornello.sessions.bridge import running_loop
 from ritornello.verdicts import Park
+from ritornello.workers import left_threads
 from ritornello.workers.tracebacks import exit_error
 
 _BLOCKED_S = 1.0  # steps that block the event loop for longer get a warning
@@ -122,8 +118,9 @@ class TaskActivation(Activation):
     # The worker's task
 
     async def _run(self, function: Callable[[], Any]) -> BaseException | None:
-        if jobs := left_by(self._identity):  # this worker had lost the run, and has it again
-            await asyncio.wait([asyncio.wrap_future(job) for job in jobs])
+        # This worker may have lost the run, and have it again.
+        while left_threads.thread_calls.left_before(self.run_backend.sessions):  # noqa: ASYNC110
+            await asyncio.sleep(left_threads.POLL_S)
 
         context = copy_context()
         context.run(current.set, Task(self))
@@ -683,14 +680,10 @@ class TaskActivation(Activation):
             self._in_threads[task] = thread
             try:
                 with self._time_limit(step):
-                    return await thread.result(self._identity, partial(self._log_thread, step))
+                    sessions = self.run_backend.sessions
+                    return await thread.result(sessions, partial(self._log_thread, step))
             finally:
                 del self._in_threads[task]
-
-    @property
-    def _identity(self) -> tuple[str, int]:
-        """The run's id and time of creation, because ids repeat between clusters."""
-        return self.run_backend.view.id, self.run_backend.view.created_ms
 
     async def publish(self, name: str, data: bytes) -> None:
         if running_loop() is self._loop:  # false in the thread of a step

@@ -10,18 +10,19 @@ import inspect
 import os
 import sys
 import threading
-from collections.abc import Awaitable, Callable, Hashable
+from collections.abc import Awaitable, Callable, Sequence
 from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import AbstractContextManager
 from contextvars import copy_context
 from functools import cache, partial
 from typing import Any
 
+from ritornello.sessions.session_base import HeldSession
+from ritornello.workers.left_threads import thread_calls
+
 THREADS_PER_RUN = 16  # each may have a connection to a database
 
 _Ended = tuple[Any, BaseException | None]  # futures cannot hold all errors, such as StopIteration
-
-_busy: dict[Hashable, set[Future[None]]] = {}  # the steps in threads, by run
 
 
 @cache
@@ -37,7 +38,6 @@ def release_threads() -> None:
 
 if sys.platform != "win32":
     os.register_at_fork(after_in_child=release_threads)
-    os.register_at_fork(after_in_child=_busy.clear)
 
 
 def may_block(call: Callable[..., Any]) -> bool:
@@ -46,11 +46,6 @@ def may_block(call: Callable[..., Any]) -> bool:
         call = call.func
     written = call, inspect.unwrap(call), type(call).__call__
     return not any(map(inspect.iscoroutinefunction, written))
-
-
-def left_by(run: Hashable) -> list[Future[None]]:
-    """The steps of a run that are still in their threads."""
-    return [*_busy.get(run, ())]
 
 
 class InThread:
@@ -65,7 +60,9 @@ class InThread:
         self._is_cancelled = False
         self._awaiting: asyncio.Task[Any] | None = None
 
-    async def result(self, run: Hashable, if_cancelled: Callable[[], None] | None = None) -> Any:  # noqa: ANN401 - any result
+    async def result(
+        self, sessions: Sequence[HeldSession], if_cancelled: Callable[[], None] | None = None
+    ) -> Any:  # noqa: ANN401 - any result
         """Do the step. Even if the task is cancelled, returns only when the thread has ended."""
         job: Future[None] = Future()
         try:
@@ -74,8 +71,7 @@ class InThread:
             if job.cancel():
                 raise
 
-        jobs = _busy.setdefault(run, set())
-        jobs.add(job)
+        thread_calls.add(sessions, job)
 
         # A thread cannot be interrupted. So a cancellation is raised only after the step's end.
         done = asyncio.wrap_future(job)
@@ -92,9 +88,7 @@ class InThread:
                     if self._awaiting is not None:
                         self._awaiting.cancel()
         finally:
-            jobs.discard(job)
-            if not jobs:
-                _busy.pop(run, None)
+            thread_calls.discard(sessions, job)
 
         answer, failure = self._ended
         self._ended = None, None

@@ -27,6 +27,8 @@ from ritornello.transport.slots import Arrival
 from ritornello.verdicts import Verdict
 from ritornello.workers.batches.collector import Batching, Collector
 from ritornello.workers.batches.runners import LoopRunner, ThreadRunner
+from ritornello.workers.handler_threads import HandlerThreads, handler_threads
+from ritornello.workers.left_threads import thread_calls, wait_for_left
 from ritornello.workers.postponing import check_group_pause
 from ritornello.workers.tracebacks import drop_frames, hide_ours
 
@@ -221,15 +223,19 @@ class BatchWorker:
 
     async def _run_handler(self, batch: Batch) -> None:
         """Wait until the handler has ended, or hangs."""
-        timeout_s = self._set_time_limits(batch)
-        call = partial(self._handler.call, batch)
+        context = self._owner._new_context()
+        context.run(handler_threads.set, HandlerThreads(batch.sessions))
         batch.ended.set_running_or_notify_cancel()  # only the runner may end it
         try:
-            self._runner.start(call, self._owner._new_context(), batch.ended)
-        except RuntimeError as error:
+            await wait_for_left(batch.sessions)
+            timeout_s = self._set_time_limits(batch)
+            self._runner.start(partial(self._handler.call, batch), context, batch.ended)
+        except (TimeoutError, RuntimeError) as error:
             batch.error = error
             return
 
+        thread_calls.add(batch.sessions, batch.ended)
+        batch.ended.add_done_callback(partial(thread_calls.discard, batch.sessions))
         ended = asyncio.wrap_future(batch.ended)
         self.batches.add(batch)
         await asyncio.wait((ended,), timeout=timeout_s)
