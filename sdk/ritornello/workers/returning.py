@@ -26,8 +26,8 @@ _REMOVE = Remove()
 _RESULT = "its result"
 _JSON_WORD = re.compile(r"\s*+(?:-?\d[\d.eE+-]*|true|false|null)?\s*")
 _AMBIGUOUS_TEXT = (
-    "has passed text to Finish that job.result() cannot tell from a number, a bool or None. If it "
-    "is meant as text, return the text itself, or add `str` to the handler's return annotation"
+    "its result is text that job.result() would read as a number, a bool or None. Return the "
+    "value without Finish, or add its type to the handler's return annotation"
 )
 
 
@@ -104,7 +104,7 @@ def verdict_for(
     return Finish(b"null", keeping.keep_s)
 
 
-def _complete_finish(finish: Finish, session: HeldSession, keeping: Keeping) -> Finish:
+def _complete_finish(finish: Finish, session: HeldSession, keeping: Keeping) -> Finish | Park:
     """Apply the handler's `keep` and return annotation to its own `Finish`."""
     if finish.keep is None and keeping.keep_s is not None:
         finish = replace(finish, keep=keeping.keep_s)
@@ -114,7 +114,7 @@ def _complete_finish(finish: Finish, session: HeldSession, keeping: Keeping) -> 
         # Readers of `SessionView.data` need the text unchanged, so `Job` cannot tell it from JSON.
         has_job = session._payload_type is not None
         if has_job and isinstance(result, str) and _JSON_WORD.fullmatch(result):
-            session._warn_once(_AMBIGUOUS_TEXT, code="result_ambiguous")
+            return session._park_for_result(_AMBIGUOUS_TEXT)
     elif isinstance(result, str) or (isinstance(result, bytes) and result):
         with suppress(NotKept):  # it may be the JSON of a result
             return replace(finish, result=bytes(encode(result, keeping.result_type, _RESULT)))

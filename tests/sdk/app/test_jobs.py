@@ -107,7 +107,7 @@ def test_finish_keeps_the_annotated_type(app, ritornello_server):
         assert app.results(encode.new_many(texts)) == [text.encode() for text in texts]
 
 
-def test_finish_stores_text_unchanged_without_an_annotation(app, ritornello_server, caplog):
+def test_finish_stores_text_unchanged_or_refuses_it(app, ritornello_server, caplog):
     echo = app.handler("texts")(lambda _session, text: Finish(text))
     with ritornello_server.run(app):
         job = echo.new("abc")
@@ -116,16 +116,15 @@ def test_finish_stores_text_unchanged_without_an_annotation(app, ritornello_serv
         assert app.client().get(job.id).data == b"abc"
         assert not caplog.records
 
-        for text in ["1.10", "1e3", "-0", "42\n", "0.12345678901234567890", "1e999"]:
+        for text in ["42", "1.10", "1e3", "42\n", "true", "null", ""]:
             job = echo.new(text)
-            with pytest.raises(TypeError, match="return the value itself"):
+            with pytest.raises(RunParked, match="Return the value without Finish"):
                 job.result()
-            assert app.client().get(job.id).data == text.encode()
-    assert [record.code for record in caplog.records] == ["result_ambiguous"]
+            assert app.client().get(job.id).attempts == 1
 
 
 def test_a_function_gets_no_number_for_text_from_finish(app, ritornello_server):
-    version = app.handler("versions")(lambda _session, _payload: Finish("1.10"))
+    version = app.handler("versions")(lambda _session, _payload: Finish(b"1.10"))
 
     @app.function
     def parent() -> str:
