@@ -73,8 +73,8 @@ def verdict_for(
 ) -> Verdict | None:
     """The verdict for a returned value. None if the handler has ended the session itself.
 
-    `unused` has the other verdicts that the handler has made. Raises `Park` if one of them may have
-    been meant, and `VerdictNotApplied`.
+    `unused` has the other verdicts that the handler has made. Raises `Park` if it has dropped one,
+    and `VerdictNotApplied`.
     """
     if returned is not None:
         if isinstance(returned, Finish):
@@ -94,7 +94,9 @@ def verdict_for(
                 "the handler has returned, but its own verdict has failed, or its transaction was "
                 "not committed. If the work is done nevertheless, return ritornello.Remove()"
             )
-        raise _park_for_dropped(unused[-1], session)
+        for verdict in unused:
+            if getattr(verdict, "__traceback__", None) is None:  # else it was raised, and caught
+                raise _park_for_dropped(verdict, session)
 
     if returned is not None or keeping.needs_result:
         return _finish_with(returned, session, keeping)
@@ -134,10 +136,7 @@ def _finish_with(result: object, session: HeldSession, keeping: Keeping) -> Fini
 
 def _park_for_dropped(verdict: object, session: HeldSession) -> Park:
     name = type(verdict).__name__
-    if isinstance(verdict, Exception) and verdict.__traceback__ is not None:
-        reason = f"its handler raised a {name}, but caught it"
-    else:
-        reason = f"its handler made a {name}, but dropped it"
+    reason = f"its handler made a {name}, but dropped it"
     _log.error(
         "%s is not done: %s. %s the %s. If the work is done, return ritornello.Remove() or "
         "ritornello.Finish(result)",

@@ -39,12 +39,12 @@ MISTAKES = {
     "drop Finish": lambda _client, _session: Finish("result"),
     "drop Park": lambda _client, _session: Park(),
     "drop Later": lambda _client, _session: Later("1h"),
-    "catch Park": lambda _client, _session: catch(Park()),
-    "catch Later": lambda _client, _session: catch(Later("1h")),
     "abort remove": lambda client, session: abort(client, session, "remove"),
     "abort store": lambda client, session: abort(client, session, "store"),
 }
 HARMLESS = {
+    "catch Park": lambda _client, _session: catch(Park()),
+    "catch Later": lambda _client, _session: catch(Later("1h")),
     "catch an error": lambda _client, _session: catch(ValueError()),
     "abort touch": lambda client, session: abort(client, session, "touch"),
     "store another": lambda client, _session: client.new("other").store("1h"),
