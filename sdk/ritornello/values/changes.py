@@ -105,6 +105,9 @@ def with_advice(refusal: str, advice: str) -> str:
 
 def dropped_fields(plain: object, back: object, kind: Kind) -> Iterator[str]:
     """The keys in plain JSON that no field has taken when it was read as `back`."""
+    if getattr(back, "__pydantic_root_model__", False):
+        kind = fields_in(type(back))["root"].kind
+        back = vars(back)["root"]
     for step, part_kind, before, after in _pairs(plain, back, kind) or ():
         if after is _ABSENT:
             yield step

@@ -1,7 +1,11 @@
-"""A worker warns when it replaces a payload that has fields of a newer release."""
+"""A worker that saves a state keeps the stored fields of a newer release."""
 
-from dataclasses import dataclass
+import json
+from dataclasses import dataclass, field, replace
+from decimal import Decimal
+from typing import TypedDict
 
+import msgspec
 import pydantic
 import pytest
 
@@ -14,45 +18,116 @@ pytestmark = pytest.mark.live
 @dataclass
 class Line:
     sku: str
+    count: int = 1
+
+
+class Address(TypedDict):
+    street: str
+
+
+class Card(msgspec.Struct, tag=True): ...
+
+
+class Cash(msgspec.Struct, tag=True): ...
 
 
 @dataclass
 class Cart:
-    lines: dict[str, list[Line]]
+    lines: list[Line]
+    addresses: dict[str, Address] = field(default_factory=dict)
     note: str = ""
 
 
 class CartModel(pydantic.BaseModel):
-    lines: dict[str, list[Line]]
+    lines: list[Line]
+    addresses: dict[str, Address] = {}
     note: str = ""
 
 
-def save_as_state(_session, cart):
-    return Store(state=cart)
+class Lines(pydantic.RootModel[list[Line]]): ...
 
 
-def replace(session, cart):
-    session.replace(cart)
+A = {"sku": "a", "count": 1, "gift": "private"}
+B = {"sku": "b", "count": 1, "gift": "other"}
+C = {"sku": "c", "count": 1}
+NEWER = {"lines": [A, B], "addresses": {"home": {"street": "x", "floor": 3}}, "note": "", "tip": 5}
+
+
+@pytest.fixture
+def after_saving(ritornello_server):
+    """Returns a job after its handler has saved the state that `change` returns."""
+
+    def after_saving(kind, stored, change, how="state"):
+        app = ritornello.sync.App()
+
+        @app.handler("carts", payload=kind)
+        def save(session, cart):
+            if how == "state":
+                return Store("1h", state=change(cart))
+            session.replace(cart)
+            session.replace(change(cart))
+            return Store("1h")
+
+        with ritornello_server.run(app) as running:
+            job = app.client().new("carts", stored, after=0)
+            running.advance(0)
+            return app.client().get(job.id)
+
+    return after_saving
 
 
 @pytest.mark.parametrize("kind", [Cart, CartModel])
-@pytest.mark.parametrize("save", [save_as_state, replace])
-def test_dropped_fields_are_named_once(ritornello_server, caplog, kind, save):
-    app = ritornello.sync.App()
-    app.handler("carts", payload=kind)(save)
-    newer = {"lines": {"private": [{"sku": "a", "gift": "private"}]}, "credit": 500}
+@pytest.mark.parametrize("how", ["state", "replace"])
+def test_unknown_fields_are_kept_at_any_depth(after_saving, caplog, kind, how):
+    def change(cart):
+        cart.lines = [Line("c"), *reversed(cart.lines)]
+        cart.addresses["home"]["street"] = "y"
+        cart.note = "ring"
+        return cart
 
-    with ritornello_server.run(app) as running:
-        app.client().new("carts", {"lines": {"a": [{"sku": "a"}]}}, after=0)
-        running.advance(0)
-        assert not caplog.records
+    assert json.loads(after_saving(kind, NEWER, change, how).data) == {
+        "lines": [C, B, A],
+        "addresses": {"home": {"street": "y", "floor": 3}},
+        "note": "ring",
+        "tip": 5,
+    }
+    assert not caplog.records
 
-        app.client().new("carts", newer, after=0)
-        running.advance(0)
-        app.client().new("carts", {"lines": {}, "other": 1}, after=0)
-        running.advance(0)
 
-    (record,) = caplog.records
-    assert record.code == "payload_fields_dropped"
-    assert "lacks: credit, gift." in record.getMessage()
-    assert "private" not in record.getMessage()
+def test_a_removed_part_takes_its_unknown_fields_along(after_saving):
+    job = after_saving(Cart, NEWER, lambda cart: Cart(cart.lines[1:]))
+    assert json.loads(job.data) == {"lines": [B], "addresses": {}, "note": "", "tip": 5}
+
+
+def test_another_class_gets_no_unknown_fields(after_saving):
+    job = after_saving(Card | Cash, {"type": "Card", "number": 1}, lambda _: Cash())
+    assert json.loads(job.data) == {"type": "Cash"}
+
+
+def test_a_root_model_keeps_unknown_fields(after_saving):
+    assert json.loads(after_saving(Lines, [A, B], lambda lines: lines).data) == [A, B]
+
+
+def test_an_old_name_does_not_overwrite_its_field(after_saving):
+    class Renamed(pydantic.BaseModel):
+        title: str
+
+        @pydantic.model_validator(mode="before")
+        @classmethod
+        def rename(cls, fields):
+            return {"title": fields.get("name") or fields["title"]}
+
+    job = after_saving(Renamed, {"name": "old"}, lambda _: Renamed(title="new"))
+    assert json.loads(job.data) == {"title": "new"}
+
+
+def test_digits_and_unset_fields_stay_as_they_are(after_saving):
+    job = after_saving(CartModel, '{"lines":[],"rate":0.12345678901234567890}', lambda cart: cart)
+    assert json.loads(job.data, parse_float=Decimal)["rate"] == Decimal("0.12345678901234567890")
+    assert "note" not in job.json(CartModel)[0].model_fields_set
+
+
+def test_a_changed_element_with_unknown_fields_parks_its_job(after_saving):
+    job = after_saving(Cart, NEWER, lambda cart: Cart([replace(cart.lines[0], count=2)]))
+    assert (job.phase, job.attempts, json.loads(job.data)) == ("parked", 1, NEWER)
+    assert "lacks: gift." in job.history[-1].reason

@@ -1,0 +1,88 @@
+"""Keeps the stored fields that a worker's classes lack, as after a rollback, when it saves a state.
+
+An object keeps them if it has the same place and class. An element of a list has no fixed place, so
+it keeps them only if it is unchanged.
+"""
+
+from collections import defaultdict, deque
+from collections.abc import Mapping
+from typing import Any, NamedTuple
+
+import msgspec
+
+from ritornello.values.changes import _ABSENT, _item, _names_by_key, _pairs, dropped_fields
+from ritornello.values.data import PayloadType
+from ritornello.values.encoding import NotKept
+from ritornello.values.kinds import Kind, fields_in
+from ritornello.values.unset import UNSET_MARK
+from ritornello.values.writers import write
+
+_decode = msgspec.json.Decoder(float_hook=msgspec.Raw).decode  # keeps all digits
+# The mark of an unset field is white space, which survives decoding only in its key.
+_MARK = b'":' + UNSET_MARK
+_MARK_IN_KEY = b'\\u0000unset":'
+
+
+class _Part(NamedTuple):
+    plain: Any  # as JSON
+    value: Any  # as the worker reads it
+
+
+def with_unknown_fields(chunk: bytes, stored: bytes, payload_type: PayloadType) -> bytes:
+    """Add the unknown fields of the stored payload to its successor. Raises `NotKept`."""
+    if not payload_type.unknown_fields(stored):
+        return chunk
+
+    old = _Part(_decode(stored.decode("utf-8-sig")), payload_type.read(stored))
+    new = _Part(_decode(chunk.replace(_MARK, _MARK_IN_KEY)), payload_type.read(chunk))
+    _carry_over(old, new, payload_type.kind)
+    merged = write(new.plain).replace(_MARK_IN_KEY, _MARK)
+    # A validator may read a field that its class does not declare, such as an old name.
+    return merged if write(payload_type.read(merged)) == write(new.value) else chunk
+
+
+def _carry_over(old: _Part, new: _Part, kind: Kind) -> None:
+    if type(old.value) is not type(new.value) or type(old.plain) is not type(new.plain):
+        return
+    if getattr(old.value, "__pydantic_root_model__", False):
+        kind = fields_in(type(old.value))["root"].kind
+        _carry_over(_Part(old.plain, old.value.root), _Part(new.plain, new.value.root), kind)
+    elif isinstance(old.plain, list):
+        _carry_over_elements(old, new, kind)
+    elif isinstance(old.plain, dict):
+        _carry_over_fields(old, new, kind)
+
+
+def _carry_over_fields(old: _Part, new: _Part, kind: Kind) -> None:
+    if isinstance(new.value, Mapping):
+        values = dict(zip(new.plain, new.value.values(), strict=False))
+    else:
+        names = _names_by_key(type(new.value))
+        values = {key: getattr(new.value, names.get(key) or "", None) for key in new.plain}
+    parts = {_item(key): _Part(new.plain[key], value) for key, value in values.items()}
+
+    for step, part_kind, plain, value in _pairs(*old, kind) or ():
+        if value is _ABSENT:
+            new.plain[step] = plain
+        elif step in parts:
+            _carry_over(_Part(plain, value), parts[step], part_kind)
+
+
+def _carry_over_elements(old: _Part, new: _Part, kind: Kind) -> None:
+    unmatched: defaultdict[bytes, deque[_Part]] = defaultdict(deque)
+    for _, _, plain, value in _pairs(*new, kind) or ():
+        unmatched[write(value)].append(_Part(plain, value))
+
+    lost: set[str] = set()
+    for _, part_kind, plain, value in _pairs(*old, kind) or ():
+        if equal := unmatched[write(value)]:
+            _carry_over(_Part(plain, value), equal.popleft(), part_kind)
+        else:
+            lost.update(dropped_fields(plain, value, part_kind))
+
+    # Without a new element, the others were certainly removed, and not changed.
+    if lost and any(unmatched.values()):
+        raise NotKept(
+            "a changed element of a list would lose stored fields that its class lacks: "
+            f"{', '.join(sorted(lost))}. Deploy a worker whose class has them"
+        )
