@@ -41,7 +41,8 @@ class Store:
     their last message, plus 1.
 
     `state` replaces the session's data in the same step, so the next delivery gets it as its
-    payload. The session then waits for its next message, even without `receive`.
+    payload. The session then waits for its next message, or until `after`. Without `receive`,
+    `after` is required: pass 0 to continue at once.
     """
 
     after: Seconds | None = None

@@ -341,3 +341,17 @@ def test_a_middleware_that_returns_nothing_fails_the_attempt(ritornello_server, 
         assert client.get(created.id).history[-1].cause == "failed"
     assert verdicts == [Remove()]
     assert "a middleware must return" in caplog.text
+
+
+@pytest.mark.parametrize(("after", "phase", "pages"), [(0, "done", 3), (None, "parked", 1)])
+def test_a_paging_handler_never_waits_for_a_message(app, handle_one, after, phase, pages):
+    calls = []
+
+    @app.handler("job")
+    def crawl(_session, page: int):
+        calls.append(page)
+        return Store(state=page + 1, after=after) if page < 3 else "crawled"
+
+    view = handle_one(data="1")
+    assert (view.phase, len(calls)) == (phase, pages)
+    assert phase == "done" or "pass after=0" in view.history[-1].reason

@@ -51,6 +51,7 @@ async def test_a_message_after_a_timeout_gets_its_own_delivery(
         if session.timed_out:
             if not session.messages:
                 raise Later("1h")
+            session.receive()[:0]
             return Store(state=timeouts + 1)
         received.extend((timeouts, message.name) for message in session.receive())
         return Store(state=timeouts, after="1m")
