@@ -90,6 +90,32 @@ async def test_a_verdict_outlasts_an_outage_within_its_lease(ritornello_server, 
     assert (view.phase, view.data, len(calls)) == ("done", b'"sent"', 1)
 
 
+@pytest.mark.slow
+async def test_the_end_of_a_run_outlasts_an_outage_within_its_lease(ritornello_server):
+    faults = ritornello_server.faults
+    app = ritornello.sync.App(ritornello_server.url, options=Options(timeout_s=1))
+    has_begun = threading.Event()
+    cut_off = threading.Event()
+
+    @app.function(max_attempts=1)
+    def report() -> str:
+        has_begun.set()
+        cut_off.wait(PATIENCE_S)
+        return "sent"
+
+    with ritornello_server.sync_client() as client, app.working():
+        client.set_policy("report", lease_ms=300_000)
+        run = report.start()
+        await until(has_begun.is_set)
+        with faults.refuse() as outage:
+            faults.cut()
+            await until(lambda: outage.happened)
+            cut_off.set()
+            await asyncio.sleep(1.3)  # beyond the timeout of calls
+        view = await end_of(client, run.id)
+    assert (view.phase, view.attempts) == ("done", 1)
+
+
 async def test_a_holders_verdict_is_retried_after_its_timeout(ritornello_server, client):
     faults = ritornello_server.faults
     job = client.new("job", after=0)
