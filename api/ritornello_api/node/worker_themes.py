@@ -40,6 +40,14 @@ class WorkerThemes:
         handled = self._handled.get(worker.worker_id)
         return themes if handled is None else themes.union(handled.themes)
 
+    def has_handler(self, theme: int, except_id: bytes) -> bool:
+        """Whether another live worker has a handler for a theme."""
+        workers = self._state().workers
+        return any(
+            theme in handled.themes and worker_id in workers and worker_id != except_id
+            for worker_id, handled in self._handled.items()
+        )
+
     @property
     def knows_all(self) -> bool:
         """Whether this node has heard from each live worker."""

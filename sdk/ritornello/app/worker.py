@@ -1,5 +1,6 @@
 """The base of the workers of apps, with and without an event loop."""
 
+import asyncio
 from collections.abc import Callable
 from concurrent.futures import Future
 from contextlib import suppress
@@ -17,7 +18,7 @@ from ritornello.app.registration.policies import (
 )
 from ritornello.app.registration.presence import Presence
 from ritornello.app.registration.unserved_runs import log_unserved_runs
-from ritornello.errors import ClientClosed
+from ritornello.errors import ClientClosed, RitornelloError
 from ritornello.functions.backend.access import Access
 from ritornello.functions.definition import Definition
 from ritornello.functions.event_loop.probe import check_python
@@ -99,7 +100,11 @@ class WorkerShell(Generic[A]):
 
         definitions = self._parts.served_functions
         has_folder = folder_of(client._addresses) is not None
-        presence = Presence(client._core, worker, self._parts.served, names_files=has_folder)
+        give_up: Callable[[RitornelloError], object] = worker._give_up
+        if access.is_async:
+            give_up = partial(asyncio.get_running_loop().call_soon_threadsafe, give_up)
+        served = self._parts.served
+        presence = Presence(client._core, worker, served, give_up, names_files=has_folder)
         self._presence = presence
         self._parts.workers.add(self)
         worker._join_app(presence.id, {definition.theme for definition in definitions})
@@ -109,11 +114,6 @@ class WorkerShell(Generic[A]):
         if sealed := self._parts.without_secret:
             log.error(_CANNOT_OPEN, ", ".join(sealed), extra={"code": "secret_missing"})
         log_unserved_runs(client, self._parts)
-        if without_room := await send_limits(client, self._parts.served, lambda: self._is_stopped):
-            worker._held_back_themes = frozenset(work.theme for work in without_room)
-            self._capacity_wait = client._core.run(
-                partial(wait_for_room, client, without_room, worker)
-            )
         if has_folder:
             await warn_of_namesakes(client, definitions)
 
@@ -125,6 +125,13 @@ class WorkerShell(Generic[A]):
                 break  # the worker can connect while its declaration is repeated
         # A run that ends before its function is declared would have no history.
         worker._is_held_back = not is_declared
+
+        # Only now, because a worker that the cluster refuses must not change a theme's limits.
+        if without_room := await send_limits(client, served, lambda: self._is_stopped):
+            worker._held_back_themes = frozenset(work.theme for work in without_room)
+            self._capacity_wait = client._core.run(
+                partial(wait_for_room, client, without_room, worker)
+            )
 
         # In a test, only the test's clock counts.
         presence.keep(is_due=not is_declared, has_timer=self._parts.test_environment is None)

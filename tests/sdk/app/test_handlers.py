@@ -11,6 +11,7 @@ import uvloop
 
 import ritornello.sync
 from ritornello import Finish, Hooks, Park, Remove, Store
+from ritornello.errors import RequestError
 from ritornello.testing import LocalServer
 from ritornello_state.policy import POLICY_RANGES
 from tests.sdk.cli.commands import Shell
@@ -258,7 +259,7 @@ def test_a_handler_for_another_apps_function_does_not_start(app, ritornello_serv
     other.function(name="a", max_active=3)(remove)
     app.handler("a")(remove)
     with ritornello_server.run(other):
-        with pytest.raises(ValueError, match="choose another theme"), ritornello_server.run(app):
+        with pytest.raises(RequestError, match="choose another theme"), ritornello_server.run(app):
             pass
         assert other.client().theme("a").policy.max_active == 3
 
@@ -270,7 +271,7 @@ def test_a_handler_can_take_the_theme_of_a_forgotten_function(app, ritornello_se
     app.handler("a")(remove)
     with ritornello_server.run(retired):
         pass
-    with pytest.raises(ValueError, match="DELETE /v1/functions/a"), ritornello_server.run(app):
+    with pytest.raises(RequestError, match="DELETE /v1/functions/a"), ritornello_server.run(app):
         pass
 
     urlopen(Request(f"{ritornello_server.url}/v1/functions/a", method="DELETE")).close()  # noqa: S310

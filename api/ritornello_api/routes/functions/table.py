@@ -69,7 +69,7 @@ FUNCTION_ROUTES = (
         Scope.OPERATE,
         fields=workers.RenewFields,
         replies=_RENEWED,
-        problems=(404, *WRITE_PROBLEMS),
+        problems=(404, 409, *WRITE_PROBLEMS),
     ),
     Route(
         "DELETE /v1/workers/{worker}",

@@ -150,7 +150,7 @@ class Deployment:
         self.workers.append(worker)
         self.may_be_early |= self.is_cancelled
         self.is_cancelled &= not code.has_schedule
-        worker.presence = Presence(self.client._core, worker, [definition])
+        worker.presence = Presence(self.client._core, worker, [definition], print)
         self.renew(worker)
 
     def note(self) -> None:
