@@ -18,7 +18,7 @@ from ritornello.app.registration.policies import (
 )
 from ritornello.app.registration.presence import Presence
 from ritornello.app.registration.unserved_runs import log_unserved_runs
-from ritornello.errors import ClientClosed, RitornelloError
+from ritornello.errors import ClientClosed
 from ritornello.functions.backend.access import Access
 from ritornello.functions.definition import Definition
 from ritornello.functions.event_loop.probe import check_python
@@ -100,7 +100,7 @@ class WorkerShell(Generic[A]):
 
         definitions = self._parts.served_functions
         has_folder = folder_of(client._addresses) is not None
-        give_up: Callable[[RitornelloError], object] = worker._give_up
+        give_up: Callable[..., object] = worker._give_up
         if access.is_async:
             give_up = partial(asyncio.get_running_loop().call_soon_threadsafe, give_up)
         served = self._parts.served

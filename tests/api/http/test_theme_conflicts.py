@@ -71,7 +71,7 @@ async def test_an_overlooked_handler_stops_at_its_next_renewal(
     try:
         async with asyncio.timeout(PATIENCE_S):
             while not (await http.get("/v1/workers")).json["workers"]:
-                await asyncio.sleep(0.01)
+                assert not running.done()
             assert (await http.put("/v1/workers/new", json=FUNCTION)).status == 200
             with pytest.raises(RequestError, match="choose another theme"):
                 await running
