@@ -274,6 +274,7 @@ class App(AppBase):
         have changed since. With that id, you can also repeat the call after an interruption. `to`
         is as in `Run.rewind`, and `force` as in `Run.cancel`. `progress` is called with the running
         totals. The action `shorten_keep` gives the existing results of a function a shorter `keep`.
+        `erase` also takes the jobs with the given `group`, `key` or theme.
 
         Leave out the filters that you do not need, and `function` to cover all functions. One that
         is None or empty raises ValueError.

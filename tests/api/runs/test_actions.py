@@ -331,12 +331,10 @@ async def test_only_sealed_runs_of_a_sealed_function_are_started_again(
     assert "is now sealed" in str(done["skipped"])
 
 
-async def test_an_erasure_says_what_to_do_with_a_plain_session(http: Client) -> None:
+async def test_a_plain_session_is_erased_by_its_id(http: Client) -> None:
     id = (await http.post("/v1/themes/plain/sessions?repeat_after=0", b"anna")).json["id"]
-    refused = await http.post(f"/v1/runs/{id}/erase")
-    assert (refused.status, "remove it" in refused.json["detail"]) == (404, True)
-    await http.delete(f"/v1/sessions/{id}")
-    assert (await http.post(f"/v1/runs/{id}/erase")).status == 200
+    assert (await http.post(f"/v1/runs/{id}/erase")).json["count"] == 1
+    assert (await http.get(f"/v1/sessions/{id}")).status == 404
 
 
 async def test_a_cause_says_since_when_its_runs_have_failed(

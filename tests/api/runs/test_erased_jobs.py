@@ -12,7 +12,7 @@ import pytest
 from aiohttp import ClientSession
 from sqlalchemy import MetaData, create_engine
 
-from ritornello import App, Park, Session, Store
+from ritornello import App, Park, Session
 from ritornello.sqlalchemy import Outbox
 from tests.api.http.client import Client, client
 from tests.api.servers import REPLICA, server
@@ -197,25 +197,3 @@ async def test_a_filter_without_the_theme_finds_what_an_ended_job_has_left(
         assert [job.key async for job in app.client().list("mail")] == ["bob"]
         parked = (await http.get("/v1/parked_messages")).json["messages"]
         assert [message["name"] for message in parked] == ["bob"]
-
-
-async def test_an_open_job_is_not_erased_for_its_parked_message(
-    ritornello_server: Any, http: Client
-) -> None:
-    app = App()
-
-    @app.handler("mail")
-    async def mail(session: Session) -> Store:
-        for message in session.receive():
-            message.json(int)
-        return Store("1d")
-
-    async with ritornello_server.run(app) as running:
-        job = await app.client().new("mail", group="ann", after="1h")
-        await app.client().send(job.id, "count", "invalid")
-        await running.advance("2h")
-        assert (await http.get("/v1/parked_messages")).json["messages"]
-
-        answer = await app.change_runs("erase", group="ann")
-        assert (answer.found, answer.count) == (1, 0)
-        assert (await app.client().get(job.id)).phase == "stored"

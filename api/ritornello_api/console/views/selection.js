@@ -25,7 +25,7 @@ const ACTS = {
   rewind: { verb: "Rewind", done: "rewound", missing: MISSING, text: "They forget that step and all later ones, and resume immediately.", isDangerous: true },
   cancel: { verb: "Cancel", done: "cancelled", missing: MISSING, text: "Each runs its cleanup, and its children are cancelled too. Cancelled runs cannot be resumed.", isDangerous: true },
   start_again: { verb: "Start again", done: "started again", text: "Each gets a new run with the same arguments." },
-  erase: { verb: "Erase", done: "erased", text: "They are erased with all their descendants, including from the nodes' files. It cannot be undone.", isDangerous: true, word: "erase" },
+  erase: { verb: "Erase", done: "erased", text: "They are erased with all their descendants, including from the nodes' files. So are the jobs that this filter names. It cannot be undone.", isDangerous: true, word: "erase" },
 };
 
 // All selections on the page reload when it changes, because a cancelled run moves to the ended ones.

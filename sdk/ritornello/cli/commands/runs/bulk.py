@@ -81,7 +81,7 @@ def change_many(
     function = filters["function"]
 
     plan = run(change_runs(routes, query, {**fields, "id": resume, "dry_run": True}))
-    selection = _describe_runs(plan.found, function, filters["phase"])
+    selection = _describe_runs(plan.found, action, function, filters["phase"])
     output.note(f"found {selection}; {plan.count} can be {done}")
     _say_skipped(plan.skipped)
     say_effects(plan.effects)
@@ -148,9 +148,10 @@ def _build_query(action: str, filters: dict[str, Any]) -> dict[str, str]:
     return query_for(action, [*queries_in(filters, ended=ended).values()])
 
 
-def _describe_runs(count: int, function: str | None, phase: str | None) -> str:
+def _describe_runs(count: int, action: str, function: str | None, phase: str | None) -> str:
     """A text such as `3 parked runs of function ship`."""
-    noun = "run" if count == 1 else "runs"
+    nouns = ("run", "job") if action == "erase" and not phase else ("run",)
+    noun = " or ".join(noun if count == 1 else f"{noun}s" for noun in nouns)
     text = f"{count} {phase} {noun}" if phase else f"{count} {noun}"
     return f"{text} of function {function}" if function else text
 
