@@ -270,7 +270,7 @@ class New(Request, tag="new", kw_only=True):
             if self.parent is not None:
                 raise refusal("unknown_operation", needs_level("parent", PARKING_LEVEL))
 
-    def fields(self, consumer: bytes | None) -> Fields:
+    def fields(self, consumer: bytes | None, *, follows: bool = False) -> Fields:
         if self.until_used and self.idempotency_key is None:
             raise bad_request("`until_used` needs an `idempotency_key`")
         if self.hold and self.repeat_after is not None:
@@ -283,6 +283,8 @@ class New(Request, tag="new", kw_only=True):
             if not payload_checksums.is_checksum(self.checksum):
                 raise bad_request("`checksum` must have 16 hexadecimal digits, in lower case")
             trace = payload_checksums.with_checksum(trace, self.checksum)
+        if self.parent is not None:
+            trace = with_parent(trace, session_of(self.parent), follows=follows)
         return (
             self.theme,
             None if self.key is None else key_of(self.key),
@@ -291,7 +293,7 @@ class New(Request, tag="new", kw_only=True):
             optional_ms(self.repeat_after),
             _CONFLICTS[self.on_conflict],
             consumer,
-            trace if self.parent is None else with_parent(trace, session_of(self.parent)),
+            trace,
             *group,
         )
 
@@ -736,9 +738,13 @@ class Txn(Request, tag="txn", kw_only=True):
                     f"operation {position} has its own seq or idempotency key; "
                     "put them into the transaction"
                 )
+        # A link ends when its run restarts, so each job records that it follows the run.
+        followed = {link.id for link in self.operations if type(link) is Link and link.follows}
         return (
             [
-                (operation.becomes.code, *operation.fields(consumer))
+                (operation.becomes.code, *operation.fields(consumer, follows=True))
+                if followed and type(operation) is New and operation.parent in followed
+                else (operation.becomes.code, *operation.fields(consumer))
                 for operation in self.operations
             ],
         )
