@@ -46,7 +46,7 @@ from ritornello.functions.execution.tries import ONCE, Tries
 from ritornello.functions.log import log
 from ritornello.functions.values.arguments import Arguments
 from ritornello.functions.values.copies import edits_in
-from ritornello.functions.values.final import error_of, lost_in
+from ritornello.functions.values.final import error_of, lost_in, mark_final
 from ritornello.functions.values.lambdas import checksum_of_lambda
 from ritornello.functions.values.mutations import (
     Contents,
@@ -406,6 +406,9 @@ async def await_runs(
         return _result_of(activation, wait, kind, (*OF_RUNS, *activation.definition.final))
     except (DeadlineExceeded, asyncio.CancelledError) as error:  # the latter for `asyncio.timeout`
         mark_left(error)
+        raise
+    except SessionNotFound as error:
+        mark_final(error)  # a run that is gone never returns, so no retry would help
         raise
 
 
