@@ -81,6 +81,19 @@ def test_a_commonjs_project_can_import_it(project: Path) -> None:
     assert run("node", "--no-experimental-require-module", project / "common.cjs") == "4\n"
 
 
+def test_import_and_require_give_the_same_classes(project: Path) -> None:
+    program = """
+        import assert from "node:assert/strict";
+        import { createRequire } from "node:module";
+        import * as imported from "ritornello";
+        const required = createRequire(import.meta.url)("ritornello");
+        for (const name of Object.keys(required)) assert.equal(imported[name], required[name]);
+        console.log(Object.keys(required).sort().join());
+    """
+    (project / "both.mjs").write_text(program)
+    assert run("node", project / "both.mjs") == "Client,Later,NoResultError,Park,RitornelloError\n"
+
+
 def test_each_call_is_done_once_while_the_leader_is_killed(project: Path, tmp_path: Path) -> None:
     with Cluster(3, directory=tmp_path) as cluster, working(",".join(cluster.urls)):
         command = ["node", project / "survivor.js", *cluster.urls]
