@@ -6,9 +6,12 @@ import { execFileSync } from "node:child_process";
 import { once } from "node:events";
 import { createServer, type RequestListener, request } from "node:http";
 import type { AddressInfo } from "node:net";
+import { text } from "node:stream/consumers";
 import { test } from "node:test";
 import { setTimeout as sleep } from "node:timers/promises";
-import { Client, NoResultError } from "ritornello";
+import { Client, Later, NoResultError } from "ritornello";
+
+declare const Temporal: any; // TypeScript 5 lacks its types
 
 const urls = process.argv[2];
 const client = new Client({ urls });
@@ -32,6 +35,24 @@ async function serve(listener: RequestListener): Promise<string> {
   server.on("connection", (socket) => socket.unref());
   await once(server, "listening");
   return `http://127.0.0.1:${(server.address() as AddressInfo).port}`;
+}
+
+/** A proxy for the node. `intercept` may give its own response, or call `pass` for the node's. */
+function proxy(intercept: (path: string, pass: () => Promise<Response>) => Promise<Response>) {
+  return serve(async (asked, answer) => {
+    const { method, url = "" } = asked;
+    const body = method === "GET" ? undefined : await text(asked);
+    const headers = { "Content-Type": "application/json" };
+    const response = await intercept(url, () => fetch(urls + url, { method, body, headers }));
+    answer.writeHead(response.status).end(await response.text());
+  });
+}
+
+async function enqueue(theme: string): Promise<() => Promise<any>> {
+  const path = `/v1/themes/${theme}/sessions?repeat_after=0`;
+  const created = await fetch(urls + path, { method: "POST", body: "1" });
+  const { id } = (await created.json()) as { id: string };
+  return async () => (await fetch(`${urls}/v1/sessions/${id}`)).json();
 }
 
 await first(() => client.functions());
@@ -80,7 +101,10 @@ test("mistakes are refused", async () => {
   await assert.rejects(client.run("fffff").result(), { code: "run_not_found" });
   await assert.rejects(client.find("dispatch", ".."), TypeError);
   const lost = [NaN, new Set([1]), Promise.resolve(1), new Date("soon"), new Error("no"), /a/];
-  for (const value of [...lost, [undefined], { at: new Date("soon") }, Symbol(), () => 1]) {
+  const nested = [[undefined], { at: new Date("soon") }, { a: { toJSON() {} } }];
+  const labelled = Object.assign(new Map([[1, 2]]), { label: "a" });
+  const changed = [new Uint8Array(2), Buffer.from("a"), labelled, "\ud83d", { "\ud83d": 1 }, 1n];
+  for (const value of [...lost, ...changed, ...nested, Symbol(), () => 1]) {
     await assert.rejects(client.start("dispatch", { args: [value] }), TypeError);
   }
   await assert.rejects(client.start("greet", { args: [undefined, "!"] }), /undefined/);
@@ -124,13 +148,13 @@ test("a result outlasts an outage, and a proxy that cuts requests", async (conte
   let passedMs = 0; // each failed request seems to take 5 seconds
   const now = performance.now.bind(performance);
   context.mock.method(performance, "now", () => now() + passedMs);
-  const proxy = await serve(async (asked, answer) => {
+  const cutting = await serve(async (asked, answer) => {
     if (passedMs === 45_000) return answer.end(await (await fetch(urls + asked.url)).text());
     passedMs += 5000;
     return passedMs % 2000 ? asked.socket.destroy() : answer.writeHead(504).end("Gateway Timeout");
   });
   const { id } = await client.start("greet", { args: ["Cy"] });
-  assert.equal(await new Client({ urls: proxy }).run(id).result(), "Cy.");
+  assert.equal(await new Client({ urls: cutting }).run(id).result(), "Cy.");
   assert.match(warn.mock.calls[0].arguments[0], /no answer in time/);
 });
 
@@ -255,4 +279,52 @@ test("a silent or old node is passed over, or named", async () => {
   await assert.rejects(new Client({ urls: silent }).run("1").result({ signal }), {
     name: "TimeoutError",
   });
+});
+
+test("a large integer keeps its digits", async () => {
+  const run = await client.start("power", { args: [60] });
+  assert.deepEqual(await run.result(), { id: 2n ** 60n + 1n });
+  assert.deepEqual((await all(run.steps())).map((one) => one.value), [2n ** 60n + 1n]);
+  const safe = await client.start("power", { args: [52] });
+  assert.deepEqual(await safe.result(), { id: 2 ** 52 + 1 });
+});
+
+test("a time may be from Temporal, or from a Retry-After header", async (context) => {
+  const hour = Temporal.Duration.from({ hours: 1 });
+  const since = Temporal.Now.zonedDateTimeISO("Asia/Tokyo").subtract(hour);
+  const times = () => [Temporal.Now.instant(), Temporal.Now.zonedDateTimeISO("Asia/Tokyo")];
+  for (const after of [hour, ...times().map((now) => now.add(hour))]) {
+    await client.start("temporal", { after });
+  }
+  await client.start("temporal", { after: hour }, { idempotencyKey: "in an hour" });
+  const runs = await all(client.runs({ function: "temporal", since }));
+  assert.equal(runs.map((one) => one.phase).join(), "planned,planned,planned,planned");
+
+  const end = Temporal.Instant.from("1994-11-06T08:49:37Z");
+  context.mock.method(Date, "now", () => end.subtract(hour).epochMilliseconds);
+  const dates = ["Sun, 06 Nov 1994 08:49:37 GMT", "Sunday, 06-Nov-94 08:49:37 GMT"];
+  const headers = ["3600", "60, 3600", ...dates, "Sun Nov  6 08:49:37 1994"];
+  for (const after of [hour, end, end.toZonedDateTimeISO("Asia/Tokyo"), ...headers]) {
+    assert.equal(new Later(after).seconds, 3600);
+  }
+  for (const after of ["soon 1", Temporal.Now.plainDateTimeISO()]) {
+    assert.throws(() => new Later(after), TypeError);
+  }
+});
+
+test("a redirect is refused with its address", async () => {
+  const moved = await serve(({ url }, answer) => {
+    answer.writeHead(301, { Location: urls + url }).end();
+  });
+  const refusal = { code: "bad_answer", outcome: "not_applied", message: RegExp(`to ${urls}/`) };
+  await assert.rejects(new Client({ urls: moved }).start("greet", { args: ["Di"] }), refusal);
+});
+
+test("no timer is negative if the time is over before a request", async (context) => {
+  const timers = context.mock.method(globalThis, "setTimeout");
+  let nowMs = 0;
+  context.mock.method(performance, "now", () => (nowMs += 100));
+  const silent = new Client({ urls: await serve(() => {}), timeoutMs: 50 });
+  await assert.rejects(silent.run("1").status(), { code: "deadline_exceeded" });
+  assert.ok(timers.mock.calls.every((call) => !(Number(call.arguments[1]) < 0)));
 });

@@ -57,6 +57,10 @@ def working(urls: str) -> Iterator[None]:
     def greet(name: str, end: str = ".") -> str:
         return name + end
 
+    @app.function
+    def power(exponent: int) -> dict[str, int]:
+        return {"id": app.step(lambda: 2**exponent + 1)}
+
     @app.function(every="1d")
     def report() -> None:
         pass

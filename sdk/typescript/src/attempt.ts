@@ -1,8 +1,9 @@
 // One attempt of a session: calls the handler, renews the lease meanwhile, and sends the verdict.
 
 import { Later, Park, RitornelloError } from "./errors.js";
-import { type Ask, jsonOf, type Nodes, pause } from "./nodes.js";
+import { type Ask, type Nodes, pause } from "./nodes.js";
 import type { SessionView } from "./types.js";
+import { jsonOf } from "./values.js";
 
 const CANCEL = "ritornello.cancel";
 const UNCONFIRMED = "handed back unstarted: unless its worker confirms the last attempt";

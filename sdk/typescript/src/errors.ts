@@ -1,4 +1,8 @@
 import type { RunStatus } from "./types.js";
+import { type Duration, type Moment, withoutTemporal } from "./values.js";
+
+// The three forms of RFC 9110. The oldest does not name its zone.
+const HTTP_DATE = /^([A-Z][a-z]+,? .* \d\d:\d\d:\d\d(?: \d{4})?)(?: GMT)?$/;
 
 /** The fields that all of the server's problem documents have. */
 export interface Problem {
@@ -39,10 +43,10 @@ export class Later extends Error {
   override name = "Later";
   readonly seconds: number;
 
-  /** `after` is seconds, or a date. The delay is at least a second. */
-  constructor(after: number | Date, reason = "") {
+  /** `after` is seconds, a time, or a `Retry-After` header. The delay is at least a second. */
+  constructor(after: number | string | Moment | Duration, reason = "") {
     super(reason ? `it continues later: ${reason}` : "it continues later");
-    const seconds = after instanceof Date ? (after.getTime() - Date.now()) / 1000 : Number(after);
+    const seconds = secondsOf(withoutTemporal<number | string>(after));
     if (!Number.isFinite(seconds)) throw new TypeError(`${after} is neither seconds nor a date`);
     this.seconds = Math.max(seconds, 1);
   }
@@ -51,6 +55,14 @@ export class Later extends Error {
 /** Throw this in a handler to park (dead-letter) its job. The message is stored as the reason. */
 export class Park extends Error {
   override name = "Park";
+}
+
+function secondsOf(after: number | string | Date): number {
+  if (after instanceof Date) return (after.getTime() - Date.now()) / 1000;
+  if (typeof after !== "string") return Number(after);
+  const date = HTTP_DATE.exec(after)?.[1];
+  if (date) return secondsOf(new Date(`${date} GMT`));
+  return Math.max(...after.split(", ").map(Number)); // a header may be repeated
 }
 
 function whyNoResult(status: RunStatus): string {

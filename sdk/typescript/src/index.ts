@@ -6,6 +6,7 @@ import type { Ask, CallOptions, ChangeOptions, ClientOptions } from "./nodes.js"
 import { Nodes, pause } from "./nodes.js";
 import type * as types from "./types.js";
 import type { Answer } from "./types.js";
+import { withoutTemporal } from "./values.js";
 import { work, type WorkOptions } from "./worker.js";
 
 export { Later, NoResultError, Park, type Problem, RitornelloError } from "./errors.js";
@@ -42,7 +43,8 @@ export class Client {
 
   /**
    * Start a run. If one of the function's runs has the deduplication `key`, return that one.
-   * If its arguments differ, throw `key_conflict`, unless `on_conflict` is "return_existing".
+   * If it is parked, or its arguments are not known to be equal, throw `key_conflict`, unless
+   * `on_conflict` is "return_existing".
    */
   async start<Result = unknown>(
     name: string,
@@ -52,9 +54,10 @@ export class Client {
     Run<Result> & { created: boolean; declared: boolean; note?: string }
   > {
     const path = `/v1/functions/${segment(name)}/runs`;
+    const time = withoutTemporal<number | string | undefined>(fields.after);
     // The server refuses a date with an idempotency key. Seconds stay the same in our retries, but
     // not in the caller's own.
-    const after = options.idempotencyKey === undefined ? fromNow(fields.after) : fields.after;
+    const after = options.idempotencyKey === undefined ? fromNow(time) : time;
     const ask = { ...options, body: { ...fields, args: withoutDefaults(fields.args), after } };
     const found = await this.#nodes.call<Answer<"runs_start">>(path, ask);
     const { id, created, declared, note } = found;
@@ -283,7 +286,7 @@ function withoutDefaults(args: types.StartFields["args"]) {
 }
 
 /** Convert a date to seconds from now. The server refuses a date without a time zone. */
-function fromNow(after: types.StartFields["after"]) {
+function fromNow(after?: number | string | Date) {
   const parts = /^(\d{4})-(\d+)-(\d+).*:.*(Z|[+-][\d:]+)$/.exec(String(after));
   if (!parts && !(after instanceof Date)) return after;
   const ms = new Date(after ?? 0).getTime();

@@ -1,6 +1,7 @@
 // Sends a request to one node after another, until one answers.
 
 import { type Problem, RitornelloError } from "./errors.js";
+import { jsonOf, parse, withoutTemporal } from "./values.js";
 
 const TIMEOUT_MS = 30_000;
 const SILENCE_MS = 8_000; // then a node counts as dead, and the next one is asked
@@ -38,6 +39,8 @@ export interface Ask extends ChangeOptions {
   method?: "DELETE" | "POST" | "PUT";
   /** Send no idempotency key, because the request is safe to repeat without one. */
   isKeyless?: boolean;
+  /** `signal` stops only the retries, because the response to a request must not get lost. */
+  needsAnswer?: boolean;
   /** Ask the next node after this time, if that is sooner than usual. */
   silenceMs?: number;
   /** How long the server may hold the request. */
@@ -78,9 +81,11 @@ export class Nodes {
     const tooOld = new Set<number>();
     let outcome: Problem["outcome"] = "not_applied";
     for (let failures = 0; ; failures++) {
+      signal?.throwIfAborted();
       const node = this.#current;
-      const limitMs = Math.min(silenceMs + waitMs, endMs - performance.now());
-      const found = await attempt(this.#urls[node] + target, request, limitMs, signal);
+      const limitMs = Math.min(silenceMs + waitMs, Math.max(endMs - performance.now(), 0));
+      const interruption = ask.needsAnswer ? undefined : signal;
+      const found = await attempt(this.#urls[node] + target, request, limitMs, interruption);
       if ("answer" in found) return found.answer as Result;
       const { problem } = found;
       if (request.method !== "GET" && problem.outcome === "unknown") outcome = "unknown";
@@ -154,11 +159,6 @@ function requestOf(ask: Ask, given?: string): RequestInit {
   return { method: method ?? "POST", headers, body: jsonOf(body) };
 }
 
-/** Throws a `TypeError` if JSON would lose a part of the value. */
-export function jsonOf(value: unknown): string {
-  return JSON.stringify(value, refuseLosses);
-}
-
 /** The bytes that curl would send. Only what no header can hold is escaped. */
 function headerOf(text: string): string {
   const escaped = text.replace(/[\0-\x1f\x7f]|^ | $/g, encodeURIComponent);
@@ -171,7 +171,6 @@ async function attempt(
   limitMs: number,
   signal?: AbortSignal,
 ): Promise<{ answer: unknown } | { problem: Problem }> {
-  signal?.throwIfAborted();
   const controller = new AbortController();
   const abort = () => controller.abort(new Error("it does not answer"));
   const timer = setTimeout(abort, limitMs);
@@ -180,7 +179,8 @@ async function attempt(
   let response: Response;
   let text: string;
   try {
-    response = await fetch(url, { ...request, signal: controller.signal });
+    // A redirect can turn a POST into a GET.
+    response = await fetch(url, { ...request, redirect: "manual", signal: controller.signal });
     text = await response.text();
   } catch (error) {
     signal?.throwIfAborted();
@@ -194,11 +194,16 @@ async function attempt(
   }
   if (response.status === 204) return { answer: undefined };
   try {
-    const answer = JSON.parse(text);
+    const answer = parse(text);
     if (response.ok) return { answer };
     if (answer.code && answer.outcome) return { problem: answer };
   } catch {
     // not from a node, but from a proxy, for example
+  }
+  const location = response.headers.get("Location")?.split("?")[0];
+  if (location && response.status >= 300) {
+    const detail = `${origin} redirects to ${location}: put the node's own address into urls`;
+    return { problem: { code: "bad_answer", detail, outcome: "not_applied", retryable: false } };
   }
   const detail = `${origin} answered with status ${response.status}, but not as a node does`;
   const retryable = response.status === 429 || response.status >= 500;
@@ -231,31 +236,12 @@ function nodeUrl(text: string): string {
 function queryOf(fields: Record<string, unknown>): string {
   const given = Object.entries(fields).filter(([, value]) => value !== undefined && value !== null);
   const textOf = (value: unknown) => (value instanceof Date ? value.toISOString() : String(value));
-  const query = new URLSearchParams(given.map(([name, value]) => [name, textOf(value)])).toString();
+  const pairs = given.map(([name, value]) => [name, textOf(withoutTemporal(value))]);
+  const query = new URLSearchParams(pairs).toString();
   return query && `?${query}`;
 }
 
 /** Unlike `crypto.randomUUID`, this also works on pages without TLS. */
 export function randomKey(): string {
   return crypto.getRandomValues(new Uint32Array(4)).join("-");
-}
-
-/** Refuse values that `JSON.stringify` would silently turn into `null` or `{}`. */
-function refuseLosses(this: Record<string, unknown>, name: string, value: unknown): unknown {
-  const given = this[name]; // `value` is what its `toJSON` has returned
-  const isLost =
-    (value === undefined && Array.isArray(this)) ||
-    (value === null && given instanceof Date) ||
-    lacksJson(value);
-  if (isLost) throw new TypeError(`JSON cannot hold ${String(given).slice(0, 40)} (at "${name}")`);
-  return value;
-}
-
-function lacksJson(value: unknown): boolean {
-  if (typeof value === "number") return !Number.isFinite(value);
-  if (typeof value !== "object") return typeof value === "function" || typeof value === "symbol";
-  if (value === null) return false;
-  // Built-in objects, such as a Map or a Blob, keep their content in hidden fields.
-  const isBuiltIn = !/ (Object|Array)]$/.test(Object.prototype.toString.call(value));
-  return value instanceof Error || (isBuiltIn && Object.keys(value).length === 0);
 }

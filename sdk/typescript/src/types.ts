@@ -1,6 +1,7 @@
 // Names for the types of the OpenAPI document. `npm run build` writes openapi.ts.
 
 import type { operations } from "./openapi.js";
+import type { Duration, Moment } from "./values.js";
 
 type Json<Message> = Message extends { content: { "application/json": infer Body } } ? Body : never;
 type Body<Id extends keyof operations> = NonNullable<Json<operations[Id]["requestBody"]>>;
@@ -14,13 +15,13 @@ export type Answer<Id extends keyof operations> = operations[Id]["responses"] ex
 
 export type StartFields = Omit<Body<"runs_start">, "wait" | "after"> & {
   /** When the run begins: seconds, a duration such as "5m", or a date. */
-  after?: number | string | Date;
+  after?: number | string | Moment | Duration;
 };
 export type CancelFields = Body<"runs_cancel">;
 export type RunFilter = Omit<
   NonNullable<operations["runs_show_all"]["parameters"]["query"]>,
   "cursor" | "since" | "until" | "argument"
-> & { since?: string | Date; until?: string | Date; argument?: string | number | bigint };
+> & { since?: string | Moment; until?: string | Moment; argument?: string | number | bigint };
 export type RunCounts = Answer<"runs_count">;
 export type ActionFields = Body<"runs_act">;
 export type RunChanges = Required<Answer<"runs_act">>;
